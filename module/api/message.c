@@ -41,6 +41,8 @@ static CK_RV process_message(struct km_session *session, struct km_operation *op
     if (rv == CKR_OK)
         rv = km_remote_use(session, op, text.data, text.len, false /* digest */, false /* part */,
                            NULL, 0, &reply);
+    if (rv == CKR_OK && iv_len > 0 && reply->use->data.len > reply_len)
+        rv = CKR_MECHANISM_PARAM_INVALID; /* an HSM chose an IV that does not fit */
     if (rv == CKR_OK && reply->use->data.len != reply_len)
         rv = CKR_DEVICE_ERROR;
     if (rv == CKR_OK && is_encrypting(op)) {

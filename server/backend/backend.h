@@ -25,6 +25,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#define KM_HSM_IV_LEN 16 /* bytes of a GCM IV whose length an HSM chooses */
+
 /* The outcome of a call. The service decides from it whether the client should retry. */
 enum km_backend_result {
     KM_BE_OK,
@@ -107,7 +109,8 @@ struct km_backend_ops {
 
     /* Signs, verifies, encrypts or decrypts. The caller wipes and frees `*ret`; verification has no
      * output. A wrong signature is KM_BE_ARG with CKR_SIGNATURE_INVALID. With `generate_iv`, the
-     * mechanism has a random IV, which an HSM may overwrite with its own. */
+     * mechanism has a random IV, which an HSM may replace with its own. That one has the same
+     * length or KM_HSM_IV_LEN bytes, for which the buffer must have room. */
     enum km_backend_result (*use)(struct km_backend *backend, const Kml__Object *object,
                                   const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                   uint8_t **ret, size_t *ret_len, struct km_error *error);

@@ -63,6 +63,8 @@ enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
         return set_bool(&quirks->wants_value_len, value, error);
     if (strcmp(name, "unwrap_template") == 0)
         return set_bool(&quirks->has_unwrap_template, value, error);
+    if (strcmp(name, "allowed_mechanisms") == 0)
+        return set_bool(&quirks->has_allowed_mechanisms, value, error);
     if (strcmp(name, "trusted") == 0)
         return set_bool(&quirks->has_trusted, value, error);
     if (strcmp(name, "encrypts_private") == 0)
@@ -83,6 +85,18 @@ enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
             quirks->mac = KM_HSM_MAC_RSA;
         else
             return km_conf_expected(error, "generic, typed or rsa");
+        return KM_OK;
+    }
+
+    if (strcmp(name, "gcm_iv") == 0) {
+        if (strcmp(value, "caller") == 0)
+            quirks->gcm_iv = KM_HSM_IV_CALLER;
+        else if (strcmp(value, "overwritten") == 0)
+            quirks->gcm_iv = KM_HSM_IV_OVERWRITTEN;
+        else if (strcmp(value, "appended") == 0)
+            quirks->gcm_iv = KM_HSM_IV_APPENDED;
+        else
+            return km_conf_expected(error, "caller, overwritten or appended");
         return KM_OK;
     }
 
@@ -113,5 +127,6 @@ enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
 
     return km_conf_expected(error,
                             "mode, wrap_mechanism, oaep_hash, value_len, unwrap_template, trusted, "
-                            "encrypts_private, mac, clones_by_export, software or tpm");
+                            "allowed_mechanisms, gcm_iv, encrypts_private, mac, clones_by_export, "
+                            "software or tpm");
 }

@@ -21,6 +21,13 @@ enum km_hsm_mac {
     KM_HSM_MAC_RSA,     /* the hash of a (deterministic) PKCS#1 v1.5 signature; native mode only */
 };
 
+/* Where the IV of an AES-GCM encryption comes from. */
+enum km_hsm_gcm_iv {
+    KM_HSM_IV_CALLER,      /* the HSM uses the given IV */
+    KM_HSM_IV_OVERWRITTEN, /* it takes only zeros, and writes its own IV over them */
+    KM_HSM_IV_APPENDED,    /* it takes none, and appends its own of 16 bytes to the result */
+};
+
 /* The differences between HSM families. hsm_presets.def has a row for each family. The quoted names
  * are the settings in [hsm] that override a preset. */
 struct km_hsm_quirks {
@@ -34,6 +41,10 @@ struct km_hsm_quirks {
     bool wants_value_len;
     /* "unwrap_template": the HSM enforces CKA_UNWRAP_TEMPLATE. */
     bool has_unwrap_template;
+    /* "allowed_mechanisms": the HSM accepts CKA_ALLOWED_MECHANISMS. Needs "unwrap_template". */
+    bool has_allowed_mechanisms;
+    /* "gcm_iv": an enum km_hsm_gcm_iv, "caller", "overwritten" or "appended". */
+    int gcm_iv;
     /* "trusted": the HSM can wrap KEKs only under keys that the SO marked CKA_TRUSTED. */
     bool has_trusted;
     /* "encrypts_private": the HSM decrypts a CKA_PRIVATE key for each use. Unwrapped session keys,

@@ -3,10 +3,10 @@
  * Reads the form and key set of an HSM record, and recognizes keymoot's token objects by their
  * names:
  *
- *                    CKA_ID                     CKA_LABEL
- *     key set        keymoot:CLUSTER            keymoot CLUSTER NUMBER ROLE
- *     transport key  keymoot:CLUSTER:transport  keymoot CLUSTER transport
- *     native key     the object id              keymoot CLUSTER key HISTORY INDEX TIME
+ *                    CKA_ID                            CKA_LABEL
+ *     key set        keymoot:CLUSTER:NUMBER:ROLE       keymoot CLUSTER NUMBER ROLE
+ *     transport key  keymoot:CLUSTER:transport:RANDOM  keymoot CLUSTER transport
+ *     native key     the object id                     keymoot CLUSTER key HISTORY INDEX TIME
  *
  * No state; any thread.
  */
@@ -104,7 +104,7 @@ enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
 
     copy_text(&object->id, text);
     snprintf(transport_id, sizeof(transport_id), ID_PREFIX "%s:transport", cluster);
-    if (strcmp(text, transport_id) == 0)
+    if (strncmp(text, transport_id, strlen(transport_id)) == 0)
         return KM_CREATOR_TRANSPORT;
     if (strncmp(text, ID_PREFIX, strlen(ID_PREFIX)) == 0)
         return KM_CREATOR_RESERVED;

@@ -10,6 +10,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
 {
@@ -19,7 +20,7 @@ enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
     if (!call->param->generate_iv)
         return KM_FLOW_CONTINUE;
 
-    ret->iv.data = km_call_alloc(call, ret->iv.len, 1);
+    ret->iv.data = km_call_alloc(call, MAX(ret->iv.len, KM_HSM_IV_LEN), 1);
     if (!ret->iv.data)
         return km_call_err(call, KM_ERR_NOMEM, "generating an IV");
 

@@ -2,15 +2,22 @@
 """Checks of the source, the documents and the tarball."""
 
 import os
+import re
 
 import pytest
 
-from fixture.environment import BUILD
+from fixture.environment import BUILD, SOURCE
 
 
 @pytest.mark.parametrize("script", ["dependencies", "libraft-internals", "type-names"])
 def test_structure(run_suite, script):
     run_suite(f"tests/source/{script}")
+
+
+def test_every_template_for_an_hsm_passes_through_the_quirks():
+    call = re.compile(r"f->C_(CreateObject|GenerateKey|GenerateKeyPair|DeriveKey|UnwrapKey)\(")
+    callers = {path.name for path in SOURCE.glob("server/**/*.c") if call.search(path.read_text())}
+    assert callers == {"template.c", "proxy_child.c"}
 
 
 def test_documents(run_suite):

@@ -260,6 +260,8 @@ Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
     message.oaep_hash = conf->quirks.oaep_hash;
     message.wants_value_len = conf->quirks.wants_value_len;
     message.has_unwrap_template = conf->quirks.has_unwrap_template;
+    message.has_allowed_mechanisms = conf->quirks.has_allowed_mechanisms;
+    message.gcm_iv = (uint32_t)conf->quirks.gcm_iv;
     message.has_trusted = conf->quirks.has_trusted;
     message.encrypts_private = conf->quirks.encrypts_private;
     message.mac = (uint32_t)conf->quirks.mac;

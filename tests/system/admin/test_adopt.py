@@ -174,7 +174,7 @@ class Adopt(ClusterTest):
         hsm.create_secret(value(5), ID=bytes(16), LABEL=b"keymoot neighbor key 1 1 1")
 
         self.assert_not_adopted(cluster, "no matching", "--all", token="other")
-        hsm.copy({"ID": b"keymoot:quickstart", "SIGN": True}, ID=b"2", LABEL=b"renamed")
+        hsm.copy({"ID": b"keymoot:quickstart:1:mac"}, ID=b"2", LABEL=b"renamed")
         hsm.copy({"ID": pair.id}, ID=b"3", LABEL=b"renamed")
         for key_id in set(hsm.read("ID")):
             self.assert_not_adopted(cluster, "refused", "--id", key_id.hex(), token="other")

@@ -78,6 +78,30 @@ enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct
     return KM_ERR_NOT_FOUND;
 }
 
+enum km_err km_ceremony_prove_sets(struct km_library *library,
+                                   const struct km_keyset_list *expected, struct km_error *error)
+{
+    struct km_keysets sets;
+
+    CK_RV rv = km_keysets_find(library, NULL, &sets);
+    if (rv != CKR_OK)
+        return km_ceremony_rv(rv, "checking the key sets", error);
+
+    for (size_t i = 0; i < expected->n; i++) {
+        const struct km_keyset_info *set = &expected->sets[i];
+
+        if (!set->is_retired && km_keyset_is_complete(set, expected->mode) &&
+            !km_keyset_list_has(&sets.list, set))
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "key set %u does not work in the token %s after this command; run no "
+                           "ceremony on other HSMs of this kind, and restore the set from one of "
+                           "them or from the vendor's backup",
+                           set->number, library->conf->token);
+    }
+
+    return KM_OK;
+}
+
 enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret,
                                 struct km_error *error)
 {
@@ -195,7 +219,8 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
 
         rv = km_transport_wrap(&library, public, transport->oaep_hash, twins[i].handle, &wrapped);
         if (rv == CKR_OK)
-            rv = km_transport_unwrap(&library, private, &wrapped, false /* can_leave */, &twins[i]);
+            rv = km_transport_unwrap(&library, private, transport->oaep_hash, &wrapped,
+                                     false /* can_leave */, &twins[i]);
     }
 
     km_ceremony_close(&library);
@@ -203,10 +228,10 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
         rv, "copying the old KEKs (an HSM that joined with --no-sponsor cannot rotate)", error);
 }
 
-/* Checks the preconditions, and generates `transport` if twins are missing. */
+/* Checks the preconditions, lists the sets, and generates `transport` if twins are missing. */
 static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so_pin,
                                   unsigned number, Kmh__TransportKey *transport,
-                                  struct km_error *error)
+                                  struct km_keyset_list *ret_held, struct km_error *error)
 {
     struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
     struct km_library library;
@@ -217,6 +242,7 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
     if (err != KM_OK)
         return err;
 
+    *ret_held = sets.list;
     err = km_ceremony_require_set(conf, &sets, error);
     if (err == KM_OK && sets.list.n == KM_KEYSETS_MAX && !km_keyset_list_find(&sets.list, number))
         err = km_fail(error, KM_ERR_FULL, "this HSM has %d key sets; run keymoot hsm retire",
@@ -232,9 +258,10 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
     return err;
 }
 
-/* Destroys the transport keys and then, unless `number` is 0, completes that set. */
+/* Destroys the transport keys and then, unless `number` is 0, completes that set and proves that
+ * those in `held` have survived. */
 static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
-                                struct km_error *error)
+                                const struct km_keyset_list *held, struct km_error *error)
 {
     struct km_library library;
     struct km_keysets sets;
@@ -247,6 +274,8 @@ static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
     err = km_ceremony_rv(km_transport_clean(&library), "destroying the transport key", error);
     if (err == KM_OK && number > 0)
         err = complete_set(&library, &sets, number, error);
+    if (err == KM_OK && number > 0)
+        err = km_ceremony_prove_sets(&library, held, error);
 
     km_ceremony_close(&library);
     return err;
@@ -256,16 +285,17 @@ enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, un
                           struct km_error *error)
 {
     Kmh__TransportKey transport = KMH__TRANSPORT_KEY__INIT;
+    struct km_keyset_list held = {0};
 
-    enum km_err err = begin_rotation(conf, so_pin, number, &transport, error);
+    enum km_err err = begin_rotation(conf, so_pin, number, &transport, &held, error);
 
     if (err == KM_OK && transport.modulus.len > 0)
         err = make_twins(conf, &transport, so_pin, number, error);
 
     if (err == KM_OK)
-        err = end_rotation(conf, number, error);
+        err = end_rotation(conf, number, &held, error);
     else if (transport.modulus.len > 0)
-        end_rotation(conf, 0, NULL);
+        end_rotation(conf, 0, &held, NULL);
 
     free(transport.modulus.data);
     free(transport.exponent.data);

@@ -27,4 +27,11 @@ enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *
 enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets,
                                     struct km_error *error) KM_CHECKED;
 
+/* The last step of every ceremony. Searches the token again, and has each key of each complete set
+ * in `expected` that is not retired compute its check value. Errors: KM_ERR_CORRUPT if a key is
+ * missing or differs; those of km_ceremony_rv. */
+enum km_err km_ceremony_prove_sets(struct km_library *library,
+                                   const struct km_keyset_list *expected,
+                                   struct km_error *error) KM_CHECKED;
+
 #endif

@@ -37,6 +37,8 @@ enum km_err km_hsm_request(const struct km_hsm_conf *conf,
     err = km_ceremony_open(conf, &library, &sets, error);
     if (err == KM_OK) {
         err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
+        if (err == KM_OK)
+            err = km_ceremony_prove_sets(&library, &sets.list, error);
         km_ceremony_close(&library);
     }
 
@@ -142,6 +144,7 @@ static CK_RV fill_grant(struct km_library *library, const struct km_keysets *set
 
     kmh__grant__init(&grant->message);
     grant->message.modulus = transport->modulus;
+    grant->message.oaep_hash = library->conf->quirks.oaep_hash;
     grant->message.key_sets = km_keyset_list_encode(&complete, &grant->key_sets);
     grant->message.keys = grant->pointers;
 
@@ -185,6 +188,9 @@ static enum km_err make_grant(const struct km_hsm_conf *conf, const Kmh__Transpo
     CK_RV rv = km_transport_clean(&library);
     if (err == KM_OK)
         err = km_ceremony_rv(rv, "destroying the transport key", error);
+    if (err == KM_OK)
+        err = km_ceremony_prove_sets(&library, &sets.list, error);
+
     km_ceremony_close(&library);
     return err;
 }
@@ -266,7 +272,8 @@ static CK_RV import_key(struct km_library *library, CK_OBJECT_HANDLE transport,
     if (i == grant->n_keys)
         return CKR_WRAPPED_KEY_INVALID;
 
-    CK_RV rv = km_transport_unwrap(library, transport, &grant->keys[i]->wrapped, can_leave, &key);
+    CK_RV rv = km_transport_unwrap(library, transport, grant->oaep_hash, &grant->keys[i]->wrapped,
+                                   can_leave, &key);
     if (rv != CKR_OK)
         return rv;
 
@@ -296,11 +303,12 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
     *ret_sets = 0;
     CK_RV rv = km_transport_find(library, KM_TRANSPORT_JOIN, &grant->modulus, &transport);
     for (size_t i = 0; i < granted.n && rv == CKR_OK; i++) {
-        const struct km_keyset_info *set = &granted.sets[i];
+        struct km_keyset_info *set = &granted.sets[i];
         const struct km_keyset_info *own = km_keyset_list_find(held, set->number);
         const struct km_keyset_info *in_log = km_keyset_list_find(listed, set->number);
 
-        if (km_keyset_list_has(held, set) || (in_log && in_log->is_retired))
+        set->is_retired = in_log && in_log->is_retired;
+        if (set->is_retired || km_keyset_list_has(held, set))
             continue;
         if (transport == KM_NO_OBJECT)
             return km_fail(error, KM_ERR_NOT_FOUND,
@@ -315,7 +323,10 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
 
     if (rv == CKR_OK && transport != KM_NO_OBJECT)
         rv = km_object_destroy(library, transport);
-    return km_ceremony_rv(rv, "importing the key sets", error);
+    if (rv != CKR_OK)
+        return km_ceremony_rv(rv, "importing the key sets", error);
+
+    return km_ceremony_prove_sets(library, &granted, error);
 }
 
 enum km_err km_hsm_join(const struct km_hsm_conf *conf,
@@ -347,6 +358,8 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf,
     err = km_ceremony_open(conf, &library, &sets, error);
     if (err == KM_OK) {
         err = import_grant(&library, &sets.list, granted, listed, can_sponsor, ret_sets, error);
+        if (err == KM_OK)
+            err = km_ceremony_prove_sets(&library, &sets.list, error);
         km_ceremony_close(&library);
     }
 

@@ -8,6 +8,9 @@
 
 #include "server/object/metadata.h"
 
+#include <openssl/rand.h>
+
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -25,15 +28,29 @@ struct template_storage {
     CK_ATTRIBUTE unwrap[2];
 };
 
-static void name_transport(const struct km_hsm_conf *conf, struct template_storage *text,
+static void add_label(const struct km_hsm_conf *conf, struct template_storage *text,
+                      struct km_attrs *ret)
+{
+    int len = snprintf(text->label, sizeof(text->label), "keymoot %s %s", conf->cluster,
+                       text->use == KM_TRANSPORT_JOIN ? "transport" : "rotation");
+
+    km_attrs_bytes(ret, CKA_LABEL, text->label, (size_t)len);
+}
+
+/* Adds the label and a unique id, because several transport keys can exist at once. */
+static bool name_transport(const struct km_hsm_conf *conf, struct template_storage *text,
                            struct km_attrs *ret)
 {
-    int label_len = snprintf(text->label, sizeof(text->label), "keymoot %s %s", conf->cluster,
-                             text->use == KM_TRANSPORT_JOIN ? "transport" : "rotation");
-    int id_len = snprintf(text->id, sizeof(text->id), "keymoot:%s:transport", conf->cluster);
+    uint64_t unique;
 
-    km_attrs_bytes(ret, CKA_LABEL, text->label, (size_t)label_len);
-    km_attrs_bytes(ret, CKA_ID, text->id, (size_t)id_len);
+    if (RAND_bytes((uint8_t *)&unique, sizeof(unique)) != 1)
+        return false;
+
+    int len = snprintf(text->id, sizeof(text->id), "keymoot:%s:transport:%016" PRIx64,
+                       conf->cluster, unique);
+    km_attrs_bytes(ret, CKA_ID, text->id, (size_t)len);
+    add_label(conf, text, ret);
+    return true;
 }
 
 /* The private key stays in the HSM and can only unwrap sensitive secret keys. */
@@ -43,19 +60,21 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
 {
     CK_MECHANISM mechanism = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
     struct km_attrs public = {.n = 0};
-    struct km_attrs private = {.n = 0};
     struct km_attrs unwrap = {.n = 0};
     struct template_storage text = {
         .use = use, .bits = KM_TRANSPORT_BITS, .unwraps = CKO_SECRET_KEY};
 
-    name_transport(library->conf, &text, &public);
+    if (!name_transport(library->conf, &text, &public))
+        return CKR_FUNCTION_FAILED;
+    struct km_attrs private = public;
+
     km_attrs_bool(&public, CKA_TOKEN, false);
     km_attrs_bool(&public, CKA_WRAP, false);
     km_attrs_bool(&public, CKA_ENCRYPT, false);
     km_attrs_bool(&public, CKA_VERIFY, false);
     km_attrs_ulong(&public, CKA_MODULUS_BITS, &text.bits);
     km_attrs_bytes(&public, CKA_PUBLIC_EXPONENT, KM_TRANSPORT_EXPONENT, KM_TRANSPORT_EXPONENT_LEN);
-    name_transport(library->conf, &text, &private);
+
     km_attrs_bool(&private, CKA_TOKEN, true);
     km_attrs_bool(&private, CKA_PRIVATE, true);
     km_attrs_bool(&private, CKA_SENSITIVE, true);
@@ -65,15 +84,14 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
     km_attrs_bool(&private, CKA_SIGN, false);
     km_attrs_bool(&private, CKA_SIGN_RECOVER, false);
     km_attrs_bool(&private, CKA_DERIVE, false);
-    if (library->conf->quirks.has_unwrap_template) {
-        km_attrs_ulong(&unwrap, CKA_CLASS, &text.unwraps);
-        km_attrs_bool(&unwrap, CKA_SENSITIVE, true);
-        memcpy(text.unwrap, unwrap.list, sizeof(text.unwrap));
-        km_attrs_bytes(&private, CKA_UNWRAP_TEMPLATE, text.unwrap, sizeof(text.unwrap));
-    }
 
-    return library->f->C_GenerateKeyPair(session, &mechanism, public.list, public.n, private.list,
-                                         private.n, ret_public, ret_private);
+    km_attrs_ulong(&unwrap, CKA_CLASS, &text.unwraps);
+    km_attrs_bool(&unwrap, CKA_SENSITIVE, true);
+    memcpy(text.unwrap, unwrap.list, sizeof(text.unwrap));
+    km_attrs_bytes(&private, CKA_UNWRAP_TEMPLATE, text.unwrap, sizeof(text.unwrap));
+
+    return km_library_generate_pair(library, session, &mechanism, public, private, ret_public,
+                                    ret_private);
 }
 
 static CK_RV read_number(struct km_library *library, CK_SESSION_HANDLE session,
@@ -97,7 +115,7 @@ static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
     struct template_storage text = {.use = use, .class = class};
     struct km_attrs attrs = {.n = 0};
 
-    name_transport(library->conf, &text, &attrs);
+    add_label(library->conf, &text, &attrs);
     km_attrs_ulong(&attrs, CKA_CLASS, &text.class);
     return km_object_find(library, session, attrs.list, attrs.n, ret, FOUND_MAX, ret_n);
 }
@@ -110,7 +128,9 @@ static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session
     struct template_storage text = {.class = CKO_PUBLIC_KEY, .type = CKK_RSA};
     struct km_attrs attrs = {.n = 0};
 
-    name_transport(library->conf, &text, &attrs);
+    if (!name_transport(library->conf, &text, &attrs))
+        return CKR_FUNCTION_FAILED;
+
     km_attrs_ulong(&attrs, CKA_CLASS, &text.class);
     km_attrs_ulong(&attrs, CKA_KEY_TYPE, &text.type);
     km_attrs_bytes(&attrs, CKA_MODULUS, key->modulus.data, key->modulus.len);
@@ -122,7 +142,7 @@ static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session
     km_attrs_bool(&attrs, CKA_VERIFY, false);
     if (is_trusted)
         km_attrs_bool(&attrs, CKA_TRUSTED, true);
-    return library->f->C_CreateObject(session, attrs.list, attrs.n, ret);
+    return km_library_create(library, session, attrs, ret);
 }
 
 static CK_RV generate(struct km_library *library, enum km_transport_use use, Kmh__TransportKey *key)
@@ -267,11 +287,21 @@ CK_RV km_transport_clean(struct km_library *library)
     return rv == CKR_OK ? destroy_all(library, KM_TRANSPORT_ROTATION, CKO_PRIVATE_KEY) : rv;
 }
 
-CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_MECHANISM_TYPE hash,
-                        CK_OBJECT_HANDLE key, ProtobufCBinaryData *wrapped)
+/* Both sides compute the same hash: SHA-1 if either HSM has nothing else. OAEP does not depend on
+ * collision resistance. */
+static CK_MECHANISM agree_on_oaep(const struct km_library *library, CK_MECHANISM_TYPE peer_hash,
+                                  CK_RSA_PKCS_OAEP_PARAMS *param)
+{
+    return km_keyset_oaep(param,
+                          peer_hash == CKM_SHA_1 ? CKM_SHA_1 : library->conf->quirks.oaep_hash);
+}
+
+CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public,
+                        CK_MECHANISM_TYPE peer_hash, CK_OBJECT_HANDLE key,
+                        ProtobufCBinaryData *wrapped)
 {
     CK_RSA_PKCS_OAEP_PARAMS param;
-    CK_MECHANISM mechanism = km_keyset_oaep(&param, hash);
+    CK_MECHANISM mechanism = agree_on_oaep(library, peer_hash, &param);
     CK_ULONG len = KM_TRANSPORT_WRAPPED_MAX;
     CK_SESSION_HANDLE session;
 
@@ -288,11 +318,12 @@ CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_
 }
 
 CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
-                          const ProtobufCBinaryData *wrapped, bool can_leave,
-                          struct km_keyset_key *key)
+                          CK_MECHANISM_TYPE peer_hash, const ProtobufCBinaryData *wrapped,
+                          bool can_leave, struct km_keyset_key *key)
 {
     CK_RSA_PKCS_OAEP_PARAMS param;
-    CK_MECHANISM mechanism = km_keyset_oaep(&param, library->conf->quirks.oaep_hash);
+    CK_MECHANISM mechanism = agree_on_oaep(library, peer_hash, &param);
+    struct km_wrapped_key input = {wrapped->data, wrapped->len, KM_KEYSET_KEY_LEN};
     struct km_attrs attrs = {.n = 0};
     struct km_keyset_template_storage text;
     CK_SESSION_HANDLE session;
@@ -303,8 +334,7 @@ CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
         return rv;
 
     km_keyset_template(library->conf, key->role, key->number, can_leave, &text, &attrs);
-    rv = library->f->C_UnwrapKey(session, &mechanism, private, wrapped->data, wrapped->len,
-                                 attrs.list, attrs.n, &key->handle);
+    rv = km_library_unwrap(library, session, &mechanism, private, input, attrs, &key->handle);
     km_library_session_release(library, session, rv);
     return rv;
 }

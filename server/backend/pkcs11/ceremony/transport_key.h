@@ -41,14 +41,16 @@ enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__Transpo
                               struct km_keysets *ret_sets, CK_OBJECT_HANDLE *ret_public,
                               struct km_error *error) KM_CHECKED;
 
-/* Wraps `key` with RSA-OAEP and `hash`. `wrapped->data` has KM_TRANSPORT_WRAPPED_MAX bytes. */
-CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_MECHANISM_TYPE hash,
-                        CK_OBJECT_HANDLE key, ProtobufCBinaryData *wrapped);
+/* Wraps `key` with RSA-OAEP. `peer_hash` is the other HSM's setting oaep_hash.
+ * `wrapped->data` has KM_TRANSPORT_WRAPPED_MAX bytes. */
+CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public,
+                        CK_MECHANISM_TYPE peer_hash, CK_OBJECT_HANDLE key,
+                        ProtobufCBinaryData *wrapped);
 
 /* Unwraps a token object with the number and role of `key`, and sets its handle. `can_leave` makes
- * it extractable. */
+ * it extractable. `peer_hash` is as for km_transport_wrap. */
 CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
-                          const ProtobufCBinaryData *wrapped, bool can_leave,
-                          struct km_keyset_key *key);
+                          CK_MECHANISM_TYPE peer_hash, const ProtobufCBinaryData *wrapped,
+                          bool can_leave, struct km_keyset_key *key);
 
 #endif

@@ -75,7 +75,6 @@ struct search {
     CK_SESSION_HANDLE session;
     const Kml__Metadata *metadata;
     const Kmh__Locator *locator;
-    bool includes_ineligible;
     int64_t deadline_ms;
 };
 
@@ -106,7 +105,7 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
         const struct km_hsm_object key = {search->p11, search->session, handles[(start + i) % n]};
         bool is_match = false;
 
-        if (search->includes_ineligible || is_eligible(&key, search->metadata))
+        if (is_eligible(&key, search->metadata))
             rv = km_key_matches(&key, search->metadata, search->locator, &is_match);
         if (is_match)
             *ret = key.handle;
@@ -323,20 +322,24 @@ out:
 static CK_RV check_not_in_key_set(const struct km_hsm_object *key,
                                   const Kmh__Description *description)
 {
-    const struct search search = {key->p11,
-                                  key->session,
-                                  description->object,
-                                  description->locator,
-                                  .includes_ineligible = true,
-                                  .deadline_ms = INT64_MAX};
-    char id[KM_NATIVE_LABEL_SIZE];
-    CK_OBJECT_HANDLE original;
+    struct km_p11 *p11 = key->p11;
+    struct km_keysets sets;
+    bool is_match = false;
 
-    int len = snprintf(id, sizeof(id), "keymoot:%s", key->p11->library.conf->cluster);
-    CK_RV rv = search_by_name(&search, &(ProtobufCBinaryData){(size_t)len, (uint8_t *)id}, NULL,
-                              &original);
+    pthread_mutex_lock(&p11->scan_lock);
+    CK_RV rv = km_keysets_find(&p11->library, &p11->sets, &sets);
+    pthread_mutex_unlock(&p11->scan_lock);
 
-    return rv == CKR_OK && original != KM_NO_OBJECT ? CKR_ACTION_PROHIBITED : rv;
+    for (size_t i = 0; i < sets.n_keys && rv == CKR_OK && !is_match; i++) {
+        const struct km_hsm_object original = {p11, key->session, sets.keys[i].handle};
+        struct km_object_names names;
+
+        rv = km_object_names_read(&original, &names);
+        if (rv == CKR_OK && names.message.key_type == description->object->key_type)
+            rv = km_key_matches(&original, description->object, description->locator, &is_match);
+    }
+
+    return is_match ? CKR_ACTION_PROHIBITED : rv;
 }
 
 static bool is_supported(const Kml__Metadata *metadata)

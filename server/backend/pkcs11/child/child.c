@@ -122,6 +122,8 @@ static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
                    .oaep_hash = from->oaep_hash,
                    .wants_value_len = from->wants_value_len,
                    .has_unwrap_template = from->has_unwrap_template,
+                   .has_allowed_mechanisms = from->has_allowed_mechanisms,
+                   .gcm_iv = (int)from->gcm_iv,
                    .has_trusted = from->has_trusted,
                    .encrypts_private = from->encrypts_private,
                    .mac = (int)from->mac,

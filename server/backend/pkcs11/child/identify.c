@@ -106,7 +106,7 @@ static CK_RV wrap_value(const struct km_hsm_object *key, CK_MECHANISM mechanism,
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
     km_attrs_bytes(&attrs, CKA_VALUE, value, BLOCK_LEN);
 
-    CK_RV rv = f->C_CreateObject(key->session, attrs.list, attrs.n, &temporary);
+    CK_RV rv = km_library_create(&key->p11->library, key->session, attrs, &temporary);
     if (rv != CKR_OK)
         return rv;
 

@@ -54,16 +54,30 @@ static bool permits(const Kml__Metadata *metadata, enum km_key_disposition dispo
     return km_metadata_bool(metadata, use, false);
 }
 
+/* Returns the point at the end of an EC key's SubjectPublicKeyInfo, or nothing. */
+static ProtobufCBinaryData ec_point_of(const Kml__Metadata *metadata)
+{
+    const struct km_param_set *curve = km_metadata_param_set(metadata);
+    const Kml__Attr *info = km_metadata_find(metadata, CKA_PUBLIC_KEY_INFO);
+
+    if (metadata->key_type != CKK_EC || !curve || !info || info->value.len < curve->public_len)
+        return (ProtobufCBinaryData){0, NULL};
+    return (ProtobufCBinaryData){curve->public_len,
+                                 info->value.data + info->value.len - curve->public_len};
+}
+
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
                      enum km_key_disposition disposition, struct km_key_template_storage *text,
                      struct km_attrs *ret)
 {
+    ret->ec_point = ec_point_of(metadata);
     text->class = metadata->class_;
     text->key_type = hsm_key_type(metadata->key_type);
     km_attrs_ulong(ret, CKA_CLASS, &text->class);
     km_attrs_ulong(ret, CKA_KEY_TYPE, &text->key_type);
     km_attrs_bool(ret, CKA_TOKEN, is_token);
     if (is_token) {
+        ret->is_cloned = true;
         km_attrs_bytes(ret, CKA_ID, metadata->id.data, metadata->id.len);
         km_attrs_bytes(ret, CKA_LABEL, text->label,
                        km_native_label(conf->cluster, metadata->mark, text->label));
@@ -74,8 +88,7 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
     km_attrs_bool(ret, CKA_SENSITIVE, disposition != KM_DISPOSITION_READ);
     km_attrs_bool(ret, CKA_EXTRACTABLE,
                   disposition != KM_DISPOSITION_KEEP ||
-                      km_metadata_bool(metadata, CKA_EXTRACTABLE, false) ||
-                      (is_token && conf->quirks.clones_by_export));
+                      km_metadata_bool(metadata, CKA_EXTRACTABLE, false));
 
     for (const CK_ATTRIBUTE_TYPE *use = uses_of(text->key_type); *use != 0; use++)
         km_attrs_bool(ret, *use, permits(metadata, disposition, *use));
@@ -99,17 +112,15 @@ CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const str
 {
     const struct km_hsm_quirks *quirks = &p11->library.conf->quirks;
     CK_MECHANISM mechanism = {quirks->wrap_mechanism, NULL, 0};
+    struct km_wrapped_key key = {wrapped->data, wrapped->len,
+                                 km_metadata_ulong(metadata, CKA_VALUE_LEN, 0)};
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage text;
 
     km_key_template(p11->library.conf, metadata, false,
                     for_rewrap ? KM_DISPOSITION_WRAP : KM_DISPOSITION_KEEP, &text, &attrs);
-    text.len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
-    if (quirks->wants_value_len && text.len > 0)
-        km_attrs_ulong(&attrs, CKA_VALUE_LEN, &text.len);
-    return p11->library.f->C_UnwrapKey(session, &mechanism,
-                                       set->keys[km_record_kek(metadata, for_rewrap)],
-                                       wrapped->data, wrapped->len, attrs.list, attrs.n, ret);
+    return km_library_unwrap(&p11->library, session, &mechanism,
+                             set->keys[km_record_kek(metadata, for_rewrap)], key, attrs, ret);
 }
 
 /* --- deferred destruction --- */

@@ -287,8 +287,8 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
                     &attrs);
 
     km_p11_lock_objects(p11);
-    rv = p11->library.f->C_GenerateKeyPair(session, &mechanism, public_attrs.list, public_attrs.n,
-                                           attrs.list, attrs.n, &public, ret);
+    rv = km_library_generate_pair(&p11->library, session, &mechanism, public_attrs, attrs, &public,
+                                  ret);
     km_p11_unlock_objects(p11);
     if (rv != CKR_OK)
         return rv;
@@ -315,7 +315,7 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
 
     km_p11_lock_objects(p11);
-    rv = p11->library.f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
+    rv = km_library_generate(&p11->library, session, &mechanism, attrs, ret);
     km_p11_unlock_objects(p11);
     return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata, error) : rv;
 }
@@ -472,7 +472,7 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
                        secrets->attrs[i]->value.len);
 
     km_p11_lock_objects(p11);
-    CK_RV rv = p11->library.f->C_CreateObject(session, attrs.list, attrs.n, ret);
+    CK_RV rv = km_library_create(&p11->library, session, attrs, ret);
     km_p11_unlock_objects(p11);
     return rv;
 }
@@ -719,7 +719,7 @@ static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
     km_attrs_bool(&attrs, CKA_TOKEN, false);
     km_attrs_bool(&attrs, CKA_SENSITIVE, false);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
-    rv = p11->library.f->C_DeriveKey(session, mechanism, base->handle, attrs.list, attrs.n, &key);
+    rv = km_library_derive(&p11->library, session, mechanism, base->handle, attrs, &key);
     value = (CK_ATTRIBUTE){CKA_VALUE, ret->data, ret->len};
     if (rv == CKR_OK)
         rv = p11->library.f->C_GetAttributeValue(session, key, &value, 1);

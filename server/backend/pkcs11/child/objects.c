@@ -10,57 +10,23 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define FIND_STEP 256
 #define PAGE_OBJECTS 256
 #define PAGE_MS 500 /* a slow HSM returns shorter pages */
 
 /* --- reading --- */
 
-static int compare_handles(const void *a, const void *b)
-{
-    CK_OBJECT_HANDLE left = *(const CK_OBJECT_HANDLE *)a;
-    CK_OBJECT_HANDLE right = *(const CK_OBJECT_HANDLE *)b;
-
-    return (left > right) - (left < right);
-}
-
 CK_RV km_token_objects_find(struct km_p11 *p11, CK_SESSION_HANDLE session, struct km_attrs attrs,
                             CK_OBJECT_HANDLE **ret, size_t *ret_n)
 {
-    CK_FUNCTION_LIST *f = p11->library.f;
-    CK_ULONG n_found = 0;
-    size_t n = 0;
-
-    *ret = NULL;
-    *ret_n = 0;
-    km_attrs_bool(&attrs, CKA_TOKEN, true);
+    struct km_handles found;
 
     km_p11_lock_objects(p11);
-    CK_RV rv = f->C_FindObjectsInit(session, attrs.list, attrs.n);
+    CK_RV rv = km_object_find_all(&p11->library, session, attrs, &found);
     km_p11_unlock_objects(p11);
-    if (rv != CKR_OK)
-        return rv;
 
-    /* A library may return fewer handles than requested before it has reached the end. */
-    do {
-        CK_OBJECT_HANDLE *grown = realloc(*ret, (n + FIND_STEP) * sizeof(*grown));
-        if (!grown) {
-            rv = CKR_HOST_MEMORY;
-            break;
-        }
-
-        *ret = grown;
-        rv = f->C_FindObjects(session, grown + n, FIND_STEP, &n_found);
-        n += n_found;
-    } while (rv == CKR_OK && n_found > 0);
-
-    f->C_FindObjectsFinal(session);
-    if (rv != CKR_OK)
-        return rv;
-
-    qsort(*ret, n, sizeof(**ret), compare_handles);
-    *ret_n = n;
-    return CKR_OK;
+    *ret = found.list;
+    *ret_n = found.n;
+    return rv;
 }
 
 static CK_RV read_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE *attr)

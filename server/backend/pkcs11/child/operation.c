@@ -92,32 +92,49 @@ static bool is_pss_as_requested(struct km_p11 *p11, struct km_loaded_key *key,
     return km_rsa_use(&p11->crypto, key, mech, &verification, NULL, NULL) == CKR_OK;
 }
 
-/* Some HSMs choose the IV themselves, and write it over the given one. */
-static bool is_gcm_as_requested(const Kmw__CryptoRequest *use,
-                                const struct km_p11_mechanism *translated, size_t out_len)
+/* Prepares a GCM encryption for an HSM that chooses the IV. */
+static CK_RV begin_gcm(enum km_hsm_gcm_iv source, const Kmw__Mechanism *param, CK_GCM_PARAMS *gcm,
+                       struct km_error *error)
 {
-    const Kmw__Mechanism *param = use->mechanism;
+    if (source == KM_HSM_IV_CALLER)
+        return CKR_OK;
+    if (!param->generate_iv)
+        return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
+                          "CKM_AES_GCM: this HSM does not encrypt with a given IV; use a generated "
+                          "IV, or a key of the built-in back end");
 
-    return out_len == use->data.len + param->tag_bits / 8 &&
-           (param->generate_iv || memcmp(translated->iv, param->iv.data, param->iv.len) == 0);
+    memset(gcm->pIv, 0, gcm->ulIvLen);
+    if (source == KM_HSM_IV_APPENDED)
+        *gcm = (CK_GCM_PARAMS){NULL, 0, 0, gcm->pAAD, gcm->ulAADLen, gcm->ulTagBits};
+    return CKR_OK;
 }
 
-static CK_RV check_result(struct km_p11 *p11, struct km_loaded_key *key, const struct km_mech *mech,
-                          const Kmw__CryptoRequest *use, const struct km_p11_mechanism *translated,
-                          const ProtobufCBinaryData *result, struct km_error *error)
+/* Checks the result of a GCM encryption, after which the mechanism has `iv`. Leaves a generated IV
+ * at the end of `result`, from where the parent takes it. */
+static CK_RV finish_gcm(enum km_hsm_gcm_iv source, const Kmw__CryptoRequest *use, const uint8_t *iv,
+                        ProtobufCBinaryData *result, struct km_error *error)
 {
-    bool is_encrypt = use->operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
+    static const uint8_t zeros[KM_GCM_IV_MAX];
+    const Kmw__Mechanism *param = use->mechanism;
+    size_t len = use->data.len + param->tag_bits / 8;
+    size_t appended_len = source == KM_HSM_IV_APPENDED ? KM_HSM_IV_LEN : 0;
 
-    if (mech->scheme == KM_MS_PSS && !is_pss_as_requested(p11, key, mech, use, result))
-        return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                          "%s: the HSM ignores this salt length or mask generation function; use "
-                          "the hash's own length and MGF1 with the same hash",
-                          mech->name);
-    if (mech->scheme == KM_MS_GCM && is_encrypt &&
-        !is_gcm_as_requested(use, translated, result->len))
-        return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                          "%s: the HSM ignores the given IV or tag length", mech->name);
+    if (result->len != len + appended_len ||
+        (!param->generate_iv && memcmp(iv, param->iv.data, param->iv.len) != 0))
+        return km_fail_rv(
+            error, CKR_MECHANISM_PARAM_INVALID,
+            "CKM_AES_GCM: the HSM ignores the given IV or tag length; check gcm_iv in [hsm]");
+    if (!param->generate_iv || appended_len > 0)
+        return CKR_OK;
 
+    /* With a wrong setting, all encryptions would have the same IV, which breaks GCM. */
+    if (memcmp(iv, zeros, param->iv.len) == 0)
+        return km_fail_rv(
+            error, CKR_MECHANISM_PARAM_INVALID,
+            "CKM_AES_GCM: the HSM did not choose an IV; set gcm_iv = caller in [hsm]");
+
+    memcpy(result->data + len, iv, param->iv.len);
+    result->len += param->iv.len;
     return CKR_OK;
 }
 
@@ -125,6 +142,9 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
                    const Kmw__CryptoRequest *use, ProtobufCBinaryData *ret, struct km_error *error)
 {
     static const uint8_t nothing[1];
+    enum km_hsm_gcm_iv iv_source = p11->library.conf->quirks.gcm_iv;
+    bool is_gcm_encryption =
+        mech->scheme == KM_MS_GCM && use->operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
     uint8_t buffer[KM_RSA_MODULUS_MAX];
     uint8_t *out = NULL;
     CK_SESSION_HANDLE session;
@@ -135,6 +155,8 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
     CK_RV rv = km_p11_translate_mechanism(p11->library.conf, mech, use->mechanism, use->is_part,
                                           &translated, error);
 
+    if (rv == CKR_OK && is_gcm_encryption)
+        rv = begin_gcm(iv_source, use->mechanism, &translated.param.gcm, error);
     if (rv == CKR_OK)
         rv = make_input(p11, key, mech, use, buffer, &data, &len);
     if (rv != CKR_OK)
@@ -151,14 +173,14 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
     }
 
     ProtobufCBinaryData result = {out_len, out};
-    if (rv == CKR_OK)
-        rv = check_result(p11, key, mech, use, &translated, &result, error);
-
-    /* The parent takes the IV that the HSM has used from the end of the result. */
-    if (rv == CKR_OK && use->mechanism->generate_iv) {
-        memcpy(out + result.len, translated.iv, use->mechanism->iv.len);
-        result.len += use->mechanism->iv.len;
-    }
+    if (rv == CKR_OK && is_gcm_encryption)
+        rv = finish_gcm(iv_source, use, translated.iv, &result, error);
+    if (rv == CKR_OK && mech->scheme == KM_MS_PSS &&
+        !is_pss_as_requested(p11, key, mech, use, &result))
+        rv = km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
+                        "%s: the HSM ignores this salt length or mask generation function; use "
+                        "the hash's own length and MGF1 with the same hash",
+                        mech->name);
 
     if (rv == CKR_OK && out_len > 0)
         *ret = result;

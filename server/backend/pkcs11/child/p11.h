@@ -162,7 +162,6 @@ CK_ATTRIBUTE_TYPE km_key_test_use(const Kml__Metadata *metadata);
 struct km_key_template_storage {
     CK_ULONG class;
     CK_ULONG key_type;
-    CK_ULONG len;
     char label[KM_NATIVE_LABEL_SIZE];
 };
 

@@ -79,7 +79,7 @@ static CK_RV import_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const 
         km_attrs_bool(&attrs, CKA_WRAP, true);
         km_attrs_bool(&attrs, CKA_ENCRYPT, false);
         km_attrs_bool(&attrs, CKA_VERIFY, false);
-        rv = p11->library.f->C_CreateObject(session, attrs.list, attrs.n, &ret->handle);
+        rv = km_library_create(&p11->library, session, attrs, &ret->handle);
     }
 
     if (metadata)
@@ -127,7 +127,7 @@ static CK_RV generate_temporary(struct km_p11 *p11, CK_SESSION_HANDLE session, C
 
     describe_temporary(&attrs, true);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
-    return p11->library.f->C_GenerateKey(session, &generate, attrs.list, attrs.n, ret);
+    return km_library_generate(&p11->library, session, &generate, attrs, ret);
 }
 
 static void describe_test_key(struct km_attrs *attrs)
@@ -153,7 +153,7 @@ static CK_RV wrap_test_key(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJ
     km_attrs_bytes(&attrs, CKA_VALUE, value, len);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
 
-    CK_RV rv = p11->library.f->C_CreateObject(session, attrs.list, attrs.n, &key.handle);
+    CK_RV rv = km_library_create(&p11->library, session, attrs, &key.handle);
     if (rv == CKR_OK)
         rv = p11->library.f->C_WrapKey(session, &kwp, kek, key.handle, ret, &wrapped_len);
     release(p11, session, &key);
@@ -436,8 +436,9 @@ static CK_RV measure(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HA
         rv = f->C_WrapKey(session, &kwp, kek.handle, key, wrapped, &len);
     if (rv == CKR_OK)
         *ret = len - KM_SEMIBLOCK;
-    if (rv == CKR_OK && f->C_UnwrapKey(session, &kwp, kek.handle, wrapped, len, attrs.list, attrs.n,
-                                       &padded.handle) == CKR_OK)
+    if (rv == CKR_OK && km_library_unwrap(&p11->library, session, &kwp, kek.handle,
+                                          (struct km_wrapped_key){wrapped, len, *ret}, attrs,
+                                          &padded.handle) == CKR_OK)
         *ret -= count_padding(p11, key, padded.handle);
 
     release(p11, session, &padded);
@@ -459,28 +460,6 @@ static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
     return rv == CKR_OK && !km_p11_can_store(p11, metadata, error) ? error->rv : rv;
 }
 
-static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                            struct km_p11_mechanism *oaep, const struct km_loaded_key *wrapping_key,
-                            const ProtobufCBinaryData *wrapped, struct km_attrs *attrs,
-                            CK_OBJECT_HANDLE *ret)
-{
-    CK_FUNCTION_LIST *f = p11->library.f;
-    CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
-    CK_OBJECT_HANDLE temporary = KM_NO_OBJECT;
-    struct km_attrs temporary_attrs = {.n = 0};
-    CK_RV rv;
-
-    describe_temporary(&temporary_attrs, false);
-    rv = f->C_UnwrapKey(session, &oaep->mechanism, wrapping_key->handle, wrapped->data,
-                        wrapping_key->len, temporary_attrs.list, temporary_attrs.n, &temporary);
-    if (rv == CKR_OK)
-        rv = f->C_UnwrapKey(session, &kwp, temporary, wrapped->data + wrapping_key->len,
-                            wrapped->len - wrapping_key->len, attrs->list, attrs->n, ret);
-    if (temporary != KM_NO_OBJECT)
-        f->C_DestroyObject(session, temporary);
-    return rv;
-}
-
 /* The arguments of an application's C_UnwrapKey. */
 struct unwrapping {
     const struct km_mech *mech;
@@ -488,11 +467,48 @@ struct unwrapping {
     Kmh__Request *request;
 };
 
+/* Returns the length in bytes of a secret key as it follows from the wrapped key, else from the
+ * template. 0 if it is unknown. */
+static CK_ULONG expected_len(const struct unwrapping *u)
+{
+    bool is_aes = u->request->metadata->key_type == CKK_AES; /* needs no padding */
+
+    if (u->request->metadata->class_ != CKO_SECRET_KEY)
+        return 0;
+    if (u->mech->scheme == KM_MS_KW || (u->mech->scheme == KM_MS_KWP && is_aes))
+        return u->request->data.len - KM_SEMIBLOCK;
+    if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
+        return u->request->data.len - u->wrapping_key->len - KM_SEMIBLOCK;
+
+    return km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
+}
+
+static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                            struct km_p11_mechanism *oaep, const struct unwrapping *u,
+                            struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
+{
+    const ProtobufCBinaryData *both = &u->request->data;
+    struct km_wrapped_key head = {both->data, u->wrapping_key->len, u->request->param->bits / 8};
+    struct km_wrapped_key tail = {both->data + head.len, both->len - head.len, expected_len(u)};
+    CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
+    struct operand temporary = {KM_NO_OBJECT, NULL};
+    struct km_attrs temporary_attrs = {.n = 0};
+
+    describe_temporary(&temporary_attrs, false);
+    CK_RV rv = km_library_unwrap(&p11->library, session, &oaep->mechanism, u->wrapping_key->handle,
+                                 head, temporary_attrs, &temporary.handle);
+    if (rv == CKR_OK)
+        rv = km_library_unwrap(&p11->library, session, &kwp, temporary.handle, tail, *attrs, ret);
+
+    release(p11, session, &temporary);
+    return rv;
+}
+
 static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, enum km_key_disposition disposition,
                            CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
-    const ProtobufCBinaryData *wrapped = &u->request->data;
+    struct km_wrapped_key wrapped = {u->request->data.data, u->request->data.len, expected_len(u)};
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
     struct km_p11_mechanism translated;
@@ -507,9 +523,9 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
 
     km_p11_lock_objects(p11);
     rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
-             ? unwrap_rsa_aes(p11, session, &translated, u->wrapping_key, wrapped, &attrs, ret)
-             : p11->library.f->C_UnwrapKey(session, &translated.mechanism, u->wrapping_key->handle,
-                                           wrapped->data, wrapped->len, attrs.list, attrs.n, ret);
+             ? unwrap_rsa_aes(p11, session, &translated, u, &attrs, ret)
+             : km_library_unwrap(&p11->library, session, &translated.mechanism,
+                                 u->wrapping_key->handle, wrapped, attrs, ret);
     km_p11_unlock_objects(p11);
 
     return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11) ? CKR_WRAPPED_KEY_INVALID
@@ -532,24 +548,15 @@ static CK_ULONG measure_copy(struct km_p11 *p11, CK_SESSION_HANDLE session,
 }
 
 /* Returns the length in bytes of a native secret key: as the HSM reports it, else as measured, else
- * as it follows from the wrapped key, else from the template. 0 if it is unknown. */
+ * as expected. 0 if it is unknown. */
 static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, CK_OBJECT_HANDLE key)
 {
-    bool is_aes = u->request->metadata->key_type == CKK_AES; /* needs no padding */
     CK_ULONG len = reported_len(p11, session, key);
 
     if (len == 0)
         len = measure_copy(p11, session, u);
-    if (len > 0)
-        return len;
-
-    if (u->mech->scheme == KM_MS_KW || (u->mech->scheme == KM_MS_KWP && is_aes))
-        return u->request->data.len - KM_SEMIBLOCK;
-    if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
-        return u->request->data.len - u->wrapping_key->len - KM_SEMIBLOCK;
-
-    return km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
+    return len > 0 ? len : expected_len(u);
 }
 
 static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,

@@ -219,17 +219,21 @@ static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech 
     return km_supervisor_mechanism_info(of(backend)->supervisor, mech->type, ret);
 }
 
-/* Moves a generated IV from the end of `output` to `iv`. */
-static enum km_backend_result take_iv(ProtobufCBinaryData *output, ProtobufCBinaryData iv,
+/* Moves a generated IV from the end of `output` to the request's mechanism. */
+static enum km_backend_result take_iv(ProtobufCBinaryData *output, const Kmw__CryptoRequest *use,
                                       struct km_error *error)
 {
-    if (output->len < iv.len) {
+    ProtobufCBinaryData *iv = &use->mechanism->iv;
+    size_t len = use->data.len + use->mechanism->tag_bits / 8;
+
+    if (output->len != len + iv->len && output->len != len + KM_HSM_IV_LEN) {
         km_fail_rv(error, CKR_DEVICE_ERROR, "the HSM process returned no IV");
         return KM_BE_UNAVAILABLE;
     }
 
-    output->len -= iv.len;
-    memcpy(iv.data, output->data + output->len, iv.len);
+    iv->len = output->len - len;
+    memcpy(iv->data, output->data + len, iv->len);
+    output->len = len;
     return KM_BE_OK;
 }
 
@@ -255,7 +259,7 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
 
     error->rv = reply ? reply->rv : CKR_DEVICE_ERROR;
     if (result == KM_BE_OK && use->mechanism->generate_iv)
-        result = take_iv(&reply->data, use->mechanism->iv, error);
+        result = take_iv(&reply->data, use, error);
     if (result == KM_BE_OK) {
         *ret = reply->data.data;
         *ret_len = reply->data.len;

@@ -34,6 +34,11 @@ bool km_supervisor_is_generating_slowly(const struct km_supervisor *supervisor)
     return oldest && km_now_ms() - oldest->start_ms >= SLOW_MS;
 }
 
+bool km_supervisor_has_backlog(const struct km_supervisor *supervisor)
+{
+    return supervisor->slow_reply_ms > 0 && km_now_ms() - supervisor->slow_reply_ms < REQUEST_MS;
+}
+
 static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state, const char *reason)
 {
     enum km_hsm_state old;
@@ -238,15 +243,29 @@ static bool mark_busy(struct km_supervisor *supervisor)
     return is_busy;
 }
 
+/* True if the late health check may be waiting behind requests, in an HSM that runs one call at a
+ * time. The first of them gets its ordinary timeout to show that the HSM works. */
+static bool is_queued(struct km_supervisor *supervisor, int64_t sent_ms)
+{
+    pthread_mutex_lock(&supervisor->lock);
+    bool is_working = km_supervisor_has_backlog(supervisor) ||
+                      (supervisor->n_busy > 0 && km_now_ms() - sent_ms < REQUEST_MS);
+    bool has_failed = supervisor->failure.reason[0] != '\0' || is_child_stopped(supervisor);
+    pthread_mutex_unlock(&supervisor->lock);
+
+    return is_working && !has_failed;
+}
+
 /* A busy HSM gets no new calls, so the wait ends with the running generations or their timeouts. */
 static enum km_err await_late_status(struct km_supervisor *supervisor, Kmh__Reply **ret)
 {
+    int64_t sent_ms = km_now_ms() - SLOW_MS;
     unsigned unexplained_ms = SLOW_MS;
     enum km_err err = KM_ERR_TIMEOUT;
 
     for (; err == KM_ERR_TIMEOUT && unexplained_ms < SLOW_MS + HUNG_MS;
          unexplained_ms += SLICE_MS) {
-        if (mark_busy(supervisor))
+        if (mark_busy(supervisor) || is_queued(supervisor, sent_ms))
             unexplained_ms = 0;
         else if (unexplained_ms >= SLOW_MS)
             set_state(supervisor, KM_HSM_UNAVAILABLE, "the health check timed out");
@@ -257,7 +276,8 @@ static enum km_err await_late_status(struct km_supervisor *supervisor, Kmh__Repl
     return err;
 }
 
-/* Runs a health check. A late reply makes the HSM unavailable at once, but is still awaited. */
+/* Runs a health check. A reply that is late without a reason makes the HSM unavailable at once, but
+ * is still awaited. */
 static bool check_health(struct km_supervisor *supervisor, struct km_error *error)
 {
     Kmh__Request request = KMH__REQUEST__INIT;

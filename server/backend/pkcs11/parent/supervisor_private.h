@@ -15,7 +15,7 @@
 
 /* Requests to a process that has ended may still hold their channels when the next one starts. */
 #define BUSY_MAX (2 * KM_HSM_SESSIONS_MAX)
-/* A slower health check makes the HSM unavailable. With PROBE_MS, that takes less than a second. */
+/* A slower health check makes the HSM unavailable, unless other requests explain the delay. */
 #define SLOW_MS 700
 #define REQUEST_MS 2000 /* the timeout of an ordinary request */
 #define SLICE_MS 250    /* a waiting request checks the HSM's state at this interval */
@@ -61,6 +61,7 @@ struct km_supervisor {
     TAILQ_HEAD(, running_generation) generating; /* the oldest first */
     int64_t unblocked_ms;                        /* when a slow key generation last ended */
     int64_t importing_ms;                        /* when a slow import was last seen to run */
+    int64_t slow_reply_ms;                       /* when a slow request last succeeded, or 0 */
     struct abandoned_request abandoned[KM_HSM_SESSIONS_MAX];
     size_t n_abandoned;
     Kmh__Request *deferred[DEFERRED_MAX]; /* removals of keys that found the HSM busy */
@@ -76,6 +77,10 @@ struct km_supervisor {
 
 /* True if a key generation has been running for SLOW_MS. Requires the lock. */
 bool km_supervisor_is_generating_slowly(const struct km_supervisor *supervisor);
+
+/* True if a request that took longer than SLICE_MS has succeeded in the last REQUEST_MS. The HSM
+ * then works, and other calls may be waiting in its queue. Requires the lock. */
+bool km_supervisor_has_backlog(const struct km_supervisor *supervisor);
 
 /* Waits up to `timeout_ms` for a reply, which the caller releases. Errors: as km_ipc_receive. */
 enum km_err km_supervisor_receive(struct km_ipc_channel *channel, unsigned timeout_ms,

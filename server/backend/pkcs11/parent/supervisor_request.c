@@ -3,7 +3,7 @@
  * Sends requests to the child process, each on a channel of its own. A late reply means that the
  * library hangs, unless the generation or import of a key explains it. In that case the request
  * fails early, so that the client can try another server, and the reply is discarded when it
- * arrives. Any thread.
+ * arrives. While other slow requests succeed, a request waits for its turn. Any thread.
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
@@ -176,6 +176,7 @@ static bool take_abandoned(struct km_supervisor *supervisor, struct km_ipc_chann
         struct pollfd readable = {.fd = request->channel.fd, .events = POLLIN};
         int64_t free_since_ms = MAX(supervisor->unblocked_ms, supervisor->importing_ms);
         bool is_overdue = !km_supervisor_is_generating_slowly(supervisor) &&
+                          !km_supervisor_has_backlog(supervisor) &&
                           km_now_ms() > MAX(request->since_ms, free_since_ms) + request->timeout_ms;
 
         is_taken = poll(&readable, 1, 0) > 0 || is_overdue;
@@ -304,9 +305,10 @@ static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_chan
     enum km_err err = km_supervisor_exchange(channel, request, SLICE_MS, ret);
 
     for (unsigned waited_ms = SLICE_MS; err == KM_ERR_TIMEOUT; waited_ms += SLICE_MS) {
+        pthread_mutex_lock(&supervisor->lock);
+        bool is_queued = km_supervisor_has_backlog(supervisor) && waited_ms < LONG_REQUEST_MS;
         bool is_late = waited_ms >= timeout_ms;
 
-        pthread_mutex_lock(&supervisor->lock);
         if (is_import(request))
             supervisor->importing_ms = km_now_ms();
         bool is_blocked = supervisor->status.is_busy ||
@@ -316,9 +318,15 @@ static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_chan
 
         if (is_interrupted || (is_blocked && request->op != KMH__REQUEST__OP__GENERATE))
             return KM_ERR_BUSY;
-        if (is_late)
+        if (is_late && !is_queued)
             break;
         err = km_supervisor_receive(channel, SLICE_MS, ret);
+    }
+
+    if (err == KM_OK && (*ret)->result == KM_BE_OK && km_now_ms() - start_ms > SLICE_MS) {
+        pthread_mutex_lock(&supervisor->lock);
+        supervisor->slow_reply_ms = km_now_ms();
+        pthread_mutex_unlock(&supervisor->lock);
     }
 
     return err;

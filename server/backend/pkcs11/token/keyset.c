@@ -15,7 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define KEY_LEN 32
+#define REREAD_MAX 32 /* labels of known keys outside the key sets that one scan reads again */
 #define MAC_RSA_BITS 2048
 #define SIGNATURE_MAX 512
 
@@ -48,11 +48,6 @@ static const struct {
     [KM_HSM_MAC_RSA] = {CKO_PRIVATE_KEY, CKK_RSA, CKM_RSA_PKCS_KEY_PAIR_GEN, CKM_RSA_PKCS, false},
 };
 
-static int id_of(const struct km_hsm_conf *conf, char *ret, size_t size)
-{
-    return snprintf(ret, size, "keymoot:%s", conf->cluster);
-}
-
 void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
                         bool can_leave, struct km_keyset_template_storage *text,
                         struct km_attrs *ret)
@@ -62,6 +57,10 @@ void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role
     int len = snprintf(text->label, sizeof(text->label), "keymoot %s %u %s", conf->cluster, number,
                        roles[role].name);
 
+    /* Some HSMs refuse a second key with the same id, and NSS replaces the first one. */
+    int id_len = snprintf(text->id, sizeof(text->id), "keymoot:%s:%u:%s", conf->cluster, number,
+                          roles[role].name);
+
     text->class = is_kek ? CKO_SECRET_KEY : macs[conf->quirks.mac].class;
     text->key_type = is_kek ? CKK_AES : macs[conf->quirks.mac].type;
     text->unwrap_class = roles[role].unwraps;
@@ -69,7 +68,7 @@ void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role
     km_attrs_ulong(ret, CKA_CLASS, &text->class);
     km_attrs_ulong(ret, CKA_KEY_TYPE, &text->key_type);
     km_attrs_bytes(ret, CKA_LABEL, text->label, (size_t)len);
-    km_attrs_bytes(ret, CKA_ID, text->id, (size_t)id_of(conf, text->id, sizeof(text->id)));
+    km_attrs_bytes(ret, CKA_ID, text->id, (size_t)id_len);
     km_attrs_bool(ret, CKA_TOKEN, true);
     km_attrs_bool(ret, CKA_PRIVATE, true);
     km_attrs_bool(ret, CKA_SENSITIVE, true);
@@ -85,9 +84,8 @@ void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role
     km_attrs_bool(ret, CKA_DECRYPT, false);
     km_attrs_bool(ret, CKA_DERIVE, false);
     km_attrs_bytes(ret, CKA_ALLOWED_MECHANISMS, &text->mechanism, sizeof(text->mechanism));
-    if (conf->quirks.has_trusted)
-        km_attrs_bool(ret, CKA_WRAP_WITH_TRUSTED, true);
-    if (!is_kek || !conf->quirks.has_unwrap_template)
+    km_attrs_bool(ret, CKA_WRAP_WITH_TRUSTED, true);
+    if (!is_kek)
         return;
 
     km_attrs_ulong(&unwrap, CKA_CLASS, &text->unwrap_class);
@@ -130,38 +128,58 @@ static bool parse_label(const struct km_hsm_conf *conf, const char *label,
     return false;
 }
 
-static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session,
+/* Adds the object to `sets` if it has the label of a key set's key. */
+static CK_RV add_key(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE handle,
+                     struct km_keysets *sets)
+{
+    char label[160] = "";
+    CK_ATTRIBUTE attr = {CKA_LABEL, label, sizeof(label) - 1};
+    struct km_keyset_key key = {.handle = handle};
+
+    /* Ignoring any other error would hide a key, and a ceremony would then create it twice. */
+    CK_RV rv = library->f->C_GetAttributeValue(session, handle, &attr, 1);
+    if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_BUFFER_TOO_SMALL ||
+        rv == CKR_ATTRIBUTE_TYPE_INVALID)
+        return CKR_OK;
+
+    if (rv == CKR_OK && sets->n_keys < KM_KEYSET_KEYS_MAX &&
+        parse_label(library->conf, label, &key))
+        sets->keys[sets->n_keys++] = key;
+    return rv;
+}
+
+/* PKCS#11 cannot search for a prefix, so this reads labels. A token may have thousands of other
+ * keys. With `is_repeated`, only some of the known ones are read again, in turn, which is needed
+ * because an HSM may reuse a handle. */
+static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, bool is_repeated,
                        struct km_keysets *ret)
 {
-    CK_OBJECT_HANDLE found[KM_KEYSET_KEYS_MAX];
     CK_OBJECT_CLASS class = macs[library->conf->quirks.mac].class;
     struct km_attrs attrs = {.n = 0};
-    CK_ULONG n = 0;
-    char id[96];
+    struct km_handles found;
+    size_t n_others = 0;
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
-    km_attrs_bytes(&attrs, CKA_ID, id, (size_t)id_of(library->conf, id, sizeof(id)));
+    CK_RV rv = km_object_find_all(library, session, attrs, &found);
+    size_t turn = library->n_scans++ % (found.n / REREAD_MAX + 1);
 
-    CK_RV rv = km_object_find(library, session, attrs.list, attrs.n, found, KM_KEYSET_KEYS_MAX, &n);
-    if (rv != CKR_OK)
-        return rv;
+    for (size_t i = 0; i < found.n && rv == CKR_OK; i++) {
+        bool is_known = is_repeated && km_handles_contain(&library->other_keys, found.list[i]);
+        size_t n_keys = ret->n_keys;
 
-    for (CK_ULONG i = 0; i < n; i++) {
-        char label[160] = "";
-        CK_ATTRIBUTE attr = {CKA_LABEL, label, sizeof(label) - 1};
-        struct km_keyset_key key = {.handle = found[i]};
-
-        /* Ignoring any other error would hide a key, and a ceremony would then create it twice. */
-        rv = library->f->C_GetAttributeValue(session, found[i], &attr, 1);
-        if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_BUFFER_TOO_SMALL)
-            continue;
-        if (rv != CKR_OK)
-            return rv;
-
-        if (parse_label(library->conf, label, &key))
-            ret->keys[ret->n_keys++] = key;
+        if (!is_known || i / REREAD_MAX == turn)
+            rv = add_key(library, session, found.list[i], ret);
+        if (ret->n_keys == n_keys)
+            found.list[n_others++] = found.list[i];
     }
 
+    if (rv != CKR_OK) {
+        free(found.list);
+        return rv;
+    }
+
+    free(library->other_keys.list);
+    library->other_keys = (struct km_handles){found.list, n_others};
     return CKR_OK;
 }
 
@@ -239,7 +257,7 @@ CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previ
     if (rv != CKR_OK)
         return rv;
 
-    rv = find_keys(library, session, ret);
+    rv = find_keys(library, session, previous != NULL, ret);
     km_library_session_release(library, session, rv);
 
     qsort(ret->keys, ret->n_keys, sizeof(ret->keys[0]), compare_keys);
@@ -308,8 +326,7 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
 
     km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
     km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
-    rv = library->f->C_GenerateKeyPair(session, mechanism, public_attrs.list, public_attrs.n,
-                                       attrs->list, attrs->n, &public, ret);
+    rv = km_library_generate_pair(library, session, mechanism, public_attrs, *attrs, &public, ret);
     if (rv == CKR_OK)
         library->f->C_DestroyObject(session, public);
     return rv;
@@ -318,12 +335,12 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
 static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session,
                       enum km_keyset_role role, unsigned number, CK_OBJECT_HANDLE *ret)
 {
-    static const CK_ULONG len = KEY_LEN;
+    static const CK_ULONG len = KM_KEYSET_KEY_LEN;
     const struct km_hsm_quirks *quirks = &library->conf->quirks;
     int mac = quirks->mac;
     CK_MECHANISM mechanism = {role == KM_KR_MAC ? macs[mac].generator : CKM_AES_KEY_GEN, NULL, 0};
-    bool can_leave = quirks->mode == KM_HSM_WRAP || quirks->clones_by_export;
-    struct km_attrs attrs = {.n = 0};
+    bool can_leave = quirks->mode == KM_HSM_WRAP;
+    struct km_attrs attrs = {.is_cloned = quirks->mode == KM_HSM_NATIVE};
     struct km_keyset_template_storage text;
 
     km_keyset_template(library->conf, role, number, can_leave, &text, &attrs);
@@ -331,7 +348,7 @@ static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session,
         return make_pair(library, session, &mechanism, &attrs, ret);
     if (role != KM_KR_MAC || macs[mac].has_len)
         km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
-    return library->f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
+    return km_library_generate(library, session, &mechanism, attrs, ret);
 }
 
 CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *sets, unsigned number)

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key sets in an HSM: token objects with the CKA_ID "keymoot:CLUSTER" and a label that contains
- * the set's number and the key's role. The table `roles` in keyset.c defines what each role may
- * do, for generated keys and for keys imported from another HSM.
+ * Key sets in an HSM: token objects whose label and CKA_ID each contain the cluster's name, the
+ * set's number and the key's role. The table `roles` in keyset.c defines what each role may do,
+ * for generated keys and for keys imported from another HSM.
  *
  * A twin is a copy of a KEK whose unwrap template lets keys be wrapped again. It is created by a
  * rotation, and is needed to move records to the new set.
@@ -10,9 +10,10 @@
 #ifndef KM_BACKEND_PKCS11_TOKEN_KEYSET_H
 #define KM_BACKEND_PKCS11_TOKEN_KEYSET_H
 
-#include "server/backend/pkcs11/token/library.h"
+#include "server/backend/pkcs11/token/template.h"
 #include "server/object/hsm_seal_format.h"
 
+#define KM_KEYSET_KEY_LEN 32 /* bytes */
 #define KM_KEYSET_KEYS_MAX (KM_KEYSETS_MAX * KM_KR_COUNT)
 
 /* One token object that belongs to a key set. */
@@ -73,7 +74,7 @@ CK_MECHANISM km_keyset_oaep(CK_RSA_PKCS_OAEP_PARAMS *param, CK_MECHANISM_TYPE ha
 /* Storage for the values of a template. */
 struct km_keyset_template_storage {
     char label[160];
-    char id[96];
+    char id[160];
     CK_ATTRIBUTE unwrap[4];
     CK_MECHANISM_TYPE mechanism;
     CK_ULONG class;
@@ -82,7 +83,7 @@ struct km_keyset_template_storage {
     CK_ULONG unwrap_class;
 };
 
-/* Appends the attributes of a key of `role` to `ret`, for C_GenerateKey and C_UnwrapKey. With
+/* Appends the attributes of a key of `role` to `ret`, for the calls of template.h. With
  * `can_leave`, the key can be wrapped for another HSM. The template points into `text`. */
 void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
                         bool can_leave, struct km_keyset_template_storage *text,

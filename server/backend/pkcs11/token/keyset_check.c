@@ -46,9 +46,8 @@ static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE sess
     km_attrs_bool(&private_attrs, CKA_SENSITIVE, true);
     km_attrs_bool(&private_attrs, CKA_UNWRAP, true);
 
-    CK_RV rv =
-        library->f->C_GenerateKeyPair(session, &generate, public_attrs.list, public_attrs.n,
-                                      private_attrs.list, private_attrs.n, &public, &private);
+    CK_RV rv = km_library_generate_pair(library, session, &generate, public_attrs, private_attrs,
+                                        &public, &private);
     if (rv != CKR_OK)
         return rv;
 
@@ -56,8 +55,8 @@ static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE sess
     if (rv == CKR_OK)
         rv = library->f->C_Encrypt(session, reference, REFERENCE_LEN, wrapped, &len);
     if (rv == CKR_OK)
-        rv = library->f->C_UnwrapKey(session, &oaep, private, wrapped, len, attrs->list, attrs->n,
-                                     ret);
+        rv = km_library_unwrap(library, session, &oaep, private,
+                               (struct km_wrapped_key){wrapped, len, REFERENCE_LEN}, *attrs, ret);
 
     library->f->C_DestroyObject(session, public);
     library->f->C_DestroyObject(session, private);
@@ -89,7 +88,7 @@ CK_RV km_keyset_prepare_checks(struct km_library *library)
 
     struct km_attrs with_value = attrs;
     km_attrs_bytes(&with_value, CKA_VALUE, reference, REFERENCE_LEN);
-    rv = library->f->C_CreateObject(session, with_value.list, with_value.n, &key);
+    rv = km_library_create(library, session, with_value, &key);
     if (rv != CKR_OK && km_fault_of(rv) != KM_FAULT_UNAVAILABLE)
         rv = unwrap_reference(library, session, &attrs, &key);
     if (rv == CKR_OK)

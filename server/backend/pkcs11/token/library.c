@@ -16,6 +16,7 @@
 #define SLOTS_MAX 256
 #define FIND_ATTEMPTS 3
 #define READ_ATTEMPTS 10
+#define FIND_STEP 256
 
 static const struct timespec retry_pause = {.tv_nsec = 20 * 1000000L};
 
@@ -130,6 +131,7 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *fu
     ret->conf = conf;
     ret->f = functions;
     pthread_mutex_init(&ret->lock, NULL);
+    pthread_rwlock_init(&ret->search_lock, NULL);
 
     enum km_err err = initialize(ret, error);
     return err ? err : km_library_check_token(&ret->token, error);
@@ -143,7 +145,9 @@ void km_library_close(struct km_library *library)
     if (library->is_initialized)
         library->f->C_Finalize(NULL);
 
+    free(library->other_keys.list);
     pthread_mutex_destroy(&library->lock);
+    pthread_rwlock_destroy(&library->search_lock);
     memset(library, 0, sizeof(*library));
 }
 
@@ -152,15 +156,30 @@ bool km_library_is_softhsm(const struct km_library *library)
     return is_text(library->token.model, sizeof(library->token.model), "SoftHSM v2");
 }
 
+bool km_library_is_nss(const struct km_library *library)
+{
+    return is_text(library->token.model, sizeof(library->token.model), "NSS 3");
+}
+
 CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret)
 {
-    for (int attempt = 1;; attempt++) {
-        CK_RV rv = library->f->C_GetTokenInfo(library->slot, ret);
-        if (rv == CKR_OK || !km_library_is_softhsm(library) || attempt == READ_ATTEMPTS)
-            return rv;
+    if (!km_library_is_softhsm(library))
+        return library->f->C_GetTokenInfo(library->slot, ret);
 
-        nanosleep(&retry_pause, NULL);
+    /* A health check must not wait for a long search. */
+    if (pthread_rwlock_tryrdlock(&library->search_lock) != 0) {
+        *ret = library->token;
+        return CKR_OK;
     }
+
+    CK_RV rv = library->f->C_GetTokenInfo(library->slot, ret);
+    for (int attempt = 1; rv != CKR_OK && attempt < READ_ATTEMPTS; attempt++) {
+        nanosleep(&retry_pause, NULL);
+        rv = library->f->C_GetTokenInfo(library->slot, ret);
+    }
+
+    pthread_rwlock_unlock(&library->search_lock);
+    return rv;
 }
 
 enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *error)
@@ -277,10 +296,24 @@ void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE 
 
 /* --- objects --- */
 
+/* If SoftHSMv2 begins a search between a failed C_GetTokenInfo and the next successful one, it
+ * never finds a new object again. Searches therefore wait for km_library_read_token. */
+static CK_RV begin_search(struct km_library *library, CK_SESSION_HANDLE session,
+                          CK_ATTRIBUTE *attrs, CK_ULONG n)
+{
+    if (!km_library_is_softhsm(library))
+        return library->f->C_FindObjectsInit(session, attrs, n);
+
+    pthread_rwlock_wrlock(&library->search_lock);
+    CK_RV rv = library->f->C_FindObjectsInit(session, attrs, n);
+    pthread_rwlock_unlock(&library->search_lock);
+    return rv;
+}
+
 CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs,
                      CK_ULONG n, CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n)
 {
-    CK_RV rv = library->f->C_FindObjectsInit(session, attrs, n);
+    CK_RV rv = begin_search(library, session, attrs, n);
 
     *ret_n = 0;
     if (rv != CKR_OK)
@@ -289,6 +322,55 @@ CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_A
     rv = library->f->C_FindObjects(session, ret, max, ret_n);
     CK_RV last = library->f->C_FindObjectsFinal(session);
     return rv != CKR_OK ? rv : last;
+}
+
+static int compare_handles(const void *a, const void *b)
+{
+    CK_OBJECT_HANDLE left = *(const CK_OBJECT_HANDLE *)a;
+    CK_OBJECT_HANDLE right = *(const CK_OBJECT_HANDLE *)b;
+
+    return (left > right) - (left < right);
+}
+
+CK_RV km_object_find_all(struct km_library *library, CK_SESSION_HANDLE session,
+                         struct km_attrs attrs, struct km_handles *ret)
+{
+    CK_ULONG n_found = 0;
+    size_t n = 0;
+
+    *ret = (struct km_handles){NULL, 0};
+    km_attrs_bool(&attrs, CKA_TOKEN, true);
+
+    CK_RV rv = begin_search(library, session, attrs.list, attrs.n);
+    if (rv != CKR_OK)
+        return rv;
+
+    /* A library may return fewer handles than requested before it has reached the end. */
+    do {
+        CK_OBJECT_HANDLE *grown = realloc(ret->list, (n + FIND_STEP) * sizeof(*grown));
+        if (!grown) {
+            rv = CKR_HOST_MEMORY;
+            break;
+        }
+
+        ret->list = grown;
+        rv = library->f->C_FindObjects(session, grown + n, FIND_STEP, &n_found);
+        n += n_found;
+    } while (rv == CKR_OK && n_found > 0);
+
+    CK_RV last = library->f->C_FindObjectsFinal(session);
+    if (rv != CKR_OK)
+        return rv;
+
+    qsort(ret->list, n, sizeof(*ret->list), compare_handles);
+    ret->n = n;
+    return last;
+}
+
+bool km_handles_contain(const struct km_handles *handles, CK_OBJECT_HANDLE handle)
+{
+    return handles->n > 0 &&
+           bsearch(&handle, handles->list, handles->n, sizeof(handle), compare_handles);
 }
 
 CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object)

@@ -47,14 +47,23 @@ struct km_session_pool {
     size_t n_idle;
 };
 
+/* Object handles in ascending order. */
+struct km_handles {
+    CK_OBJECT_HANDLE *list;
+    size_t n;
+};
+
 struct km_library {
     const struct km_hsm_conf *conf;
     CK_FUNCTION_LIST *f;
     CK_SLOT_ID slot;
     CK_TOKEN_INFO token;
     CK_OBJECT_HANDLE reference_key; /* see keyset_check.c; KM_NO_OBJECT until it is needed */
+    struct km_handles other_keys;   /* token keys that km_keysets_find saw outside the key sets */
+    size_t n_scans;                 /* calls of km_keysets_find */
     bool is_initialized;
-    pthread_mutex_t lock; /* protects both pools */
+    pthread_rwlock_t search_lock; /* SoftHSMv2 only; see begin_search */
+    pthread_mutex_t lock;         /* protects both pools */
     struct km_session_pool sessions;
     struct km_session_pool operation_sessions;
 };
@@ -71,8 +80,12 @@ void km_library_close(struct km_library *library);
 /* True if the open token belongs to SoftHSMv2, whichever preset is configured. */
 bool km_library_is_softhsm(const struct km_library *library);
 
+/* True if the open token is NSS's software token. */
+bool km_library_is_nss(const struct km_library *library);
+
 /* Calls C_GetTokenInfo. It repeats the call for up to 0.2 s if SoftHSMv2 fails, because that token
- * is unreadable for a moment whenever another process logs in. Returns the last call's result. */
+ * is unreadable for a moment whenever another process logs in. During a search in SoftHSMv2, it
+ * returns the information from km_library_open instead. Errors: the last call's. */
 CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret);
 
 /* Checks that the token's flags (PKCS#11 v3.2 3.2) allow its use. Errors: KM_ERR_IO. */
@@ -109,6 +122,8 @@ CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object);
 struct km_attrs {
     CK_ATTRIBUTE list[KM_TEMPLATE_MAX];
     CK_ULONG n;
+    bool is_cloned; /* a native key, which the vendor's tools must be able to copy to other HSMs */
+    ProtobufCBinaryData ec_point; /* of an EC private key, without DER encoding; empty if unknown */
 };
 
 /* Appends a byte string. `value` is borrowed. */
@@ -119,5 +134,13 @@ void km_attrs_bool(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, bool value);
 
 /* Appends a CK_ULONG. `value` is borrowed. */
 void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const CK_ULONG *value);
+
+/* Finds all token objects that match the template. The caller frees ret->list, also on failure.
+ * Errors: CKR_HOST_MEMORY, the HSM's. */
+CK_RV km_object_find_all(struct km_library *library, CK_SESSION_HANDLE session,
+                         struct km_attrs attrs, struct km_handles *ret);
+
+/* True if `handles` contains `handle`. */
+bool km_handles_contain(const struct km_handles *handles, CK_OBJECT_HANDLE handle);
 
 #endif

@@ -1,0 +1,89 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Every template of a new object passes through apply_quirks, so that no caller can overlook a
+ * quirk. No state; any thread.
+ */
+#include "server/backend/pkcs11/token/template.h"
+
+#define NSS_PUBLIC_VALUE 0xD5A0DB00UL /* CKA_NSS_DB */
+
+static void omit(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type)
+{
+    CK_ULONG n = 0;
+
+    for (CK_ULONG i = 0; i < attrs->n; i++)
+        if (attrs->list[i].type != type)
+            attrs->list[n++] = attrs->list[i];
+    attrs->n = n;
+}
+
+/* `wrapped` is NULL unless the template is for C_UnwrapKey. */
+static void apply_quirks(const struct km_library *library, const struct km_wrapped_key *wrapped,
+                         struct km_attrs *attrs)
+{
+    const struct km_hsm_quirks *quirks = &library->conf->quirks;
+
+    if (!quirks->has_trusted)
+        omit(attrs, CKA_WRAP_WITH_TRUSTED);
+    if (!quirks->has_unwrap_template)
+        omit(attrs, CKA_UNWRAP_TEMPLATE);
+
+    /* Restricting a KEK's mechanisms protects nothing if it can unwrap keys as readable ones. */
+    if (!quirks->has_allowed_mechanisms || !quirks->has_unwrap_template)
+        omit(attrs, CKA_ALLOWED_MECHANISMS);
+
+    if (attrs->is_cloned && quirks->clones_by_export) {
+        omit(attrs, CKA_EXTRACTABLE);
+        km_attrs_bool(attrs, CKA_EXTRACTABLE, true);
+    }
+
+    if (wrapped && wrapped->value_len > 0 && quirks->wants_value_len)
+        km_attrs_ulong(attrs, CKA_VALUE_LEN, &wrapped->value_len);
+
+    /* NSS does not unwrap an EC key without its public point. A dummy value would end up in the key
+     * when NSS wraps it again. */
+    if (attrs->ec_point.len > 0 && km_library_is_nss(library))
+        km_attrs_bytes(attrs, NSS_PUBLIC_VALUE, attrs->ec_point.data, attrs->ec_point.len);
+}
+
+CK_RV km_library_create(struct km_library *library, CK_SESSION_HANDLE session,
+                        struct km_attrs attrs, CK_OBJECT_HANDLE *ret)
+{
+    apply_quirks(library, NULL, &attrs);
+    return library->f->C_CreateObject(session, attrs.list, attrs.n, ret);
+}
+
+CK_RV km_library_generate(struct km_library *library, CK_SESSION_HANDLE session,
+                          CK_MECHANISM *mechanism, struct km_attrs attrs, CK_OBJECT_HANDLE *ret)
+{
+    apply_quirks(library, NULL, &attrs);
+    return library->f->C_GenerateKey(session, mechanism, attrs.list, attrs.n, ret);
+}
+
+CK_RV km_library_generate_pair(struct km_library *library, CK_SESSION_HANDLE session,
+                               CK_MECHANISM *mechanism, struct km_attrs public,
+                               struct km_attrs private, CK_OBJECT_HANDLE *ret_public,
+                               CK_OBJECT_HANDLE *ret_private)
+{
+    apply_quirks(library, NULL, &public);
+    apply_quirks(library, NULL, &private);
+    return library->f->C_GenerateKeyPair(session, mechanism, public.list, public.n, private.list,
+                                         private.n, ret_public, ret_private);
+}
+
+CK_RV km_library_derive(struct km_library *library, CK_SESSION_HANDLE session,
+                        CK_MECHANISM *mechanism, CK_OBJECT_HANDLE base, struct km_attrs attrs,
+                        CK_OBJECT_HANDLE *ret)
+{
+    apply_quirks(library, NULL, &attrs);
+    return library->f->C_DeriveKey(session, mechanism, base, attrs.list, attrs.n, ret);
+}
+
+CK_RV km_library_unwrap(struct km_library *library, CK_SESSION_HANDLE session,
+                        CK_MECHANISM *mechanism, CK_OBJECT_HANDLE kek,
+                        struct km_wrapped_key wrapped, struct km_attrs attrs, CK_OBJECT_HANDLE *ret)
+{
+    apply_quirks(library, &wrapped, &attrs);
+    return library->f->C_UnwrapKey(session, mechanism, kek, wrapped.data, wrapped.len, attrs.list,
+                                   attrs.n, ret);
+}
