@@ -172,8 +172,9 @@ static enum km_err parse_decrypt(json_t *body, struct agent_request *request,
         return km_fail(error, KM_ERR_ARG, "the ciphertext does not begin with vault:vVERSION:");
 
     enum km_err err = decode_base64(text, request, error);
-    if (!err && request->len < AGENT_IV_LEN + AGENT_TAG_LEN)
-        return km_fail(error, KM_ERR_ARG, "the ciphertext is too short");
+    if (!err && request->len < AGENT_OVERHEAD)
+        return km_fail(error, KM_ERR_ARG,
+                       "the ciphertext is too short, or is from another version of keymoot");
     return err;
 }
 

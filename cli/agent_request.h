@@ -6,6 +6,7 @@
 #ifndef KM_CLI_AGENT_REQUEST_H
 #define KM_CLI_AGENT_REQUEST_H
 
+#include "cli/wrapped_key.h"
 #include "common/util/error.h"
 
 #include <jansson.h>
@@ -13,8 +14,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define AGENT_IV_LEN 12
 #define AGENT_TAG_LEN 16
+#define AGENT_OVERHEAD (sizeof(struct wrapped_key) + AGENT_TAG_LEN) /* bytes, in a ciphertext */
 #define AGENT_CIPHERTEXT_PREFIX "vault:v" /* then the key's version, ':' and base64 */
 
 /* An HTTP request as it arrived, with percent-encoding removed. */

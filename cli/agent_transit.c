@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Vault's transit API: the cluster encrypts with AES-GCM under the key that has the given label. A
- * ciphertext is "vault:vN:" and the base64 of IV, encrypted text and tag, where N is the version of
- * the key. Any thread.
+ * Vault's transit API: each text is encrypted here with a new data key, and the cluster encrypts
+ * only that key, because HSMs limit the length of AES-GCM's input. PROTOCOL.md, "The agent's
+ * ciphertexts", has the format. Any thread.
  */
 #include "cli/agent.h"
+#include "cli/envelope_format.h"
 #include "cli/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
@@ -12,29 +13,69 @@
 #include <assert.h>
 #include <openssl/crypto.h>
 #include <openssl/evp.h>
+#include <openssl/rand.h>
 
-/* Encrypts or decrypts `data` with the request's key and version. `(*ret)->use` is not NULL. */
-static enum km_err use_key(struct login *login, const struct agent_request *parsed,
-                           Kmw__CryptoRequest__Operation operation, uint8_t iv[AGENT_IV_LEN],
-                           ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error)
+/* Keeps the agent from unwrapping the data key of a file, or another application's data. */
+#define ASSOCIATED_DATA "KMTRANSIT"
+
+/* The resources of one request. */
+struct transit {
+    Kmw__Reply *found; /* the storage for `wrapping` */
+    struct wrapping_key wrapping;
+    struct km_secret data_key;
+    ProtobufCBinaryData output;
+};
+
+/* Finds the request's key and allocates the buffers. Call transit_fini also on failure. */
+static enum km_err transit_init(struct transit *transit, struct login *login,
+                                const struct agent_request *request, size_t output_len,
+                                struct km_error *error)
 {
-    Kmw__Reply *found = NULL;
     Kmw__Object *object = NULL;
 
-    if (login_try_find(login, CKO_SECRET_KEY, parsed->name, &found, &object, error) != CLI_OK)
+    *transit = (struct transit){.output = {output_len, OPENSSL_malloc(output_len + 1)}};
+    if (!transit->output.data)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    if (login_try_find(login, CKO_SECRET_KEY, request->name, &transit->found, &object, error) !=
+        CLI_OK)
         return login_classify(error);
 
-    const struct key_gcm gcm = {
-        .operation = operation,
-        .key = key_reference(object->id, parsed->version),
+    transit->wrapping = (struct wrapping_key){
+        .key = key_reference(object->id, request->version),
         .needs_hsm = object->needs_hsm,
-        .iv = {AGENT_IV_LEN, iv},
-        .data = data,
+        .aad = {sizeof(ASSOCIATED_DATA) - 1, (uint8_t *)ASSOCIATED_DATA},
     };
-    enum cli_exit code = key_request_gcm(login, gcm, ret, error);
+    return envelope_new_secret(&transit->data_key, DATA_KEY_LEN, error);
+}
 
-    kmw__reply__free_unpacked(found, NULL);
-    return code == CLI_OK ? KM_OK : login_classify(error);
+static void transit_fini(struct transit *transit)
+{
+    kmw__reply__free_unpacked(transit->found, NULL);
+    km_secret_free(&transit->data_key);
+    OPENSSL_clear_free(transit->output.data, transit->output.len);
+}
+
+/* Encrypts or decrypts `len` bytes with AES-256-GCM. The tag follows the encrypted text. */
+static bool convert(bool encrypts, const struct km_secret *data_key, uint8_t *in, size_t len,
+                    uint8_t *out)
+{
+    static const uint8_t iv[12]; /* a data key encrypts only one text */
+    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    int n;
+
+    bool is_ok =
+        ctx &&
+        EVP_CipherInit_ex2(ctx, EVP_aes_256_gcm(), data_key->data, iv, encrypts, NULL) == 1 &&
+        EVP_CipherUpdate(ctx, out, &n, in, (int)len) == 1;
+    if (is_ok && !encrypts)
+        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, AGENT_TAG_LEN, in + len) == 1;
+    if (is_ok)
+        is_ok = EVP_CipherFinal_ex(ctx, out + len, &n) == 1;
+    if (is_ok && encrypts)
+        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, AGENT_TAG_LEN, out + len) == 1;
+
+    EVP_CIPHER_CTX_free(ctx);
+    return is_ok;
 }
 
 /* Returns {"data": {FIELD: TEXT}}, or NULL if memory runs out. TEXT is `prefix` and the base64 of
@@ -56,37 +97,55 @@ static json_t *describe(const char *field, const char *prefix, ProtobufCBinaryDa
 enum km_err agent_transit_encrypt(struct login *login, const struct agent_request *request,
                                   json_t **ret, struct km_error *error)
 {
-    ProtobufCBinaryData plaintext = {request->len, request->data};
-    uint8_t iv[AGENT_IV_LEN] = {0};
+    struct transit transit;
     char prefix[32];
-    Kmw__Reply *reply = NULL;
 
-    enum km_err err = use_key(login, request, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, iv,
-                              plaintext, &reply, error);
+    enum km_err err = transit_init(&transit, login, request, request->len + AGENT_OVERHEAD, error);
     if (err)
-        return err;
+        goto out;
 
-    assert(reply);
-    snprintf(prefix, sizeof(prefix), AGENT_CIPHERTEXT_PREFIX "%u:", reply->use->key_version);
-    *ret = describe("ciphertext", prefix, reply->use->data);
-    kmw__reply__free_unpacked(reply, NULL);
-    return KM_OK;
+    struct wrapped_key *wrapped = (struct wrapped_key *)transit.output.data;
+    if (RAND_priv_bytes(transit.data_key.data, DATA_KEY_LEN) != 1 ||
+        !convert(true /* encrypts */, &transit.data_key, request->data, request->len,
+                 transit.output.data + sizeof(*wrapped))) {
+        err = km_fail(error, KM_ERR_CRYPTO, "cannot encrypt the text: OpenSSL failed");
+        goto out;
+    }
+
+    if (key_request_wrap(login, &transit.wrapping, &transit.data_key, wrapped, error) != CLI_OK) {
+        err = login_classify(error);
+        goto out;
+    }
+
+    snprintf(prefix, sizeof(prefix), AGENT_CIPHERTEXT_PREFIX "%u:", transit.wrapping.key.version);
+    *ret = describe("ciphertext", prefix, transit.output);
+
+out:
+    transit_fini(&transit);
+    return err;
 }
 
 enum km_err agent_transit_decrypt(struct login *login, const struct agent_request *request,
                                   json_t **ret, struct km_error *error)
 {
-    ProtobufCBinaryData ciphertext = {request->len - AGENT_IV_LEN, request->data + AGENT_IV_LEN};
-    Kmw__Reply *reply = NULL;
+    const struct wrapped_key *wrapped = (const struct wrapped_key *)request->data;
+    struct transit transit;
 
-    enum km_err err = use_key(login, request, KMW__CRYPTO_REQUEST__OPERATION__DECRYPT,
-                              request->data, ciphertext, &reply, error);
+    assert(request->len >= AGENT_OVERHEAD);
+
+    enum km_err err = transit_init(&transit, login, request, request->len - AGENT_OVERHEAD, error);
     if (err)
-        return err;
+        goto out;
 
-    assert(reply);
-    *ret = describe("plaintext", "", reply->use->data);
-    km_wipe(reply->use->data.data, reply->use->data.len);
-    kmw__reply__free_unpacked(reply, NULL);
-    return KM_OK;
+    if (key_request_unwrap(login, &transit.wrapping, wrapped, &transit.data_key, error) != CLI_OK)
+        err = login_classify(error);
+    else if (!convert(false /* encrypts */, &transit.data_key, request->data + sizeof(*wrapped),
+                      transit.output.len, transit.output.data))
+        err = km_fail(error, KM_ERR_ARG, "the ciphertext was modified");
+    else
+        *ret = describe("plaintext", "", transit.output);
+
+out:
+    transit_fini(&transit);
+    return err;
 }

@@ -19,13 +19,14 @@
 #include <string.h>
 
 #define MAGIC "KMCIPHER"
-#define FORMAT 1
+#define FORMAT 2
 
 #define OVERHEAD crypto_secretstream_xchacha20poly1305_ABYTES
 #define TAG_MESSAGE crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
 #define TAG_FINAL crypto_secretstream_xchacha20poly1305_TAG_FINAL
 
 static_assert(sizeof(struct envelope_header) == 256, "the header has the documented size");
+static_assert(ENVELOPE_KEY_LEN == DATA_KEY_LEN, "the data key fits the cipher");
 
 struct chunk {
     uint8_t plaintext[ENVELOPE_CHUNK_LEN];
@@ -78,9 +79,10 @@ enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_
     if (len != sizeof(header))
         return km_fail(error, KM_ERR_CORRUPT, "its header is truncated; use another copy");
     if (header.format != FORMAT)
-        return km_fail(error, KM_ERR_VERSION,
-                       "it has the unknown format %u; it is damaged or needs a newer keymoot",
-                       header.format);
+        return km_fail(
+            error, KM_ERR_VERSION,
+            "it has the unknown format %u; it is damaged or needs another version of keymoot",
+            header.format);
 
     /* In a request, version 0 would leave the choice to the server. */
     if (header.has_context > 1 || envelope_get_key(&header).version == 0)

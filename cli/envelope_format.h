@@ -8,6 +8,7 @@
 #define KM_CLI_ENVELOPE_FORMAT_H
 
 #include "cli/progress.h"
+#include "cli/wrapped_key.h"
 
 #include "common/util/secret.h"
 
@@ -15,10 +16,9 @@
 
 #define ENVELOPE_CHUNK_LEN (64 * 1024) /* bytes of plaintext in each chunk but the last */
 #define ENVELOPE_KEY_LEN crypto_secretstream_xchacha20poly1305_KEYBYTES
-#define ENVELOPE_TAG_LEN 16 /* of AES-GCM */
 #define ENVELOPE_SERIES_LEN 16
 #define ENVELOPE_TOKEN_LEN 32
-#define ENVELOPE_LABEL_LEN 110
+#define ENVELOPE_LABEL_LEN 105
 
 /* The header as it is stored. Labels are padded with zero bytes, and may contain anything. */
 struct envelope_header {
@@ -30,12 +30,11 @@ struct envelope_header {
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint8_t version[4];
     uint8_t stream[crypto_secretstream_xchacha20poly1305_HEADERBYTES];
-    uint8_t nonce[12];
-    uint8_t wrapped_key[ENVELOPE_KEY_LEN + ENVELOPE_TAG_LEN];
+    struct wrapped_key wrapped_key;
 };
 
 /* The length of the part of the header that is associated data of the wrapped key. */
-#define ENVELOPE_ASSOCIATED_LEN offsetof(struct envelope_header, nonce)
+#define ENVELOPE_ASSOCIATED_LEN offsetof(struct envelope_header, wrapped_key)
 
 /* One version of a cluster key. The labels are printable. */
 struct envelope_key {

@@ -179,59 +179,29 @@ static ProtobufCBinaryData new_associated_data(const struct envelope_header *hea
     return (ProtobufCBinaryData){ENVELOPE_ASSOCIATED_LEN + context_len, data};
 }
 
-/* Moves a result of the length of `ret` out of the reply, and frees the reply. */
-static enum cli_exit take_result(Kmw__Reply *reply, uint32_t version, ProtobufCBinaryData ret,
-                                 struct km_error *error)
+static void explain_failed_use(const struct envelope_key *key, struct km_error *error)
 {
-    Kmw__CryptoReply *result = reply->use;
-    bool is_valid = result->data.len == ret.len && result->key_version == version;
-
-    if (is_valid)
-        memcpy(ret.data, result->data.data, ret.len);
-    km_wipe(result->data.data, result->data.len);
-
-    kmw__reply__free_unpacked(reply, NULL);
-    return is_valid ? CLI_OK : fail_reply(error);
-}
-
-/* Completes and sends `gcm`, which has the operation and the data. */
-static enum cli_exit use_key(const struct envelope_token *token, const struct envelope_key *key,
-                             const char *context, const struct envelope_header *header,
-                             struct key_gcm gcm, ProtobufCBinaryData ret, struct km_error *error)
-{
-    Kmw__Reply *reply = NULL;
-
-    gcm.key = reference_to(key);
-    gcm.iv = (ProtobufCBinaryData){sizeof(header->nonce), (uint8_t *)header->nonce};
-    gcm.aad = new_associated_data(header, context);
-
-    enum cli_exit code = key_request_gcm(token->login, gcm, &reply, error);
-    free(gcm.aad.data);
-    if (code == CLI_OK)
-        return take_result(reply, key->version, ret, error);
-
     if (!login_is_unavailable(error))
         km_error_set(error, "version %u of key '%s': %s", key->version, key->label, error->reason);
     explain_missing_key(key, error);
-    return code;
 }
 
 enum cli_exit envelope_wrap(const struct envelope_token *token, const struct envelope_key *key,
                             const char *context, const struct km_secret *data_key,
                             struct envelope_header *header, struct km_error *error)
 {
-    /* The result is the rest of the header: the nonce and the wrapped key. */
-    ProtobufCBinaryData wrapped = {sizeof(*header) - ENVELOPE_ASSOCIATED_LEN,
-                                   (uint8_t *)header + ENVELOPE_ASSOCIATED_LEN};
-    struct key_gcm gcm = {0};
+    struct wrapping_key wrapping = {.key = reference_to(key)};
 
     envelope_set_key(header, key);
-    memset(header->nonce, 0, sizeof(header->nonce));
+    wrapping.aad = new_associated_data(header, context);
 
-    gcm.operation = KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
-    gcm.data = (ProtobufCBinaryData){data_key->len, data_key->data};
+    enum cli_exit code =
+        key_request_wrap(token->login, &wrapping, data_key, &header->wrapped_key, error);
+    free(wrapping.aad.data);
+    if (code == CLI_OK)
+        return CLI_OK;
 
-    enum cli_exit code = use_key(token, key, context, header, gcm, wrapped, error);
+    explain_failed_use(key, error);
     if (error->rv == CKR_KEY_TYPE_INCONSISTENT || error->rv == CKR_MECHANISM_INVALID)
         km_error_set(error, "%s; use an AES key that allows CKM_AES_GCM", error->reason);
     return code;
@@ -264,7 +234,7 @@ enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct e
                               const char *context, const struct envelope_header *header,
                               struct km_secret *ret, struct km_error *error)
 {
-    struct key_gcm gcm = {0};
+    struct wrapping_key wrapping = {.key = reference_to(key)};
     enum cli_exit code = check_context(header, context, error);
 
     if (code != CLI_OK)
@@ -272,15 +242,14 @@ enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct e
     if (envelope_new_secret(ret, ENVELOPE_KEY_LEN, error) != KM_OK)
         return CLI_FAILED;
 
-    gcm.operation = KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
-    gcm.data = (ProtobufCBinaryData){sizeof(header->wrapped_key), (uint8_t *)header->wrapped_key};
-
-    code = use_key(token, key, context, header, gcm, (ProtobufCBinaryData){ret->len, ret->data},
-                   error);
+    wrapping.aad = new_associated_data(header, context);
+    code = key_request_unwrap(token->login, &wrapping, &header->wrapped_key, ret, error);
+    free(wrapping.aad.data);
     if (code == CLI_OK)
         return CLI_OK;
 
     km_secret_free(ret);
+    explain_failed_use(key, error);
     if (error->rv != CKR_ENCRYPTED_DATA_INVALID && error->rv != CKR_AEAD_DECRYPT_FAILED)
         return code;
 

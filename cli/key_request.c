@@ -6,7 +6,10 @@
 
 #include "common/pkcs11/cryptoki.h"
 
-#define GCM_TAG_BITS 128
+#include <sodium.h>
+#include <string.h>
+
+#define GCM_IV_LEN 12
 
 /* Frees `reply`. */
 static enum cli_exit reject_reply(Kmw__Reply *reply, struct km_error *error)
@@ -141,22 +144,86 @@ enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint
     return request_use(login, &body, key->needs_hsm, ret, error);
 }
 
-enum cli_exit key_request_gcm(struct login *login, struct key_gcm gcm, Kmw__Reply **ret,
-                              struct km_error *error)
+/* Decrypts `data` with `iv`, or encrypts it if `iv` is NULL. */
+static enum cli_exit request_gcm(struct login *login, struct wrapping_key *wrapping,
+                                 const ProtobufCBinaryData *iv, ProtobufCBinaryData data,
+                                 Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
+    uint8_t zeros[GCM_IV_LEN] = {0};
 
     mechanism.type = CKM_AES_GCM;
-    mechanism.iv = gcm.iv;
-    mechanism.generate_iv = gcm.operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
-    mechanism.aad = gcm.aad;
-    mechanism.tag_bits = GCM_TAG_BITS;
+    mechanism.iv = iv ? *iv : (ProtobufCBinaryData){sizeof(zeros), zeros};
+    mechanism.generate_iv = !iv;
+    mechanism.aad = wrapping->aad;
+    mechanism.tag_bits = 8 * WRAPPED_KEY_TAG_LEN;
 
-    body.operation = gcm.operation;
-    body.key = &gcm.key;
+    body.operation =
+        iv ? KMW__CRYPTO_REQUEST__OPERATION__DECRYPT : KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
+    body.key = &wrapping->key;
     body.mechanism = &mechanism;
-    body.data = gcm.data;
+    body.data = data;
 
-    return request_use(login, &body, gcm.needs_hsm, ret, error);
+    enum cli_exit code = request_use(login, &body, wrapping->needs_hsm, ret, error);
+    if (code == CLI_OK && wrapping->key.version == 0)
+        wrapping->key.version = (*ret)->use->key_version;
+    return code;
+}
+
+enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrapping,
+                               const struct km_secret *data_key, struct wrapped_key *ret,
+                               struct km_error *error)
+{
+    ProtobufCBinaryData data = {data_key->len, data_key->data};
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = request_gcm(login, wrapping, NULL /* iv */, data, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    ProtobufCBinaryData result = reply->use->data;
+    size_t iv_len = result.len - sizeof(ret->ciphertext);
+    if ((iv_len != GCM_IV_LEN && iv_len != sizeof(ret->iv)) ||
+        reply->use->key_version != wrapping->key.version)
+        return reject_reply(reply, error);
+
+    *ret = (struct wrapped_key){.iv_len = (uint8_t)iv_len};
+    memcpy(ret->iv, result.data, iv_len);
+    memcpy(ret->ciphertext, result.data + iv_len, sizeof(ret->ciphertext));
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
+                                 const struct wrapped_key *wrapped, struct km_secret *data_key,
+                                 struct km_error *error)
+{
+    ProtobufCBinaryData iv = {wrapped->iv_len, (uint8_t *)wrapped->iv};
+    ProtobufCBinaryData data = {sizeof(wrapped->ciphertext), (uint8_t *)wrapped->ciphertext};
+    Kmw__Reply *reply = NULL;
+
+    /* The tag does not cover the padding. */
+    if ((iv.len != GCM_IV_LEN && iv.len != sizeof(wrapped->iv)) ||
+        !sodium_is_zero(iv.data + iv.len, sizeof(wrapped->iv) - iv.len)) {
+        km_fail_rv(error, CKR_ENCRYPTED_DATA_INVALID,
+                   "the ciphertext is damaged, or is from another version of keymoot");
+        return CLI_FAILED;
+    }
+
+    enum cli_exit code = request_gcm(login, wrapping, &iv, data, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    ProtobufCBinaryData result = reply->use->data;
+    bool is_valid = result.len == data_key->len && reply->use->key_version == wrapping->key.version;
+    if (is_valid)
+        memcpy(data_key->data, result.data, result.len);
+    km_wipe(result.data, result.len);
+    if (!is_valid)
+        return reject_reply(reply, error);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
 }

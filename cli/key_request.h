@@ -8,6 +8,8 @@
 #define KM_CLI_KEY_REQUEST_H
 
 #include "cli/login.h"
+#include "cli/wrapped_key.h"
+#include "common/util/secret.h"
 
 /* Returns a reference to a version (0: none is selected) of the key that the object or series `id`
  * belongs to. It borrows `id`. */
@@ -34,19 +36,23 @@ enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint
 enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancels,
                                   uint64_t *ret_erase_ms, struct km_error *error);
 
-/* An encryption or decryption with AES-GCM and a tag of 128 bits. All data is borrowed. */
-struct key_gcm {
-    Kmw__CryptoRequest__Operation operation;
-    Kmw__Key key;
-    bool needs_hsm;         /* as in kmw.Request */
-    ProtobufCBinaryData iv; /* for an encryption, only its length matters */
+/* The AES key that protects a data key. All data is borrowed. */
+struct wrapping_key {
+    Kmw__Key key;   /* if it selects no version, a request sets the one that was used */
+    bool needs_hsm; /* as in kmw.Request */
     ProtobufCBinaryData aad;
-    ProtobufCBinaryData data;
 };
 
-/* Lets the cluster compute `gcm`. The reply has `use`; the caller wipes a plaintext in it. The
- * result of an encryption begins with the IV, which the server chooses. */
-enum cli_exit key_request_gcm(struct login *login, struct key_gcm gcm, Kmw__Reply **ret,
-                              struct km_error *error);
+/* Lets the cluster encrypt a data key of DATA_KEY_LEN bytes. The server or its HSM chooses the IV.
+ */
+enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrapping,
+                               const struct km_secret *data_key, struct wrapped_key *ret,
+                               struct km_error *error);
+
+/* Lets the cluster decrypt `wrapped` into `data_key`, which has DATA_KEY_LEN bytes. If `wrapped` is
+ * malformed, fails with CKR_ENCRYPTED_DATA_INVALID in error->rv. */
+enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
+                                 const struct wrapped_key *wrapped, struct km_secret *data_key,
+                                 struct km_error *error);
 
 #endif

@@ -26,6 +26,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         "PUT\n/v1/db/encrypt/k\n\n\n{\"plaintext\":\"YQ==\"}",
         "PUT\n/v1/db/encrypt/k\n\n\n{\"plaintext\":\"\"}",
         "PUT\n/v1/db/decrypt/k\n\n\n{\"ciphertext\":\"vault:v2:"
+        "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
         "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\"}",
     };
 
@@ -56,7 +57,7 @@ static void check(const struct agent_request *request, size_t body_len)
     if (request->operation == AGENT_ENCRYPT)
         assert(request->data && request->version == 0);
     if (request->operation == AGENT_DECRYPT)
-        assert(request->len >= AGENT_IV_LEN + AGENT_TAG_LEN && request->version > 0);
+        assert(request->len >= AGENT_OVERHEAD && request->version > 0);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)

@@ -132,7 +132,7 @@ class Clients(AgentTest):
 
     def check_transit(self, mode):
         self.keymoot("key", "create", "--label", mode, "--algorithm", "aes-256")
-        texts = [os.urandom(length) for length in (1, 32, 50000)]
+        texts = [os.urandom(length) for length in (0, 32, 50000)]
         ciphertexts = []
 
         for version, text in enumerate(texts, 1):
@@ -146,6 +146,21 @@ class Clients(AgentTest):
         wrong_version = {"ciphertext": ciphertexts[0].replace(":v1:", ":v2:")}
         self.assertEqual(self.agent.status("PUT", f"db/decrypt/{mode}", wrong_version), 400)
         self.assertEqual(self.agent.status("PUT", "db/encrypt/absent", {"plaintext": ""}), 404)
+
+    def test_each_byte_of_a_ciphertext_is_authenticated(self):
+        self.set_up().start()
+        self.keymoot("key", "create", "--label", "key", "--algorithm", "aes-256")
+        genuine = base64.b64decode(self.encrypt("key", b"text").removeprefix("vault:v1:"))
+
+        def status(data):
+            body = {"ciphertext": "vault:v1:" + base64.b64encode(data).decode()}
+            return self.agent.status("PUT", "db/decrypt/key", body)
+
+        self.assertEqual((len(genuine), status(genuine)), (65 + 4 + 16, 200))
+        for offset in range(len(genuine)):
+            changed = bytearray(genuine)
+            changed[offset] ^= 1
+            self.assertEqual(status(changed), 400, offset)
 
     def check_all(self, **options):
         self.set_up(**options).start()

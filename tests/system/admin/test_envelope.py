@@ -49,19 +49,19 @@ class Encryption(EnvelopeCase):
         self.assertNotEqual(self.unwrap(self.encrypt()), self.unwrap(self.encrypt()))
 
     def unwrap(self, file, context=b""):
-        gcm = mechanism("AES_GCM", iv=file[196:208], aad=file[:196] + context, tag_bits=128)
+        gcm = mechanism("AES_GCM", iv=file[192:204], aad=file[:191] + context, tag_bits=128)
         return self.assert_ok(self.user.use("DECRYPT", self.key, gcm, file[208:256])).use.data
 
     def test_a_program_that_follows_the_protocol_document_can_decrypt(self):
         self.start()
         file = self.encrypt("--context", "row 7")
-        self.assertEqual(file[:10], b"KMCIPHER\1\1")
-        self.assertEqual(file[152:172], self.key.id + (1).to_bytes(4, "little"))
+        self.assertEqual(file[:10], b"KMCIPHER\2\1")
+        self.assertEqual(file[147:167], self.key.id + (1).to_bytes(4, "little"))
 
         sodium = ctypes.CDLL("libsodium.so")
         state = ctypes.create_string_buffer(64)
         key = self.unwrap(file, b"row 7")
-        sodium.crypto_secretstream_xchacha20poly1305_init_pull(state, file[172:196], key)
+        sodium.crypto_secretstream_xchacha20poly1305_init_pull(state, file[167:191], key)
 
         plaintext = b""
         for start in range(HEADER_LEN, len(file), SEALED_CHUNK_LEN):
@@ -189,6 +189,7 @@ class HostileFiles(EnvelopeCase):
             ("it is empty", b""),
             ("not written by `keymoot encrypt`", DATA),
             ("header is truncated", header[:-1]),
+            ("unknown format 1", with_field(self.file, slice(8, 9), b"\1")),
             ("it is truncated", header),
             ("it is truncated", header + first + second),
             ("truncated, extended or modified", self.file[:-1]),
@@ -228,8 +229,8 @@ class HostileFiles(EnvelopeCase):
 
         # The author of this file may use "key", and has made a valid header that names "other".
         header = with_field(self.file, LABEL_FIELD, b"other")[:208]
-        old = mechanism("AES_GCM", iv=header[196:], aad=self.file[:196], tag_bits=128)
-        new = mechanism("AES_GCM", iv=header[196:], aad=header[:196], tag_bits=128)
+        old = mechanism("AES_GCM", iv=header[192:204], aad=self.file[:191], tag_bits=128)
+        new = mechanism("AES_GCM", iv=header[192:204], aad=header[:191], tag_bits=128)
         data_key = self.user.use("DECRYPT", self.key, old, self.file[208:256]).use.data
         forged = header + self.user.encrypt(self.key, new, data_key).use.data + self.file[256:]
 
@@ -237,7 +238,7 @@ class HostileFiles(EnvelopeCase):
         self.refuse("another key with the same label", "decrypt", "--key", "other", stdin=forged)
 
     def test_labels_cannot_control_the_terminal(self):
-        forged = with_field(self.file, LABEL_FIELD, b"\x1b[2J\r\xff".ljust(110, b"x"))
+        forged = with_field(self.file, LABEL_FIELD, b"\x1b[2J\r\xff".ljust(105, b"x"))
         forged = with_field(forged, TOKEN_FIELD, b"\x1b]0;title\x07".ljust(32, b"x"))
 
         self.refuse("token '?]0;title?xx", "decrypt", stdin=forged)

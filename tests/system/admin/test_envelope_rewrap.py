@@ -123,7 +123,7 @@ class Rewrap(EnvelopeCase):
         self.start()
         file = self.encrypt()
         self.rotate(self.key)
-        (self.files / "header").write_bytes(with_field(file, slice(168, 172), b"\2"))
+        (self.files / "header").write_bytes(with_field(file, slice(163, 167), b"\2"))
         (self.files / "short").write_bytes(self.encrypt()[:1000])
 
         self.refuse("header was modified", "rewrap", "header")
