@@ -5,7 +5,8 @@
  * is its value. Settings are read at every call, so a test can change them at any time.
  * tests/unit/hsm_fixture.h and tests/support/fixture/fake_hsm.py write them.
  *
- *   profile NAME        behave like this family of HSMs (profiles.c)
+ *   profile NAME        behave like this family of HSMs (profiles.c); set it before loading
+ *   rsa-ms NUMBER       an RSA signature takes this long, and other calls wait meanwhile
  *   other-model         do not identify as SoftHSMv2; must not change while the library is loaded
  *   flags NUMBER        add these token flags, and refuse the calls that they forbid
  *   full                have no room for a key pair until the last unwrapped key is destroyed
@@ -29,6 +30,7 @@
  *   stall-rsa           hang in every C_SignInit with CKM_RSA_PKCS
  *   abort-login         abort in C_Login
  *   fail-once           fail the first EC key generation
+ *   unreadable          fail every other C_GetTokenInfo; abort in a search before it is repeated
  *
  *   forge HEX           send these bytes to the parent as the reply to an EC key generation
  *   probe-files DIR     abort at loading if the sandbox allows any access to DIR
@@ -42,6 +44,32 @@
 #define KM_TESTS_SUPPORT_FAKE_HSM_FAKE_HSM_H
 
 #include "common/pkcs11/cryptoki.h"
+
+#include <stdbool.h>
+
+/* How a family of HSMs differs from SoftHSMv2, apart from its templates. */
+struct fake_profile {
+    const char *family;
+    CK_MECHANISM_TYPE kwp;      /* its number for RFC 5649; 0: it has none */
+    CK_MECHANISM_TYPE lacks[8]; /* terminated by 0 */
+    bool has_only_oaep_sha1;
+    bool needs_unique_ids;
+    bool needs_value_len;    /* to unwrap a secret key */
+    bool refuses_clear_keys; /* in C_CreateObject */
+    bool overwrites_iv;      /* GCM encryption takes only 12 zeros */
+    bool appends_iv;         /* it takes no IV, and appends 16 bytes */
+    CK_ULONG gcm_len_max;    /* bytes; 0: no limit */
+    /* Unless CKNFAST_ variables say otherwise, it hides the new objects of other processes and
+     * refuses extractable token keys. */
+    bool is_nshield;
+    const char *loses; /* each new token object destroys the key with this label */
+};
+
+/* Returns a profile in static storage. Aborts if there is none. */
+const struct fake_profile *fake_profile_find(const char *family);
+
+/* Returns functions, in static storage, that make `softhsm` behave like the family. */
+CK_FUNCTION_LIST *fake_vendor_install(const char *family, CK_FUNCTION_LIST *softhsm);
 
 enum key_kind { PUBLIC, CURVE, RSA, AES, HMAC };
 

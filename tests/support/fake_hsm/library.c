@@ -19,12 +19,14 @@
 
 #define VALUE_MAX 256
 #define ATTRS_MAX 32
+#define RSA_SIGNATURE_MIN 256
 #define ROTATION_RSA_BITS 1024
 
 static CK_FUNCTION_LIST *real;
 static pthread_mutex_t device = PTHREAD_MUTEX_INITIALIZER;
 static pthread_mutex_t token_files = PTHREAD_MUTEX_INITIALIZER;
 static atomic_ulong last_unwrapped;
+static atomic_int n_failed_readers;
 
 /* The first object that a server creates is the reference key of the check values. */
 static atomic_ulong reference_key;
@@ -192,8 +194,27 @@ static CK_RV check_profile(enum key_kind kind, const CK_ATTRIBUTE *attrs, CK_ULO
 
 /* --- functions --- */
 
+/* NSS 3.87 takes its parameters only in a field of its own, before pReserved. */
+static CK_RV initialize(CK_C_INITIALIZE_ARGS *args)
+{
+    struct {
+        CK_C_INITIALIZE_ARGS args;
+        void *reserved;
+    } nss = {{.flags = CKF_OS_LOCKING_OK, .pReserved = getenv("NSS_LIB_PARAMS")}, NULL};
+
+    return real->C_Initialize(nss.args.pReserved ? &nss.args : args);
+}
+
 static CK_RV get_token_info(CK_SLOT_ID slot, CK_TOKEN_INFO *ret)
 {
+    static _Thread_local bool has_failed;
+
+    n_failed_readers -= has_failed;
+    has_failed = !has_failed && is_set("unreadable");
+    n_failed_readers += has_failed;
+    if (has_failed)
+        return CKR_GENERAL_ERROR;
+
     CK_RV rv = real->C_GetTokenInfo(slot, ret);
 
     if (rv == CKR_OK)
@@ -201,6 +222,13 @@ static CK_RV get_token_info(CK_SLOT_ID slot, CK_TOKEN_INFO *ret)
     if (is_set("other-model"))
         memset(ret->model, ' ', sizeof(ret->model));
     return rv;
+}
+
+static CK_RV begin_search(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n)
+{
+    if (n_failed_readers > 0)
+        abort();
+    return real->C_FindObjectsInit(session, attrs, n);
 }
 
 static CK_RV login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_BYTE *pin, CK_ULONG len)
@@ -394,7 +422,14 @@ static CK_RV sign(CK_SESSION_HANDLE session, CK_BYTE *data, CK_ULONG len, CK_BYT
         abort();
     if (number == read_number("hang") || (first_stalled && number >= first_stalled))
         hang();
-    return real->C_Sign(session, data, len, ret, ret_len);
+
+    CK_RV rv = real->C_Sign(session, data, len, ret, ret_len);
+    if (rv == CKR_OK && *ret_len >= RSA_SIGNATURE_MIN && is_set("rsa-ms")) {
+        pthread_mutex_lock(&device);
+        usleep(1000 * read_number("rsa-ms"));
+        pthread_mutex_unlock(&device);
+    }
+    return rv;
 }
 
 static CK_RV encrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
@@ -408,7 +443,7 @@ static CK_RV encrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK
  * uses. */
 /* clang-format off */
 #define FUNCTIONS(X) \
-    X(C_Initialize, (void *args), real->C_Initialize(args), false) \
+    X(C_Initialize, (void *args), initialize(args), false) \
     X(C_Finalize, (void *args), real->C_Finalize(args), false) \
     X(C_GetSlotList, (CK_BBOOL present, CK_SLOT_ID *ret, CK_ULONG *n), \
       real->C_GetSlotList(present, ret, n), false) \
@@ -421,7 +456,7 @@ static CK_RV encrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK
       login(s, user, pin, len), false) \
     X(C_Logout, (CK_ULONG s), real->C_Logout(s), false) \
     X(C_FindObjectsInit, (CK_ULONG s, CK_ATTRIBUTE *t, CK_ULONG n), \
-      real->C_FindObjectsInit(s, t, n), false) \
+      begin_search(s, t, n), false) \
     X(C_FindObjects, (CK_ULONG s, CK_ULONG *ret, CK_ULONG max, CK_ULONG *n), \
       real->C_FindObjects(s, ret, max, n), false) \
     X(C_FindObjectsFinal, (CK_ULONG s), real->C_FindObjectsFinal(s), false) \
@@ -467,6 +502,7 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
     void *library = dlopen(getenv("FAKE_HSM_LIBRARY"), RTLD_NOW | RTLD_LOCAL);
     CK_RV (*get)(CK_FUNCTION_LIST **) = NULL;
     char directory[VALUE_MAX];
+    char family[VALUE_MAX];
 
     run_script("on-load");
     if (read_setting("probe-files", directory) && fake_probe_files(directory) > 0)
@@ -478,6 +514,9 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
         *(void **)&get = dlsym(library, "C_GetFunctionList");
     if (!get || get(&real) != CKR_OK)
         return CKR_GENERAL_ERROR;
+
+    if (read_setting("profile", family))
+        real = fake_vendor_install(family, real);
 
     list = *real;
 #define INSTALL(name, ...) list.name = fake_##name;

@@ -1,14 +1,42 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The templates from which each family of HSMs generates keys. A family is named like its preset,
- * and generates only the kinds of key for which it has a row. The rules come from yubihsm-shell
+ * What each family of HSMs is known to do. A family is named like its preset. If it has template
+ * rules, it generates only the kinds of key for which it has a row. They come from yubihsm-shell
  * (pkcs11/util_pkcs11.c), nethsm-pkcs11 (backend/key.rs) and, for key pairs, the attribute table
  * of CloudHSM's Client SDK 5. The rules for CloudHSM's secret keys are a guess.
  */
 #include "tests/support/fake_hsm/fake_hsm.h"
 
-#include <stdbool.h>
+#include <stdlib.h>
 #include <string.h>
+
+#define KWP CKM_AES_KEY_WRAP_KWP
+#define LUNA .kwp = 0x80000171, .needs_value_len = true, .refuses_clear_keys = true
+
+static const struct fake_profile profiles[] = {
+    {"softhsm", .kwp = 0x210a, .has_only_oaep_sha1 = true},
+    {"luna", LUNA},
+    {"luna-fips", LUNA, .appends_iv = true},
+    {"nshield", .kwp = KWP, .is_nshield = true},
+    {"cloudhsm", .kwp = 0x8000216f, .needs_unique_ids = true, .overwrites_iv = true,
+     .gcm_len_max = 16000},
+    {"yubihsm2", .lacks = {CKM_AES_KEY_WRAP, CKM_AES_GCM, CKM_AES_CTR, CKM_AES_CMAC},
+     .needs_unique_ids = true},
+    {"securosys", .kwp = KWP},
+    {"nethsm", .lacks = {CKM_AES_KEY_WRAP, CKM_AES_GCM, CKM_SHA256_HMAC}, .needs_unique_ids = true},
+    {"tpm2", .lacks = {CKM_AES_KEY_WRAP, CKM_AES_GCM, CKM_AES_KEY_GEN, CKM_GENERIC_SECRET_KEY_GEN}},
+    {"generic", .kwp = KWP, .needs_unique_ids = true},
+    /* Not a preset: a defective HSM. */
+    {"forgetful", .kwp = 0x210a, .loses = "keymoot quickstart 1 secret-open"},
+};
+
+const struct fake_profile *fake_profile_find(const char *family)
+{
+    for (size_t i = 0; i < sizeof(profiles) / sizeof(profiles[0]); i++)
+        if (strcmp(profiles[i].family, family) == 0)
+            return &profiles[i];
+    abort();
+}
 
 #define NAMES CKA_KEY_TYPE, CKA_ID, CKA_LABEL
 #define NUMBERS CKA_EC_PARAMS, CKA_MODULUS_BITS, CKA_PUBLIC_EXPONENT
@@ -106,6 +134,14 @@ static bool has(const CK_ATTRIBUTE_TYPE *types, size_t n, CK_ATTRIBUTE_TYPE type
     return false;
 }
 
+static bool has_rules(const char *family)
+{
+    for (size_t i = 0; i < sizeof(rules) / sizeof(rules[0]); i++)
+        if (strcmp(rules[i].family, family) == 0)
+            return true;
+    return false;
+}
+
 CK_RV fake_profile_check(const char *family, enum key_kind kind, const CK_ATTRIBUTE *attrs,
                          CK_ULONG n)
 {
@@ -115,7 +151,7 @@ CK_RV fake_profile_check(const char *family, enum key_kind kind, const CK_ATTRIB
            (rules[row].kind != kind || strcmp(rules[row].family, family) != 0))
         row++;
     if (row == sizeof(rules) / sizeof(rules[0]))
-        return CKR_FUNCTION_FAILED;
+        return has_rules(family) ? CKR_FUNCTION_FAILED : CKR_OK;
 
     for (CK_ULONG i = 0; i < n; i++) {
         CK_BBOOL value = *(CK_BBOOL *)attrs[i].pValue;

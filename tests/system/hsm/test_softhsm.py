@@ -100,6 +100,16 @@ class Races(ClusterTest):
             wait_until(lambda: calls() > 2, "the call has been repeated")
         self.assertEqual(cluster.status().hsm.restarts, 0)
 
+    def test_no_search_begins_while_the_token_is_unreadable(self):
+        """SoftHSMv2 would find no new object afterwards."""
+        cluster, server = self.start_with_fake_hsm()
+        operator = cluster.operator()
+
+        with fake_hsm.setting(server, "unreadable"):
+            for _ in range(ROUNDS):
+                keyset.listed_sets(operator)
+        self.assertEqual(cluster.status().hsm.restarts, 0)
+
 
 def pause_child_and_kill(pid, number):
     (child,) = (child for child, name in descendants(pid) if name == "keymoot-hsm")
