@@ -216,6 +216,9 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/token/keyset_check.c \
 	server/backend/pkcs11/token/library.c \
 	server/backend/pkcs11/token/library.h \
+	server/backend/pkcs11/token/refusal.c \
+	server/backend/pkcs11/token/refusal.h \
+	server/backend/pkcs11/token/refusal_probe.c \
 	server/backend/pkcs11/token/template.c \
 	server/backend/pkcs11/token/template.h \
 	server/backend/process/channel.c \

@@ -207,6 +207,14 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
     if (reply->lacks_majority)
         call->without_quorum |= 1u << server;
 
+    if (reply->lacks_key && reply->rv == CKR_FUNCTION_FAILED) {
+        call->refusing |= 1u << server;
+
+        /* A refusal would claim that a change with an unknown outcome has had no effect. */
+        if (call->accepts_refusal && !(call->is_change && call->may_have_executed))
+            reply->verdict = KMW__REPLY__VERDICT__ANSWER;
+    }
+
     switch ((int)reply->verdict) {
     case KMW__REPLY__VERDICT__ANSWER:
         km_pool_note_success(call->pool, server);

@@ -35,12 +35,14 @@ struct km_outgoing_request {
     bool may_hedge;         /* it may be sent to a second server while the first is pending */
     bool needs_hsm;         /* set by the caller, or after a server reported lacks_hsm */
     bool may_have_executed; /* a server may have executed it without our seeing the result */
+    bool accepts_refusal;   /* no other HSM is left, so an HSM's refusal is the answer */
 
-    /* Sets of servers, one bit each. A round tries every server once and resets the first four. */
+    /* Sets of servers, one bit each. A round tries every server once and resets the first five. */
     uint32_t tried;          /* it was sent to them */
     uint32_t replied;        /* they sent any reply */
     uint32_t without_quorum; /* they reported lacks_majority */
     uint32_t without_hsm;    /* they reported lacks_hsm */
+    uint32_t refusing;       /* their HSM refuses the key */
     uint32_t without_key;    /* their HSM lacks the request's key; kept across rounds */
     uint32_t excluded;       /* the caller does not want their answer */
     unsigned concurrency;    /* Reply.concurrency, scaled by the round-trip time */

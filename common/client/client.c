@@ -152,6 +152,7 @@ static enum km_attempt_result try_each_server(struct km_outgoing_request *call, 
     call->replied = 0;
     call->without_quorum = 0;
     call->without_hsm = 0;
+    call->refusing = 0;
 
     do {
         unsigned order[KM_SERVERS_MAX];
@@ -207,6 +208,14 @@ static bool has_no_hsm_to_query(const struct km_outgoing_request *call, const Km
            call->without_hsm == call->replied;
 }
 
+/* True if the HSM of every reachable server that has one refuses the key. One more round follows,
+ * because a single general error may be a sporadic one. */
+static bool is_refused_by_hsms(const struct km_outgoing_request *call)
+{
+    return call->refusing != 0 &&
+           (call->refusing | call->without_hsm) == (call->replied | call->tried);
+}
+
 /* Runs rounds until a server answers, the deadline passes or retrying is pointless. */
 static enum km_attempt_result send_with_retries(struct km_client *client,
                                                 struct km_outgoing_request *call,
@@ -216,6 +225,9 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
         enum km_attempt_result outcome = try_each_server(call, ret);
         if (outcome != KM_ATTEMPT_RETRY || km_now_ms() >= call->deadline)
             return outcome;
+
+        call->accepts_refusal =
+            is_refused_by_hsms(call) && !km_connector_is_pending(&call->connector);
 
         bool is_pointless = call->is_optional || is_refused_by_all(client, call) ||
                             has_lost_quorum(call, request) || has_no_hsm_to_query(call, request) ||

@@ -42,6 +42,9 @@ enum km_backend_result {
     KM_BE_RETRY_OTHER,
 
     KM_BE_DENIED, /* the HSM's own policy forbids the operation */
+
+    /* This HSM works, but refuses a valid key. Only an HSM of another kind may succeed. */
+    KM_BE_REFUSED,
 };
 
 /* The inputs of a C_DeriveKey, or of generating a key from a password. */

@@ -32,7 +32,8 @@ static void publish(struct km_keyset_rotation *rotation)
 }
 
 /* True if enough other HSMs can use the rewrapped record, by the same rule as for a new key. */
-static bool works_on_peers(struct km_keyset_rotation *rotation, const Kml__Object *object)
+static bool works_on_peers(struct km_keyset_rotation *rotation, const Kml__Object *object,
+                           struct km_error *error)
 {
     const struct km_job_env *env = rotation->env;
     struct km_key_check check;
@@ -53,6 +54,7 @@ static bool works_on_peers(struct km_keyset_rotation *rotation, const Kml__Objec
     km_peer_check_key(km_service_peer_checker(env->service), &packed, env->min_hsms - 1,
                       PEER_CHECK_MS, &check);
     free(packed.data);
+    *error = check.error;
     return check.able + 1 >= env->min_hsms || check.unable == 0;
 }
 
@@ -87,13 +89,13 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
     /* The set was created in another HSM, whose server rewraps the records. */
     if (result == KM_BE_RETRY_OTHER)
         return KM_REWRAP_STOP;
-    if (result == KM_BE_BAD_RECORD) {
+    if (result == KM_BE_BAD_RECORD || result == KM_BE_REFUSED) {
         KM_LOG_LIMITED(KM_LOG_ERROR, "cannot rewrap a key, which stays under key set %u: %s",
                        km_hsm_set_of(old), error.reason);
         return KM_REWRAP_SKIP;
     }
 
-    if (result != KM_BE_OK || !works_on_peers(rotation, ret)) {
+    if (result != KM_BE_OK || !works_on_peers(rotation, ret, &error)) {
         km_log(KM_LOG_WARN, "cannot rewrap keys under key set %u now: %s", round->set,
                error.reason);
         return KM_REWRAP_STOP;

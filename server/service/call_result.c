@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/error_rv.h"
 #include "server/service/call.h"
+#include "server/service/service_private.h"
 #include "server/util/log_limiter.h"
 
 #include <inttypes.h>
@@ -184,6 +185,19 @@ static const char *reason_or(const struct km_error *error, const char *fallback)
     return error && error->reason[0] != '\0' ? error->reason : fallback;
 }
 
+/* The client takes this reply as the answer once no other server is left (PROTOCOL.md). */
+static enum km_flow report_hsm_refusal(struct km_call *call, const char *reason)
+{
+    const char *name = call->service->conf.server_name;
+    struct km_error error = {0};
+
+    KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name, reason,
+                   call->in->id);
+    km_error_set(&error, "server %s: %s", name ? name : "?", reason);
+    call->out.lacks_key = true;
+    return set_result(call, KMW__REPLY__VERDICT__RETRY_OTHER, CKR_FUNCTION_FAILED, error.reason);
+}
+
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
                              const struct km_error *error)
 {
@@ -225,6 +239,8 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
         call->out.lacks_hsm = !call->out.lacks_key;
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                reason_or(error, "this server has no working HSM"));
+    case KM_BE_REFUSED:
+        return report_hsm_refusal(call, reason_or(error, "the HSM refuses the key"));
     case KM_BE_DENIED:
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           reason_or(error, "the HSM's policy forbids the operation"));

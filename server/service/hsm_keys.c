@@ -45,15 +45,16 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
         do
             km_peer_check_key(service->peer_checker, &packed, service->conf.min_hsms - 1,
                               km_call_left_ms(call) / 4 * 3, &check);
-        while (check.able + 1 < service->conf.min_hsms && check.unable > 0 &&
+        while (check.able + 1 < service->conf.min_hsms && check.unable > check.refusing &&
                should_check_again(call));
 
         if (check.able + 1 < service->conf.min_hsms && check.unable > 0) {
             struct km_error error = {0};
 
-            km_error_set(&error,
-                         "the new key works on %u of the %u HSMs required (min_hsms): %.90s",
+            km_error_set(&error, "the new key works on %u of the %u HSMs required (min_hsms): %s",
                          check.able + 1, service->conf.min_hsms, check.error.reason);
+            if (check.refusing == check.unable)
+                return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
             return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
         }
     }

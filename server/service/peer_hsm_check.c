@@ -203,10 +203,11 @@ static void check_peer(struct peer *peer, const struct km_member *member,
     } else if (!peer->has_no_hsm) {
         ret->unable++;
         ret->keyless += !err && reply->rv == CKR_KEY_HANDLE_INVALID;
+        ret->refusing += !err && reply->rv == CKR_FUNCTION_FAILED;
         const char *reason = km_err_text(err);
         if (!err)
             reason = has_status ? reply->hsm_check->reason : reply->reason;
-        km_error_set(&ret->error, "%.32s: %.120s", member->name, reason);
+        km_error_set(&ret->error, "%.32s: %s", member->name, reason);
     }
 
     if (reply)
@@ -303,10 +304,15 @@ void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryDat
 
     km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
     size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
-    for (;;) {
+    for (bool was_refused = false;;) {
         check_round(checker, members, n, object, enough, km_now_ms() < end - wait_ms / 2, ret);
         if (ret->able >= enough || ret->unable == 0 || km_now_ms() >= end)
             break;
+
+        /* A single general error may be a sporadic one. */
+        if (was_refused && ret->refusing == ret->unable)
+            break;
+        was_refused = ret->refusing == ret->unable;
         nanosleep(&pause, NULL);
     }
 

@@ -61,12 +61,14 @@ struct km_key_check {
     /* HSMs that cannot, and servers that did not answer unless they are known to have no HSM. */
     unsigned unable;
     unsigned keyless;      /* of those, working HSMs that lack the key */
+    unsigned refusing;     /* of those, working HSMs that refuse it */
     struct km_error error; /* why the last of them failed */
 };
 
 /* Asks the other servers in turn whether their HSMs can use `object`, a packed kml.Object, until
  * `enough` can. Those that cannot are asked again for up to `wait_ms`, because an HSM may still
- * receive a replica of the key, or recover. Blocks. */
+ * receive a replica of the key, or recover. If they all refuse the key, they are asked only twice.
+ * Blocks. */
 void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryData *object,
                        unsigned enough, unsigned wait_ms, struct km_key_check *ret);
 

@@ -108,6 +108,8 @@ static enum km_flow execute_check(struct km_call *call)
         /* The requesting server decides whether to try again. */
         if (result == KM_BE_RETRY_OTHER)
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID, error.reason);
+        if (result == KM_BE_REFUSED || result == KM_BE_UNSUPPORTED || result == KM_BE_DENIED)
+            return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
         KM_STEP(km_call_backend(call, result, &error));
     }
 

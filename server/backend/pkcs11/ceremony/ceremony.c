@@ -9,9 +9,13 @@
 
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 #include "server/backend/pkcs11/parent/proxy.h"
+#include "server/backend/pkcs11/token/refusal.h"
 
 #include <stdlib.h>
 #include <string.h>
+
+/* The library between km_ceremony_connect and km_ceremony_close. There is one proxy per process. */
+static struct km_library *connected;
 
 static enum km_err err_of_fault(enum km_fault fault)
 {
@@ -30,12 +34,11 @@ static enum km_err err_of_fault(enum km_fault fault)
 
 enum km_err km_ceremony_rv(CK_RV rv, const char *action, struct km_error *error)
 {
-    char rv_text[KM_FAULT_TEXT_SIZE];
-
     if (rv == CKR_OK)
         return KM_OK;
-    return km_fail(error, err_of_fault(km_fault_of(rv)), "%s: the HSM returned %s", action,
-                   km_fault_text(rv, rv_text));
+
+    km_refusal_explain(connected, rv, action, true /* can_wait */, error);
+    return err_of_fault(km_fault_of(rv));
 }
 
 enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_library *ret,
@@ -44,12 +47,15 @@ enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_librar
     CK_FUNCTION_LIST *functions = NULL;
 
     memset(ret, 0, sizeof(*ret));
+    connected = ret;
     enum km_err err = km_proxy_open(conf, &functions, error);
     return err ? err : km_library_open(conf, functions, ret, error);
 }
 
 void km_ceremony_close(struct km_library *library)
 {
+    km_refusal_clear(); /* a closed library cannot be probed */
+    connected = NULL;
     km_library_close(library);
     km_proxy_close();
 }
@@ -139,6 +145,10 @@ static enum km_err complete_set(struct km_library *library, struct km_keysets *s
             rv = km_keysets_find(library, NULL, sets);
         if (rv != CKR_OK)
             return km_ceremony_rv(rv, "generating the key set", error);
+
+        /* The search only marks a key that the HSM refuses to use. */
+        if (!km_keyset_get(sets, number, &set) && km_refusal_last_rv() != CKR_OK)
+            return km_ceremony_rv(km_refusal_last_rv(), "testing the key set", error);
     }
 
     if (km_keyset_get(sets, number, &set))
@@ -223,9 +233,10 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
                                      false /* can_leave */, &twins[i]);
     }
 
-    km_ceremony_close(&library);
-    return km_ceremony_rv(
+    err = km_ceremony_rv(
         rv, "copying the old KEKs (an HSM that joined with --no-sponsor cannot rotate)", error);
+    km_ceremony_close(&library);
+    return err;
 }
 
 /* Checks the preconditions, lists the sets, and generates `transport` if twins are missing. */

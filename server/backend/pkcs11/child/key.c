@@ -319,6 +319,8 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
         km_error_set(error, "this HSM does not have the key, or has not received it yet");
         error->rv = CKR_KEY_HANDLE_INVALID;
         result = KM_BE_RETRY_OTHER;
+    } else if (rv != CKR_OK && seal->form == KMH__SEAL__FORM__RFC5649) {
+        result = km_p11_map_refusal(p11, rv, "loading a key", false /* can_wait */, error);
     } else if (rv != CKR_OK) {
         result = km_p11_map_error(p11, rv, "loading a key", KM_BE_BAD_RECORD, error);
     } else {

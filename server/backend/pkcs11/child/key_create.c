@@ -629,7 +629,7 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Request *request,
     kmh__seal__free_unpacked(seal, NULL);
     kml__metadata__free_unpacked(old, NULL);
     return result == KM_BE_OK
-               ? km_p11_map_error(p11, rv, "sealing a record", KM_BE_UNAVAILABLE, error)
+               ? km_p11_map_refusal(p11, rv, "sealing a record", true /* can_wait */, error)
                : result;
 }
 
@@ -657,8 +657,8 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Request *request,
         rv = seal->form != KMH__SEAL__FORM__RFC5649
                  ? retag(p11, &to, seal, request->metadata, &ret->object)
                  : rewrap(p11, &from, &to, old, seal, request, &ret->object);
-        result =
-            km_p11_map_error(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, error);
+        result = km_p11_map_refusal(p11, rv, "moving a key to another key set", true /* can_wait */,
+                                    error);
     }
 
     kmh__seal__free_unpacked(seal, NULL);

@@ -167,26 +167,51 @@ CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv)
                : rv;
 }
 
+static enum km_backend_result report_refusal(struct km_p11 *p11, CK_RV rv, const char *action,
+                                             bool can_wait, struct km_error *error)
+{
+    if (rv == KM_CKR_RECORD_FAILED)
+        rv = km_refusal_last_rv();
+
+    if (rv == CKR_OK)
+        km_error_set(error,
+                     "%s: the new record was discarded because it does not load as the same key in "
+                     "this HSM; run keymoot hsm check",
+                     action);
+    else
+        km_refusal_explain(&p11->library, rv, action, can_wait, error);
+
+    error->rv = CKR_FUNCTION_FAILED;
+    return KM_BE_REFUSED;
+}
+
+enum km_backend_result km_p11_map_refusal(struct km_p11 *p11, CK_RV rv, const char *action,
+                                          bool can_wait, struct km_error *error)
+{
+    if (km_fault_may_be_refusal(rv) && km_p11_is_healthy(p11))
+        return report_refusal(p11, rv, action, can_wait, error);
+    return km_p11_map_error(p11, rv, action, KM_BE_UNAVAILABLE, error);
+}
+
 enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
                                         enum km_backend_result if_healthy, struct km_error *error)
 {
-    char rv_text[KM_FAULT_TEXT_SIZE];
+    bool is_new_key = if_healthy == KM_BE_UNSUPPORTED;
     enum km_backend_result result;
 
-    if (rv == KM_CKR_RECORD_FAILED) {
-        km_error_set(
-            error,
-            "%s: the new record was discarded because it does not load as the same key in this HSM",
-            action);
-        error->rv = CKR_FUNCTION_FAILED;
-        return KM_BE_BAD_RECORD;
-    }
+    if (rv == KM_CKR_RECORD_FAILED || rv == CKR_KEY_FUNCTION_NOT_PERMITTED)
+        return report_refusal(p11, rv, action, is_new_key, error);
 
     switch (km_fault_of(rv)) {
     case KM_FAULT_NONE:
         error->rv = CKR_OK;
         return KM_BE_OK;
     case KM_FAULT_INPUT:
+        /* Any other error may be due to a client's data. */
+        if ((is_new_key || rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_TEMPLATE_INCOMPLETE) &&
+            rv == km_refusal_last_rv() && error->reason[0] == '\0')
+            km_refusal_explain(&p11->library, rv, action, is_new_key, error);
+
         if (rv == CKR_ARGUMENTS_BAD) /* keymoot chose all other arguments */
             rv = CKR_MECHANISM_PARAM_INVALID;
 
@@ -221,8 +246,12 @@ enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char
         break;
     }
 
+    /* Neither a failing HSM nor a client's invalid input is a refusal. */
+    if (result == KM_BE_UNAVAILABLE || result == KM_BE_ARG)
+        km_refusal_clear();
+
     error->rv = rv;
-    km_error_set(error, "%s: the HSM returned %s", action, km_fault_text(rv, rv_text));
+    km_refusal_explain(&p11->library, rv, action, is_new_key, error);
     return result;
 }
 
@@ -412,6 +441,11 @@ enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *reques
         request->mechanism = mech->type;
         result = km_p11_use(p11, request, ret, error);
         request->use = NULL;
+
+        /* The input is valid, but a native key may still be in the process of being cloned. */
+        if (result == KM_BE_ARG && !km_p11_is_native(p11))
+            result = report_refusal(p11, km_refusal_last_rv(), "using a key", false /* can_wait */,
+                                    error);
         if (result == KM_BE_OK && !km_p11_verifies(p11, metadata, mech, &use, &ret->message.data)) {
             km_error_set(error, "the key in the HSM does not match its record");
             result = KM_BE_BAD_RECORD;
@@ -483,6 +517,7 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
     kml__object__init(&ret->object);
     kmh__status__init(&ret->status);
     *error = (struct km_error){0};
+    km_refusal_clear();
     if ((size_t)request->op >= sizeof(ops) / sizeof(ops[0]) || !ops[request->op]) {
         ret->message.result = KM_BE_UNSUPPORTED;
         return;

@@ -18,6 +18,7 @@
 #include "server/backend/builtin/crypto.h"
 #include "server/backend/key_cache.h"
 #include "server/backend/pkcs11/token/keyset.h"
+#include "server/backend/pkcs11/token/refusal.h"
 #include "server/backend/hsm_record.h"
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/object/hsm_seal_format.h"
@@ -99,9 +100,15 @@ km_p11_op km_p11_unwrap;
 km_p11_op km_p11_destroy;
 
 /* Maps `rv` to a back-end result and sets `error`. `action` describes what was attempted. An
- * ambiguous error triggers a health check, and maps to `if_healthy` if the HSM passes it. */
+ * ambiguous error triggers a health check, and maps to `if_healthy` if the HSM passes it. With
+ * KM_BE_UNSUPPORTED, the caller states that the HSM's input was valid. */
 enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
                                         enum km_backend_result if_healthy, struct km_error *error);
+
+/* Like km_p11_map_error, for calls without input from a client: every refusal by a healthy HSM maps
+ * to KM_BE_REFUSED. `can_wait`: the request has a long timeout. */
+enum km_backend_result km_p11_map_refusal(struct km_p11 *p11, CK_RV rv, const char *action,
+                                          bool can_wait, struct km_error *error);
 
 /* True if `rv` means that the HSM refused its input. May trigger a health check. */
 bool km_p11_is_input_error(struct km_p11 *p11, CK_RV rv);

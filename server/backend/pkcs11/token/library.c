@@ -5,6 +5,9 @@
  * thread.
  */
 #include "server/backend/pkcs11/token/library.h"
+
+#include "common/util/sanitize.h"
+#include "server/backend/pkcs11/token/refusal.h"
 #include "server/backend/secret_source.h"
 
 #include <assert.h>
@@ -36,6 +39,15 @@ enum km_fault km_fault_of(CK_RV rv)
         if (faults[i].rv == rv)
             return faults[i].fault;
     return KM_FAULT_INPUT;
+}
+
+bool km_fault_may_be_refusal(CK_RV rv)
+{
+    enum km_fault fault = km_fault_of(rv);
+
+    return fault == KM_FAULT_INPUT || fault == KM_FAULT_AMBIGUOUS ||
+           fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_DENIED ||
+           rv == CKR_KEY_FUNCTION_NOT_PERMITTED;
 }
 
 const char *km_fault_text(CK_RV rv, char ret[KM_FAULT_TEXT_SIZE])
@@ -70,12 +82,24 @@ static bool is_wanted(const CK_TOKEN_INFO *info, const char *token)
     return is_text(info->label, sizeof(info->label), token);
 }
 
+static void append_label(struct km_error *list, CK_TOKEN_INFO info)
+{
+    size_t len = strnlen((const char *)info.label, sizeof(info.label));
+
+    while (len > 0 && info.label[len - 1] == ' ')
+        len--;
+    km_sanitize_bytes(info.label, len);
+    if (len > 0)
+        km_error_set(list, "%s \"%.*s\"", list->reason, (int)len, info.label);
+}
+
 static enum km_err find_slot(struct km_library *library, struct km_error *error)
 {
     char rv_text[KM_FAULT_TEXT_SIZE];
     CK_SLOT_ID slots[SLOTS_MAX];
     CK_ULONG n = SLOTS_MAX;
     CK_RV rv = library->f->C_GetSlotList(CK_TRUE, slots, &n);
+    struct km_error labels = {0};
     int n_found = 0;
 
     if (rv != CKR_OK)
@@ -84,8 +108,11 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
 
     for (CK_ULONG i = 0; i < n; i++) {
         CK_TOKEN_INFO info;
-        if (library->f->C_GetTokenInfo(slots[i], &info) != CKR_OK ||
-            !is_wanted(&info, library->conf->token))
+        if (library->f->C_GetTokenInfo(slots[i], &info) != CKR_OK)
+            continue;
+
+        append_label(&labels, info);
+        if (!is_wanted(&info, library->conf->token))
             continue;
 
         library->slot = slots[i];
@@ -95,9 +122,16 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
 
     if (n_found == 1)
         return KM_OK;
-    return km_fail(error, KM_ERR_NOT_FOUND,
-                   "%s token \"%s\" among the HSM's %lu slots with a token",
-                   n_found == 0 ? "no" : "more than one", library->conf->token, n);
+    if (n_found > 1)
+        return km_fail(error, KM_ERR_NOT_FOUND,
+                       "the HSM has more than one token \"%s\"; set token = serial:NUMBER in [hsm]",
+                       library->conf->token);
+
+    return km_fail(error, KM_ERR_NOT_FOUND, "the HSM has no token \"%s\"; %s%s",
+                   library->conf->token,
+                   labels.reason[0] ? "set token in [hsm] to one of"
+                                    : "create it, or check the library's configuration",
+                   labels.reason);
 }
 
 /* Another process that logs in to SoftHSMv2 rewrites the token's file, and a library that is
@@ -129,7 +163,7 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *fu
 {
     memset(ret, 0, sizeof(*ret));
     ret->conf = conf;
-    ret->f = functions;
+    ret->f = km_refusal_record_calls(functions);
     pthread_mutex_init(&ret->lock, NULL);
     pthread_rwlock_init(&ret->search_lock, NULL);
 

@@ -36,6 +36,9 @@ enum km_fault {
 /* Returns the class of a library's return value. */
 enum km_fault km_fault_of(CK_RV rv);
 
+/* True if a working HSM may return `rv` every time that it gets the same call. */
+bool km_fault_may_be_refusal(CK_RV rv);
+
 #define KM_FAULT_TEXT_SIZE 32
 
 /* Returns the name of `rv` if fault.def lists it. Otherwise formats its number in `ret` and returns
