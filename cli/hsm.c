@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot hsm init, join, sponsor, discard, status and rotate. These commands need the HSM and
+ * keymoot hsm check, init, join, sponsor, discard, status and rotate. They need the HSM and
  * its PINs, so this file only parses their options and executes `keymootd --hsm`
  * (server/tools/ceremony.h). Main thread.
  */
@@ -23,6 +23,13 @@ static const struct hsm_command {
     const char *text;
     const char *example;
 } commands[] = {
+    {.name = "check",
+     .takes_so_pin = true,
+     .text = "Runs the ceremonies and each kind of key on the token, and removes the objects that "
+             "it has created. Other objects are not changed. No cluster is needed: the file may "
+             "consist of only an [hsm] section. The output has no secrets, so you can attach it to "
+             "a bug report. This command never prompts; without --so-pin, it skips trusted keys.",
+     .example = "--config hsm.conf"},
     {.name = "init",
      .text = "A key set is a group of keys inside the HSM that wrap and authenticate the "
              "applications' keys. Run this once per cluster, on the first server whose server.conf "

@@ -31,7 +31,10 @@ keymootd_SOURCES = \
 	server/tools/dev.c \
 	server/tools/dev.h \
 	server/tools/dev_pki.c \
-	server/tools/dev_token.c
+	server/tools/dev_token.c \
+	server/tools/hsm_check.c \
+	server/tools/hsm_check.h \
+	server/tools/hsm_check_keys.c
 
 server_protos = server/object/hsm_seal.proto server/object/object.proto \
 	server/store/log.proto server/backend/process/hsm.proto
@@ -181,6 +184,7 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/ceremony/ceremony.h \
 	server/backend/pkcs11/ceremony/ceremony_private.h \
 	server/backend/pkcs11/ceremony/keyset_transfer.c \
+	server/backend/pkcs11/ceremony/scratch.c \
 	server/backend/pkcs11/ceremony/signed_file.c \
 	server/backend/pkcs11/ceremony/signed_file.h \
 	server/backend/pkcs11/ceremony/transport_key.c \

@@ -318,6 +318,29 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
     return err;
 }
 
+enum km_err km_server_conf_read_hsm(const char *path, struct km_server_conf *ret,
+                                    struct km_error *error)
+{
+    static const struct km_conf_row cluster[] = {
+        {"default", "cluster", KM_CONF_STRING, .offset = offsetof(struct km_server_conf, cluster)},
+        {0}};
+    static const struct km_conf_row hsm[] = {
+        {.section = "hsm", .kind = KM_CONF_SECTION, .each = each_hsm}, {0}};
+
+    memset(ret, 0, sizeof(*ret));
+    if (km_conf_read_subset(path, cluster, ret, error) == KM_OK && ret->cluster) {
+        km_server_conf_fini(ret);
+        return km_server_conf_read(path, ret, error);
+    }
+
+    enum km_err err = km_conf_read(path, hsm, ret, error);
+    if (!err && !km_conf_hsm_check(&ret->hsm, NULL /* cluster */, error))
+        err = km_fail(error, KM_ERR_CONF, "%s: %s", path, error->reason);
+    if (err)
+        km_server_conf_fini(ret);
+    return err;
+}
+
 void km_server_conf_fini(struct km_server_conf *conf)
 {
     km_conf_fini(rows, conf);

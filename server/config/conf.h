@@ -52,6 +52,11 @@ struct km_server_conf {
 enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
                                 struct km_error *error) KM_CHECKED;
 
+/* Like km_server_conf_read, but also accepts a file with only an [hsm] section. All other fields
+ * are then zero. */
+enum km_err km_server_conf_read_hsm(const char *path, struct km_server_conf *ret,
+                                    struct km_error *error) KM_CHECKED;
+
 /* Frees the content of `conf` and zeroes it. */
 void km_server_conf_fini(struct km_server_conf *conf);
 

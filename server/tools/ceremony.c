@@ -8,6 +8,7 @@
 #include "server/tools/ceremony.h"
 #include "server/tools/ceremony_cluster.h"
 #include "server/tools/ceremony_files.h"
+#include "server/tools/hsm_check.h"
 
 #include "common/client/client.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
@@ -367,6 +368,15 @@ static int discard(struct work *w)
     return EXIT_SUCCESS;
 }
 
+static int check_token(struct work *w)
+{
+    if (km_hsm_check_run(&w->conf.hsm, w->files.so_pin, &w->error))
+        return EXIT_SUCCESS;
+
+    fflush(stdout);
+    return failed("%s", w->error.reason);
+}
+
 /* --- status --- */
 
 static int status(struct work *w)
@@ -439,8 +449,9 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     static const struct {
         const char *name;
         int (*run)(struct work *w);
-    } commands[] = {{"init", init},       {"join", join},     {"sponsor", sponsor},
-                    {"discard", discard}, {"rotate", rotate}, {"status", status}};
+    } commands[] = {{"init", init},        {"join", join},     {"sponsor", sponsor},
+                    {"discard", discard},  {"rotate", rotate}, {"status", status},
+                    {"check", check_token}};
 
     struct work w = {.options = ceremony};
     struct km_error error = {0};
@@ -451,7 +462,8 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
         i++;
     if (i == sizeof(commands) / sizeof(commands[0]))
         return failed("no such command: %s", ceremony->command);
-    if (km_server_conf_read(ceremony->config, &w.conf, &error))
+    if (commands[i].run == check_token ? km_server_conf_read_hsm(ceremony->config, &w.conf, &error)
+                                       : km_server_conf_read(ceremony->config, &w.conf, &error))
         return failed("%s", error.reason);
 
     w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};

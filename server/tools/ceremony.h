@@ -9,7 +9,7 @@
 #include "common/util/confirm.h"
 
 struct km_ceremony {
-    const char *command;     /* init, join, sponsor, rotate, discard, status */
+    const char *command;     /* check, init, join, sponsor, rotate, discard, status */
     const char *config;      /* server.conf */
     const char *in;          /* the request or grant to read, or NULL */
     const char *out;         /* the file to write; NULL for the default name */

@@ -179,6 +179,9 @@ bool km_ceremony_files_open(struct km_ceremony_files *files, const struct km_cer
         !read_file(options->anchor, &files->attestation.anchors, error))
         return false;
 
+    if (!conf->data_dir) /* the file has only an [hsm] section, and so names no user */
+        return true;
+
     name_output(files, options, conf);
     return geteuid() != 0 || km_service_user_find(conf) == 0 || leave_root(files, conf, error);
 }

@@ -11,6 +11,7 @@
 #ifndef KM_BACKEND_PKCS11_CEREMONY_CEREMONY_H
 #define KM_BACKEND_PKCS11_CEREMONY_CEREMONY_H
 
+#include "common/pkcs11/cryptoki.h"
 #include "common/util/identity.h"
 #include "server/backend/hsm_conf.h"
 
@@ -84,5 +85,23 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf,
  * km_hsm_rewrap needs for older sets. */
 enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
                           struct km_error *error) KM_CHECKED;
+
+/* --- for `keymoot hsm check` --- */
+
+/* The start of a scratch cluster's name. A real cluster's name has no capital letters. */
+#define KM_HSM_SCRATCH "CHECK-"
+
+/* Logs in once as `user` with the PIN from the source `pin`, and describes the token. */
+enum km_err km_hsm_test_login(const struct km_hsm_conf *conf, CK_USER_TYPE user, const char *pin,
+                              CK_TOKEN_INFO *ret, struct km_error *error) KM_CHECKED;
+
+/* Performs the HSMs' part of request, sponsor and join between two scratch clusters. */
+enum km_err km_hsm_transfer_scratch(const struct km_hsm_conf *from, const struct km_hsm_conf *to,
+                                    const char *so_pin, struct km_error *error) KM_CHECKED;
+
+/* Destroys and counts the token objects of the scratch clusters whose names start with
+ * conf->cluster. Of other objects, it reads only the label. */
+enum km_err km_hsm_remove_scratch(const struct km_hsm_conf *conf, unsigned *ret_n,
+                                  struct km_error *error) KM_CHECKED;
 
 #endif

@@ -11,6 +11,7 @@
 #include "server/backend/pkcs11/ceremony/attest.h"
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -364,5 +365,39 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf,
     }
 
     kmh__grant__free_unpacked(granted, NULL);
+    return err;
+}
+
+enum km_err km_hsm_transfer_scratch(const struct km_hsm_conf *from, const struct km_hsm_conf *to,
+                                    const char *so_pin, struct km_error *error)
+{
+    static const struct km_keyset_list none;
+    Kmh__TransportKey key = KMH__TRANSPORT_KEY__INIT;
+    struct km_library library;
+    struct km_keysets sets;
+    struct grant grant;
+    unsigned n_sets;
+
+    assert(strncmp(from->cluster, KM_HSM_SCRATCH, strlen(KM_HSM_SCRATCH)) == 0);
+
+    enum km_err err = km_ceremony_open(to, &library, &sets, error);
+    if (err != KM_OK)
+        return err;
+
+    err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
+    km_ceremony_close(&library);
+
+    if (err == KM_OK)
+        err = make_grant(from, &key, so_pin, &grant, error);
+    if (err == KM_OK)
+        err = km_ceremony_open(to, &library, &sets, error);
+    if (err == KM_OK) {
+        err = import_grant(&library, &sets.list, &grant.message, &none, true /* can_leave */,
+                           &n_sets, error);
+        km_ceremony_close(&library);
+    }
+
+    free(key.modulus.data);
+    free(key.exponent.data);
     return err;
 }

@@ -1,0 +1,291 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Runs the life of a scratch cluster on a token. If a step fails, the objects are removed and the
+ * check starts again with the next setting that may help, so the settings that it recommends have
+ * passed every step. Standard output names no token, path or host. Main thread.
+ */
+#include "config.h"
+
+#include "server/tools/hsm_check.h"
+
+#include "common/util/sanitize.h"
+#include "server/backend/pkcs11/ceremony/ceremony.h"
+
+#include <openssl/sha.h>
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#define COLUMNS 79
+#define TEXT_COLUMN 28
+
+/* The settings to try, in this order, if the reason for a failure contains `symptom`. */
+static const struct alternative {
+    const char *symptom;
+    const char *name;
+    const char *value;
+} alternatives[] = {
+    {"CKA_ALLOWED_MECHANISMS", "allowed_mechanisms", "no"},
+    {"CKA_UNWRAP_TEMPLATE", "unwrap_template", "no"},
+    {"CKA_WRAP_WITH_TRUSTED", "trusted", "no"},
+    {"trusting the transport key", "trusted", "no"},
+    {"with CKA_VALUE_LEN", "value_len", "no"},
+    {"without CKA_VALUE_LEN", "value_len", "yes"},
+    {"CKM_RSA_PKCS_OAEP", "oaep_hash", "sha256"},
+    {"CKM_RSA_PKCS_OAEP", "oaep_hash", "sha1"},
+    {"testing the key set", "wrap_mechanism", "0x210b"},
+    {"testing the key set", "wrap_mechanism", "0x210a"},
+    {"", "mode", "native"},
+    {"the key set", "mac", "generic"},
+    {"the key set", "mac", "typed"},
+    {"the key set", "mac", "rsa"},
+};
+#define N_ALTERNATIVES (sizeof(alternatives) / sizeof(alternatives[0]))
+
+struct check {
+    const struct km_conf_hsm *given;
+    struct km_hsm_conf conf;
+    const char *so_pin;
+    char cluster[32];
+    char sponsor[32]; /* the cluster that stands for another HSM */
+    bool was_tried[N_ALTERNATIVES];
+    bool is_applied[N_ALTERNATIVES];
+};
+
+static volatile sig_atomic_t is_interrupted;
+
+static void on_signal(int number)
+{
+    (void)number;
+    is_interrupted = true;
+}
+
+bool km_hsm_check_is_interrupted(void)
+{
+    return is_interrupted;
+}
+
+static void catch_signals(void)
+{
+    struct sigaction action = {.sa_handler = on_signal, .sa_flags = SA_RESTART};
+
+    sigaction(SIGHUP, &action, NULL);
+    sigaction(SIGPIPE, &action, NULL);
+    sigaction(SIGTERM, &action, NULL);
+
+    /* A second Ctrl-C ends the command even if the library hangs. */
+    action.sa_flags |= (int)SA_RESETHAND;
+    sigaction(SIGINT, &action, NULL);
+}
+
+/* --- the report --- */
+
+void km_hsm_check_print(const char *result, const char *name, const char *text)
+{
+    char copy[KM_ERROR_REASON_MAX];
+    char *rest = NULL;
+
+    snprintf(copy, sizeof(copy), "%.*s", (int)strcspn(text, ";"), text);
+    km_sanitize_text(copy);
+
+    int column = printf("%-8s%-*s", result, TEXT_COLUMN - 8, name);
+    for (char *word = strtok_r(copy, " ", &rest); word; word = strtok_r(NULL, " ", &rest)) {
+        if (column + 1 + (int)strlen(word) > COLUMNS)
+            column = printf("\n%*s", TEXT_COLUMN, "") - 1;
+        column += printf(" %s", word);
+    }
+
+    putchar('\n');
+    fflush(stdout);
+}
+
+static void print_settings(const struct check *check, const char *title)
+{
+    printf("\n%s\n    preset = %s\n", title, check->given->preset);
+
+    for (char *const *quirk = check->given->quirks; *quirk; quirk++) {
+        size_t len = strcspn(*quirk, "=");
+        bool is_replaced = false;
+
+        for (size_t i = 0; i < N_ALTERNATIVES; i++)
+            is_replaced |= check->is_applied[i] && strncmp(*quirk, alternatives[i].name, len) == 0;
+        if (!is_replaced)
+            printf("    %.*s = %s\n", (int)len, *quirk, *quirk + len + 1);
+    }
+
+    for (size_t i = 0; i < N_ALTERNATIVES; i++)
+        if (check->is_applied[i])
+            printf("    %s = %s\n", alternatives[i].name, alternatives[i].value);
+    putchar('\n');
+}
+
+/* Prints the row of a required step. Returns true if the check can continue. */
+static bool report(const char *name, enum km_err err, const char *text, struct km_error *error)
+{
+    km_hsm_check_print(err ? "FAILED" : "ok", name, err ? error->reason : text);
+    return !err && !is_interrupted;
+}
+
+/* --- the steps --- */
+
+/* No other step runs unless both PINs are right, so a wrong one is sent only once. */
+static bool log_in(struct check *check, struct km_error *error)
+{
+    const struct km_hsm_conf *conf = &check->conf;
+    CK_TOKEN_INFO token;
+    char text[128];
+
+    if (km_hsm_test_login(conf, CKU_USER, conf->pin, &token, error) != KM_OK)
+        return false;
+    if (check->so_pin && conf->quirks.has_trusted &&
+        km_hsm_test_login(conf, CKU_SO, check->so_pin, &token, error) != KM_OK) {
+        km_error_set(error, "%s; correct --so-pin, or set trusted = no in [hsm]", error->reason);
+        return false;
+    }
+
+    printf("HSM check of keymoot " PACKAGE_VERSION ". This report contains no secrets.\n");
+    print_settings(check, "Given settings:");
+    snprintf(text, sizeof(text), "%.32s %.16s (firmware %u.%u)", token.manufacturerID, token.model,
+             token.firmwareVersion.major, token.firmwareVersion.minor);
+    km_hsm_check_print("ok", "login", text);
+    return true;
+}
+
+/* Leaves `error` unchanged on success. */
+static bool clean_up(const struct check *check, const char *what, struct km_error *error)
+{
+    struct km_error cause = {0};
+    char text[80];
+    unsigned n;
+
+    if (km_hsm_remove_scratch(&check->conf, &n, &cause) != KM_OK) {
+        km_error_set(error,
+                     "%s; repeat the command to remove the objects labeled \"keymoot %s...\"",
+                     cause.reason, check->cluster);
+        return false;
+    }
+
+    snprintf(text, sizeof(text), "removed %u %s", n, what);
+    if (n > 0)
+        km_hsm_check_print("ok", "cleanup", text);
+    return true;
+}
+
+static bool run_steps(const struct check *check, struct km_error *error)
+{
+    struct km_hsm_conf conf = check->conf;
+    struct km_hsm_conf sponsor = conf;
+    unsigned n;
+
+    if (conf.quirks.mode == KM_HSM_NATIVE)
+        return report("hsm init", km_hsm_init(&conf, &n, error), "native mode", error) &&
+               km_hsm_check_keys(&conf, check->so_pin, error);
+
+    sponsor.cluster = check->sponsor;
+    if (!report("hsm init", km_hsm_init(&sponsor, &n, error), "wrap mode", error))
+        return false;
+
+    /* Without the SO, that set can never be wrapped. Continue with one that can. */
+    enum km_err err = KM_OK;
+    if (conf.quirks.has_trusted && !check->so_pin) {
+        km_hsm_check_print("skipped", "trusted keys", "needs --so-pin");
+        conf.quirks.has_trusted = sponsor.quirks.has_trusted = false;
+        err = km_hsm_remove_scratch(&sponsor, &n, error);
+        if (err == KM_OK)
+            err = km_hsm_init(&sponsor, &n, error);
+    }
+
+    if (err == KM_OK)
+        err = km_hsm_transfer_scratch(&sponsor, &conf, check->so_pin, error);
+    return report("hsm sponsor, join", err, "within this token", error) &&
+           km_hsm_check_keys(&conf, check->so_pin, error);
+}
+
+/* Returns false if `quirks` already has the setting. */
+static bool apply(const struct alternative *setting, struct km_hsm_quirks *quirks)
+{
+    uint8_t before[sizeof(*quirks)];
+
+    memcpy(before, quirks, sizeof(before));
+    return km_hsm_quirk_set(quirks, setting->name, setting->value, NULL) == KM_OK &&
+           memcmp(before, (const uint8_t *)quirks, sizeof(before)) != 0;
+}
+
+/* Applies the next setting that may help against `reason`. False if none is left. */
+static bool change_setting(struct check *check, const char *reason)
+{
+    /* No setting helps against a crash or a lost connection. */
+    if (!strstr(reason, "the HSM refuses") && !strstr(reason, "the HSM cannot"))
+        return false;
+
+    for (size_t i = 0; i < N_ALTERNATIVES; i++) {
+        const struct alternative *setting = &alternatives[i];
+        if (check->was_tried[i] || !strstr(reason, setting->symptom))
+            continue;
+
+        check->was_tried[i] = true;
+        if (!apply(setting, &check->conf.quirks))
+            continue;
+
+        /* Native mode needs none of the changes that were made for wrap mode. */
+        check->conf.quirks = check->given->conf.quirks;
+        for (size_t j = 0; j < N_ALTERNATIVES; j++) {
+            if (!strcmp(setting->name, alternatives[j].name) || !strcmp(setting->name, "mode"))
+                check->is_applied[j] = j == i;
+            if (check->is_applied[j])
+                apply(&alternatives[j], &check->conf.quirks);
+        }
+
+        printf("\nTrying again with %s = %s\n", setting->name, setting->value);
+        return true;
+    }
+
+    return false;
+}
+
+/* The name depends only on the host. A check thus finds the objects of a killed one, but not those
+ * of a check that another machine is running on the same token. */
+static void name_clusters(struct check *check)
+{
+    char host[256] = "";
+    uint8_t hash[SHA256_DIGEST_LENGTH] = {0};
+
+    if (gethostname(host, sizeof(host) - 1) == 0)
+        SHA256((const uint8_t *)host, strlen(host), hash);
+    snprintf(check->cluster, sizeof(check->cluster), KM_HSM_SCRATCH "%02x%02x%02x", hash[0],
+             hash[1], hash[2]);
+    snprintf(check->sponsor, sizeof(check->sponsor), "%.20ss", check->cluster);
+    check->conf.cluster = check->cluster;
+}
+
+bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct km_error *error)
+{
+    struct check check = {.given = hsm, .conf = hsm->conf, .so_pin = so_pin};
+    unsigned n_runs = 0;
+    bool works;
+
+    name_clusters(&check);
+    if (!log_in(&check, error) || !clean_up(&check, "left by an interrupted check", error))
+        return false;
+
+    catch_signals();
+    do {
+        n_runs++;
+        works = run_steps(&check, error);
+        if (!clean_up(&check, "of the check's own objects", error))
+            return false;
+    } while (!works && !is_interrupted && change_setting(&check, error->reason));
+
+    if (is_interrupted || !works) {
+        km_error_set(error, "%s",
+                     is_interrupted ? "interrupted; the test objects were removed"
+                                    : "the check failed; attach its output to a bug report");
+        return false;
+    }
+
+    print_settings(&check,
+                   "keymoot works with this HSM, except for the rows marked \"no\". Use in [hsm]:");
+    km_error_set(error, "the given settings do not work; use those above");
+    return n_runs == 1;
+}
