@@ -36,6 +36,9 @@ static const struct alternative {
     {"CKM_RSA_PKCS_OAEP", "oaep_hash", "sha1"},
     {"testing the key set", "wrap_mechanism", "0x210b"},
     {"testing the key set", "wrap_mechanism", "0x210a"},
+    {"CKM_AES_GCM", "gcm_iv", "caller"},
+    {"CKM_AES_GCM", "gcm_iv", "overwritten"},
+    {"CKM_AES_GCM", "gcm_iv", "appended"},
     {"", "mode", "native"},
     {"the key set", "mac", "generic"},
     {"the key set", "mac", "typed"},
@@ -215,8 +218,9 @@ static bool apply(const struct alternative *setting, struct km_hsm_quirks *quirk
 /* Applies the next setting that may help against `reason`. False if none is left. */
 static bool change_setting(struct check *check, const char *reason)
 {
-    /* No setting helps against a crash or a lost connection. */
-    if (!strstr(reason, "the HSM refuses") && !strstr(reason, "the HSM cannot"))
+    /* No setting helps against a crash, a lost connection or a full token. */
+    if (strstr(reason, "the HSM returned") || strstr(reason, "the HSM is ") ||
+        strstr(reason, "the HSM process"))
         return false;
 
     for (size_t i = 0; i < N_ALTERNATIVES; i++) {

@@ -331,7 +331,14 @@ static bool run_step(struct tester *t, step_fn *step, struct key *key, const str
     return result == KM_BE_OK;
 }
 
-static void test_mechanisms(struct tester *t, struct key *key)
+static bool fail(const struct tester *t, const char *name)
+{
+    if (!km_hsm_check_is_interrupted())
+        km_hsm_check_print("FAILED", name, t->error->reason);
+    return false;
+}
+
+static bool test_mechanisms(struct tester *t, struct key *key)
 {
     CK_FLAGS flags =
         key->kind->function == CKF_UNWRAP ? CKF_WRAP | CKF_UNWRAP : key->kind->function;
@@ -342,32 +349,32 @@ static void test_mechanisms(struct tester *t, struct key *key)
 
     for (const struct km_mech *mech = mechs; mech < mechs + n; mech++) {
         CK_MECHANISM_INFO info;
-        if (!km_mech_accepts_key_type(mech, key->kind->type) ||
-            !t->hsm->ops->mechanism_info(t->hsm, mech, &info) || (info.flags & flags) != flags)
+        bool fits = km_mech_accepts_key_type(mech, key->kind->type) ||
+                    (mech->scheme == KM_MS_ECDH && key->kind->curve);
+
+        if (!fits || !t->hsm->ops->mechanism_info(t->hsm, mech, &info) ||
+            (info.flags & flags) != flags)
             continue;
 
         n_listed++;
         if (run_step(t, use_key, key, mech)) {
             n_working++;
-        } else if (t->is_stopped) {
-            return;
-        } else {
-            if (!strstr(t->error->reason, mech->name))
-                km_error_set(t->error, "%s: %s", mech->name, t->error->reason);
-            km_hsm_check_print("no", key->kind->name, t->error->reason);
+            continue;
         }
+
+        if (!strstr(t->error->reason, mech->name))
+            km_error_set(t->error, "%s: %s", mech->name, t->error->reason);
+
+        /* File encryption and the agent rely on GCM if the HSM lists it. */
+        if (t->is_stopped || mech->type == CKM_AES_GCM)
+            return fail(t, key->kind->name);
+        km_hsm_check_print("no", key->kind->name, t->error->reason);
     }
 
     char text[64];
     snprintf(text, sizeof(text), "%u of %u listed mechanisms", n_working, n_listed);
     km_hsm_check_print(n_working > 0 ? "ok" : "no", key->kind->name, text);
-}
-
-static bool fail(const struct tester *t, const char *name)
-{
-    if (!km_hsm_check_is_interrupted())
-        km_hsm_check_print("FAILED", name, t->error->reason);
-    return false;
+    return true;
 }
 
 static bool test_keys(struct tester *t)
@@ -379,14 +386,15 @@ static bool test_keys(struct tester *t)
         struct key *key = &t->keys[i];
 
         key->kind = &kinds[i];
-        if (key->kind->function == CKF_UNWRAP && !t->keys[0].record.seal.data)
+        if (key->kind->function == CKF_UNWRAP && !t->keys[0].record.seal.data) {
             km_hsm_check_print("skipped", key->kind->name, "needs an extractable AES key");
-        else if (run_step(t, create, key, km_mech_generator(key->kind->type)))
-            test_mechanisms(t, key);
-        else if (t->is_stopped || (key->kind->flags & required))
-            return fail(t, key->kind->name);
-        else
+        } else if (!run_step(t, create, key, km_mech_generator(key->kind->type))) {
+            if (t->is_stopped || (key->kind->flags & required))
+                return fail(t, key->kind->name);
             km_hsm_check_print("no", key->kind->name, t->error->reason);
+        } else if (!test_mechanisms(t, key)) {
+            return false;
+        }
     }
 
     return true;

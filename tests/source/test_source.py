@@ -17,7 +17,7 @@ def test_structure(run_suite, script):
 def test_every_template_for_an_hsm_passes_through_the_quirks():
     call = re.compile(r"f->C_(CreateObject|GenerateKey|GenerateKeyPair|DeriveKey|UnwrapKey)\(")
     callers = {path.name for path in SOURCE.glob("server/**/*.c") if call.search(path.read_text())}
-    assert callers == {"template.c", "proxy_child.c"}
+    assert callers == {"template.c", "proxy_child.c", "refusal_probe.c"}
 
 
 def test_documents(run_suite):

@@ -12,6 +12,9 @@
  *   full                have no room for a key pair until the last unwrapped key is destroyed
  *   no-import           C_CreateObject refuses secret keys
  *   own-params          PSS always uses a salt of 32 bytes, and GCM an IV of the HSM's choice
+ *   refuse FUNCTION ATTRIBUTE RV
+ *                       C_GenerateKey or C_UnwrapKey returns RV for a template with this attribute,
+ *                       and logs each call in the file "templates"
  *   garble              C_WrapKey damages applications' keys
  *   substitute          C_WrapKey wraps a new key of the same kind instead of an application's
  *

@@ -143,6 +143,33 @@ static bool has_flag(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTR
     return value;
 }
 
+static bool contains(const CK_ATTRIBUTE *attr, const char *text)
+{
+    return attr->pValue && memmem(attr->pValue, attr->ulValueLen, text, strlen(text));
+}
+
+/* `is_real`: the call unwraps with a token key. */
+static CK_RV check_refusal(const char *function, CK_ATTRIBUTE *attrs, CK_ULONG n, bool is_real)
+{
+    char value[VALUE_MAX];
+    char scope[32];
+    CK_ATTRIBUTE_TYPE type;
+    CK_RV rv;
+
+    if (!read_setting("refuse", value) || sscanf(value, "%31s %lu %lu", scope, &type, &rv) != 3 ||
+        strcmp(scope, function) != 0)
+        return CKR_OK;
+
+    for (CK_ULONG i = 0; i < n; i++)
+        is_real |= contains(&attrs[i], "quickstart"); /* the cluster's name */
+
+    int fd = open_setting("templates", O_WRONLY | O_CREAT | O_APPEND);
+    dprintf(fd, "%s %s\n", is_real ? "real" : "throwaway",
+            find(attrs, n, type) ? "refused" : "accepted");
+    close(fd);
+    return find(attrs, n, type) ? rv : CKR_OK;
+}
+
 static void hang(void)
 {
     for (;;)
@@ -309,8 +336,9 @@ static CK_RV unwrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_O
     if (is_token(attrs, n))
         hold_while_set("hold-import");
 
-    CK_RV rv = real->C_UnwrapKey(session, mechanism, kek, wrapped, len, attrs, n, ret);
-
+    CK_RV rv = check_refusal("C_UnwrapKey", attrs, n, has_flag(session, kek, CKA_TOKEN));
+    if (rv == CKR_OK)
+        rv = real->C_UnwrapKey(session, mechanism, kek, wrapped, len, attrs, n, ret);
     if (rv == CKR_OK)
         last_unwrapped = *ret;
     return rv;
@@ -343,6 +371,8 @@ static CK_RV generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK
     const CK_KEY_TYPE *type = find(attrs, n, CKA_KEY_TYPE);
 
     CK_RV rv = check_profile(mechanism->mechanism == CKM_AES_KEY_GEN ? AES : HMAC, attrs, n);
+    if (rv == CKR_OK)
+        rv = check_refusal("C_GenerateKey", attrs, n, false /* is_real */);
     if (rv != CKR_OK)
         return rv;
 
@@ -355,15 +385,13 @@ static CK_RV generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK
     return real->C_GenerateKey(session, mechanism, attrs, n, ret);
 }
 
-/* The generation of a rotation's transport key would dominate the tests' time. */
+/* The generation of a rotation's or a check's transport key would dominate the tests' time. */
 static void shrink_rotation_key(CK_ATTRIBUTE *public, CK_ULONG n_public, CK_ATTRIBUTE *private,
                                 CK_ULONG n)
 {
-    static const char label[] = "keymoot quickstart rotation";
-
     for (CK_ULONG i = 0; i < n; i++)
-        if (private[i].ulValueLen == strlen(label) &&
-            memcmp(private[i].pValue, label, strlen(label)) == 0)
+        if (contains(&private[i], "keymoot quickstart rotation") ||
+            (contains(&private[i], "keymoot:CHECK-") && contains(&private[i], "transport")))
             *(CK_ULONG *)find(public, n_public, CKA_MODULUS_BITS) = ROTATION_RSA_BITS;
 }
 

@@ -100,7 +100,7 @@ enum km_err km_hsm_transfer_scratch(const struct km_hsm_conf *from, const struct
                                     const char *so_pin, struct km_error *error) KM_CHECKED;
 
 /* Destroys and counts the token objects of the scratch clusters whose names start with
- * conf->cluster. Of other objects, it reads only the label. */
+ * conf->cluster, and those of probes. Of other objects, it reads only the label. */
 enum km_err km_hsm_remove_scratch(const struct km_hsm_conf *conf, unsigned *ret_n,
                                   struct km_error *error) KM_CHECKED;
 

@@ -5,6 +5,8 @@
  */
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
+#include "server/backend/pkcs11/token/refusal.h"
+
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -28,25 +30,25 @@ enum km_err km_hsm_test_login(const struct km_hsm_conf *conf, CK_USER_TYPE user,
 static CK_RV destroy_by_prefix(struct km_library *library, CK_SESSION_HANDLE session,
                                const char *prefix, unsigned *ret_n)
 {
-    CK_OBJECT_HANDLE *objects;
-    size_t n;
+    struct km_handles objects;
 
-    CK_RV rv = km_object_find_all(library, session, (struct km_attrs){.n = 0}, &objects, &n);
-    for (size_t i = 0; i < n && rv == CKR_OK; i++) {
+    CK_RV rv = km_object_find_all(library, session, (struct km_attrs){.n = 0}, &objects);
+    for (size_t i = 0; i < objects.n && rv == CKR_OK; i++) {
         char label[KM_NATIVE_LABEL_SIZE] = "";
         CK_ATTRIBUTE attr = {CKA_LABEL, label, sizeof(label) - 1};
 
         /* Another program's object may have disappeared, or have a long label or none. */
-        rv = library->f->C_GetAttributeValue(session, objects[i], &attr, 1);
+        rv = library->f->C_GetAttributeValue(session, objects.list[i], &attr, 1);
         if (rv == CKR_OBJECT_HANDLE_INVALID || km_fault_of(rv) == KM_FAULT_INPUT) {
             rv = CKR_OK;
-        } else if (rv == CKR_OK && strncmp(label, prefix, strlen(prefix)) == 0) {
-            rv = km_object_destroy(library, objects[i]);
+        } else if (rv == CKR_OK && (strncmp(label, prefix, strlen(prefix)) == 0 ||
+                                    strcmp(label, KM_PROBE_LABEL) == 0)) {
+            rv = km_object_destroy(library, objects.list[i]);
             ++*ret_n;
         }
     }
 
-    free(objects);
+    free(objects.list);
     return rv;
 }
 

@@ -17,12 +17,11 @@ static _Thread_local struct km_failed_call last;
 
 /* --- recording --- */
 
-/* CKA_TOKEN is left out, so that probes create session objects. */
 static bool is_recorded_with_value(const CK_ATTRIBUTE *attr)
 {
     enum km_attr_kind kind = km_attr_kind(attr->type);
 
-    if (attr->type == CKA_TOKEN || attr->ulValueLen > sizeof(last.attrs[0].value))
+    if (attr->ulValueLen > sizeof(last.attrs[0].value))
         return false;
     return kind == KM_ATTR_BOOL || kind == KM_ATTR_ULONG || kind == KM_ATTR_MECHANISMS ||
            attr->type == CKA_EC_PARAMS || attr->type == CKA_PUBLIC_EXPONENT;
@@ -37,7 +36,7 @@ static void record_template(const CK_ATTRIBUTE *attrs, CK_ULONG n)
 
         if (copy.len > 0 && is_recorded_with_value(&attrs[i]))
             memcpy(copy.value, attrs[i].pValue, copy.len);
-        else if (copy.type != CKA_VALUE && copy.type != CKA_UNWRAP_TEMPLATE)
+        else if (copy.len > 0 && copy.type != CKA_VALUE && copy.type != CKA_UNWRAP_TEMPLATE)
             continue;
         last.attrs[last.n_attrs++] = copy;
     }
@@ -133,11 +132,9 @@ static const char *remedy_for(const struct km_failed_call *call, CK_ATTRIBUTE_TY
     if (attribute != KM_NO_ATTRIBUTE)
         return "permit it in the HSM, or run keymoot hsm check";
 
-    /* The HSM that receives the key sets chooses the hash. */
     if (call->mechanism == CKM_RSA_PKCS_OAEP &&
         (call->rv == CKR_ARGUMENTS_BAD || call->rv == CKR_MECHANISM_PARAM_INVALID))
-        return "set oaep_hash in [hsm] of the receiving server to a hash that both HSMs support, "
-               "and start again";
+        return "set oaep_hash in [hsm] to a hash that the HSM supports";
 
     return "run keymoot hsm check for this HSM";
 }

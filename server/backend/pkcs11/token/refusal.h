@@ -11,6 +11,9 @@
 
 #define KM_NO_ATTRIBUTE CK_UNAVAILABLE_INFORMATION
 
+/* The label of a probe's token object. `keymoot hsm check` removes any that a crash has left. */
+#define KM_PROBE_LABEL "keymoot CHECK-probe key"
+
 /* A failed call. It holds no key value, wrapped key, handle, CKA_ID or CKA_LABEL, so a probe can
  * neither copy nor replace a real key. Unused bytes are zero. */
 struct km_failed_call {

@@ -2,12 +2,14 @@
  *
  * Finds the attribute for which an HSM refused to create a key. The call is repeated with a
  * throwaway key: first unchanged, which shows that the template is the cause, and then with ever
- * fewer attributes until it succeeds. Probes create only nameless session objects. Any thread.
+ * fewer attributes until it succeeds. Each result is destroyed at once. Any thread.
  */
 #include "server/backend/pkcs11/token/refusal.h"
 
+#include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 
+#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -114,6 +116,8 @@ static CK_RV repeat(struct probe *probe, CK_ULONG value_len)
     struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE public_key = KM_NO_OBJECT;
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    bool is_token = false;
+    uint8_t id[16];
     CK_RV rv;
 
     km_attrs_bool(&nested, CKA_SENSITIVE, true);
@@ -121,6 +125,7 @@ static CK_RV repeat(struct probe *probe, CK_ULONG value_len)
         const struct km_recorded_attr *attr = &call->attrs[i];
         struct km_attrs *to = i < call->n_public ? &public : &attrs;
 
+        is_token |= attr->type == CKA_TOKEN && attr->value[0] != 0;
         if (attr->type == CKA_UNWRAP_TEMPLATE)
             km_attrs_bytes(to, attr->type, nested.list, sizeof(nested.list[0]));
         else if (attr->type == CKA_VALUE)
@@ -129,6 +134,13 @@ static CK_RV repeat(struct probe *probe, CK_ULONG value_len)
             km_attrs_bytes(to, attr->type, attr->value, attr->len);
     }
 
+    /* Some attributes are refused only for token objects. Those need an id of their own, because
+     * NSS replaces an object that has the same one. */
+    if (is_token) {
+        arc4random_buf(id, sizeof(id));
+        km_attrs_bytes(&attrs, CKA_ID, id, sizeof(id));
+        km_attrs_bytes(&attrs, CKA_LABEL, KM_PROBE_LABEL, strlen(KM_PROBE_LABEL));
+    }
     if (value_len > 0)
         km_attrs_ulong(&attrs, CKA_VALUE_LEN, &value_len);
 
@@ -170,7 +182,7 @@ static CK_ATTRIBUTE_TYPE search(struct probe *probe, bool is_unwrap, int64_t dea
     /* Optional attributes come last. They stay omitted, because the HSM may refuse several. */
     for (size_t i = call->n_attrs; i-- > 0 && km_now_ms() < deadline_ms;) {
         CK_ATTRIBUTE_TYPE type = call->attrs[i].type;
-        if (defines_the_key(type, is_unwrap))
+        if (defines_the_key(type, is_unwrap) || !km_attr_name(type))
             continue;
 
         call->attrs[i].type = KM_NO_ATTRIBUTE;
