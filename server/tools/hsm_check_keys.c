@@ -373,7 +373,10 @@ static bool test_mechanisms(struct tester *t, struct key *key)
 
     char text[64];
     snprintf(text, sizeof(text), "%u of %u listed mechanisms", n_working, n_listed);
-    km_hsm_check_print(n_working > 0 ? "ok" : "no", key->kind->name, text);
+    if (n_working > 0)
+        km_hsm_check_print("ok", key->kind->name, text);
+    else if (n_listed == 0)
+        km_hsm_check_print("no", key->kind->name, "the HSM lists no mechanism for this");
     return true;
 }
 

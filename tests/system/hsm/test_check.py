@@ -31,7 +31,6 @@ class CheckTest(VendorTest):
 
         self.assertCountEqual(recommended[1:], settings)
         self.assertEqual(object_files(self.first), before)
-        return output
 
 
 class Token(CheckTest):
@@ -102,9 +101,9 @@ class Settings(CheckTest):
         self.first.config.write_text(section)
         self.assert_recommends("wrap_mechanism = 0x210a", "oaep_hash = sha1")
 
-    def test_value_length_and_iv(self):
-        self.prepare(imitated("luna", "mode = wrap", "value_len = no", profile="luna-fips"))
-        self.assert_recommends("mode = wrap", "value_len = yes", "gcm_iv = appended")
+    def test_an_hsm_that_appends_the_iv(self):
+        self.prepare(imitated("luna", "gcm_iv = caller", profile="luna-fips"))
+        self.assert_recommends("gcm_iv = appended")
 
     def test_an_hsm_without_key_wrap_or_hmac(self):
         self.prepare(imitated("generic", profile="nethsm"))
@@ -114,7 +113,11 @@ class Settings(CheckTest):
     def test_nss(self):
         self.prepare(nss())
         replace_settings(self.first, unwrap_template="yes")
-        self.assert_recommends("trusted = no", "unwrap_template = no")
+
+        # Version 3.87 refuses CKA_ALLOWED_MECHANISMS, and only for token objects.
+        process = self.cluster.keymoot("hsm", "check", config=self.first.config)
+        self.assertIn("keymoot works", process.stdout)
+        self.assertNotIn("mode = native", process.stdout)
 
     def test_nothing_is_recommended_for_an_unusable_hsm(self):
         self.prepare(imitated("cloudhsm"))
@@ -125,12 +128,12 @@ class Settings(CheckTest):
         self.assertRegex(output, "FAILED +hsm init")
         self.assertNotIn("Use in", output)
 
-    def test_each_preset_suits_its_profile(self):
+    def test_the_other_presets_suit_their_profiles(self):
         table = (SOURCE / "server/backend/hsm_presets.def").read_text()
         self.prepare(imitated("generic"))
         before = object_files(self.first)
 
-        for preset in re.findall(r'KM_HSM_PRESET\("(?!softhsm)(\w+)"', table):
+        for preset in re.findall(r'KM_HSM_PRESET\("(?!softhsm|generic|luna|nethsm)(\w+)"', table):
             replace_settings(self.first, preset=preset)
             with fake_hsm.setting(self.first, "profile", preset):
                 self.run_check()

@@ -27,29 +27,35 @@ enum km_err km_hsm_test_login(const struct km_hsm_conf *conf, CK_USER_TYPE user,
     return err;
 }
 
+/* Continues after an error, so that one defective object does not keep the others in the token. */
 static CK_RV destroy_by_prefix(struct km_library *library, CK_SESSION_HANDLE session,
                                const char *prefix, unsigned *ret_n)
 {
     struct km_handles objects;
 
-    CK_RV rv = km_object_find_all(library, session, (struct km_attrs){.n = 0}, &objects);
-    for (size_t i = 0; i < objects.n && rv == CKR_OK; i++) {
+    CK_RV result = km_object_find_all(library, session, (struct km_attrs){.n = 0}, &objects);
+    size_t n = result == CKR_OK ? objects.n : 0;
+
+    for (size_t i = 0; i < n; i++) {
         char label[KM_NATIVE_LABEL_SIZE] = "";
         CK_ATTRIBUTE attr = {CKA_LABEL, label, sizeof(label) - 1};
 
         /* Another program's object may have disappeared, or have a long label or none. */
-        rv = library->f->C_GetAttributeValue(session, objects.list[i], &attr, 1);
-        if (rv == CKR_OBJECT_HANDLE_INVALID || km_fault_of(rv) == KM_FAULT_INPUT) {
-            rv = CKR_OK;
-        } else if (rv == CKR_OK && (strncmp(label, prefix, strlen(prefix)) == 0 ||
-                                    strcmp(label, KM_PROBE_LABEL) == 0)) {
+        CK_RV rv = library->f->C_GetAttributeValue(session, objects.list[i], &attr, 1);
+        if (rv == CKR_OBJECT_HANDLE_INVALID || km_fault_of(rv) == KM_FAULT_INPUT)
+            continue;
+
+        if (rv == CKR_OK &&
+            (!strncmp(label, prefix, strlen(prefix)) || !strcmp(label, KM_PROBE_LABEL))) {
             rv = km_object_destroy(library, objects.list[i]);
             ++*ret_n;
         }
+        if (rv != CKR_OK)
+            result = rv;
     }
 
     free(objects.list);
-    return rv;
+    return result;
 }
 
 enum km_err km_hsm_remove_scratch(const struct km_hsm_conf *conf, unsigned *ret_n,
