@@ -371,6 +371,11 @@ static bool test_mechanisms(struct tester *t, struct key *key)
         km_hsm_check_print("no", key->kind->name, t->error->reason);
     }
 
+    if (n_working == 0 && (key->kind->flags & REQUIRED)) {
+        km_error_set(t->error, "no mechanism works");
+        return fail(t, key->kind->name);
+    }
+
     char text[64];
     snprintf(text, sizeof(text), "%u of %u listed mechanisms", n_working, n_listed);
     if (n_working > 0)

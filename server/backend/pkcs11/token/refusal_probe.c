@@ -225,8 +225,8 @@ CK_ATTRIBUTE_TYPE km_refusal_probe(struct km_library *library, const struct km_f
     struct result *unused = NULL;
     bool is_too_slow = !can_wait && km_failed_call_ulong(call, CKA_KEY_TYPE, CKK_AES) == CKK_RSA;
 
-    /* A request does not wait for the probes of another. */
-    if (call->n_attrs == 0 || pthread_mutex_trylock(&lock) != 0)
+    /* Probes would fill a TPM. A request does not wait for the probes of another. */
+    if (call->n_attrs == 0 || library->conf->quirks.is_tpm || pthread_mutex_trylock(&lock) != 0)
         return KM_NO_ATTRIBUTE;
 
     for (size_t i = 0; i < RESULTS_MAX; i++) {

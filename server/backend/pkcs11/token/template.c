@@ -65,6 +65,10 @@ CK_RV km_library_generate_pair(struct km_library *library, CK_SESSION_HANDLE ses
                                struct km_attrs private, CK_OBJECT_HANDLE *ret_public,
                                CK_OBJECT_HANDLE *ret_private)
 {
+    /* tpm2-pkcs11 1.9.0 signs by raw RSA decryption, which it permits by default. */
+    if (library->conf->quirks.is_tpm && library->conf->quirks.mode == KM_HSM_NATIVE)
+        omit(&private, CKA_DECRYPT);
+
     apply_quirks(library, NULL, &public);
     apply_quirks(library, NULL, &private);
     return library->f->C_GenerateKeyPair(session, mechanism, public.list, public.n, private.list,
