@@ -340,6 +340,7 @@ server_libkmserver_la_SOURCES = \
 	server/policy/algorithm.c \
 	server/policy/algorithm.def \
 	server/policy/algorithm.h \
+	server/policy/attributes.h \
 	server/policy/document.c \
 	server/policy/document.h \
 	server/policy/document_check.c \

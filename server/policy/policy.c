@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
+#include "server/policy/attributes.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/policy/permission.h"
@@ -228,11 +229,12 @@ bool km_policy_may_process(const struct km_policy_object *key)
     return check_state(key, KM_PERMISSION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED).rv == CKR_OK;
 }
 
-static struct km_decision check_usage(const struct km_policy_object *key,
-                                      const struct key_usage *usage, const struct km_mech *mech,
-                                      enum km_permission permission, uint64_t now_ms)
+struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata, enum km_action action,
+                                            const struct km_mech *mech)
 {
-    const Kml__Metadata *metadata = key->metadata;
+    const struct key_usage *usage = usage_of(action);
+
+    assert(usage);
     bool is_right_type =
         mech->key_type == KM_KEY_TYPE_ANY || km_mech_accepts_key_type(mech, metadata->key_type);
     bool is_right_class =
@@ -247,6 +249,16 @@ static struct km_decision check_usage(const struct km_policy_object *key,
     if (!km_attr_allows(km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS), mech->type))
         return KM_DENY(CKR_MECHANISM_INVALID, "allowed-mechanisms",
                        "the mechanism is not in the key's CKA_ALLOWED_MECHANISMS");
+    return KM_ALLOW;
+}
+
+static struct km_decision check_usage(const struct km_policy_object *key,
+                                      const struct key_usage *usage, const struct km_mech *mech,
+                                      enum km_permission permission, uint64_t now_ms)
+{
+    const Kml__Metadata *metadata = key->metadata;
+
+    KM_REQUIRE(km_attributes_decide_use(metadata, usage->action, mech));
     if (!km_attr_is_within_dates(km_metadata_value(metadata, CKA_START_DATE),
                                  km_metadata_value(metadata, CKA_END_DATE), now_ms,
                                  km_permission_protects(permission)))
@@ -290,6 +302,18 @@ static struct km_decision check_wrap(const Kml__Metadata *wrapping_key,
 }
 
 /* --- objects --- */
+
+const char *km_attributes_change_refusal(const struct km_attr_row *row,
+                                         const ProtobufCBinaryData *value, unsigned allowed)
+{
+    if ((row->flags & allowed) == 0)
+        return "cannot be changed";
+    if ((row->flags & KM_AF_STICKY_TRUE) != 0 && value->data[0] == 0)
+        return "cannot be changed from true to false";
+    if ((row->flags & KM_AF_STICKY_FALSE) != 0 && value->data[0] != 0)
+        return "cannot be changed from false to true";
+    return NULL;
+}
 
 static bool keeps_attribute(const Kml__Metadata *source, const Kml__Metadata *copy,
                             CK_ATTRIBUTE_TYPE type)

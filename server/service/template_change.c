@@ -5,6 +5,7 @@
  * copies too. No state; any thread.
  */
 #include "server/object/metadata.h"
+#include "server/policy/attributes.h"
 #include "server/service/template.h"
 #include "server/service/template_rules.h"
 
@@ -26,15 +27,10 @@ static CK_RV change_attr(Kml__Metadata *metadata, const Kmw__Attr *attr, unsigne
     if (km_attr_is(existing, &attr->value) &&
         ((allowed & KM_AF_COPY) != 0 || (row->flags & allowed) != 0))
         return CKR_OK; /* applications repeat unchanged values when they copy */
-    if ((row->flags & allowed) == 0)
-        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be changed");
 
-    if ((row->flags & KM_AF_STICKY_TRUE) != 0 && attr->value.data[0] == 0)
-        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                              "cannot be changed from true to false");
-    if ((row->flags & KM_AF_STICKY_FALSE) != 0 && attr->value.data[0] != 0)
-        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                              "cannot be changed from false to true");
+    const char *refusal = km_attributes_change_refusal(row, &attr->value, allowed);
+    if (refusal)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, refusal);
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !is_so)
         return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, KM_ATTR_NEEDS_SO);
     if (km_metadata_put(metadata, attr->type, attr->value.data, attr->value.len) != KM_OK)

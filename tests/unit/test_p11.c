@@ -69,8 +69,17 @@ static void any_modified_byte_of_a_record_is_detected(void **state)
 
     for (size_t i = 0; i < private.metadata.len; i++) {
         private.metadata.data[i] ^= 0x01;
-        assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_BAD_RECORD);
-        assert_non_null(strstr(error.reason, "the record of key"));
+        enum km_backend_result result = hsm_sign(backend, &private, CKM_ECDSA, &error);
+
+        /* Attributes that forbid signing are refused before the tag is computed. */
+        if (result == KM_BE_ARG) {
+            assert_true(error.rv == CKR_KEY_TYPE_INCONSISTENT ||
+                        error.rv == CKR_MECHANISM_INVALID ||
+                        error.rv == CKR_KEY_FUNCTION_NOT_PERMITTED);
+        } else {
+            assert_int_equal(result, KM_BE_BAD_RECORD);
+            assert_non_null(strstr(error.reason, "the record of"));
+        }
         private.metadata.data[i] ^= 0x01;
     }
 
@@ -410,6 +419,7 @@ static void the_hsm_unwraps_keys_of_the_builtin_back_end(void **state)
     assert_int_equal(builtin->ops->reveal(builtin, &readable, &value, &error), KM_BE_OK);
     km_secret_free(&value);
     wrapped.data[9] ^= 1;
+    assert_int_equal(km_metadata_set_random_id(templates[0]), KM_OK);
     assert_int_equal(
         backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[0], &taken, &error),
         KM_BE_ARG);
@@ -726,10 +736,13 @@ static void a_key_made_unextractable_cannot_be_wrapped(void **state)
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     new_kek(backend, CKA_WRAP, &wraps);
-    /* The HSM itself refuses, independently of the service's checks. */
+
+    /* The seal ends with the wrapped key, which has moved to the KEK for unextractable keys. */
+    assert_memory_not_equal(old.seal.data + old.seal.len - 32, new.seal.data + new.seal.len - 32,
+                            16);
     assert_int_equal(backend->ops->wrap(backend, &wraps, &new, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
                                         &out, &len, &error),
-                     KM_BE_DENIED);
+                     KM_BE_ARG);
     assert_int_equal(error.rv, CKR_KEY_UNEXTRACTABLE);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);

@@ -113,6 +113,8 @@ static enum km_backend_result dispatch(struct km_backend *builtin, Kmh__Request 
     case KMH__REQUEST__OP__DERIVE:
         return derive(builtin, in, out);
     case KMH__REQUEST__OP__WRAP:
+        if (!in->other) /* only an HSM wraps a key that has no record */
+            return KM_BE_ARG;
         return ops->wrap(builtin, in->object, in->other, mech, in->param, &data->data, &data->len,
                          error);
     case KMH__REQUEST__OP__UNWRAP:

@@ -463,6 +463,26 @@ static bool put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
     return is_done;
 }
 
+/* The network process may have altered the description, or made it up. */
+static CK_RV check_description(struct km_p11 *p11, CK_SESSION_HANDLE session, Kmh__Request *request)
+{
+    Kmh__Description description = {.object = request->metadata};
+
+    /* This also strips leading zeros from a modulus, whose length is taken for the key's size. */
+    if (!is_supported(request->metadata) || (request->metadata->class_ == CKO_PRIVATE_KEY &&
+                                             km_pubkey_complete(request->metadata, NULL) != CKR_OK))
+        return CKR_KEY_TYPE_INCONSISTENT;
+
+    description.locator = kmh__locator__unpack(NULL, request->data.len, request->data.data);
+    if (!description.locator)
+        return CKR_HOST_MEMORY;
+
+    CK_RV rv =
+        check_not_in_key_set(&(struct km_hsm_object){p11, session, KM_NO_OBJECT}, &description);
+    kmh__locator__free_unpacked(description.locator, NULL);
+    return rv;
+}
+
 enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Request *request,
                                     struct km_p11_reply *ret, struct km_error *error)
 {
@@ -479,8 +499,10 @@ enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Request *request,
         rv = km_library_session_take(&p11->library, &session);
 
     if (rv == CKR_OK) {
-        rv = km_record_make(p11, session, &set, request->metadata, KMH__SEAL__FORM__ADOPTED,
-                            &request->data, &ret->object);
+        rv = check_description(p11, session, request);
+        if (rv == CKR_OK)
+            rv = km_record_make(p11, session, &set, request->metadata, KMH__SEAL__FORM__ADOPTED,
+                                &request->data, &ret->object);
         km_library_session_release(&p11->library, session, rv);
     }
 

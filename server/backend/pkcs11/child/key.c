@@ -209,6 +209,20 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__M
     return rv;
 }
 
+enum km_backend_result km_p11_check_unused_id(struct km_p11 *p11, const Kml__Metadata *metadata,
+                                              struct km_error *error)
+{
+    const Kmh__Seal seal = {.form = KMH__SEAL__FORM__NATIVE, .key = metadata->id};
+    CK_OBJECT_HANDLE existing = KM_NO_OBJECT;
+
+    CK_RV rv = km_p11_fetch(p11, NULL /* set */, metadata, &seal, &existing);
+    if (rv != CKR_OK || existing == KM_NO_OBJECT)
+        return km_p11_map_error(p11, rv, "searching for a key", KM_BE_UNAVAILABLE, error);
+
+    km_fail_rv(error, CKR_ACTION_PROHIBITED, "the HSM already has a key with the new key's id");
+    return KM_BE_ARG;
+}
+
 static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
                             const Kml__Metadata *metadata, const ProtobufCBinaryData *id)
 {

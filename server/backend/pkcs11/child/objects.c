@@ -170,6 +170,14 @@ enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Request *request,
     return km_p11_map_error(p11, rv, "listing objects", KM_BE_DENIED, error);
 }
 
+/* Key sets, adopted keys and the objects of other applications are never orphans. */
+static bool is_removable(const struct km_p11 *p11, const Kmw__HsmObject *listed)
+{
+    enum km_creator creator = km_creator_of(p11->library.conf->cluster, listed, NULL);
+
+    return creator == KM_CREATOR_NATIVE || creator == KM_CREATOR_TRANSPORT;
+}
+
 enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
@@ -181,6 +189,8 @@ enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Request *request,
     if (rv == CKR_OK) {
         object.handle = request->token_object->handle;
         rv = km_object_check_listed(&object, request->token_object);
+        if (rv == CKR_OK && !is_removable(p11, request->token_object))
+            rv = CKR_ACTION_PROHIBITED;
         if (rv == CKR_OK)
             rv = p11->library.f->C_DestroyObject(object.session, object.handle);
         km_library_session_release(&p11->library, object.session, rv);

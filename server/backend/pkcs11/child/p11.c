@@ -360,7 +360,8 @@ static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Request *requ
     if (request->number == 0)
         return KM_BE_OK;
 
-    data->data = malloc(request->number);
+    /* Zeroed, because the reply contains the buffer even if the HSM fails. */
+    data->data = calloc(request->number, 1);
     rv = data->data ? km_library_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
         data->len = request->number;
@@ -471,6 +472,19 @@ static km_p11_op *const ops[] = {
     [KMH__REQUEST__OP__RETIRE] = retire,        [KMH__REQUEST__OP__RESCAN] = rescan,
 };
 
+static enum km_backend_result execute(struct km_p11 *p11, Kmh__Request *request,
+                                      struct km_p11_reply *ret, struct km_error *error)
+{
+    Kmh__Request__Op op = request->op;
+    bool creates_key = op == KMH__REQUEST__OP__GENERATE || op == KMH__REQUEST__OP__IMPORT ||
+                       op == KMH__REQUEST__OP__UNWRAP || op == KMH__REQUEST__OP__DERIVE;
+    enum km_backend_result result = KM_BE_OK;
+
+    if (creates_key && km_p11_is_native(p11))
+        result = km_p11_check_unused_id(p11, request->metadata, error);
+    return result == KM_BE_OK ? ops[op](p11, request, ret, error) : result;
+}
+
 /* Serializes requests to a TPM. They wait here instead of in the library, where a request that
  * is queued behind a key generation would appear to hang. */
 static bool lock_tpm(struct km_p11 *p11, Kmh__Request__Op op)
@@ -495,7 +509,7 @@ static enum km_backend_result execute_on_tpm(struct km_p11 *p11, Kmh__Request *r
         return request->op == KMH__REQUEST__OP__STATUS ? KM_BE_OK : KM_BE_RETRY_OTHER;
     }
 
-    result = ops[request->op](p11, request, ret, error);
+    result = execute(p11, request, ret, error);
     pthread_mutex_unlock(&p11->tpm_lock);
     if (result == KM_BE_NO_SPACE) {
         km_error_set(error, "the TPM has no room for another key; restarting its library");
@@ -526,8 +540,7 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
     ret->message.result = km_guard_check(request, error);
     if (ret->message.result == KM_BE_OK)
         ret->message.result =
-            (p11->library.conf->quirks.is_tpm ? execute_on_tpm : ops[request->op])(p11, request,
-                                                                                   ret, error);
+            (p11->library.conf->quirks.is_tpm ? execute_on_tpm : execute)(p11, request, ret, error);
     /* One client's cached keys must not keep the HSM full. */
     if (ret->message.result == KM_BE_NO_SPACE) {
         km_key_cache_evict_idle(p11->cache, 0);

@@ -288,6 +288,11 @@ CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object 
 CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata,
                    const Kmh__Seal *seal, CK_OBJECT_HANDLE *ret);
 
+/* Refuses a new native key if the HSM has an object with its class and id. The record would refer
+ * to that object too, but with attributes that the network process chose. */
+enum km_backend_result km_p11_check_unused_id(struct km_p11 *p11, const Kml__Metadata *metadata,
+                                              struct km_error *error);
+
 /* True if the public key in `metadata` verifies `signature` over the data of `signed_use`. */
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
                      const Kmw__CryptoRequest *signed_use, const ProtobufCBinaryData *signature);

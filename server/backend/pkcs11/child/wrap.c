@@ -488,6 +488,10 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
                             struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
 {
     const ProtobufCBinaryData *both = &u->request->data;
+
+    if (both->len <= u->wrapping_key->len)
+        return CKR_WRAPPED_KEY_LEN_RANGE;
+
     struct km_wrapped_key head = {both->data, u->wrapping_key->len, u->request->param->bits / 8};
     struct km_wrapped_key tail = {both->data + head.len, both->len - head.len, expected_len(u)};
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};

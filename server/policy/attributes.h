@@ -1,0 +1,22 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The rules that depend on nothing but an object's attributes, so that the back ends' processes can
+ * apply them too. No state; any thread.
+ */
+#ifndef KM_POLICY_ATTRIBUTES_H
+#define KM_POLICY_ATTRIBUTES_H
+
+#include "common/pkcs11/attr.h"
+#include "server/policy/policy.h"
+
+/* Decides whether the class, type, usages and allowed mechanisms of a key permit `action`, which
+ * must be one that uses a key. */
+struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata, enum km_action action,
+                                            const struct km_mech *mech);
+
+/* Returns why an attribute cannot change to the well-formed `value` (static, for km_attr_refuse),
+ * or NULL if it can. `allowed` is a mask of km_attr_flag, of which `row` must have one. */
+const char *km_attributes_change_refusal(const struct km_attr_row *row,
+                                         const ProtobufCBinaryData *value, unsigned allowed);
+
+#endif
