@@ -4,7 +4,7 @@ fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_te
 	tests/fuzz/fuzz_segment tests/fuzz/fuzz_audit tests/fuzz/fuzz_agent tests/fuzz/fuzz_envelope \
 	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
 	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
-	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile tests/fuzz/fuzz_policy
+	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile tests/fuzz/fuzz_policy tests/fuzz/fuzz_parent
 if HAVE_TEST_LIBS
 check_PROGRAMS += $(fuzz_programs)
 TESTS += tests/fuzz/run
@@ -19,6 +19,7 @@ fuzz fuzz-merge fuzz-coverage fuzz-reverts:
 
 fuzz_generated = tests/fuzz/fuzz.pb-c.c tests/fuzz/fuzz.pb-c.h tests/fuzz/constants.inc
 $(tests_fuzz_fuzz_service_OBJECTS) $(tests_fuzz_fuzz_store_OBJECTS): $(fuzz_generated)
+$(tests_fuzz_fuzz_parent_OBJECTS) $(tests_unit_test_guard_OBJECTS): $(fuzz_generated)
 CLEANFILES += $(fuzz_generated)
 tests/fuzz/fuzz.pb-c.c: tests/fuzz/$(am__dirstamp)
 tests/fuzz/constants.inc: common/pkcs11/cryptoki_const.h common/pkcs11/cryptoki_mech.h
@@ -44,6 +45,11 @@ tests_fuzz_fuzz_service_LDFLAGS = $(AM_LDFLAGS) \
 tests_fuzz_fuzz_store_SOURCES = tests/fuzz/fuzz_store.c $(fuzz_mutator) $(fuzz_main)
 nodist_tests_fuzz_fuzz_store_SOURCES = tests/fuzz/fuzz.pb-c.c
 tests_fuzz_fuzz_store_LDADD = $(unit_libs)
+
+tests_fuzz_fuzz_parent_SOURCES = tests/fuzz/fuzz_parent.c tests/fuzz/hostile_parent.c \
+	tests/fuzz/hostile_parent.h $(fuzz_mutator) $(fuzz_main)
+nodist_tests_fuzz_fuzz_parent_SOURCES = tests/fuzz/fuzz.pb-c.c
+tests_fuzz_fuzz_parent_LDADD = $(unit_libs)
 
 tests_fuzz_fuzz_template_SOURCES = tests/fuzz/fuzz_template.c $(fuzz_main)
 tests_fuzz_fuzz_template_LDADD = $(unit_libs)

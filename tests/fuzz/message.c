@@ -5,6 +5,7 @@
 #include "tests/fuzz/message.h"
 
 #include "common/pkcs11/attr.h"
+#include "server/backend/process/hsm.pb-c.h"
 #include "server/store/log.pb-c.h"
 
 #include <ctype.h>
@@ -29,6 +30,7 @@ static const struct {
     const ProtobufCMessageDescriptor *type;
 } packed_fields[] = {
     {"kmf.Step", "request", &kmw__request__descriptor},
+    {"kmf.ParentStep", "request", &kmh__request__descriptor},
     {"kmf.Log", "commands", &kml__command__descriptor},
     {"kmw.Batch", "messages", &kmw__request__descriptor},
     {"kmw.Key", "sealed", &kml__object__descriptor},

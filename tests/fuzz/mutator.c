@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
+#include "server/object/object.pb-c.h"
 #include "tests/fuzz/variables.h"
 
 #include <string.h>
@@ -289,10 +290,16 @@ static void graft(struct node *root, struct node *other)
     }
 }
 
+static bool is_record_variable(const struct node *node)
+{
+    return node->field && node->field->descriptor == &kml__object__descriptor &&
+           variable_get(node->bytes);
+}
+
 /* Chooses one of the keys, templates and mechanisms below `message`; `*count` counts them. */
 static void pick_argument(struct node *message, unsigned *count, struct node **ret)
 {
-    bool is_argument = message->type == &kmw__key__descriptor ||
+    bool is_argument = is_record_variable(message) || message->type == &kmw__key__descriptor ||
                        message->type == &kmw__template__descriptor ||
                        message->type == &kmw__mechanism__descriptor;
 
@@ -325,6 +332,8 @@ static bool mutate_argument(struct node *root)
     struct node *child = pick_child(argument);
     if (argument->type == &kmw__key__descriptor)
         replace_key(argument);
+    else if (is_record_variable(argument))
+        use_variable(argument);
     else if (!child || one_in(3))
         add_field(argument);
     else if (message_is_attribute(child) && child->children && child->children->next)

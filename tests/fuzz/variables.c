@@ -48,7 +48,10 @@ static struct variable *find_or_add(const char *name)
 
 void variable_define(const char *name, ProtobufCBinaryData value)
 {
-    find_or_add(name)->value = (ProtobufCBinaryData){value.len, fuzz_copy(value.data, value.len)};
+    struct variable *variable = find_or_add(name);
+
+    free(variable->value.data);
+    variable->value = (ProtobufCBinaryData){value.len, fuzz_copy(value.data, value.len)};
 }
 
 void variable_push(const char *kind, ProtobufCBinaryData value)

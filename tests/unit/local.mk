@@ -13,7 +13,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_client_listener_limits tests/unit/test_client_network tests/unit/test_codec \
 	tests/unit/test_conf tests/unit/test_decode tests/unit/test_dialer tests/unit/test_disk \
 	tests/unit/test_disk_crash tests/unit/test_disk_damage tests/unit/test_document \
-	tests/unit/test_executor tests/unit/test_file tests/unit/test_handle \
+	tests/unit/test_executor tests/unit/test_file tests/unit/test_guard tests/unit/test_handle \
 	tests/unit/test_hsm_ceremony tests/unit/test_hsm_faults tests/unit/test_hsm_presets \
 	tests/unit/test_identity tests/unit/test_key_cache tests/unit/test_lease \
 	tests/unit/test_listener tests/unit/test_log tests/unit/test_login \
@@ -125,6 +125,9 @@ tests_unit_test_executor_LDADD = $(net_libs)
 
 tests_unit_test_file_LDADD = $(unit_libs)
 
+tests_unit_test_guard_SOURCES = tests/unit/test_guard.c tests/fuzz/hostile_parent.c \
+	tests/fuzz/message.c tests/fuzz/variables.c $(hsm_fixture)
+tests_unit_test_guard_LDADD = $(unit_libs)
 tests_unit_test_handle_SOURCES = tests/unit/test_handle.c tests/unit/fake_client.c \
 	tests/unit/fake_client.h
 tests_unit_test_handle_LDADD = $(module_libs)
