@@ -24,7 +24,8 @@
  *      fixes that purpose. Otherwise the same value, recreated as a cipher or MAC key, could
  *      compute those keys in the clear.
  *
- * The mode "off" applies none of these rules. No state; any thread.
+ * The mode "off" applies none of these rules, except where km_separation_binds says so. No state;
+ * any thread.
  */
 #include "server/policy/separation.h"
 
@@ -431,11 +432,56 @@ static struct km_decision check_single_purpose(const struct km_policy_request *r
     return KM_ALLOW;
 }
 
+bool km_separation_binds(const Kml__Metadata *key)
+{
+    return km_metadata_is_secret_or_private_key(key) &&
+           !km_metadata_bool(key, CKA_EXTRACTABLE, false) &&
+           !(key->lineage && key->lineage->is_unseparated);
+}
+
+static struct km_decision check_bound(enum km_separation_mode mode,
+                                      const struct km_policy_request *request,
+                                      const Kml__Metadata *key, const Kmw__Template *imposed)
+{
+    if (!km_separation_binds(key))
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < request->n_drafts; i++)
+        if (request->drafts[i]->lineage && request->drafts[i]->lineage->is_unseparated)
+            return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage",
+                           "a key inherits key separation from its source");
+
+    /* Results that may be extractable cannot be kept from the network process anyway. */
+    bool protects_results = !km_attr_bool(imposed->attrs, imposed->n_attrs, CKA_EXTRACTABLE, true);
+    if (!protects_results && !km_lineage_reveals_base(request->mech, key))
+        return KM_ALLOW;
+    if (request->action == KM_ACTION_UNWRAP)
+        return check_unwrap(mode, request, key, imposed);
+    return check_derive(mode, request, key, imposed);
+}
+
+struct km_decision km_separation_decide_bound(const struct km_policy_request *request)
+{
+    const enum km_separation_mode mode = KM_SEPARATION_LINEAGE;
+
+    switch (request->action) {
+    case KM_ACTION_UNWRAP:
+        return apply(check_bound, mode, request, request->key, CKA_UNWRAP_TEMPLATE);
+    case KM_ACTION_DECAPSULATE:
+        return apply(check_bound, mode, request, request->key, CKA_DECAPSULATE_TEMPLATE);
+    case KM_ACTION_DERIVE:
+        KM_REQUIRE(apply(check_bound, mode, request, request->key, CKA_DERIVE_TEMPLATE));
+        return apply(check_bound, mode, request, request->other, CKA_DERIVE_TEMPLATE);
+    default:
+        return KM_ALLOW;
+    }
+}
+
 struct km_decision km_separation_decide(enum km_separation_mode mode,
                                         const struct km_policy_request *request)
 {
     if (mode == KM_SEPARATION_OFF)
-        return KM_ALLOW;
+        return km_separation_decide_bound(request);
     if (mode == KM_SEPARATION_STRICT)
         KM_REQUIRE(check_single_purpose(request));
 

@@ -10,6 +10,7 @@
 #include "server/object/keyset_list.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
+#include "server/policy/separation.h"
 #include "server/service/authorize.h"
 #include "server/service/call.h"
 #include "server/service/call_memory.h"
@@ -245,6 +246,16 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
     return add_ancestors(call, metadata, call->keys[KM_KEY_OTHER]);
 }
 
+static bool creates_unseparated_keys(const struct km_call *call)
+{
+    for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++)
+        if (call->keys[role] && km_separation_binds(call->keys[role]->policy_object.metadata))
+            return false;
+
+    return km_document_token_settings(call->document, call->token.label).separation ==
+           KM_SEPARATION_OFF;
+}
+
 /* `backend` is used if the object is a sensitive or unextractable key. */
 static enum km_flow draft_new(struct km_call *call, const Kmw__Template *template,
                               enum km_template_phase phase, CK_OBJECT_CLASS class,
@@ -265,6 +276,9 @@ static enum km_flow draft_new(struct km_call *call, const Kmw__Template *templat
     if (phase != KM_PHASE_CREATE && (call->n_secrets > 0 || (value && value->len > 0)))
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                           "CKA_VALUE is the result of this operation and cannot be given");
+
+    if (metadata->lineage)
+        metadata->lineage->is_unseparated = creates_unseparated_keys(call);
 
     /* A key that applications may read gains nothing from being in an HSM. */
     if (!km_lineage_is_protected(metadata))

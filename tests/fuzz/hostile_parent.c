@@ -108,7 +108,7 @@ void parent_create_keys(void (*run)(const char *text))
         const char *request;
     } keys[] = {
         {"aes", NEW_AES(PROTECTED
-                        "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_WRAP: 1 CKA_UNWRAP: 1 CKA_DERIVE: 0 ")},
+                        "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_WRAP: 1 CKA_UNWRAP: 1 CKA_DERIVE: 1 ")},
         /* CKM_HKDF_DERIVE, CKM_HKDF_DATA, CKM_AES_ECB_ENCRYPT_DATA */
         {"base",
          NEW_AES(PROTECTED

@@ -228,7 +228,8 @@ static void resealing_only_restricts_a_key(void **state)
     static const char *const changes[][2] = {
         {"aes", "CKA_EXTRACTABLE: 1"},
         {"aes", "CKA_SENSITIVE: 0"},
-        {"aes", "CKA_DERIVE: 1"},
+        {"kek", "CKA_DERIVE: 1"},
+        {"aes", "lineage { is_unseparated: 1 }"},
         {"aes", "CKA_SIGN: 1"},
         {"aes", "CKA_CLASS: CKO_DATA"},
         {"aes", "CKA_KEY_TYPE: CKK_AES_XTS"},
@@ -272,7 +273,7 @@ static void a_key_is_used_only_as_its_attributes_allow(void **state)
            "op: DERIVE object: $key.base mechanism: CKM_AES_CBC_ENCRYPT_DATA "
            "param { iv: 16 shared_data: 32 } metadata { " AES_KEY PROTECTED "}");
     expect(CKR_KEY_FUNCTION_NOT_PERMITTED,
-           "op: DERIVE object: $key.open other: $key.aes param { other { } } "
+           "op: DERIVE object: $key.open other: $key.kek param { other { } } "
            "mechanism: CKM_CONCATENATE_BASE_AND_KEY metadata { " GENERIC_KEY "}");
     expect(CKR_WRAPPING_KEY_TYPE_INCONSISTENT, "op: WRAP object: $key.ec other: $key.open " KWP);
 }
@@ -306,6 +307,21 @@ static void a_derivation_does_not_copy_a_key_into_a_readable_object(void **state
                                   "param { shared_data: 32 } metadata { " AES_KEY READABLE "}");
     expect(CKR_ARGUMENTS_BAD, "op: DERIVE object: $key.0 mechanism: CKM_XOR_BASE_AND_DATA "
                               "param { shared_data: 32 } metadata { CKA_CLASS: CKO_DATA }");
+}
+
+#define FIRST_BYTE "metadata { " GENERIC_KEY PROTECTED "CKA_VALUE_LEN: 1 }"
+
+static void a_key_is_not_cut_into_guessable_pieces(void **state)
+{
+    (void)state;
+    expect(CKR_KEY_FUNCTION_NOT_PERMITTED,
+           "op: DERIVE object: $key.aes mechanism: CKM_EXTRACT_KEY_FROM_KEY param { } " FIRST_BYTE);
+    expect(CKR_KEY_SIZE_RANGE, "op: DERIVE object: $key.base " FROM_DATA FIRST_BYTE);
+    expect(CKR_KEY_FUNCTION_NOT_PERMITTED,
+           "op: UNWRAP object: $key.kek mechanism: CKM_AES_ECB param { } data: 16 " FIRST_BYTE);
+    expect(CKR_TEMPLATE_INCONSISTENT,
+           "op: DERIVE object: $key.base " FROM_DATA
+           "metadata { lineage { is_unseparated: 1 } " AES_KEY PROTECTED "}");
 }
 
 static void malformed_requests_are_refused(void **state)
@@ -450,6 +466,7 @@ static void adoption_checks_the_public_key(void **state)
         cmocka_unit_test(a_key_is_used_only_as_its_attributes_allow),              \
         cmocka_unit_test(a_template_binds_derived_and_unwrapped_keys),             \
         cmocka_unit_test(a_derivation_does_not_copy_a_key_into_a_readable_object), \
+        cmocka_unit_test(a_key_is_not_cut_into_guessable_pieces),                  \
         cmocka_unit_test(malformed_requests_are_refused),                          \
         cmocka_unit_test(a_short_wrapped_key_is_not_read_past_its_end)
 

@@ -17,6 +17,7 @@
 #include "server/object/metadata_cache.h"
 #include "server/policy/attributes.h"
 #include "server/policy/lineage.h"
+#include "server/policy/separation.h"
 
 #include <pthread.h>
 #include <stdlib.h>
@@ -351,6 +352,23 @@ static bool yields_class(const struct km_mech *mech, enum km_action action, CK_O
     return class == CKO_SECRET_KEY || (class == CKO_PRIVATE_KEY && action == KM_ACTION_UNWRAP);
 }
 
+static CK_RV check_separation(const struct check *check, enum km_action action)
+{
+    const struct km_policy_object key = {.metadata = check->key};
+    const struct km_policy_object other = {.metadata = check->other};
+    const struct km_policy_request request = {
+        .action = action,
+        .mech = check->mech,
+        .param = check->request->param,
+        .key = &key,
+        .other = check->other ? &other : NULL,
+        .drafts = check->drafts,
+        .n_drafts = check->n_drafts,
+    };
+
+    return enforce(check, km_separation_decide_bound(&request));
+}
+
 static CK_RV check_results(const struct check *check, enum km_action action,
                            CK_ATTRIBUTE_TYPE template_type)
 {
@@ -381,6 +399,7 @@ static CK_RV check_results(const struct check *check, enum km_action action,
         output_len += len < KM_ATTR_VALUE_MAX ? len : KM_ATTR_VALUE_MAX;
     }
 
+    REQUIRE(check_separation(check, action));
     return km_mech_check_work(mech, param, output_len, check->error);
 }
 
