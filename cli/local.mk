@@ -35,6 +35,7 @@ keymoot_SOURCES = \
 	cli/agent_request.h \
 	cli/agent_transit.c \
 	cli/alerts.c \
+	cli/approval.c \
 	cli/audit_checkpoint.c \
 	cli/audit_cluster.c \
 	cli/audit_cluster.h \
@@ -52,7 +53,6 @@ keymoot_SOURCES = \
 	cli/audit_text.c \
 	cli/audit_text.h \
 	cli/audit_verify.c \
-	cli/approval.c \
 	cli/backup.c \
 	cli/cli.h \
 	cli/cluster.c \
@@ -105,7 +105,6 @@ keymoot_SOURCES = \
 	cli/drill_restore.c \
 	cli/drill_targets.c \
 	cli/enroll.c \
-	cli/exec.c \
 	cli/envelope.c \
 	cli/envelope_format.c \
 	cli/envelope_format.h \
@@ -115,6 +114,7 @@ keymoot_SOURCES = \
 	cli/envelope_key.c \
 	cli/envelope_key.h \
 	cli/envelope_rewrap.c \
+	cli/exec.c \
 	cli/hsm.c \
 	cli/hsm_adopt.c \
 	cli/hsm_objects.c \
@@ -139,7 +139,6 @@ keymoot_SOURCES = \
 	cli/key_list.c \
 	cli/key_request.c \
 	cli/key_request.h \
-	cli/wrapped_key.h \
 	cli/key_rotate.c \
 	cli/key_show.c \
 	cli/key_state.c \
@@ -170,8 +169,8 @@ keymoot_SOURCES = \
 	cli/policy_apply.c \
 	cli/policy_check.c \
 	cli/policy_explain.c \
-	cli/policy_file.h \
 	cli/policy_fetch.h \
+	cli/policy_file.h \
 	cli/policy_show.c \
 	cli/progress.c \
 	cli/progress.h \
@@ -193,4 +192,5 @@ keymoot_SOURCES = \
 	cli/token_list.c \
 	cli/token_reset_pin.c \
 	cli/token_set.c \
+	cli/wrapped_key.h \
 	cli/token_unlock.c

@@ -127,7 +127,8 @@ static enum km_backend_result describe(const struct kind *kind, CK_OBJECT_CLASS 
     bool has_failed = km_metadata_put_bool(*ret, CKA_SENSITIVE, true) ||
                       km_metadata_put_bool(*ret, CKA_EXTRACTABLE, kind->flags & EXTRACTABLE);
     for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
-        has_failed |= km_metadata_put_bool(*ret, uses[i][1], uses[i][0] == kind->function);
+        if (km_attr_row(uses[i][1], class, kind->type))
+            has_failed |= km_metadata_put_bool(*ret, uses[i][1], uses[i][0] == kind->function);
     for (size_t i = 0; kind->curve && i < n_curves; i++)
         if (strcmp(curves[i].name, kind->curve) == 0)
             has_failed |= km_metadata_put(*ret, CKA_EC_PARAMS, curves[i].oid, curves[i].oid_len);
@@ -202,7 +203,8 @@ static Kmw__Mechanism parameters(const struct tester *t, const struct key *key,
     if (mech->key_type == CKK_RSA && mech->param != KM_MP_NONE) {
         param.hash = hash->digest;
         param.mgf = hash->mgf;
-        param.bits = 256;
+        if (mech->param == KM_MP_RSA_AES)
+            param.bits = 256;
     } else if (mech->param == KM_MP_GCM) {
         param.iv = (ProtobufCBinaryData){12, iv};
         param.aad = (ProtobufCBinaryData){16, message};
@@ -211,12 +213,14 @@ static Kmw__Mechanism parameters(const struct tester *t, const struct key *key,
     } else if (mech->param == KM_MP_ECDH) {
         param.kdf = CKD_NULL;
         param.public_data = *km_metadata_value(key->public_metadata, CKA_EC_POINT);
-    } else if (mech->key_type == CKK_AES && mech->scheme != KM_MS_KW && mech->scheme != KM_MS_KWP &&
-               mech->param != KM_MP_NONE) {
-        param.iv = (ProtobufCBinaryData){16, iv};
-        param.counter_bits = 32;
-        param.shared_data = (ProtobufCBinaryData){32, message};
     }
+
+    if (mech->param == KM_MP_IV16 || mech->param == KM_MP_CTR || mech->param == KM_MP_CBC_DATA)
+        param.iv = (ProtobufCBinaryData){16, iv};
+    if (mech->param == KM_MP_CTR)
+        param.counter_bits = 32;
+    if (mech->param == KM_MP_STRING || mech->param == KM_MP_CBC_DATA)
+        param.shared_data = (ProtobufCBinaryData){32, message};
 
     return param;
 }

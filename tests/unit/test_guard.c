@@ -58,7 +58,7 @@ static CK_RV send_request(Kmh__Request *request, struct km_error *error)
     parent_remember(reply);
 
     if (supervisor)
-        km_supervisor_release(reply);
+        km_child_reply_free(reply);
     else
         km_key_reply_fini(&local);
     kmh__request__free_unpacked(request, NULL);

@@ -483,6 +483,13 @@ static CK_ULONG expected_len(const struct unwrapping *u)
     return km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
 }
 
+/* An HSM that needs CKA_VALUE_LEN may truncate the key to it, so a length that is short enough for
+ * guessing the result is not passed on. */
+static CK_ULONG requested_len(const struct unwrapping *u)
+{
+    return expected_len(u) >= 2 * KM_SEMIBLOCK ? expected_len(u) : 0;
+}
+
 static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
                             struct km_p11_mechanism *oaep, const struct unwrapping *u,
                             struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
@@ -493,7 +500,7 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
         return CKR_WRAPPED_KEY_LEN_RANGE;
 
     struct km_wrapped_key head = {both->data, u->wrapping_key->len, u->request->param->bits / 8};
-    struct km_wrapped_key tail = {both->data + head.len, both->len - head.len, expected_len(u)};
+    struct km_wrapped_key tail = {both->data + head.len, both->len - head.len, requested_len(u)};
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
     struct operand temporary = {KM_NO_OBJECT, NULL};
     struct km_attrs temporary_attrs = {.n = 0};
@@ -512,7 +519,7 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, enum km_key_disposition disposition,
                            CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
-    struct km_wrapped_key wrapped = {u->request->data.data, u->request->data.len, expected_len(u)};
+    struct km_wrapped_key wrapped = {u->request->data.data, u->request->data.len, requested_len(u)};
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
     struct km_p11_mechanism translated;

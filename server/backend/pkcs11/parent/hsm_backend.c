@@ -112,7 +112,7 @@ static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request
     reply = km_supervisor_request(h->supervisor, request, error);
     if (reply && reply->result == KM_BE_NO_SPACE) {
         /* The child has now emptied its key cache, so a second attempt may succeed. */
-        km_supervisor_release(reply);
+        km_child_reply_free(reply);
         reply = km_supervisor_request(h->supervisor, request, error);
     }
 
@@ -141,7 +141,7 @@ static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request
     }
 
 out:
-    km_supervisor_release(reply);
+    km_child_reply_free(reply);
     return result;
 }
 
@@ -266,7 +266,7 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
         reply->data = (ProtobufCBinaryData){0, NULL};
     }
 
-    km_supervisor_release(reply);
+    km_child_reply_free(reply);
     return result;
 }
 
@@ -450,7 +450,7 @@ static void hsm_evict(struct km_backend *backend, const Kml__Object *object)
 
     request.op = KMH__REQUEST__OP__FORGET;
     request.object = (Kml__Object *)(uintptr_t)object;
-    km_supervisor_release(km_supervisor_request(of(backend)->supervisor, &request, &error));
+    km_child_reply_free(km_supervisor_request(of(backend)->supervisor, &request, &error));
 }
 
 /* PINs and tickets must be verifiable on servers without an HSM. */
@@ -479,7 +479,7 @@ static enum km_backend_result hsm_random(struct km_backend *backend, uint8_t *re
     if (result == KM_BE_OK && len > 0)
         memcpy(ret, reply->data.data, len);
 
-    km_supervisor_release(reply);
+    km_child_reply_free(reply);
     return result;
 }
 
@@ -541,7 +541,7 @@ static enum km_backend_result query(struct km_backend *backend, const Kmh__Reque
             result = KM_BE_NO_MEMORY;
     }
 
-    km_supervisor_release(reply);
+    km_child_reply_free(reply);
     return result;
 }
 
@@ -635,7 +635,7 @@ static enum km_backend_result request_result(struct km_backend *backend, Kmh__Re
     request.listed = listed;
     reply = km_supervisor_request(of(backend)->supervisor, &request, error);
     result = reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
-    km_supervisor_release(reply);
+    km_child_reply_free(reply);
     return result;
 }
 

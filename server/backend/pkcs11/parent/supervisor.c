@@ -183,7 +183,7 @@ static bool open_step(struct km_supervisor *supervisor, Kmh__Request *request, b
         explain_failure(error, err, reply);
     *ret_refused = err == KM_OK ? reply->is_pin_refused : is_login && !supervisor->did_log_in;
     if (reply)
-        km_supervisor_release(reply);
+        km_child_reply_free(reply);
     return is_ok;
 }
 
@@ -303,7 +303,7 @@ static bool check_health(struct km_supervisor *supervisor, struct km_error *erro
     else
         explain_failure(error, err, reply);
     if (reply)
-        km_supervisor_release(reply);
+        km_child_reply_free(reply);
     return is_ok;
 }
 
@@ -350,7 +350,7 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
 
     supervisor->is_listing_slow = km_now_ms() - start_ms > REQUEST_MS;
     store_mechanisms(supervisor, reply);
-    km_supervisor_release(reply);
+    km_child_reply_free(reply);
     return check_health(supervisor, error);
 }
 

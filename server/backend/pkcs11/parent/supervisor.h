@@ -12,7 +12,7 @@
 #ifndef KM_BACKEND_PKCS11_PARENT_SUPERVISOR_H
 #define KM_BACKEND_PKCS11_PARENT_SUPERVISOR_H
 
-#include "server/backend/process/hsm.pb-c.h"
+#include "server/backend/process/messages.h"
 #include "server/backend/hsm.h"
 
 struct km_supervisor;
@@ -32,9 +32,6 @@ void km_supervisor_free(struct km_supervisor *supervisor);
  * or too slow. Sets error->reason in that case, and if the reply has a reason. */
 Kmh__Reply *km_supervisor_request(struct km_supervisor *supervisor, const Kmh__Request *request,
                                   struct km_error *error);
-
-/* Wipes and frees a reply, which may be NULL. */
-void km_supervisor_release(Kmh__Reply *reply);
 
 /* Copies the last known status. Does not block. */
 void km_supervisor_status(struct km_supervisor *supervisor, struct km_hsm_status *ret);

@@ -202,7 +202,7 @@ void km_supervisor_recover_abandoned(struct km_supervisor *supervisor)
 
         explain(err, reply, &error);
         return_channel(supervisor, &channel, supervisor->incarnation, err == KM_OK, &error);
-        km_supervisor_release(reply);
+        km_child_reply_free(reply);
     }
 }
 
@@ -281,7 +281,7 @@ void km_supervisor_send_deferred(struct km_supervisor *supervisor)
         explain(err, reply, &error);
         return_channel(supervisor, &channel, incarnation,
                        err == KM_OK && reply->result != KM_BE_UNAVAILABLE, &error);
-        km_supervisor_release(reply);
+        km_child_reply_free(reply);
     }
 }
 
@@ -397,13 +397,4 @@ Kmh__Reply *km_supervisor_request(struct km_supervisor *supervisor, const Kmh__R
     return_channel(supervisor, &channel, incarnation,
                    err == KM_OK && reply->result != KM_BE_UNAVAILABLE, error);
     return reply;
-}
-
-void km_supervisor_release(Kmh__Reply *reply)
-{
-    if (!reply)
-        return;
-    if (reply->data.len > 0)
-        km_wipe(reply->data.data, reply->data.len);
-    kmh__reply__free_unpacked(reply, NULL);
 }
