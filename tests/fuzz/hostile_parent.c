@@ -156,7 +156,7 @@ void parent_rotate(struct km_keyring *keyring, const struct km_secret *next)
     assert(!km_keyring_load(keyring, next, state));
 
     define_sealed("$key.master", "keymoot old master key v1", state->old_keys[0]->sealed);
-    define_sealed("$key.root", "keymoot mac root v1", state->mac_root);
+    define_sealed("$key.root", "keymoot mac root v1", state->mac_roots);
     variable_define("$data.state", pack(&state->base));
     kml__master_key_state__free_unpacked(state, NULL);
 }
