@@ -174,11 +174,13 @@ static bool restrict_calls(enum role role)
     return rc == 0;
 }
 
-/* Vendors' libraries work for unprivileged users. A server that runs as root keeps only access
- * to other users' files, the right to lock memory, and the capabilities in the mask `extra`. */
-static bool drop_capabilities(uint32_t extra)
+/* A server that runs as root keeps only access to other users' files, and the rights to lock memory
+ * and to bind low ports. A unit may grant the last one and forbid dropping it, so the key process,
+ * which has no sockets, keeps it too. */
+static bool drop_capabilities(enum role role)
 {
-    const uint32_t kept = 1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK | extra;
+    const uint32_t ports = role == HSM_PROCESS ? 0 : 1u << CAP_NET_BIND_SERVICE;
+    const uint32_t kept = 1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK | ports;
     struct __user_cap_header_struct header = {_LINUX_CAPABILITY_VERSION_3, 0};
     struct __user_cap_data_struct sets[2];
 
@@ -216,7 +218,7 @@ static bool restrict_process(enum role role)
     prctl(PR_SET_NAME, role == HSM_PROCESS ? "keymoot-hsm" : "keymoot-keys");
     return prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0 &&
            setrlimit(RLIMIT_CORE, &none) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
-           restrict_output() && drop_capabilities(0) && restrict_calls(role);
+           restrict_output() && drop_capabilities(role) && restrict_calls(role);
 }
 
 /* Returns true if the library may be loaded although `part` failed with errno. */
@@ -259,8 +261,8 @@ static void warn_without(const char *part)
 
 void km_sandbox_enter_network_process(const char *const *writable)
 {
-    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 ||
-        !drop_capabilities(1u << CAP_NET_BIND_SERVICE) || !restrict_calls(NETWORK_PROCESS))
+    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 || !drop_capabilities(NETWORK_PROCESS) ||
+        !restrict_calls(NETWORK_PROCESS))
         warn_without("seccomp");
     if (!km_sandbox_allow_only(writable))
         warn_without("Landlock");

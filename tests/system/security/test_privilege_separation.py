@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The network process has no key and cannot get one, and the key process can be lost at any time."""
+"""The network process has no key and cannot get one, and losing the key process is harmless."""
 
 import contextlib
 import json
