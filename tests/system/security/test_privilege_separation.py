@@ -244,9 +244,9 @@ class KeyProcess(SeparationTest):
 
         def count_switches():
             text = "".join(path.read_text() for path in threads.glob("*/status"))
-            return sum(map(int, re.findall(r"\nvoluntary_ctxt_switches:\s+(\d+)", text)))
+            return sum(map(int, re.findall(r"ctxt_switches:\s+(\d+)", text)))
 
-        # The key process waits for each message. Health checks only add to the count.
+        # Each message costs a context switch. Health checks and other load only add to the count.
         def is_served_with_one_wait():
             before = count_switches()
             replies = map(wire.Reply.FromString, self.user.call(batch=batch).batch.messages)
