@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The attacks of a hostile network process, against the key process's request handler and against
- * a real HSM process in both modes. The native HSM clones keys by export, so it would itself let
- * every key be wrapped. tests/fuzz/hostile_parent.h explains the notation.
+ * a real HSM process in both modes. tests/fuzz/hostile_parent.h explains the notation.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
@@ -116,12 +115,12 @@ static bool is_hsm_up(void)
     return status.state == KM_HSM_UP;
 }
 
-static int open_hsm(enum km_hsm_mode mode)
+static int open_hsm(enum km_hsm_mode mode, bool clones_by_export)
 {
     softhsm_make(&hsm);
-    hsm.conf.cluster = "8letters"; /* makes the key set's CKA_ID as long as an object's id */
+    hsm.conf.cluster = "ab"; /* makes the MAC key's CKA_ID as long as an object's id */
     hsm.conf.quirks.mode = mode;
-    hsm.conf.quirks.clones_by_export = mode == KM_HSM_NATIVE;
+    hsm.conf.quirks.clones_by_export = clones_by_export;
     hsm_init(&hsm);
 
     assert_int_equal(km_supervisor_new(&hsm.conf, &supervisor), KM_OK);
@@ -133,13 +132,19 @@ static int open_hsm(enum km_hsm_mode mode)
 static int open_wrap_hsm(void **state)
 {
     (void)state;
-    return open_hsm(KM_HSM_WRAP);
+    return open_hsm(KM_HSM_WRAP, false /* clones_by_export */);
 }
 
 static int open_native_hsm(void **state)
 {
     (void)state;
-    return open_hsm(KM_HSM_NATIVE);
+    return open_hsm(KM_HSM_NATIVE, false /* clones_by_export */);
+}
+
+static int open_exporting_hsm(void **state)
+{
+    (void)state;
+    return open_hsm(KM_HSM_NATIVE, true /* clones_by_export */);
 }
 
 static int close_hsm(void **state)
@@ -419,13 +424,13 @@ static void a_key_to_wrap_cannot_pose_as_part_of_a_key_set(void **state)
 {
     (void)state;
     wrap_builtin_key(CKR_OK, "CKA_VALUE: 32");
-    wrap_builtin_key(CKR_ARGUMENTS_BAD, "CKA_VALUE: 32 CKA_TOKEN: 1 CKA_ID: 'keymoot:8letters'");
+    wrap_builtin_key(CKR_ARGUMENTS_BAD, "CKA_VALUE: 32 CKA_TOKEN: 1 CKA_ID: 'keymoot:ab:1:mac'");
 }
 
 static void a_key_set_is_not_described_or_removed(void **state)
 {
     (void)state;
-    find_object(CKK_GENERIC_SECRET, TEXT("keymoot:8letters"));
+    find_object(CKK_GENERIC_SECRET, TEXT("keymoot:ab:1:mac"));
     expect(CKR_ACTION_PROHIBITED, "op: DESCRIBE token_object: $object.found");
     expect(CKR_ACTION_PROHIBITED, "op: REMOVE token_object: $object.found");
 }
@@ -438,7 +443,22 @@ static void a_new_native_key_cannot_take_the_id_of_another(void **state)
            "op: IMPORT " VALUE "metadata { id: $id.found " AES_KEY "CKA_EXTRACTABLE: 1 }");
     expect(CKR_ACTION_PROHIBITED,
            "op: GENERATE mechanism: CKM_AES_KEY_GEN "
-           "metadata { id: 'keymoot:8letters' " AES_KEY "CKA_VALUE_LEN: 32 CKA_EXTRACTABLE: 1 }");
+           "metadata { id: 'keymoot:ab:1:mac' " AES_KEY "CKA_VALUE_LEN: 32 CKA_EXTRACTABLE: 1 }");
+}
+
+static void a_stale_record_does_not_export_the_next_key_with_its_id(void **state)
+{
+    (void)state;
+    run("op: IMPORT " VALUE "metadata { " AES_KEY PROTECTED "CKA_WRAP: 1 }");
+    variable_define("$key.known", variable("$key.0"));
+    run("op: IMPORT " VALUE "metadata { id: '0123456789abcdef' " AES_KEY
+        "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 }");
+    variable_define("$key.stale", variable("$key.0"));
+    run("op: DESTROY object: $key.stale");
+
+    /* This stands for the arrival of a clone. */
+    run("op: IMPORT " VALUE "metadata { id: '0123456789abcdef' " AES_KEY PROTECTED "}");
+    expect(CKR_KEY_NOT_WRAPPABLE, "op: WRAP object: $key.known other: $key.stale " KWP);
 }
 
 static void adoption_does_not_make_a_key_extractable(void **state)
@@ -491,6 +511,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(adoption_checks_the_public_key),
         cmocka_unit_test(a_new_native_key_cannot_take_the_id_of_another),
     };
+    const struct CMUnitTest exporting_hsm[] = {
+        cmocka_unit_test(a_stale_record_does_not_export_the_next_key_with_its_id),
+    };
     int code = hsm_begin(argv);
 
     (void)argc;
@@ -499,6 +522,7 @@ int main(int argc, char **argv)
 
     int failed = cmocka_run_group_tests(wrap_hsm, open_wrap_hsm, close_hsm);
     failed += cmocka_run_group_tests(native_hsm, open_native_hsm, close_hsm);
+    failed += cmocka_run_group_tests(exporting_hsm, open_exporting_hsm, close_hsm);
 
     supervisor = NULL;
     return failed + cmocka_run_group_tests(key_process, open_key_process, builtin_tear_down);

@@ -272,6 +272,15 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
                              "HSM keys can be wrapped only with AES key wrap and RSA mechanisms",
                              error);
 
+    /* Such an HSM would wrap any key. The record cannot decide, because it finds its key by id: it
+     * may have been made for an extractable key whose id a clone has taken since. */
+    if (request->other && km_hsm_is_native(request->other) &&
+        p11->library.conf->quirks.clones_by_export)
+        return km_p11_refuse(CKR_KEY_NOT_WRAPPABLE,
+                             "keys in an HSM that clones by export cannot be wrapped; keep keys "
+                             "that must be exported in the built-in back end",
+                             error);
+
     rv = km_library_session_take(&p11->library, &session);
     if (rv != CKR_OK)
         return km_p11_map_error(p11, rv, "wrapping a key", KM_BE_UNAVAILABLE, error);
