@@ -326,11 +326,35 @@ static bool is_rotating(const struct work *w, const struct km_keyset_list *held,
     return false;
 }
 
+/* An absent set is tolerated, because a restored cluster lists sets that were retired since. */
+static bool check_older_sets(struct work *w, const struct km_keyset_list *held)
+{
+    const struct km_keyset_list *listed = &w->cluster.listed;
+
+    for (size_t i = 0; i + 1 < listed->n; i++) {
+        const struct km_keyset_info *set = &listed->sets[i];
+
+        if (set->is_retired || km_keyset_list_has(held, set))
+            continue;
+        if (km_keyset_list_find(held, set->number)) {
+            km_error_set(&w->error,
+                         "key set %u is damaged in the token %s; restore it from another HSM, or "
+                         "run keymoot hsm retire if no key and no backup needs it",
+                         set->number, w->conf.hsm.token);
+            return false;
+        }
+
+        printf("Warning: key set %u is not retired, but this token lacks it.\n", set->number);
+    }
+
+    return true;
+}
+
 static int rotate(struct work *w)
 {
     struct km_keyset_list held;
 
-    if (!check_hsm(w, &held))
+    if (!check_hsm(w, &held) || !check_older_sets(w, &held))
         return failed("%s", w->error.reason);
 
     unsigned current = km_keyset_list_newest(&w->cluster.listed);

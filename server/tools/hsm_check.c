@@ -290,6 +290,13 @@ bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct 
 
     print_settings(&check,
                    "keymoot works with this HSM, except for the rows marked \"no\". Use in [hsm]:");
+    if (check.conf.quirks.mode != hsm->conf.quirks.mode)
+        puts("Only a new cluster can use native mode. It needs the vendor's cloning of keys,\n"
+             "which was not tested.");
+    else if (check.conf.quirks.mode == KM_HSM_WRAP && check.conf.quirks.has_trusted && !so_pin)
+        puts("Trusted keys were not tested, and hsm sponsor and hsm rotate need them. Before\n"
+             "hsm init, repeat the check with --so-pin, or set trusted = no.");
+
     km_error_set(error, "the given settings do not work; use those above");
     return n_runs == 1;
 }

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fixture import GCM, GCM_NEW_IV, TEST_POLICY, USER_PIN, ClusterTest, backup, fake_hsm, keyset
-from fixture import made, mechanism
+from fixture import ck, made, mechanism
 from fixture.agent import Agent, write_private
 from fixture.cluster import Cluster
 from fixture.environment import SOURCE, TIMEOUT_S
@@ -231,6 +231,20 @@ class Ceremonies(VendorTest):
         self.assert_notices_loss(b, *join)
         keyset.hsm(self.cluster, b, *join)
 
+    def test_no_rotation_begins_while_an_older_set_is_damaged(self):
+        self.start(softhsm)
+        keyset.rotate(self.cluster, self.first)
+        Hsm(self.first).destroy(LABEL=b"keymoot quickstart 1 mac")
+
+        arguments = ["hsm", "rotate", *keyset.so_pin(self.first)]
+        process = self.cluster.keymoot(*arguments, config=self.first.config)
+        self.assertEqual(process.returncode, 1)
+        self.assertIn("key set 1 is damaged", process.stderr)
+
+        backup.take_backup(self.cluster)
+        keyset.retire(self.cluster)
+        self.cluster.run(*arguments, config=self.first.config)
+
     def test_two_transport_keys_have_different_ids(self):
         self.prepare(imitated("generic"))
         for name in "first", "second":
@@ -275,6 +289,21 @@ class Quirks(VendorTest):
 
         wrapped = self.assert_ok(self.user.wrap(kek, key)).use.data
         self.assert_ok(self.user.unwrap(kek, wrapped, SENSITIVE=True, TOKEN=True))
+
+    def test_a_clients_lengths_neither_truncate_a_key_nor_cause_retries(self):
+        self.start(nss("value_len = yes"))
+        kwp, value = mechanism("AES_KEY_WRAP_KWP"), bytes(range(32))
+        secret = {"KEY_TYPE": ck.CKK_GENERIC_SECRET, "SENSITIVE": True}
+        kek = self.user.generate_aes(WRAP=True, UNWRAP=True, SENSITIVE=True)
+        key = self.user.import_secret(value, EXTRACTABLE=True, **secret)
+        wrapped = self.assert_ok(self.user.wrap(kek, key, kwp)).use.data
+
+        self.assert_ok(self.user.unwrap(kek, wrapped, kwp, VALUE_LEN=32, **secret))
+        self.assertNotEqual(self.user.unwrap(kek, wrapped, kwp, VALUE_LEN=17, **secret).rv, 0)
+
+        self.assert_refused(self.user.unwrap(kek, bytes(7), kwp, **secret), "WRAPPED_KEY_LEN_RANGE")
+        decrypted = self.user.use("DECRYPT", self.user.generate_aes(), kwp, bytes(7))
+        self.assert_refused(decrypted, "ENCRYPTED_DATA_LEN_RANGE")
 
     def test_an_hsm_that_runs_one_slow_call_at_a_time_stays_available(self):
         self.start(imitated("yubihsm2"))

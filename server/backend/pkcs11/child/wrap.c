@@ -469,6 +469,10 @@ static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
     return rv == CKR_OK && !km_p11_can_store(p11, metadata, error) ? error->rv : rv;
 }
 
+/* An HSM may truncate a key to the CKA_VALUE_LEN that it gets. This many bytes cannot be guessed.
+ */
+#define TRUNCATED_LEN_MIN 32
+
 /* The arguments of an application's C_UnwrapKey. */
 struct unwrapping {
     const struct km_mech *mech;
@@ -477,26 +481,20 @@ struct unwrapping {
 };
 
 /* Returns the length in bytes of a secret key as it follows from the wrapped key, else from the
- * template. 0 if it is unknown. */
-static CK_ULONG expected_len(const struct unwrapping *u)
+ * template if that gives at least `template_min`. 0 if it is unknown. */
+static CK_ULONG expected_len(const struct unwrapping *u, CK_ULONG template_min)
 {
     bool is_aes = u->request->metadata->key_type == CKK_AES; /* needs no padding */
 
-    if (u->request->metadata->class_ != CKO_SECRET_KEY)
+    if (u->request->metadata->class_ != CKO_SECRET_KEY || u->request->data.len < KM_SEMIBLOCK)
         return 0;
     if (u->mech->scheme == KM_MS_KW || (u->mech->scheme == KM_MS_KWP && is_aes))
         return u->request->data.len - KM_SEMIBLOCK;
     if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
         return u->request->data.len - u->wrapping_key->len - KM_SEMIBLOCK;
 
-    return km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
-}
-
-/* An HSM that needs CKA_VALUE_LEN may truncate the key to it, so a length that is short enough for
- * guessing the result is not passed on. */
-static CK_ULONG requested_len(const struct unwrapping *u)
-{
-    return expected_len(u) >= 2 * KM_SEMIBLOCK ? expected_len(u) : 0;
+    CK_ULONG len = km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
+    return len >= template_min ? len : 0;
 }
 
 static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
@@ -505,11 +503,12 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
 {
     const ProtobufCBinaryData *both = &u->request->data;
 
-    if (both->len <= u->wrapping_key->len)
+    if (both->len < u->wrapping_key->len + 2 * KM_SEMIBLOCK)
         return CKR_WRAPPED_KEY_LEN_RANGE;
 
     struct km_wrapped_key head = {both->data, u->wrapping_key->len, u->request->param->bits / 8};
-    struct km_wrapped_key tail = {both->data + head.len, both->len - head.len, requested_len(u)};
+    struct km_wrapped_key tail = {both->data + head.len, both->len - head.len,
+                                  expected_len(u, TRUNCATED_LEN_MIN)};
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
     struct operand temporary = {KM_NO_OBJECT, NULL};
     struct km_attrs temporary_attrs = {.n = 0};
@@ -528,7 +527,8 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, enum km_key_disposition disposition,
                            CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
-    struct km_wrapped_key wrapped = {u->request->data.data, u->request->data.len, requested_len(u)};
+    struct km_wrapped_key wrapped = {u->request->data.data, u->request->data.len,
+                                     expected_len(u, TRUNCATED_LEN_MIN)};
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
     struct km_p11_mechanism translated;
@@ -576,7 +576,7 @@ static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session,
 
     if (len == 0)
         len = measure_copy(p11, session, u);
-    return len > 0 ? len : expected_len(u);
+    return len > 0 ? len : expected_len(u, 0 /* template_min */);
 }
 
 static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,

@@ -19,6 +19,9 @@
 /* Bytes. RSA-4096 needs 2400, and longer numbers could keep the HSM busy for minutes. */
 #define UNWRAP_MAX 2560
 
+/* Bytes (RFC 5649). NSS reports shorter input as a lack of memory, which clients would retry. */
+#define AES_WRAPPED_MIN 16
+
 struct hsm {
     struct km_backend base;
     struct km_backend *builtin; /* borrowed */
@@ -247,6 +250,12 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
     if (object->seal.len == 0) /* a public key */
         return h->builtin->ops->use(h->builtin, object, mech, use, ret, ret_len, error);
 
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT && mech->scheme == KM_MS_KWP &&
+        use->data.len < AES_WRAPPED_MIN) {
+        error->rv = CKR_ENCRYPTED_DATA_LEN_RANGE;
+        return KM_BE_ARG;
+    }
+
     request.op = KMH__REQUEST__OP__USE;
     request.mechanism = mech->type;
     request.object = (Kml__Object *)(uintptr_t)object;
@@ -379,7 +388,7 @@ static CK_RV check_wrapped_len(const Kml__Object *with, const struct km_mech *me
     kml__metadata__free_unpacked(metadata, NULL);
 
     bool has_aes = mech->key_type == CKK_AES || mech->scheme == KM_MS_RSA_AES_WRAP;
-    size_t min = rsa_len + (has_aes ? 1 : 0);
+    size_t min = rsa_len + (has_aes ? AES_WRAPPED_MIN : 0);
     size_t max = rsa_len + (has_aes ? UNWRAP_MAX : 0);
     if (len >= min && len <= max)
         return CKR_OK;
