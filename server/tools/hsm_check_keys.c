@@ -398,7 +398,8 @@ static bool test_keys(struct tester *t)
         struct key *key = &t->keys[i];
 
         key->kind = &kinds[i];
-        if (key->kind->function == CKF_UNWRAP && !t->keys[0].record.seal.data) {
+        if (key->kind->function == CKF_UNWRAP &&
+            (!t->keys[0].record.seal.data || t->conf->quirks.clones_by_export)) {
             km_hsm_check_print("skipped", key->kind->name, "needs an extractable AES key");
         } else if (!run_step(t, create, key, km_mech_generator(key->kind->type))) {
             if (t->is_stopped || (key->kind->flags & required))

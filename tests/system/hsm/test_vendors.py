@@ -292,14 +292,15 @@ class Quirks(VendorTest):
 
     def test_a_clients_lengths_neither_truncate_a_key_nor_cause_retries(self):
         self.start(nss("value_len = yes"))
-        kwp, value = mechanism("AES_KEY_WRAP_KWP"), bytes(range(32))
+        kwp, value = mechanism("AES_KEY_WRAP_KWP"), bytes(range(64))
         secret = {"KEY_TYPE": ck.CKK_GENERIC_SECRET, "SENSITIVE": True}
         kek = self.user.generate_aes(WRAP=True, UNWRAP=True, SENSITIVE=True)
         key = self.user.import_secret(value, EXTRACTABLE=True, **secret)
         wrapped = self.assert_ok(self.user.wrap(kek, key, kwp)).use.data
 
-        self.assert_ok(self.user.unwrap(kek, wrapped, kwp, VALUE_LEN=32, **secret))
-        self.assertNotEqual(self.user.unwrap(kek, wrapped, kwp, VALUE_LEN=17, **secret).rv, 0)
+        self.assert_ok(self.user.unwrap(kek, wrapped, kwp, VALUE_LEN=64, **secret))
+        for n in range(1, 64):
+            self.assertNotEqual(self.user.unwrap(kek, wrapped, kwp, VALUE_LEN=n, **secret).rv, 0)
 
         self.assert_refused(self.user.unwrap(kek, bytes(7), kwp, **secret), "WRAPPED_KEY_LEN_RANGE")
         decrypted = self.user.use("DECRYPT", self.user.generate_aes(), kwp, bytes(7))

@@ -469,10 +469,6 @@ static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
     return rv == CKR_OK && !km_p11_can_store(p11, metadata, error) ? error->rv : rv;
 }
 
-/* An HSM may truncate a key to the CKA_VALUE_LEN that it gets. This many bytes cannot be guessed.
- */
-#define TRUNCATED_LEN_MIN 32
-
 /* The arguments of an application's C_UnwrapKey. */
 struct unwrapping {
     const struct km_mech *mech;
@@ -480,21 +476,41 @@ struct unwrapping {
     Kmh__Request *request;
 };
 
-/* Returns the length in bytes of a secret key as it follows from the wrapped key, else from the
- * template if that gives at least `template_min`. 0 if it is unknown. */
-static CK_ULONG expected_len(const struct unwrapping *u, CK_ULONG template_min)
+/* Returns the bytes of plaintext, with any padding, in an AES key wrap. 0 for other mechanisms. */
+static CK_ULONG payload_len(const struct unwrapping *u)
 {
-    bool is_aes = u->request->metadata->key_type == CKK_AES; /* needs no padding */
+    size_t overhead = KM_SEMIBLOCK;
 
-    if (u->request->metadata->class_ != CKO_SECRET_KEY || u->request->data.len < KM_SEMIBLOCK)
+    if (u->mech->scheme == KM_MS_RSA_AES_WRAP)
+        overhead += u->wrapping_key->len;
+    else if (u->mech->scheme != KM_MS_KW && u->mech->scheme != KM_MS_KWP)
         return 0;
-    if (u->mech->scheme == KM_MS_KW || (u->mech->scheme == KM_MS_KWP && is_aes))
-        return u->request->data.len - KM_SEMIBLOCK;
-    if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
-        return u->request->data.len - u->wrapping_key->len - KM_SEMIBLOCK;
 
-    CK_ULONG len = km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
-    return len >= template_min ? len : 0;
+    return u->request->data.len > overhead ? u->request->data.len - overhead : 0;
+}
+
+/* Returns the length in bytes of a secret key as it follows from the wrapped key, else from the
+ * template. 0 if it is unknown. */
+static CK_ULONG expected_len(const struct unwrapping *u)
+{
+    bool is_unpadded = u->mech->scheme == KM_MS_KW || u->request->metadata->key_type == CKK_AES;
+
+    if (u->request->metadata->class_ != CKO_SECRET_KEY)
+        return 0;
+    if (is_unpadded && payload_len(u) > 0)
+        return payload_len(u);
+
+    return km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
+}
+
+/* Returns the CKA_VALUE_LEN for an HSM that needs one, or 0. The HSM may truncate the key to it,
+ * and a choice of lengths would reveal the key byte by byte. Each wrapped key therefore has only
+ * one: the whole payload, or that of AES-256 where RSA hides the length. */
+static CK_ULONG permitted_len(const struct unwrapping *u)
+{
+    CK_ULONG only = payload_len(u) > 0 ? payload_len(u) : 32;
+
+    return expected_len(u) == only ? only : 0;
 }
 
 static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
@@ -507,8 +523,7 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
         return CKR_WRAPPED_KEY_LEN_RANGE;
 
     struct km_wrapped_key head = {both->data, u->wrapping_key->len, u->request->param->bits / 8};
-    struct km_wrapped_key tail = {both->data + head.len, both->len - head.len,
-                                  expected_len(u, TRUNCATED_LEN_MIN)};
+    struct km_wrapped_key tail = {both->data + head.len, both->len - head.len, permitted_len(u)};
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
     struct operand temporary = {KM_NO_OBJECT, NULL};
     struct km_attrs temporary_attrs = {.n = 0};
@@ -527,8 +542,7 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, enum km_key_disposition disposition,
                            CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
-    struct km_wrapped_key wrapped = {u->request->data.data, u->request->data.len,
-                                     expected_len(u, TRUNCATED_LEN_MIN)};
+    struct km_wrapped_key wrapped = {u->request->data.data, u->request->data.len, permitted_len(u)};
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
     struct km_p11_mechanism translated;
@@ -576,7 +590,7 @@ static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session,
 
     if (len == 0)
         len = measure_copy(p11, session, u);
-    return len > 0 ? len : expected_len(u, 0 /* template_min */);
+    return len > 0 ? len : expected_len(u);
 }
 
 static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,

@@ -166,7 +166,7 @@ void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action
 
     const char *remedy = remedy_for(&call, attribute, is_missing);
     if (is_missing && library->conf->quirks.wants_value_len)
-        remedy = "give a CKA_VALUE_LEN of at least 32, or use CKM_AES_KEY_WRAP";
+        remedy = "give the length: 32 under RSA alone, else a multiple of 8";
 
     km_error_set(error, "%s: the HSM refuses %s%s%s: %s; %s", action, call.function, mechanism,
                  cause, km_fault_text(rv, rv_text), remedy);
