@@ -140,7 +140,8 @@ static void warn_of_sandbox(struct report *report, const char *verb, const char 
     km_error_set(&error, "the sandbox of keymootd.service does not let the server %s %s", verb,
                  path);
     add_result(report, "sandbox", "warning", error.reason,
-               "use a path in /etc/keymoot/server, /var/lib/keymoot or /var/log/keymoot, or allow "
+               "use /var/lib/keymoot for data, /var/log/keymoot for the log and "
+               "/etc/keymoot/server for other files, or allow "
                "this one with `systemctl edit keymootd`");
 }
 
