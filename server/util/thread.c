@@ -7,6 +7,8 @@
 #include "server/util/thread.h"
 
 #include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
 
 void km_thread_block_signals(sigset_t *ret_old)
 {
@@ -21,18 +23,42 @@ void km_thread_restore_signals(const sigset_t *old)
     pthread_sigmask(SIG_SETMASK, old, NULL);
 }
 
+struct start {
+    char name[16];
+    void *(*run)(void *);
+    void *arg;
+};
+
+/* Naming another thread writes to /proc, which the sandbox forbids, so each thread names itself. */
+static void *run_named(void *arg)
+{
+    const struct start start = *(struct start *)arg;
+
+    free(arg);
+    pthread_setname_np(pthread_self(), start.name);
+    return start.run(start.arg);
+}
+
 bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name,
                      void *(*run)(void *), void *arg)
 {
+    struct start *start = malloc(sizeof(*start));
     sigset_t old;
 
+    if (!start)
+        return false;
+
+    *start = (struct start){.run = run, .arg = arg};
+    snprintf(start->name, sizeof(start->name), "%s", name);
+
     km_thread_block_signals(&old);
-    int rv = pthread_create(ret, attr, run, arg);
+    int rv = pthread_create(ret, attr, run_named, start);
     km_thread_restore_signals(&old);
 
-    if (rv == 0)
-        pthread_setname_np(*ret, name);
-    else
+    if (rv != 0) {
+        free(start);
         errno = rv;
+    }
+
     return rv == 0;
 }
