@@ -37,7 +37,7 @@ nodist_tests_fuzz_fuzz_service_SOURCES = tests/fuzz/fuzz.pb-c.c
 tests_fuzz_fuzz_service_LDADD = $(unit_libs)
 tests_fuzz_fuzz_service_LDFLAGS = $(AM_LDFLAGS) \
 	-Wl,--wrap=km_utc_ms,--wrap=km_now_ms,--wrap=pthread_cond_timedwait,--wrap=EVP_PKEY_generate \
-	-Wl,--wrap=pthread_create,--wrap=pthread_join,--wrap=fsync \
+	-Wl,--wrap=km_thread_start,--wrap=pthread_join,--wrap=fsync \
 	-Wl,--wrap=km_client_listener_reply,--wrap=km_client_listener_is_backlogged \
 	-Wl,--wrap=km_store_cluster,--wrap=km_document_parse \
 	-Wl,--wrap=km_replica_has_lease,--wrap=km_audit_write,--wrap=malloc,--wrap=calloc

@@ -12,6 +12,7 @@
 #include "server/jobs/master_key_rotation.h"
 #include "server/policy/document.h"
 #include "server/service/health.h"
+#include "server/util/thread.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/fuzz/service_replica.h"
 
@@ -90,15 +91,15 @@ int __wrap_EVP_PKEY_generate(EVP_PKEY_CTX *context, EVP_PKEY **ret)
 }
 
 /* km_service_call needs no threads, and starting them costs more than most requests. */
-WRAP(pthread_create);
-int __wrap_pthread_create(pthread_t *ret, const pthread_attr_t *attributes, void *(*run)(void *),
-                          void *arg)
+WRAP(km_thread_start);
+bool __wrap_km_thread_start(pthread_t *ret, const pthread_attr_t *attributes, const char *name,
+                            void *(*run)(void *), void *arg)
 {
     if (!server.store || server.uses_threads)
-        return __real_pthread_create(ret, attributes, run, arg);
+        return __real_km_thread_start(ret, attributes, name, run, arg);
 
     *ret = pthread_self();
-    return 0;
+    return true;
 }
 
 WRAP(pthread_join);
