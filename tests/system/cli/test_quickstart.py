@@ -30,12 +30,13 @@ def quickstart():
 
 
 def servers_of(quickstart):
-    """The pids of the processes that run with one of its server.conf files."""
+    """The pids of the network processes that run with one of its server.conf files."""
     pattern = re.compile(rb"--config\0%s/./server" % bytes(quickstart.directory))
     pids = set()
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):
-            if pattern.search(path.read_bytes()):
+            is_monitor = path.with_name("comm").read_text() == "keymoot-monitor\n"
+            if pattern.search(path.read_bytes()) and not is_monitor:
                 pids.add(int(path.parent.name))
     return pids
 
