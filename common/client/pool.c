@@ -655,7 +655,9 @@ void km_pool_note_connected(struct km_pool *pool, struct km_conn *conn,
     /* The next failure may mean that the server has moved, however soon it comes. */
     if (!s->has_lookup_failed)
         s->next_lookup_ms = 0;
-    pthread_mutex_unlock(&process->lock);
 
+    /* TSan cannot see the ticket's reference count. Freeing it under the lock orders that after the
+     * handshakes that have finished with it; see tests/tsan.supp for those that have not. */
     SSL_SESSION_free(old_ticket);
+    pthread_mutex_unlock(&process->lock);
 }
