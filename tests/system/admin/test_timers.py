@@ -104,10 +104,12 @@ class Timers(ClusterTest):
         cluster = self.start_cluster(3, initial_election_ms=3000)
         disks = with_slow_disks(cluster)
         set_timers(cluster, "--election-timeout", "400ms", "--lease", "400ms")
-        for disk in disks.values():
-            disk.set_sync_delay(600)
+
+        # A candidate waits for up to twice the timeout, so storing a vote must take longer.
         for server in cluster.servers:
             server.kill()
+            disks[server.name].set_sync_delay(850)
+        for server in cluster.servers:
             server.start()
 
         set_timers(cluster, "--election-timeout", "3s", "--lease", "10s", "--timeout", "100")
