@@ -74,7 +74,7 @@ const struct fake_profile *fake_profile_find(const char *family);
 /* Returns functions, in static storage, that make `softhsm` behave like the family. */
 CK_FUNCTION_LIST *fake_vendor_install(const char *family, CK_FUNCTION_LIST *softhsm);
 
-enum key_kind { PUBLIC, CURVE, RSA, AES, HMAC };
+enum key_kind { PUBLIC, CURVE, PRIVATE_RSA, AES, HMAC };
 
 /* Returns CKR_OK if the HSMs of `family` generate such a key from this template. */
 CK_RV fake_profile_check(const char *family, enum key_kind kind, const CK_ATTRIBUTE *attrs,

@@ -407,7 +407,7 @@ static CK_RV generate_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, C
 
     CK_RV rv = check_profile(PUBLIC, public, n_public);
     if (rv == CKR_OK)
-        rv = check_profile(is_rsa ? RSA : CURVE, private, n);
+        rv = check_profile(is_rsa ? PRIVATE_RSA : CURVE, private, n);
     if (rv != CKR_OK)
         return rv;
 

@@ -4,7 +4,11 @@
  */
 #include "config.h"
 
+#define OPENSSL_SUPPRESS_DEPRECATED /* nothing else only removes OAEP padding */
 #include "tests/support/fake_hsm/fake_hsm.h"
+
+#include <openssl/evp.h>
+#include <openssl/rsa.h>
 
 #include <assert.h>
 #include <stdatomic.h>
@@ -25,6 +29,9 @@ static atomic_bool is_known[HANDLES_MAX];
 /* The encryption that this thread has begun. */
 static _Thread_local bool is_gcm;
 static _Thread_local CK_BYTE own_iv[16];
+
+/* The decryption that this thread has begun. */
+static _Thread_local bool is_oaep_sha256;
 
 static bool has_variable(const char *name, const char *value)
 {
@@ -310,8 +317,30 @@ static CK_RV encrypt_data(CK_SESSION_HANDLE session, CK_BYTE *data, CK_ULONG len
 static CK_RV decrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
 {
     CK_MECHANISM translated = translate(mechanism);
+    const CK_RSA_PKCS_OAEP_PARAMS *oaep = mechanism->pParameter;
 
+    /* The ciphertext comes from outside the HSM, so SHA-1 cannot stand in here. */
+    is_oaep_sha256 = mechanism->mechanism == CKM_RSA_PKCS_OAEP && !profile->has_only_oaep_sha1 &&
+                     oaep->hashAlg == CKM_SHA256;
+    if (is_oaep_sha256)
+        translated = (CK_MECHANISM){CKM_RSA_X_509, NULL, 0};
     return real->C_DecryptInit(session, &translated, key);
+}
+
+static CK_RV decrypt_data(CK_SESSION_HANDLE session, CK_BYTE *data, CK_ULONG len, CK_BYTE *ret,
+                          CK_ULONG *ret_len)
+{
+    CK_RV rv = real->C_Decrypt(session, data, len, ret, ret_len);
+    if (rv != CKR_OK || !ret || !is_oaep_sha256)
+        return rv;
+
+    int n = RSA_padding_check_PKCS1_OAEP_mgf1(ret, (int)*ret_len, ret, (int)*ret_len, (int)len,
+                                              NULL, 0, EVP_sha256(), EVP_sha256());
+    if (n < 0)
+        return CKR_ENCRYPTED_DATA_INVALID;
+
+    *ret_len = (CK_ULONG)n;
+    return CKR_OK;
 }
 
 CK_FUNCTION_LIST *fake_vendor_install(const char *family, CK_FUNCTION_LIST *softhsm)
@@ -334,5 +363,6 @@ CK_FUNCTION_LIST *fake_vendor_install(const char *family, CK_FUNCTION_LIST *soft
     list.C_EncryptInit = encrypt_init;
     list.C_Encrypt = encrypt_data;
     list.C_DecryptInit = decrypt_init;
+    list.C_Decrypt = decrypt_data;
     return &list;
 }
