@@ -7,6 +7,7 @@
 #include "cli/cluster.h"
 #include "cli/custodian.h"
 
+#include "cli/daemon.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -30,6 +31,7 @@ struct job {
     const char *out;
     const char *custodian_paths;
     const char *master_key_path;
+    const char *server_config;
     unsigned n_shares;
     unsigned quorum;
     unsigned timeout_s;
@@ -275,6 +277,8 @@ static enum km_err add_master_key(struct job *job)
     struct km_secret *key = &job->master_key;
     struct km_secret *file = &job->master_key_file;
 
+    cli_prepare_key_file(job->master_key_path, job->server_config);
+
     enum km_err err = km_contents_read_master_key(&job->header, job->master_key_path, key, file);
     if (err)
         return err;
@@ -459,8 +463,13 @@ static void warn_of_missing_master_key(const struct job *job)
 {
     Kmw__Reply *reply = NULL;
 
-    if (cluster_try_status(job->client, &reply, NULL) == CLI_OK &&
-        reply->cluster_status->master_key_warning[0] != '\0')
+    bool has_status = cluster_try_status(job->client, &reply, NULL) == CLI_OK;
+    if (has_status && reply->cluster_status->is_master_key_encrypted)
+        km_log(KM_LOG_WARN,
+               "%s is useless without the master key, and a copy of a server's key file is useless "
+               "without its HSM or TPM; take a backup with --master-key on a server",
+               job->out);
+    if (has_status && reply->cluster_status->master_key_warning[0] != '\0')
         km_log(KM_LOG_WARN, "%s is useless without the master key, and a server reports: %s",
                job->out, reply->cluster_status->master_key_warning);
     kmw__reply__free_unpacked(reply, NULL);
@@ -506,6 +515,7 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
          .help = "print N shares, instead of using --custodians", .min = 1, .max = KM_SHARES_MAX},
         {"master-key", KM_OPT_TEXT, &job.master_key_path, "FILE",
          .help = "include the servers' master key; otherwise keep a copy of it elsewhere"},
+        CLI_KEY_CONFIG_OPTION(&job.server_config),
         CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
         CLUSTER_CONFIG_OPTION(&job.config),
         {0},

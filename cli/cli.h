@@ -60,6 +60,16 @@ struct cli_command {
     {"config", KM_OPT_TEXT, target, "FILE", .help = "this server's server.conf", \
      .is_required = true}
 
+/* The argument of km_protection_choose; `target` points to a const char *. */
+#define CLI_PROTECTION_OPTION(target) \
+    {"protection", KM_OPT_TEXT, target, "KIND", \
+     .help = "what encrypts the master key: hsm, tpm or none (default: the first available)"}
+
+/* The second argument of cli_prepare_key_file; `target` points to a const char *. */
+#define CLI_KEY_CONFIG_OPTION(target) \
+    {"server-config", KM_OPT_TEXT, target, "FILE", \
+     .help = "the server.conf whose HSM encrypts that file, if it is not in the usual place"}
+
 /* The two options of a destructive command; `target` points to a struct km_confirm_options. */
 #define CLI_CONFIRM_OPTIONS(target) \
     {"yes", KM_OPT_FLAG, &(target)->yes, NULL, .help = "do not ask for confirmation"}, \

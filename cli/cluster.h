@@ -178,4 +178,9 @@ void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusRep
 enum cli_exit cluster_remove(struct km_client *client, const char *config,
                              const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s);
 
+/* A format, which takes the path of an encrypted master key file. */
+#define CLUSTER_BACKUP_ADVICE                                                       \
+    "A copy of the master key's file is useless without this machine's hardware.\n" \
+    "Include the key in every backup:\n  keymoot backup --master-key %s ...\n"
+
 #endif

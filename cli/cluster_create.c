@@ -8,6 +8,7 @@
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "server/backend/secret_source.h"
 
 #include <string.h>
 
@@ -107,8 +108,6 @@ static enum km_err create_server_keys(const struct setup *setup, const struct km
     enum km_err err = pki_paths_init(&paths, setup_path(setup, "server").text, "server", error);
     if (!err)
         err = issue(ca, "server", setup->self->name, &paths, error);
-    if (!err && !exists(setup, "server/master.key"))
-        err = pki_master_key_write(setup_path(setup, "server/master.key").text, NULL, error);
     return err;
 }
 
@@ -180,8 +179,15 @@ static enum cli_exit create_files(struct setup *setup)
 
 static void print_advice(const struct setup *setup)
 {
-    printf("\nBack up the master key %s. Without it, the keys are lost.\n",
-           setup_path(setup, "server/master.key").text);
+    struct setup_path key = setup_path(setup, "server/master.key");
+    struct km_storage_key storage;
+
+    if (km_master_key_file_storage(key.text, &storage, NULL) == KM_OK &&
+        storage.protection != KM_PROTECTION_NONE)
+        printf("\n" CLUSTER_BACKUP_ADVICE, key.text);
+    else
+        printf("\nBack up the master key %s. Without it, the keys are lost.\n", key.text);
+
     if (!exists(setup, "admin"))
         return;
 

@@ -3,6 +3,7 @@
  * keymoot cluster invite: writes a server's invitation. It holds the server's certificate, and its
  * TLS key and the master key in sealed form. Neither key is sent to the cluster. Main thread.
  */
+#include "cli/daemon.h"
 #include "cli/invitation.h"
 #include "cli/setup.h"
 
@@ -25,6 +26,7 @@ struct invite {
     const char *config;
     const char *pki;
     const char *master_key_source;
+    const char *server_config;
     const char *out;
     unsigned valid_ms;
     unsigned timeout_s;
@@ -62,10 +64,13 @@ static enum cli_exit read_master_key(struct invite *job)
     char path[PATH_MAX];
 
     snprintf(source, sizeof(source), "%s%s", km_source_path(given, path) ? "" : "file:", given);
+    if (km_source_path(source, path))
+        cli_prepare_key_file(path, job->server_config);
+
     if (km_master_key_read(source, job->draft.conf.cluster, &job->master_key, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s; the invitation needs the master key; name a copy of it with "
-                              "--master-key",
+                              "%s; the invitation needs the master key; run this on a working "
+                              "server, or name the key's file with --master-key",
                               error.reason);
     return CLI_OK;
 }
@@ -377,6 +382,7 @@ enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char 
          .help = "the CA's directory (default: pki, beside the configuration)"},
         {"master-key", KM_OPT_TEXT, &job.master_key_source, "FILE",
          .help = "the master key (default: ../server/master.key, from the configuration)"},
+        CLI_KEY_CONFIG_OPTION(&job.server_config),
         {"config", KM_OPT_TEXT, &job.config, "FILE",
          .help = "client configuration (default: $KEYMOOT_CONF, or " SETUP_OPERATOR_CONF ")"},
         CLUSTER_TIMEOUT_OPTION(&job.timeout_s),

@@ -127,7 +127,7 @@ static enum cli_exit write_tls_pair(const struct join *job, const struct km_secr
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
 
-static enum cli_exit write_master_key(const struct setup *setup, const struct km_secret *key)
+static enum cli_exit check_existing_master_key(const struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server/master.key");
     struct km_secret existing = KM_SECRET_EMPTY;
@@ -135,37 +135,40 @@ static enum cli_exit write_master_key(const struct setup *setup, const struct km
     char source[PATH_MAX + 8];
 
     if (!km_file_exists(path.text))
-        return pki_master_key_write(path.text, key, &error) == KM_OK
-                   ? CLI_OK
-                   : KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return CLI_OK;
 
     snprintf(source, sizeof(source), "file:%s", path.text);
-    bool is_same = km_master_key_read(source, setup->cluster, &existing, &error) == KM_OK &&
-                   km_secret_equal(&existing, key);
 
+    enum km_err err = km_master_key_read(source, setup->cluster, &existing, &error);
+    if (err == KM_ERR_BUSY)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s; fix the cause or move the file away, and repeat this command",
+                              error.reason);
+
+    bool is_same = !err && km_secret_equal(&existing, &setup->master_key);
     km_secret_free(&existing);
     return is_same ? CLI_OK : setup_refuse_file(setup, "server/master.key");
 }
 
-static enum cli_exit write_credentials(const struct join *job, ProtobufCBinaryData seal_key)
+static enum cli_exit write_credentials(struct join *job, ProtobufCBinaryData seal_key)
 {
-    const struct setup *setup = &job->setup;
-    struct km_secret master_key = KM_SECRET_EMPTY;
+    struct setup *setup = &job->setup;
     struct km_secret tls_key = KM_SECRET_EMPTY;
 
-    enum cli_exit code = invitation_unseal(job->invitation, seal_key, &master_key, &tls_key);
+    enum cli_exit code = invitation_unseal(job->invitation, seal_key, &setup->master_key, &tls_key);
+    if (code == CLI_OK)
+        code = check_existing_master_key(setup);
+    if (code == CLI_OK && setup->is_done) /* otherwise setup_finish stores it */
+        code = setup_store_master_key(setup);
 
     setup_act_as_server(setup, true);
     if (code == CLI_OK)
         code = setup_write_file(setup, "server/ca.crt", 0644, job->invitation->ca);
     if (code == CLI_OK)
-        code = write_master_key(setup, &master_key);
-    if (code == CLI_OK)
         code = write_tls_pair(job, &tls_key);
     setup_act_as_server(setup, false);
 
     km_secret_free(&tls_key);
-    km_secret_free(&master_key);
     return code;
 }
 

@@ -16,4 +16,9 @@ void cli_exec_daemon(char **arguments);
  * output is discarded. Returns true if it succeeds. */
 bool cli_run_program(char **arguments);
 
+/* Lets this process use master key files that are encrypted under the HSM of the server.conf
+ * `config`. If that is NULL, it is the one above the directory of `key_path`, as `cluster create`
+ * writes them, or else the installed one. */
+void cli_prepare_key_file(const char *key_path, const char *config);
+
 #endif

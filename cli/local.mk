@@ -153,6 +153,7 @@ keymoot_SOURCES = \
 	cli/login.h \
 	cli/main.c \
 	cli/master_key.c \
+	cli/master_key_protect.c \
 	cli/metrics.c \
 	cli/metrics.h \
 	cli/options.c \

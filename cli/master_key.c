@@ -8,8 +8,10 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "server/backend/master_key_file.h"
 
 #include <inttypes.h>
+#include <openssl/rand.h>
 #include <stdio.h>
 #include <string.h>
 #include <time.h>
@@ -19,6 +21,9 @@
 #define POLL_MS 250
 #define PRINT_MS 2000
 #define STALL_S 60
+#define GENERATE_MS 45000 /* a server first tests its HSM */
+
+static const struct timespec poll_pause = {.tv_nsec = POLL_MS * 1000000};
 
 struct member {
     const Kmw__Server *server;
@@ -69,7 +74,8 @@ static enum cli_exit call_server(const struct survey *survey, const Kmw__Server 
     if (!server)
         return cluster_try_call(survey->client, request, ret, error);
 
-    request->timeout_ms = server->is_up ? CLUSTER_STEP_S * 1000 : 0;
+    if (server->is_up && request->timeout_ms == 0)
+        request->timeout_ms = CLUSTER_STEP_S * 1000;
     return cluster_try_call_server(survey->config, server, request, ret, error);
 }
 
@@ -93,25 +99,38 @@ static struct member fetch_key_status(const struct survey *survey, const Kmw__Se
     return ret;
 }
 
-static enum cli_exit run_step(const struct survey *survey, const Kmw__Server *server,
-                              Kmw__MasterKeyChange__Step step, ProtobufCBinaryData check)
+/* Logs a failure. The caller frees `*ret`. */
+static enum cli_exit send_change(const struct survey *survey, const Kmw__Server *server,
+                                 Kmw__MasterKeyChange *body, Kmw__Reply **ret)
 {
-    Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
     struct km_error error = {0};
 
-    body.step = step;
-    body.check = check;
     request.op_case = KMW__REQUEST__OP_MASTER_KEY_CHANGE;
-    request.master_key_change = &body;
+    request.master_key_change = body;
+    if (body->seed.len > 0)
+        request.timeout_ms = GENERATE_MS;
 
-    enum cli_exit code = call_server(survey, server, &request, &reply, &error);
+    enum cli_exit code = call_server(survey, server, &request, ret, &error);
     if (code != CLI_OK && server)
         km_log(KM_LOG_ERROR, "server %s: %s", server->name, error.reason);
     else if (code != CLI_OK)
         km_log(KM_LOG_ERROR, "%s", error.reason);
+    else if (body->step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE && server)
+        printf("Server %s has the new key on its disk.\n", server->name);
+    return code;
+}
 
+static enum cli_exit run_step(const struct survey *survey, const Kmw__Server *server,
+                              Kmw__MasterKeyChange__Step step, ProtobufCBinaryData check)
+{
+    Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.step = step;
+    body.check = check;
+
+    enum cli_exit code = send_change(survey, server, &body, &reply);
     kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
@@ -296,17 +315,22 @@ static ProtobufCBinaryData find_target(const struct survey *survey)
     return is_repeated ? current : find_replacement(survey);
 }
 
+/* Returns whether the member has answered, and logs an error if not. */
+static bool answers(const struct member *member)
+{
+    if (!member->keys)
+        km_log(KM_LOG_ERROR, "server %s does not answer; start it or remove it from the cluster",
+               member->server->name);
+    return member->keys != NULL;
+}
+
 /* Returns whether the member has the key `target`, and logs the reason if not. */
 static bool is_ready(const struct member *member, ProtobufCBinaryData target)
 {
     const char *name = member->server->name;
 
-    if (!member->keys) {
-        km_log(KM_LOG_ERROR, "server %s does not answer; start it or remove it from the cluster",
-               name);
+    if (!answers(member))
         return false;
-    }
-
     if (has_key(member, target))
         return true;
 
@@ -314,8 +338,8 @@ static bool is_ready(const struct member *member, ProtobufCBinaryData target)
     if (file->error[0] != '\0')
         km_log(KM_LOG_ERROR, "server %s: %s", name, file->error);
     else if (file->check.len == 0 || target.len == 0)
-        km_log(KM_LOG_ERROR, "server %s has no new master key; install it as %s", name,
-               file->source);
+        km_log(KM_LOG_ERROR, "server %s has no new master key; install it as %s, or use --generate",
+               name, file->source);
     else
         km_log(KM_LOG_ERROR,
                "server %s has key %s in %s, but another server has %s; install the same key on all",
@@ -331,22 +355,88 @@ static enum cli_exit prepare_members(const struct survey *survey, ProtobufCBinar
         if (!is_ready(&survey->members[i], target))
             code = CLI_REFUSED;
 
-    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++) {
-        const Kmw__Server *server = survey->members[i].server;
+    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++)
+        code = run_step(survey, survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE,
+                        target);
+    return code;
+}
 
-        code = run_step(survey, server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE, target);
-        if (code == CLI_OK)
-            printf("Server %s has the new key on its disk.\n", server->name);
+/* True if the reply names a new key, and the same one as the first reply, which sets `check`. */
+static bool take_check(const struct survey *survey, const Kmw__Reply *reply, bool is_first,
+                       uint8_t check[KM_MASTER_CHECK_LEN])
+{
+    if (reply->result_case != KMW__REPLY__RESULT_MASTER_KEY_STATUS)
+        return false;
+
+    ProtobufCBinaryData named = reply->master_key_status->check;
+    if (is_first && named.len == KM_MASTER_CHECK_LEN)
+        memcpy(check, named.data, named.len);
+    return km_master_check_is(named, check) && !is_same_key(named, survey->state->check);
+}
+
+/* Has all members derive the same new key. A key that an earlier run has left is never used,
+ * because whoever chose its seed may know it. */
+static enum cli_exit generate_key(const struct survey *survey,
+                                  uint8_t ret_check[KM_MASTER_CHECK_LEN])
+{
+    Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
+    struct km_secret seed = KM_SECRET_EMPTY;
+    enum cli_exit code = cli_disable_core_dumps();
+
+    for (size_t i = 0; i < survey->n_members; i++)
+        if (!answers(&survey->members[i]))
+            code = CLI_REFUSED;
+
+    if (km_secret_new(&seed, KM_MASTER_SEED_LEN) != KM_OK ||
+        RAND_priv_bytes(seed.data, KM_MASTER_SEED_LEN) != 1)
+        code = KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+
+    body.step = KMW__MASTER_KEY_CHANGE__STEP__PREPARE;
+    body.check = survey->state->check;
+    body.seed = (ProtobufCBinaryData){seed.len, seed.data};
+
+    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++) {
+        Kmw__Reply *reply = NULL;
+
+        code = send_change(survey, survey->members[i].server, &body, &reply);
+        if (code == CLI_OK && !take_check(survey, reply, i == 0, ret_check))
+            code = KM_LOG_FAILURE(
+                CLI_FAILED, "server %s reports an unexpected key; check its version and its log",
+                survey->members[i].server->name);
+        kmw__reply__free_unpacked(reply, NULL);
     }
 
-    if (code != CLI_OK)
-        km_log(KM_LOG_ERROR, "the master key was not changed");
+    km_secret_free(&seed);
     return code;
+}
+
+/* A server moves a key that it has generated to master_key soon after the switch. */
+static enum cli_exit wait_for_files(const struct survey *survey, ProtobufCBinaryData target,
+                                    unsigned timeout_s)
+{
+    int64_t deadline_ms = km_now_ms() + (int64_t)timeout_s * 1000;
+
+    for (size_t i = 0; i < survey->n_members;) {
+        struct member member = fetch_key_status(survey, survey->members[i].server);
+        bool is_moved = member.keys && is_same_key(member.keys->file->check, target);
+
+        kmw__reply__free_unpacked(member.reply, NULL);
+        if (is_moved)
+            i++;
+        else if (km_now_ms() < deadline_ms)
+            nanosleep(&poll_pause, NULL);
+        else
+            return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                                  "server %s has not moved the new key to its master_key; see its "
+                                  "log and `keymoot master-key status`",
+                                  member.server->name);
+    }
+
+    return CLI_OK;
 }
 
 static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned stall_s)
 {
-    static const struct timespec pause = {.tv_nsec = POLL_MS * 1000000};
     uint64_t fewest = UINT64_MAX;
     int64_t progress_ms = km_now_ms();
     int64_t next_print_ms = 0;
@@ -369,7 +459,7 @@ static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned st
             }
         }
 
-        nanosleep(&pause, NULL);
+        nanosleep(&poll_pause, NULL);
     }
 
     km_log(KM_LOG_ERROR,
@@ -378,15 +468,22 @@ static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned st
     return CLI_UNREACHABLE;
 }
 
-static enum cli_exit rotate(const struct survey *survey, unsigned stall_s)
+static enum cli_exit rotate(const struct survey *survey, bool generates, unsigned stall_s)
 {
-    ProtobufCBinaryData target = find_target(survey);
+    uint8_t generated[KM_MASTER_CHECK_LEN] = {0};
+    ProtobufCBinaryData target = {sizeof(generated), generated};
+    enum cli_exit code = CLI_OK;
+
+    if (generates)
+        code = generate_key(survey, generated);
+    else
+        target = find_target(survey);
+
     bool is_repeated = is_same_key(target, survey->state->check);
-
-    enum cli_exit code = is_repeated ? CLI_OK : prepare_members(survey, target);
-
+    if (!generates && !is_repeated)
+        code = prepare_members(survey, target);
     if (code != CLI_OK)
-        return code;
+        return KM_LOG_FAILURE(code, "the master key was not changed");
 
     code = run_step(survey, NULL, KMW__MASTER_KEY_CHANGE__STEP__SWITCH, target);
     if (code != CLI_OK) {
@@ -398,29 +495,41 @@ static enum cli_exit rotate(const struct survey *survey, unsigned stall_s)
            format_check(target).text);
 
     code = wait_for_resealing(survey, stall_s);
-    if (code == CLI_OK)
-        puts("All records are sealed under the new key.\n"
-             "Take a backup now, and keep a copy of the old key: earlier backups still need it.\n"
-             "Then, on each server, move the new key file over the old one.\n"
-             "If the old key was disclosed, also run `keymoot master-key retire`.");
-    return code;
+    if (code != CLI_OK)
+        return code;
+
+    puts("All records are sealed under the new key.");
+    if (generates)
+        puts("Only the servers have that key, so take a backup with --master-key now.");
+    else
+        puts("Take a backup now, and keep a copy of the old key: earlier backups still need it.\n"
+             "Then, on each server, move the new key file over the old one.");
+    if (!generates && survey->cluster->cluster_status->is_master_key_encrypted)
+        puts("If you installed a plain file, encrypt it with `keymoot master-key protect`.");
+
+    puts("If the old key was disclosed, also run `keymoot master-key retire`.");
+    return generates ? wait_for_files(survey, target, stall_s) : CLI_OK;
 }
 
 enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, char **argv)
 {
     struct survey survey = {0};
     unsigned stall_s = STALL_S;
+    bool generates = false;
     const struct km_option options[] = {
         CLUSTER_CONFIG_OPTION(&survey.config),
+        {"generate", KM_OPT_FLAG, &generates, NULL,
+         .help = "have the servers generate the new key"},
         {"timeout", KM_OPT_NUMBER, &stall_s, "SECONDS",
          .help = "time to wait without progress (default: 60)", .min = 1, .max = 86400},
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "First install the new key on every server, next to the old key file and with \".next\" "
-        "appended to its name. Applications keep running. Repeat the command if it is interrupted.",
-        "--config operator.conf",
+        "Without --generate, first install the new key on every server, next to the old key file "
+        "and with \".next\" appended to its name. Applications keep running. Repeat the command if "
+        "it is interrupted.",
+        "--generate --config operator.conf",
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
@@ -431,7 +540,7 @@ enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, ch
     setvbuf(stdout, NULL, _IOLBF, 0);
     code = survey_open(&survey, true /* needs_lease */);
     if (code == CLI_OK)
-        code = rotate(&survey, stall_s);
+        code = rotate(&survey, generates, stall_s);
 
     survey_close(&survey);
     return code;

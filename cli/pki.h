@@ -54,11 +54,6 @@ enum km_err pki_certify(const struct km_issuer *ca, const char *cluster, const c
                         const char *name, EVP_PKEY *key, X509 **ret,
                         struct km_error *error) KM_CHECKED;
 
-/* Writes a master key file with `key`, or with a new key if that is NULL. It never replaces a file.
- * Errors: KM_ERR_EXISTS, KM_ERR_IO, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
-enum km_err pki_master_key_write(const char *path, const struct km_secret *key,
-                                 struct km_error *error) KM_CHECKED;
-
 /* Formats `time` as "2027-01-31T12:00:00Z" and returns `ret`. */
 const char *pki_format_time(const ASN1_TIME *time, char ret[PKI_TIME_SIZE]);
 

@@ -52,6 +52,7 @@ enum cli_exit cli_restore(const struct cli_command *self, int argc, char **argv)
     struct backup_source source = {0};
     const char *config = NULL;
     const char *master_key = NULL;
+    const char *protection = NULL;
     bool alone = false;
     bool allow_unusable_keys = false;
     const struct km_option options[] = {
@@ -59,6 +60,7 @@ enum cli_exit cli_restore(const struct cli_command *self, int argc, char **argv)
         CLI_SERVER_CONFIG_OPTION(&config),
         {"master-key", KM_OPT_TEXT, &master_key, "FILE",
          .help = "master key file; written from the backup if it does not exist"},
+        CLI_PROTECTION_OPTION(&protection),
         {"alone", KM_OPT_FLAG, &alone, NULL,
          .help = "make this server the only member; use it on one server only"},
         {"allow-unusable-keys", KM_OPT_FLAG, &allow_unusable_keys, NULL,

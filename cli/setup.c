@@ -12,6 +12,7 @@
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "server/backend/master_key_file.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
 
@@ -164,6 +165,18 @@ static bool are_options_valid(const struct setup *setup)
            is_plain(options->hsm_token);
 }
 
+/* `name` is the configuration that names the HSM while the master key is stored. */
+static enum cli_exit choose_protection(struct setup *setup, const char *name, bool uses_hsm)
+{
+    struct km_error error = {0};
+
+    cli_prepare_key_file(NULL, setup_path(setup, name).text);
+    if (km_protection_choose(setup->options.protection, setup_path(setup, "server.conf").text,
+                             uses_hsm, &setup->protection, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+    return CLI_OK;
+}
+
 /* Reads the settings as the server would. A joining server does not know its id yet. */
 static enum cli_exit check_settings(struct setup *setup)
 {
@@ -243,6 +256,9 @@ static enum cli_exit check_existing_conf(struct setup *setup)
                               path.text, unmet);
     else
         printf("%s exists already and is kept as it is.\n", path.text);
+
+    if (code == CLI_OK)
+        code = choose_protection(setup, "server.conf", conf.hsm.is_there);
 
     self->id = conf.id;
     snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", conf.listen_address);
@@ -400,6 +416,8 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
 
     code = check_settings(setup);
     if (code == CLI_OK)
+        code = choose_protection(setup, SETUP_PENDING_CONF, has_hsm(&setup->options));
+    if (code == CLI_OK)
         code = check_data_dir(setup);
     if (code == CLI_OK)
         code = setup_check_ports(setup);
@@ -413,6 +431,7 @@ void setup_close(struct setup *setup)
     if (setup->lock_fd > 0)
         close(setup->lock_fd);
     km_secret_free(&setup->hsm_pin);
+    km_secret_free(&setup->master_key);
     free(setup->options.hsm_env.items);
 }
 
@@ -465,6 +484,38 @@ enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
 
+enum cli_exit setup_store_master_key(const struct setup *setup)
+{
+    struct setup_path path = setup_path(setup, "server/master.key");
+    const struct km_secret *key = setup->master_key.data ? &setup->master_key : NULL;
+    struct km_storage_key storage;
+    struct km_error error = {0};
+    char sources[KM_KEY_FILES][PATH_MAX + 16];
+    enum km_err err;
+
+    snprintf(sources[0], sizeof(sources[0]), "file:%s", path.text);
+    snprintf(sources[1], sizeof(sources[1]), "file:%s.next", path.text);
+
+    if (km_file_exists(path.text)) {
+        err = km_master_key_protect((char *[]){sources[0], sources[1]}, setup->protection,
+                                    &(bool){false}, &error);
+    } else {
+        err = km_storage_key_new(setup->protection, &storage, &error);
+        if (err)
+            km_error_set(&error, "%s (--protection none writes a plain file)", error.reason);
+
+        setup_act_as_server(setup, true);
+        if (!err)
+            err = km_master_key_write(path.text, key, &storage, KM_FILE_CREATE, &error);
+        setup_act_as_server(setup, false);
+    }
+
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command",
+                              error.reason);
+    return CLI_OK;
+}
+
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members)
 {
     struct setup_path pending = setup_path(setup, SETUP_PENDING_CONF);
@@ -486,6 +537,8 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
         err = km_file_write(pending.text, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, &error);
     BIO_free(text);
 
+    if (!err && setup_store_master_key(setup) != CLI_OK)
+        return CLI_FAILED;
     if (!err && !cli_run_program(init))
         err = km_fail(&error, KM_ERR_IO, "cannot create the data directory %s", setup->data_dir);
     if (!err)
@@ -496,9 +549,11 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
 
     printf("Set up server %s (%" PRIu64 ") of cluster %s.\n"
            "  configuration: %s\n"
-           "  data:          %s\n",
+           "  data:          %s\n"
+           "  master key:    %s\n",
            setup->self->name, setup->self->id, setup->cluster,
-           setup_path(setup, "server.conf").text, setup->data_dir);
+           setup_path(setup, "server.conf").text, setup->data_dir,
+           km_protection_text(setup->protection));
     return CLI_OK;
 }
 

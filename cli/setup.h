@@ -10,6 +10,7 @@
 #include "cli/cluster.h"
 
 #include "common/util/secret.h"
+#include "server/backend/storage_key.h"
 
 #include <sys/types.h>
 
@@ -63,6 +64,7 @@ struct setup_options {
     const char *hsm_token;
     const char *hsm_pin_file;
     struct km_option_list hsm_env;
+    const char *protection;
     unsigned timeout_s;
 };
 
@@ -81,6 +83,7 @@ struct setup_options {
      .help = "file with the HSM's user PIN, which is copied"}, \
     {"hsm-env", KM_OPT_LIST, &(target)->hsm_env, "NAME=VALUE", \
      .help = "environment variable for the HSM's library; may be repeated"}, \
+    CLI_PROTECTION_OPTION(&(target)->protection), \
     {"dir", KM_OPT_TEXT, &(target)->dir, "DIR", \
      .help = "directory for the configuration (default: " SETUP_DIR ")"}, \
     {"data-dir", KM_OPT_TEXT, &(target)->data_dir, "DIR", \
@@ -104,6 +107,8 @@ struct setup {
     uid_t uid;
     gid_t gid;
     struct km_secret hsm_pin;
+    struct km_secret master_key; /* from an invitation; empty: a new one */
+    enum km_protection protection;
     int lock_fd;
     int64_t deadline_ms; /* of km_boot_ms, from setup_start on */
 };
@@ -142,8 +147,12 @@ enum cli_exit setup_refuse_file(const struct setup *setup, const char *name);
 /* Logs that `path` is an existing server's, as the predicate `what` says. Returns CLI_FAILED. */
 enum cli_exit setup_refuse_server(const char *path, const char *what);
 
-/* Once the credentials are in server/, creates the data directory and server.conf. With `members`,
- * the server joins them; if `n_members` is 0, it founds the cluster. */
+/* Writes server/master.key unless it exists, and encrypts it as the options say. */
+enum cli_exit setup_store_master_key(const struct setup *setup);
+
+/* Once the TLS files are in server/, creates the master key's file, the data directory and
+ * server.conf. With `members`, the server joins them; if `n_members` is 0, it founds the cluster.
+ */
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members);
 
 /* Replaces [members] in an existing server.conf. A joining server accepts only those peers. */

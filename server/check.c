@@ -21,7 +21,6 @@
 #include <sysexits.h>
 #include <unistd.h>
 
-#define SERVICE_CONFIG "/etc/keymoot/server.conf"
 #define SERVICE_USER "keymoot"
 
 struct report {
@@ -62,7 +61,7 @@ static void add_error(struct report *report, const char *check, struct km_error 
 
 static bool is_service_config(const char *path)
 {
-    return km_file_stamp(path) != 0 && km_file_stamp(path) == km_file_stamp(SERVICE_CONFIG);
+    return km_file_stamp(path) != 0 && km_file_stamp(path) == km_file_stamp(KM_SERVICE_CONFIG);
 }
 
 /* --- the server's user --- */

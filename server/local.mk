@@ -34,7 +34,9 @@ keymootd_SOURCES = \
 	server/tools/dev_token.c \
 	server/tools/hsm_check.c \
 	server/tools/hsm_check.h \
-	server/tools/hsm_check_keys.c
+	server/tools/hsm_check_keys.c \
+	server/tools/storage_key.c \
+	server/tools/storage_key.h
 
 server_protos = server/object/hsm_seal.proto server/object/object.proto \
 	server/store/log.proto server/backend/process/hsm.proto
@@ -178,6 +180,8 @@ server_libkmserver_la_SOURCES = \
 	server/backend/keyring.h \
 	server/backend/loaded_key.c \
 	server/backend/loaded_key.h \
+	server/backend/master_key_file.c \
+	server/backend/master_key_file.h \
 	server/backend/pkcs11/ceremony/attest.c \
 	server/backend/pkcs11/ceremony/attest.h \
 	server/backend/pkcs11/ceremony/ceremony.c \
@@ -187,6 +191,7 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/ceremony/scratch.c \
 	server/backend/pkcs11/ceremony/signed_file.c \
 	server/backend/pkcs11/ceremony/signed_file.h \
+	server/backend/pkcs11/ceremony/storage.c \
 	server/backend/pkcs11/ceremony/transport_key.c \
 	server/backend/pkcs11/ceremony/transport_key.h \
 	server/backend/pkcs11/child/adopt.c \
@@ -236,6 +241,7 @@ server_libkmserver_la_SOURCES = \
 	server/backend/process/monitor.c \
 	server/backend/process/monitor.h \
 	server/backend/process/monitor_client.c \
+	server/backend/process/monitor_keys.c \
 	server/backend/process/sandbox.c \
 	server/backend/process/sandbox.h \
 	server/backend/process/sandbox_files.c \
@@ -245,6 +251,8 @@ server_libkmserver_la_SOURCES = \
 	server/backend/seal.h \
 	server/backend/secret_source.c \
 	server/backend/secret_source.h \
+	server/backend/storage_key.c \
+	server/backend/storage_key.h \
 	server/config/conf.c \
 	server/config/conf.h \
 	server/config/conf_hsm.c \

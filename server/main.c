@@ -21,6 +21,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/options.h"
+#include "server/tools/storage_key.h"
 
 #include <config.h>
 #include <signal.h>
@@ -85,8 +86,8 @@ static const char usage[] =
     "  --version      print the version\n"
     "  --help         print this help\n"
     "\n"
-    "keymoot runs this program with --restore, --verify, --recover or --hsm as the\n"
-    "first option; see `keymoot --help`.\n"
+    "keymoot runs this program with --restore, --verify, --recover, --hsm or\n"
+    "--storage-key as the first option; see `keymoot --help`.\n"
     "\n"
     "Signals:\n"
     "  TERM, INT      shut down cleanly\n"
@@ -335,6 +336,8 @@ int main(int argc, char **argv)
         km_key_child_main();
     if (argc > 1 && !strcmp(argv[1], "--hsm"))
         return km_ceremony_main(argc - 2, argv + 2);
+    if (argc == 4 && !strcmp(argv[1], KM_STORAGE_OPTION))
+        return km_storage_main(argv[2], argv[3]);
     if (argc > 1 && km_recovery_is_command(argv[1]))
         return km_recovery_main(argc - 1, argv + 1);
 

@@ -129,6 +129,14 @@ static enum km_err check_source_access(const struct km_server_conf *conf, const 
     return KM_OK;
 }
 
+static enum km_err decline_to_decrypt(const struct km_storage_key *key, struct km_secret *ret,
+                                      struct km_error *error)
+{
+    (void)key;
+    (void)ret;
+    return km_fail(error, KM_ERR_IO, "`keymoot master-key protect` tests its decryption");
+}
+
 static enum km_err load_master_key(struct km_preflight *preflight, struct km_error *error)
 {
     const struct km_server_conf *conf = preflight->conf;
@@ -136,17 +144,53 @@ static enum km_err load_master_key(struct km_preflight *preflight, struct km_err
     enum km_err err;
 
     /* A network process leaves the key to the key process. */
-    if (km_monitor_is_attached())
+    if (km_monitor_is_attached()) {
         err = km_key_backend_open(&preflight->builtin, error);
-    else
+    } else {
+        km_storage_set_decrypt(decline_to_decrypt);
         err = km_master_key_read_either(conf->master_key, conf->next_master_key, conf->cluster,
                                         &preflight->master_key, &(bool){false}, error);
+    }
+
     if (!err)
         return KM_OK;
+    if (err == KM_ERR_BUSY)
+        return KM_ERR_UNDECIDED;
 
     /* This names the directory or the owner that is at fault. */
     enum km_err access_err = check_source_access(conf, conf->master_key, &denial);
     return access_err ? km_fail(error, access_err, "%s", denial.reason) : err;
+}
+
+/* The original of a systemd credential is not known, and may be encrypted. */
+static enum km_err check_protection(struct km_preflight *preflight, struct km_error *error)
+{
+    const struct km_server_conf *conf = preflight->conf;
+    const char *sources[] = {conf->master_key, conf->next_master_key};
+    enum km_protection best = km_protection_best(conf->path, conf->hsm.is_there);
+    char path[PATH_MAX];
+
+    for (size_t i = 0; i < KM_KEY_FILES; i++) {
+        struct km_storage_key storage;
+
+        if (strncmp(sources[i], "credential:", strlen("credential:")) == 0 ||
+            !km_source_path(sources[i], path) ||
+            km_master_key_file_storage(path, &storage, NULL) != KM_OK)
+            continue;
+
+        if (storage.protection == KM_PROTECTION_HSM && !conf->hsm.is_there)
+            return km_fail(error, KM_ERR_CONF,
+                           "%s is encrypted under an HSM, but server.conf names none; put [hsm] "
+                           "back before the server restarts",
+                           path);
+        if (storage.protection == KM_PROTECTION_NONE && best != KM_PROTECTION_NONE)
+            return km_fail(error, KM_ERR_CONF,
+                           "%s is a plain file, although it could be %s; keymoot master-key "
+                           "protect --config %s",
+                           path, km_protection_text(best), conf->path);
+    }
+
+    return KM_OK;
 }
 
 static enum km_err check_outside(const char *path, const char *const *directories,
@@ -196,7 +240,8 @@ static enum km_err compare_master_key(struct km_preflight *preflight, struct km_
     const struct km_server_conf *conf = preflight->conf;
     struct km_secret next = KM_SECRET_EMPTY;
 
-    if (!preflight->cluster || preflight->master_key.len == 0)
+    if (!preflight->cluster || preflight->master_key.len == 0 ||
+        km_source_protection(conf->master_key) != KM_PROTECTION_NONE)
         return KM_ERR_UNDECIDED;
 
     const Kml__MasterKeyState *state = km_cluster_master_key(preflight->cluster);
@@ -265,6 +310,7 @@ const struct km_preflight_check km_preflight_checks[] = {
     {"master-key", KM_PREFLIGHT_SERVICE, compare_master_key,
      "copy the master key from another server; if it was rotated while this server was stopped, "
      "just start the server"},
+    {"master-key", KM_PREFLIGHT_ADVICE, check_protection, "see docs/master-key.md"},
     {"data", KM_PREFLIGHT_ADVICE, km_preflight_watermark,
      "create watermark_dir with mode 0700, owned by the server's user"},
     {"addresses", KM_PREFLIGHT_START, check_addresses, "correct the address in server.conf"},

@@ -204,6 +204,8 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
         .log = log,
     };
 
+    km_storage_configure(NULL, conf->path);
+
     enum km_err err = km_monitor_start(&monitor, error);
     if (err || !is_sandboxed)
         return err;

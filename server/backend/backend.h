@@ -182,6 +182,7 @@ struct km_backend_ops {
 struct km_key_file {
     bool has_key;
     bool is_synced;
+    bool is_encrypted; /* under an HSM or a TPM */
     uint8_t check[KM_MASTER_CHECK_LEN];
     struct km_error error; /* why reading or syncing failed; empty if the file does not exist */
 };
@@ -191,12 +192,14 @@ bool km_key_files_hold(const struct km_key_file files[KM_KEY_FILES],
                        const uint8_t check[KM_MASTER_CHECK_LEN]);
 
 /* The operations that only the built-in back end has. `state` is a packed kml.MasterKeyState.
- * Errors: KM_ERR_CLOSED if the key process is unavailable; KM_ERR_EXISTS for a change from the key
+ * Errors: KM_ERR_CLOSED if the key process is unavailable, or KM_ERR_BUSY if that is because its
+ * files cannot be decrypted; KM_ERR_EXISTS for a change from the key
  * in next_master_key to the one in master_key. */
 struct km_master_key_ops {
     /* Reads the files again, and flushes them to disk if `must_sync`. The keyring keeps its keys
-     * even if their files are gone. */
-    void (*read_files)(struct km_backend *backend, bool must_sync,
+     * even if their files are gone. Returns false, with the reason in ret[0], if the key process is
+     * unavailable. */
+    bool (*read_files)(struct km_backend *backend, bool must_sync,
                        struct km_key_file ret[KM_KEY_FILES]);
 
     /* km_keyring_load, with the file that holds the state's key if there is one. Unless it returns
@@ -208,6 +211,11 @@ struct km_master_key_ops {
      * The caller frees the new state in `ret`. */
     enum km_err (*rotate)(struct km_backend *backend, ProtobufCBinaryData state,
                           ProtobufCBinaryData check, ProtobufCBinaryData *ret);
+
+    /* Have the monitor call km_master_key_generate and km_master_key_promote. NULL in a process
+     * that has no monitor. */
+    enum km_err (*generate)(ProtobufCBinaryData seed, struct km_error *error);
+    enum km_err (*promote)(ProtobufCBinaryData check, struct km_error *error);
 };
 
 struct km_backend {

@@ -114,7 +114,8 @@ enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
                         owner, word, &mark.history, &mark.index, &mark.time_s);
     if (fields < 2)
         return KM_CREATOR_FOREIGN;
-    if (isdigit((unsigned char)word[0]) || strcmp(word, "transport") == 0)
+    if (isdigit((unsigned char)word[0]) || strcmp(word, "transport") == 0 ||
+        strcmp(word, "storage") == 0)
         return KM_CREATOR_RESERVED;
     if (strcmp(word, "key") != 0)
         return KM_CREATOR_FOREIGN;

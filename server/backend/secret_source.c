@@ -27,29 +27,27 @@
 #define SOURCE_MAX 1024 /* bytes of a secret file */
 #define PASSPHRASE_MIN 8
 #define OTHERS (S_IRWXG | S_IRWXO)
-#define NO_LOCKED_MEMORY "cannot allocate locked memory; raise the memlock limit"
 /* The scrypt parameters (RFC 7914). They need 64 MiB and about a quarter of a second. */
 #define SCRYPT_N 65536
 #define SCRYPT_R 8
 #define SCRYPT_P 1
 #define SCRYPT_MEMORY_MAX (UINT64_C(128) << 20)
 
-/* Reads a file that has none of the `forbidden` permission bits. */
-static enum km_err read_file(const char *path, mode_t forbidden, struct km_secret *ret,
-                             struct km_error *error)
+/* Reads the start of a file that has none of the `forbidden` permission bits. */
+static enum km_err read_raw(const char *path, mode_t forbidden, struct km_secret *ret,
+                            struct km_error *error)
 {
     struct km_secret content = KM_SECRET_EMPTY;
     struct stat st;
-    size_t n = 0;
     enum km_err err;
     int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
 
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
 
-    err = km_secret_new(&content, SOURCE_MAX + 1);
+    err = km_secret_new(&content, KM_KEY_FILE_MAX + 1);
     if (err != KM_OK) {
-        km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
+        km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path);
         goto out;
     }
 
@@ -64,31 +62,35 @@ static enum km_err read_file(const char *path, mode_t forbidden, struct km_secre
         goto out;
     }
 
-    while (n <= SOURCE_MAX) {
-        ssize_t got = read(fd, content.data + n, SOURCE_MAX + 1 - n);
-
-        if (got == 0)
-            break;
-        if (got < 0 && errno == EINTR)
-            continue;
-        if (got < 0) {
-            err = km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
-            goto out;
-        }
-
-        n += (size_t)got;
-    }
-
-    if (n > SOURCE_MAX) {
-        err = km_fail(error, KM_ERR_CONF, "%s: the file is longer than %d bytes", path, SOURCE_MAX);
+    ssize_t len = km_file_read_all(fd, content.data, content.len);
+    if (len < 0) {
+        err = km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
         goto out;
     }
 
-    km_secret_shrink(&content, n);
+    km_secret_shrink(&content, (size_t)len);
     *ret = km_secret_take(&content);
 
 out:
     close(fd);
+    km_secret_free(&content);
+    return err;
+}
+
+/* Like read_raw, but decrypts the content of a master key's file, and refuses a long one. */
+static enum km_err read_file(const char *path, mode_t forbidden, bool is_key, struct km_secret *ret,
+                             struct km_error *error)
+{
+    struct km_secret content = KM_SECRET_EMPTY;
+
+    enum km_err err = read_raw(path, forbidden, &content, error);
+    if (!err && is_key)
+        err = km_storage_unseal(path, &content, error);
+    if (!err && content.len > SOURCE_MAX)
+        err = km_fail(error, KM_ERR_CONF, "%s: the file is longer than %d bytes", path, SOURCE_MAX);
+    if (!err)
+        *ret = km_secret_take(&content);
+
     km_secret_free(&content);
     return err;
 }
@@ -99,11 +101,11 @@ static void remove_final_newline(struct km_secret *text)
         km_secret_shrink(text, text->len - 1);
 }
 
-/* Like read_file, without the final newline. */
+/* Reads a PIN or a passphrase, without the final newline. */
 static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret,
                                 struct km_error *error)
 {
-    enum km_err err = read_file(path, forbidden, ret, error);
+    enum km_err err = read_file(path, forbidden, false /* is_key */, ret, error);
 
     if (err == KM_OK)
         remove_final_newline(ret);
@@ -117,7 +119,7 @@ static enum km_err decode_hex(const char *path, const struct km_secret *text, st
 
     enum km_err err = km_secret_new(&key, KEY_LEN);
     if (err != KM_OK)
-        return km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
+        return km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path);
 
     if (text->len == 2 * KEY_LEN && km_hex_decode((const char *)text->data, key.data, KEY_LEN))
         *ret = km_secret_take(&key);
@@ -134,7 +136,8 @@ static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret
 {
     struct km_secret text = KM_SECRET_EMPTY;
 
-    enum km_err err = read_private(path, forbidden, &text, error);
+    enum km_err err = read_file(path, forbidden, true /* is_key */, &text, error);
+    remove_final_newline(&text);
     if (err == KM_OK)
         err = decode_hex(path, &text, ret, error);
 
@@ -226,7 +229,7 @@ static enum km_err decode_passphrase(const char *path, const struct km_secret *p
 
     enum km_err err = km_secret_new(&key, KEY_LEN);
     if (err != KM_OK)
-        return km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
+        return km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path);
 
     err = derive_key(phrase, cluster, known, &key, error);
     if (err == KM_OK)
@@ -252,7 +255,28 @@ static enum km_err read_passphrase(const char *path, const char *cluster,
 
 enum km_err km_master_key_file_read(const char *path, struct km_secret *ret, struct km_error *error)
 {
-    return read_file(path, OTHERS, ret, error);
+    return read_file(path, OTHERS, true /* is_key */, ret, error);
+}
+
+enum km_err km_master_key_file_storage(const char *path, struct km_storage_key *ret,
+                                       struct km_error *error)
+{
+    struct km_secret content = KM_SECRET_EMPTY;
+
+    enum km_err err = read_raw(path, OTHERS, &content, error);
+    km_storage_parse(&content, ret);
+    km_secret_free(&content);
+    return err;
+}
+
+enum km_protection km_source_protection(const char *source)
+{
+    struct km_storage_key storage;
+    char path[PATH_MAX];
+
+    if (!km_source_path(source, path) || km_master_key_file_storage(path, &storage, NULL) != KM_OK)
+        return KM_PROTECTION_NONE;
+    return storage.protection;
 }
 
 enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, size_t len,
@@ -266,7 +290,7 @@ enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, 
 
     enum km_err err = km_secret_new(&text, len);
     if (err != KM_OK)
-        return km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
+        return km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path);
 
     memcpy(text.data, content, len);
     remove_final_newline(&text);
@@ -329,7 +353,7 @@ static enum km_err read_terminal(const char *prompt, struct km_secret *ret, stru
 
     err = km_secret_new(&typed, SOURCE_MAX);
     if (err != KM_OK) {
-        km_fail(error, err, "cannot read the %s: " NO_LOCKED_MEMORY, prompt);
+        km_fail(error, err, "cannot read the %s: " KM_NO_LOCKED_MEMORY, prompt);
     } else {
         hidden = old;
         hidden.c_lflag &= ~(tcflag_t)ECHO;

@@ -8,17 +8,19 @@
 
 #include "common/util/error.h"
 #include "common/util/secret.h"
+#include "server/backend/storage_key.h"
 
 #include <stdbool.h>
 #include <stdint.h>
 
 /* Reads the master key into `ret`, which the caller frees. `source` is one of:
  *
- *     file:PATH             64 hexadecimal digits
+ *     file:PATH             64 hexadecimal digits, which may be encrypted (storage_key.h)
  *     credential:NAME       the same, in systemd's $CREDENTIALS_DIRECTORY
  *     passphrase-file:PATH  a passphrase, from which scrypt derives a key for `cluster`
  *
- * Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+ * Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM, KM_ERR_CRYPTO, KM_ERR_BUSY (the HSM or TPM
+ * failed). */
 enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
                                struct km_error *error) KM_CHECKED;
 
@@ -41,10 +43,18 @@ enum km_err km_master_key_reread(const char *source, const char *cluster,
                                  struct km_known_master_key *known, struct km_secret *ret,
                                  struct km_error *error) KM_CHECKED;
 
-/* Reads the unchanged content of a master key's file into `ret`, which the caller frees. Errors:
- * KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
+/* Reads the decrypted content of a master key's file into `ret`, which the caller frees. Errors:
+ * KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM, KM_ERR_BUSY. */
 enum km_err km_master_key_file_read(const char *path, struct km_secret *ret,
                                     struct km_error *error) KM_CHECKED;
+
+/* Reads the storage key of such a file, without using the hardware. Errors: KM_ERR_CONF, KM_ERR_IO,
+ * KM_ERR_NOMEM. */
+enum km_err km_master_key_file_storage(const char *path, struct km_storage_key *ret,
+                                       struct km_error *error) KM_CHECKED;
+
+/* Returns the protection of the file that `source` names; none if it cannot be read. */
+enum km_protection km_source_protection(const char *source);
 
 /* Derives the key from the `len` bytes of such a file: as a passphrase for `cluster`, or as
  * hexadecimal digits if that is NULL. `path` is only for messages. The caller frees `ret`. Errors:

@@ -130,6 +130,14 @@ static void log_replaced_key(const struct km_job_env *env, struct km_master_key_
     rotation->had_replaced_key = is_replaced;
 }
 
+static bool has_unreadable_file(const struct km_job_env *env)
+{
+    struct km_key_file files[KM_KEY_FILES];
+
+    km_master_keys_files(km_service_master_keys(env->service), files);
+    return files[0].error.reason[0] != '\0' || files[1].error.reason[0] != '\0';
+}
+
 /* --- resealing --- */
 
 struct slice {
@@ -297,6 +305,7 @@ static unsigned run_with_lease(const struct km_job_env *env,
 
     km_master_keys_update(km_service_master_keys(env->service), &fault);
 
+    km_master_keys_promote(km_service_master_keys(env->service), state->check);
     log_missing_file(env, rotation);
     log_replaced_key(env, rotation, state);
     if (state->check.len > 0 || initial_keys_differ(state))
@@ -321,8 +330,10 @@ unsigned km_job_rotate_master_key(void *arg)
     struct km_master_key_rotation *rotation = arg;
     const struct km_job_env *env = rotation->env;
     bool lacks_key = !km_master_keys_update(km_service_master_keys(env->service), NULL);
-    bool is_read_due =
-        rotation->next_read_ms == 0 || (lacks_key && km_now_ms() >= rotation->next_read_ms);
+
+    /* A file can become readable without changing, when the HSM or the key process is back. */
+    bool is_read_due = rotation->next_read_ms == 0 || ((lacks_key || has_unreadable_file(env)) &&
+                                                       km_now_ms() >= rotation->next_read_ms);
 
     if (is_read_due || km_master_keys_have_files_changed(km_service_master_keys(env->service))) {
         km_master_keys_read_files(km_service_master_keys(env->service), NULL);

@@ -8,6 +8,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/options.h"
+#include "server/backend/storage_key.h"
 #include "server/config/service_user.h"
 
 #include <limits.h>
@@ -38,6 +39,7 @@ static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km
         {"ca", KM_OPT_TEXT, &ret->restore.ca, .placeholder = "FILE"},
         {"fingerprint", KM_OPT_TEXT, &ret->restore.fingerprint, .placeholder = "HEX"},
         {"master-key", KM_OPT_TEXT, &ret->restore.master_key, .placeholder = "FILE"},
+        {"protection", KM_OPT_TEXT, &ret->restore.protection, .placeholder = "KIND"},
         {"alone", KM_OPT_FLAG, .target = &ret->restore.alone},
         {"allow-unusable-keys", KM_OPT_FLAG, .target = &ret->restore.allow_unusable_keys},
         {"header-only", KM_OPT_FLAG, .target = &ret->restore.header_only},
@@ -99,6 +101,8 @@ int km_recovery_main(int argc, char **argv)
         return KM_LOG_FAILURE(EXIT_USAGE, "%s; see `keymoot --help`", error.reason);
     if (arguments.config && km_server_conf_read(arguments.config, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(EXIT_CONF, "%s (--config takes a server.conf)", error.reason);
+
+    km_storage_configure(NULL, arguments.config);
 
     enum km_err err = run(argv[0], arguments.config ? &conf : NULL, &arguments);
     if (arguments.config)

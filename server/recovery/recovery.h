@@ -16,6 +16,7 @@ struct km_restore_options {
     const char *ca;
     const char *fingerprint;
     const char *master_key;
+    const char *protection;
     bool alone;
     bool allow_unusable_keys;
     bool header_only;

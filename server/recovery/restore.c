@@ -6,6 +6,7 @@
  */
 #include "server/recovery/recovery.h"
 
+#include "server/backend/master_key_file.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/key_check.h"
@@ -43,6 +44,7 @@ struct job {
     /* The file of --master-key, as the caller saw it. */
     bool has_key_file;
     struct km_secret named_key;
+    struct km_storage_key storage; /* for writing it */
 
     /* Known once the shares were given. */
     int64_t shares_ms; /* spent waiting for them */
@@ -117,6 +119,23 @@ static enum km_err read_header(struct job *job)
     return authenticate(job);
 }
 
+/* Only a file: source can be encrypted. */
+static enum km_err prepare_storage_key(struct job *job)
+{
+    const struct km_server_conf *conf = job->conf;
+    enum km_protection protection;
+    struct km_error error = {0};
+
+    if (km_protection_choose(job->options->protection, conf->path, conf->hsm.is_there, &protection,
+                             &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_ARG, "%s", error.reason);
+    if (strncmp(conf->master_key, "file:", strlen("file:")) == 0 &&
+        km_storage_key_new(protection, &job->storage, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s (--protection none writes a plain file)",
+                              error.reason);
+    return KM_OK;
+}
+
 /* Reads the files that the command line names, which may be readable only by root, and continues as
  * the server's user. */
 static enum km_err read_inputs(struct job *job)
@@ -132,6 +151,14 @@ static enum km_err read_inputs(struct job *job)
     job->has_key_file = path && km_file_exists(path);
     if (path && (job->has_key_file || !will_write))
         err = km_contents_read_master_key(job->backup.header, path, &job->named_key, NULL);
+    else if (path)
+        err = prepare_storage_key(job);
+
+    if (err == KM_ERR_BUSY && will_write)
+        km_log(KM_LOG_ERROR,
+               "if that device is lost, rename %s and repeat this command, which then writes the "
+               "file from the backup",
+               path);
 
     if (!err && job->conf &&
         km_service_user_enter(job->conf, job->is_restore /* creates_dirs */, &error) != KM_OK)
@@ -528,6 +555,8 @@ enum km_err km_rehearse_restore(const struct km_server_conf *conf,
 static enum km_err write_master_key(struct job *job)
 {
     const ProtobufCBinaryData *text = &job->payload.master_key_file;
+    const struct km_secret key = {.data = job->payload.master_key.data,
+                                  .len = job->payload.master_key.len};
     const char *path = job->options->master_key;
     struct km_error error = {0};
     enum km_err err;
@@ -538,8 +567,10 @@ static enum km_err write_master_key(struct job *job)
     /* An existing file was checked earlier, but an interrupted run may not have synced it. */
     if (job->has_key_file)
         err = km_file_sync_parent(path, &error);
-    else
+    else if (job->storage.protection == KM_PROTECTION_NONE)
         err = km_file_write(path, 0600, text->data, text->len, KM_FILE_CREATE, &error);
+    else
+        err = km_master_key_write(path, &key, &job->storage, KM_FILE_CREATE, &error);
 
     if (err)
         km_log(KM_LOG_ERROR, "%s", error.reason);
@@ -573,6 +604,9 @@ static void print_result(struct job *job, bool is_repeat)
     if (read_configured_key(job, &job->master_key, &error) != KM_OK)
         km_log(KM_LOG_WARN, "make sure that the server finds the backup's master key at %s",
                conf->master_key);
+    else if (strncmp(conf->master_key, "file:", strlen("file:")) == 0)
+        printf("The master key is %s; `keymoot master-key protect` changes that.\n",
+               km_protection_text(km_source_protection(conf->master_key)));
 
     printf("%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir,
            is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name,

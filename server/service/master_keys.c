@@ -7,6 +7,7 @@
 
 #include "common/util/file.h"
 #include "server/backend/secret_source.h"
+#include "server/util/log_limiter.h"
 
 #include <limits.h>
 #include <pthread.h>
@@ -79,13 +80,14 @@ void km_master_keys_read_files(struct km_master_keys *keys, struct km_key_file *
     for (size_t i = 0; i < KM_KEY_FILES; i++)
         keys->stamps[i] = file_stamp(keys->sources[i]);
 
-    keys->builtin->master_key_ops->read_files(keys->builtin, ret_synced != NULL, files);
+    bool is_read =
+        keys->builtin->master_key_ops->read_files(keys->builtin, ret_synced != NULL, files);
     if (ret_synced)
         memcpy(ret_synced, files, sizeof(files));
 
     pthread_mutex_lock(&keys->lock);
     memcpy(keys->files, files, sizeof(files));
-    keys->has_read_files = true;
+    keys->has_read_files = is_read;
     if (keys->fault)
         keys->version = NO_VERSION;
     pthread_mutex_unlock(&keys->lock);
@@ -97,6 +99,21 @@ void km_master_keys_files(struct km_master_keys *keys, struct km_key_file ret[KM
     pthread_mutex_lock(&keys->lock);
     memcpy(ret, keys->files, sizeof(keys->files));
     pthread_mutex_unlock(&keys->lock);
+}
+
+void km_master_keys_promote(struct km_master_keys *keys, ProtobufCBinaryData current)
+{
+    const struct km_master_key_ops *ops = keys->builtin->master_key_ops;
+    struct km_key_file files[KM_KEY_FILES];
+    struct km_error error = {0};
+
+    km_master_keys_files(keys, files);
+    if (!ops->promote || !files[1].has_key || !km_master_check_is(current, files[1].check))
+        return;
+
+    enum km_err err = ops->promote(current, &error);
+    if (err && err != KM_ERR_NOT_FOUND)
+        KM_LOG_LIMITED(KM_LOG_WARN, "cannot move next_master_key to master_key: %s", error.reason);
 }
 
 bool km_master_keys_own_check(struct km_master_keys *keys, uint8_t ret[KM_MASTER_CHECK_LEN])
@@ -137,6 +154,8 @@ static const char *describe_fault(struct km_master_keys *keys, const Kml__Master
 {
     if (err == KM_ERR_CLOSED)
         return "this server's key process is unavailable; see its log";
+    if (err == KM_ERR_BUSY)
+        return "this server's HSM or TPM has not decrypted its master key; see its log";
     if (state->check.len == 0)
         return "the cluster has no master key yet: a majority of the voters must start with the "
                "same one";

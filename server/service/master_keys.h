@@ -33,6 +33,10 @@ bool km_master_keys_update(struct km_master_keys *keys, struct km_error *error);
  * disk, and it receives their KM_KEY_FILES descriptions. */
 void km_master_keys_read_files(struct km_master_keys *keys, struct km_key_file *ret_synced);
 
+/* Moves next_master_key to master_key, if this server has generated it and it holds the key whose
+ * check value is `current`. Logs a failure. */
+void km_master_keys_promote(struct km_master_keys *keys, ProtobufCBinaryData current);
+
 /* Returns the check value of the key in master_key, or else of the keyring's master key. False,
  * with zeros, if the back end has reported neither. */
 bool km_master_keys_own_check(struct km_master_keys *keys, uint8_t ret[KM_MASTER_CHECK_LEN]);

@@ -86,6 +86,8 @@ bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyRepo
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the master key check value must have 16 bytes");
     if (body->quorum > 0 && keys.check.len > 0) /* a majority has already chosen the key */
         return true;
+    if (km_master_key_find_old(&keys, body->check))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the master key changed during the request");
 
     for (size_t i = 0; i < keys.n_reports && n_reports < REPORTS_MAX; i++) {
         if (keys.reports[i]->server == body->server)

@@ -4,6 +4,7 @@
  * The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is requested from
  * the running server, with that server's own certificate. One thread.
  */
+#include "server/backend/master_key_file.h"
 #include "server/config/conf.h"
 #include "server/tools/ceremony.h"
 #include "server/tools/ceremony_cluster.h"
@@ -442,6 +443,19 @@ static int status(struct work *w)
     return EXIT_SUCCESS;
 }
 
+/* A running server has kept its storage key, so it would work with a new HSM until its restart. */
+static int test_master_key(struct work *w)
+{
+    km_storage_configure(NULL, w->options->config);
+    if (km_master_key_test_hsm(w->conf.master_key, &w->error) == KM_OK)
+        return EXIT_SUCCESS;
+
+    fflush(stdout);
+    return failed("that step has succeeded, but unless this is a spare HSM, server %s would not "
+                  "serve after a restart: %s",
+                  w->conf.name, w->error.reason);
+}
+
 /* Two commands at once would each add the keys that a set lacks. The lock is on server.conf,
  * because a spare HSM has no data directory. A file system that cannot lock does not stop the
  * command. */
@@ -462,6 +476,9 @@ static int run_command(struct work *w, int (*run)(struct work *w))
                       w->options->config);
     else
         code = run(w);
+
+    if (code == EXIT_SUCCESS && (run == init || run == join))
+        code = test_master_key(w);
 
     km_ceremony_files_close(&w->files);
     close(fd);

@@ -6,6 +6,7 @@
  */
 #include "config.h"
 
+#include "server/backend/storage_key.h"
 #include "server/tools/hsm_check.h"
 
 #include "common/util/sanitize.h"
@@ -205,6 +206,28 @@ static bool run_steps(const struct check *check, struct km_error *error)
            km_hsm_check_keys(&conf, check->so_pin, error);
 }
 
+/* A server also works with a plain master key, so this step is not required. */
+static void check_storage_key(const struct check *check)
+{
+    struct km_secret values[3] = {0}; /* plain, encrypted and decrypted */
+    struct km_error error = {.reason = KM_NO_LOCKED_MEMORY};
+
+    enum km_err err = km_secret_new(&values[0], KM_STORAGE_KEY_LEN);
+    for (size_t i = 1; i < 3 && !err; i++) {
+        err = km_secret_new(&values[i], KM_STORAGE_ENCRYPTED_MAX);
+        if (!err)
+            err = km_hsm_crypt_storage_key(&check->conf, i == 2 /* decrypts */, &values[i - 1],
+                                           &values[i], &error);
+    }
+
+    if (!err && !km_secret_equal(&values[0], &values[2]))
+        err = km_fail(&error, KM_ERR_CRYPTO, "CKM_RSA_PKCS_OAEP gave a wrong result");
+    km_hsm_check_print(err ? "no" : "ok", "master-key protect", err ? error.reason : "RSA-OAEP");
+
+    for (size_t i = 0; i < 3; i++)
+        km_secret_free(&values[i]);
+}
+
 /* Returns false if `quirks` already has the setting. */
 static bool apply(const struct alternative *setting, struct km_hsm_quirks *quirks)
 {
@@ -277,6 +300,8 @@ bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct 
     do {
         n_runs++;
         works = run_steps(&check, error);
+        if (works && !is_interrupted)
+            check_storage_key(&check);
         if (!clean_up(&check, "of the check's own objects", error))
             return false;
     } while (!works && !is_interrupted && change_setting(&check, error->reason));

@@ -8,6 +8,7 @@
 #include "server/backend/builtin/builtin_private.h"
 #include "server/backend/builtin/key_process.h"
 #include "server/backend/process/messages.h"
+#include "server/backend/process/monitor.h"
 #include "server/object/metadata.h"
 
 #include <assert.h>
@@ -330,7 +331,7 @@ static const struct km_backend_ops ops = {
 
 /* --- struct km_master_key_ops --- */
 
-static void read_files(struct km_backend *backend, bool must_sync,
+static bool read_files(struct km_backend *backend, bool must_sync,
                        struct km_key_file ret[KM_KEY_FILES])
 {
     Kmh__Request request = new_request(KMH__REQUEST__OP__READ_KEY_FILES, NULL, NULL, NULL);
@@ -338,11 +339,12 @@ static void read_files(struct km_backend *backend, bool must_sync,
     request.must_sync = must_sync;
     if (query(backend, &request, ret, KM_KEY_FILES * sizeof(*ret)) == KM_BE_OK) {
         km_key_process_note_files(process_of(backend), ret);
-        return;
+        return true;
     }
 
     memset(ret, 0, KM_KEY_FILES * sizeof(*ret));
     km_error_set(&ret[0].error, "the key process is unavailable; see the server's log");
+    return false;
 }
 
 static enum km_err load(struct km_backend *backend, ProtobufCBinaryData state,
@@ -366,7 +368,18 @@ static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData state,
     return err;
 }
 
-static const struct km_master_key_ops master_key_ops = {read_files, load, rotate};
+static enum km_err generate_file(ProtobufCBinaryData seed, struct km_error *error)
+{
+    return km_monitor_change_key(KMH__MONITOR_CALL__OP__GENERATE_KEY, seed, error);
+}
+
+static enum km_err promote_file(ProtobufCBinaryData check, struct km_error *error)
+{
+    return km_monitor_change_key(KMH__MONITOR_CALL__OP__PROMOTE_KEY, check, error);
+}
+
+static const struct km_master_key_ops master_key_ops = {read_files, load, rotate, generate_file,
+                                                        promote_file};
 
 enum km_err km_key_backend_open(struct km_backend **ret, struct km_error *error)
 {

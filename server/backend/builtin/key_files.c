@@ -41,7 +41,7 @@ static void note_origin(struct km_backend *backend)
         files->uses_next = key == &files->keys[1];
 }
 
-static void read_files(struct km_backend *backend, bool must_sync,
+static bool read_files(struct km_backend *backend, bool must_sync,
                        struct km_key_file ret[KM_KEY_FILES])
 {
     struct km_key_files *files = km_builtin_key_files(backend);
@@ -60,6 +60,8 @@ static void read_files(struct km_backend *backend, bool must_sync,
                         km_master_key_reread(files->sources[i], files->cluster, &files->known[i],
                                              &keys[i], &file->error) == KM_OK &&
                         km_master_key_check(&keys[i], file->check) == KM_OK;
+        file->is_encrypted =
+            file->has_key && km_source_protection(files->sources[i]) != KM_PROTECTION_NONE;
         if (file->has_key && must_sync)
             file->is_synced = km_source_sync(files->sources[i], &file->error) == KM_OK;
     }
@@ -73,6 +75,7 @@ static void read_files(struct km_backend *backend, bool must_sync,
     note_origin(backend);
     pthread_mutex_unlock(&files->lock);
     pthread_mutex_unlock(&files->read_lock);
+    return true;
 }
 
 /* After a rotation, master_key still holds the replaced key, which an intruder may know. Nothing
@@ -134,7 +137,8 @@ static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData packed
     return err;
 }
 
-const struct km_master_key_ops km_builtin_master_key_ops = {read_files, load, rotate};
+const struct km_master_key_ops km_builtin_master_key_ops = {
+    .read_files = read_files, .load = load, .rotate = rotate};
 
 enum km_err km_builtin_open_files(const char *cluster, char *const sources[KM_KEY_FILES],
                                   struct km_backend **ret, struct km_error *error)

@@ -32,6 +32,8 @@ struct km_key_process {
     struct km_ipc_channel idle[IDLE_MAX];
     size_t n_idle;
     int64_t retry_ms;
+    struct km_error logged;             /* why the last process did not start */
+    bool awaits_hardware;               /* the last process could not have its files decrypted */
     ProtobufCBinaryData state;          /* the kml.MasterKeyState that was last loaded */
     uint8_t check[KM_MASTER_CHECK_LEN]; /* of its master key */
     bool has_only_copy;                 /* no file held that key at the last reading */
@@ -100,6 +102,7 @@ static enum km_err start(struct km_key_process *process, struct km_error *error)
 
     Kmh__Reply *reply = (Kmh__Reply *)message;
     enum km_err err = (enum km_err)reply->err;
+    process->awaits_hardware = err == KM_ERR_BUSY;
     if (err) {
         km_error_set(error, "%s", reply->reason);
         process->retry_ms = km_now_ms() + RETRY_MS;
@@ -144,9 +147,13 @@ static bool take_channel(struct km_key_process *process, struct km_ipc_channel *
         if (km_now_ms() < process->retry_ms)
             return false;
         if (start(process, &error) != KM_OK) {
-            KM_LOG_LIMITED(KM_LOG_ERROR, "not serving: %s", error.reason);
+            if (strcmp(error.reason, process->logged.reason) != 0)
+                km_log(KM_LOG_ERROR, "not serving: %s", error.reason);
+            process->logged = error;
             return false;
         }
+
+        process->logged = (struct km_error){0};
     }
 
     enum km_err err = km_ipc_connect(process->control.fd, ret);
@@ -299,6 +306,8 @@ enum km_err km_key_process_load(struct km_key_process *process, ProtobufCBinaryD
     pthread_mutex_lock(&process->lock);
     for (int i = 0; i < ATTEMPTS_MAX && err == KM_ERR_CLOSED; i++)
         err = load_state(process, state, ret_check);
+    if (err == KM_ERR_CLOSED && process->awaits_hardware)
+        err = KM_ERR_BUSY;
 
     if (err) {
         free(copy.data);
@@ -329,12 +338,15 @@ enum km_err km_key_process_open(struct km_key_process **ret, struct km_error *er
     pthread_mutex_init(&process->lock, NULL);
     km_ipc_init(&process->control, -1);
 
+    /* A server whose HSM is down must still vote. Later requests start the process again. */
     enum km_err err = start(process, error);
-    if (err)
+    if (err && !process->awaits_hardware) {
         km_key_process_close(process);
-    else
-        *ret = process;
-    return err;
+        return err;
+    }
+
+    *ret = process;
+    return KM_OK;
 }
 
 void km_key_process_close(struct km_key_process *process)

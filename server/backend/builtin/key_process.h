@@ -11,7 +11,7 @@
 struct km_key_process;
 
 /* Has the monitor start the key process, and waits until that has read a master key. Errors:
- * KM_ERR_NOMEM, KM_ERR_IO, and those of km_master_key_read. */
+ * KM_ERR_NOMEM, KM_ERR_IO, and those of km_master_key_read except KM_ERR_BUSY. */
 enum km_err km_key_process_open(struct km_key_process **ret, struct km_error *error) KM_CHECKED;
 
 /* Ends the process and frees `process`. No request may be in flight. */

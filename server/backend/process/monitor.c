@@ -6,6 +6,7 @@
 #include "server/backend/process/monitor.h"
 
 #include "common/util/broker.h"
+#include "server/backend/master_key_file.h"
 #include "server/backend/process/child_spawn.h"
 #include "server/backend/secret_source.h"
 #include "server/util/thread.h"
@@ -73,21 +74,18 @@ static void open_for_network(struct km_ipc_channel *channel, const char *path)
         send_status(channel, EACCES);
 }
 
-static void serve_key_process(void *arg, struct km_ipc_channel *channel)
+static void open_for_key_process(struct km_ipc_channel *channel, const char *target)
 {
-    Kmh__MonitorCall *call = next_call(channel);
     char path[PATH_MAX];
     bool is_key = false;
 
-    (void)arg;
-    for (size_t i = 0; call && i < KM_KEY_FILES && !is_key; i++)
-        is_key = km_source_path(conf->master_keys[i], path) && strcmp(path, call->target) == 0;
+    for (size_t i = 0; i < KM_KEY_FILES && !is_key; i++)
+        is_key = km_source_path(conf->master_keys[i], path) && strcmp(path, target) == 0;
 
     if (is_key)
         send_file(channel, path, O_RDONLY);
     else
         send_status(channel, EACCES);
-    kmh__monitor_call__free_unpacked(call, NULL);
 }
 
 static bool resolve(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
@@ -116,7 +114,59 @@ static bool resolve(struct km_ipc_channel *channel, const Kmh__MonitorCall *call
     return km_ipc_send(channel, &reply.base) == KM_OK;
 }
 
+/* --- keys --- */
+
+static bool send_storage_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
+{
+    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
+    struct km_storage_key key = {.protection = call->number, .len = call->data.len};
+    const struct km_secret *value = NULL;
+    struct km_error error = {0};
+
+    if (key.len == 0 || key.len > sizeof(key.encrypted))
+        return send_status(channel, KM_ERR_ARG);
+
+    memcpy(key.encrypted, call->data.data, key.len);
+    reply.status = km_storage_key_get(&key, &value, &error);
+    reply.reason = error.reason;
+    if (value)
+        reply.data = (ProtobufCBinaryData){value->len, value->data};
+    return km_ipc_send(channel, &reply.base) == KM_OK;
+}
+
+static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
+{
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
+    struct km_error error = {0};
+
+    /* The lock on the directory does not wait, and a request can coincide with the job. */
+    pthread_mutex_lock(&lock);
+    reply.status = KM_ERR_ARG;
+    if (call->op == KMH__MONITOR_CALL__OP__GENERATE_KEY && call->data.len == KM_MASTER_SEED_LEN)
+        reply.status = km_master_key_generate(conf->master_keys, call->data.data, &error);
+    if (call->op == KMH__MONITOR_CALL__OP__PROMOTE_KEY && call->data.len == KM_MASTER_CHECK_LEN)
+        reply.status = km_master_key_promote(conf->master_keys, call->data.data, &error);
+    pthread_mutex_unlock(&lock);
+
+    km_wipe(call->data.data, call->data.len);
+    reply.reason = error.reason;
+    return km_ipc_send(channel, &reply.base) == KM_OK;
+}
+
 /* --- child processes --- */
+
+static void serve_key_process(void *arg, struct km_ipc_channel *channel)
+{
+    Kmh__MonitorCall *call = next_call(channel);
+
+    (void)arg;
+    if (call && call->op == KMH__MONITOR_CALL__OP__DECRYPT)
+        send_storage_key(channel, call);
+    else if (call)
+        open_for_key_process(channel, call->target);
+    kmh__monitor_call__free_unpacked(call, NULL);
+}
 
 static void *listen_to_key_process(void *arg)
 {
@@ -206,6 +256,9 @@ static void serve_network(void *arg, struct km_ipc_channel *channel)
         open_for_network(channel, call->target);
     else if (call->op == KMH__MONITOR_CALL__OP__RESOLVE)
         resolve(channel, call);
+    else if (call->op == KMH__MONITOR_CALL__OP__GENERATE_KEY ||
+             call->op == KMH__MONITOR_CALL__OP__PROMOTE_KEY)
+        change_key(channel, call);
     else
         run_child(channel, call);
     kmh__monitor_call__free_unpacked(call, NULL);
@@ -224,6 +277,7 @@ enum km_err km_monitor_start(const struct km_monitor_conf *settings, struct km_e
     pid_t pid = fork();
     if (pid == 0) {
         conf = settings;
+        km_storage_set_decrypt(km_monitor_decrypt);
         close(pair[0]);
         prctl(PR_SET_NAME, "keymoot-monitor");
         prctl(PR_SET_PDEATHSIG, SIGKILL);

@@ -2,7 +2,8 @@
  *
  * The monitor: the one process of a server that has no sandbox. A sandbox is inherited, and it
  * cannot allow a file that is replaced beside the master key. The monitor therefore starts the
- * child processes, opens a few configured files and resolves host names. It reads no key.
+ * child processes, opens a few configured files and resolves host names. It also keeps the storage
+ * key, and writes the master key's files in a rotation.
  */
 #ifndef KM_BACKEND_PROCESS_MONITOR_H
 #define KM_BACKEND_PROCESS_MONITOR_H
@@ -11,6 +12,7 @@
 #include "server/backend/hsm_conf.h"
 #include "server/backend/process/channel.h"
 #include "server/backend/process/hsm.pb-c.h"
+#include "server/backend/storage_key.h"
 
 /* Everything that the monitor's clients cannot choose. */
 struct km_monitor_conf {
@@ -25,8 +27,8 @@ struct km_monitor_conf {
  * process has threads or secrets. Errors: KM_ERR_IO. */
 enum km_err km_monitor_start(const struct km_monitor_conf *conf, struct km_error *error) KM_CHECKED;
 
-/* Makes km_open, km_getaddrinfo and km_child_request use the monitor that listens at the other end
- * of the socket `fd`. Call it before this process has threads. */
+/* Makes km_open, km_getaddrinfo, km_storage_key_get and km_child_request use the monitor that
+ * listens at the other end of the socket `fd`. Call it before this process has threads. */
 void km_monitor_attach(int fd);
 
 /* True after km_monitor_attach. */
@@ -35,5 +37,14 @@ bool km_monitor_is_attached(void);
 /* Sends `call` on `channel`, which is opened first if it is closed. Returns the reply, which the
  * caller frees, or NULL with errno set. Exits this process if the monitor has ended. Any thread. */
 Kmh__MonitorReply *km_monitor_call(struct km_ipc_channel *channel, const Kmh__MonitorCall *call);
+
+/* Sends GENERATE_KEY or PROMOTE_KEY with `data`, and returns its result, or KM_ERR_IO. Any thread.
+ */
+enum km_err km_monitor_change_key(Kmh__MonitorCall__Op op, ProtobufCBinaryData data,
+                                  struct km_error *error) KM_CHECKED;
+
+/* Decrypts a storage key inside the monitor. Errors: KM_ERR_IO until an attempt has succeeded; the
+ * next one starts with a later call. */
+km_storage_decrypt_fn km_monitor_decrypt;
 
 #endif

@@ -10,9 +10,11 @@
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #define OPEN_MS 5000
+#define KEY_MS 45000 /* longer than the monitor waits for an HSM */
 
 static int monitor_fd = -1;
 
@@ -94,12 +96,58 @@ static int resolve(const char *host, const char *port, const struct addrinfo *hi
     return status;
 }
 
+/* `ret`, unless NULL, receives the data of a successful reply. */
+static enum km_err call_about_key(Kmh__MonitorCall__Op op, unsigned number,
+                                  ProtobufCBinaryData data, struct km_secret *ret,
+                                  struct km_error *error)
+{
+    Kmh__MonitorCall call = KMH__MONITOR_CALL__INIT;
+    struct km_ipc_channel channel = {.fd = -1};
+
+    call.op = op;
+    call.number = number;
+    call.data = data;
+    call.timeout_ms = KEY_MS;
+
+    Kmh__MonitorReply *reply = km_monitor_call(&channel, &call);
+    km_ipc_fini(&channel);
+    if (!reply)
+        return km_fail(error, KM_ERR_IO, "the monitor process does not answer");
+
+    enum km_err err = (enum km_err)reply->status;
+    if (err)
+        km_error_set(error, "%s", reply->reason);
+    else if (ret && km_secret_new(ret, reply->data.len) != KM_OK)
+        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+    else if (ret)
+        memcpy(ret->data, reply->data.data, ret->len);
+
+    km_wipe(reply->data.data, reply->data.len);
+    kmh__monitor_reply__free_unpacked(reply, NULL);
+    return err;
+}
+
+static enum km_err decrypt(const struct km_storage_key *key, struct km_secret *ret,
+                           struct km_error *error)
+{
+    const ProtobufCBinaryData data = {key->len, (uint8_t *)(uintptr_t)key->encrypted};
+
+    return call_about_key(KMH__MONITOR_CALL__OP__DECRYPT, key->protection, data, ret, error);
+}
+
+enum km_err km_monitor_change_key(Kmh__MonitorCall__Op op, ProtobufCBinaryData data,
+                                  struct km_error *error)
+{
+    return call_about_key(op, 0, data, NULL, error);
+}
+
 void km_monitor_attach(int fd)
 {
     static const struct km_broker broker = {open_file, resolve};
 
     monitor_fd = fd;
     km_broker_set(&broker);
+    km_storage_set_decrypt(decrypt);
 }
 
 bool km_monitor_is_attached(void)

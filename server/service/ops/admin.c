@@ -189,6 +189,10 @@ static enum km_flow execute_status(struct km_call *call)
     if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))
         out->master_key_warning = (char *)(uintptr_t)KM_MASTER_KEY_ONLY_IN_MEMORY;
 
+    struct km_key_file key_files[KM_KEY_FILES];
+    km_master_keys_files(service->master_keys, key_files);
+    out->is_master_key_encrypted = key_files[0].is_encrypted;
+
     struct km_alert_totals alerts = km_store_alert_totals(service->store);
     out->open_alerts = alerts.open;
     out->blocked_identities = alerts.blocked;

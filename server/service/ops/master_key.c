@@ -4,13 +4,16 @@
  * check value and can be repeated. Runs on a thread that may block.
  */
 #include "common/util/hex.h"
+#include "server/backend/master_key_file.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/service/operations.h"
 
+#include <pthread.h>
 #include <stdlib.h>
 
 #define MEMBERS_MAX 32
+#define WITHDRAW_MS 5000
 
 /* Returns a copy of the master key state that the call owns, or NULL if out of memory. */
 static Kml__MasterKeyState *copy_state(struct km_call *call)
@@ -123,6 +126,9 @@ static enum km_flow parse_change(struct km_call *call)
         in->check.len != KM_MASTER_CHECK_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the request needs a known step and a check value of 16 bytes");
+    if (in->seed.len > 0 &&
+        (in->seed.len != KM_MASTER_SEED_LEN || in->step != KMW__MASTER_KEY_CHANGE__STEP__PREPARE))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "only the first step takes a seed, of 32 bytes");
 
     call->action = actions[in->step];
 
@@ -180,7 +186,8 @@ static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *stat
 static enum km_flow refuse_missing_key(struct km_call *call)
 {
     return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                      "this server lacks the new master key; install it as its next_master_key");
+                      "this server lacks the new master key; install it as its next_master_key, or "
+                      "repeat `rotate --generate`");
 }
 
 static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData check)
@@ -199,18 +206,98 @@ static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData chec
     return refuse_missing_key(call);
 }
 
-static enum km_flow prepare_key(struct km_call *call, ProtobufCBinaryData check)
+static Kml__Command report_command(const struct km_call *call, ProtobufCBinaryData check,
+                                   Kml__MasterKeyReport *body)
 {
-    Kml__MasterKeyReport body = KML__MASTER_KEY_REPORT__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    KM_STEP(sync_key_file(call, check));
-
-    body.server = call->service->conf.server_id;
-    body.check = check;
+    kml__master_key_report__init(body);
+    body->server = call->service->conf.server_id;
+    body->check = check;
     command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
-    command.master_key_report = &body;
+    command.master_key_report = body;
+    return command;
+}
+
+static enum km_flow report_key(struct km_call *call, ProtobufCBinaryData check)
+{
+    Kml__MasterKeyReport body;
+    Kml__Command command = report_command(call, check, &body);
+
+    KM_STEP(sync_key_file(call, check));
     return commit(call, &command);
+}
+
+/* Once this has succeeded, no switch to the key in next_master_key has committed, and none can. */
+static enum km_flow withdraw_report(struct km_call *call, ProtobufCBinaryData current)
+{
+    Kml__MasterKeyReport body;
+    Kml__Command command = report_command(call, current, &body);
+    Kml__Result *result = NULL;
+
+    bool is_done = km_service_propose(call->service, &command, WITHDRAW_MS, &result) == KM_OK &&
+                   result->rv == CKR_OK;
+    kml__result__free_unpacked(result, NULL);
+    if (!is_done)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the leader or the master key changed during the request");
+    return KM_FLOW_CONTINUE;
+}
+
+/* Replies with the new key's check value, so that the caller switches to no other. */
+static enum km_flow generate_key(struct km_call *call, ProtobufCBinaryData current)
+{
+    const struct km_master_key_ops *ops = km_router_builtin(call->service->backend)->master_key_ops;
+    struct status *status = km_call_alloc(call, 1, sizeof(*status));
+    struct km_error error = {0};
+
+    if (!status)
+        return km_call_no_memory(call);
+
+    /* An interrupted command may be repeated before the job has finished the last rotation. */
+    struct km_key_file *files = status->files;
+    km_master_keys_promote(call->service->master_keys, current);
+    km_master_keys_read_files(call->service->master_keys, files);
+    if (!ops->generate || !files[0].has_key || !km_master_check_is(current, files[0].check))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the cluster's key is not in this server's master_key; see `keymoot "
+                          "master-key status`");
+
+    KM_STEP(withdraw_report(call, current));
+    if (ops->generate(call->in->master_key_change->seed, &error) != KM_OK)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+
+    km_master_keys_read_files(call->service->master_keys, files);
+    kmw__master_key_status_reply__init(&status->reply);
+    status->reply.check = (ProtobufCBinaryData){KM_MASTER_CHECK_LEN, files[1].check};
+
+    enum km_flow flow = report_key(call, status->reply.check);
+    if (call->is_committed) {
+        call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
+        call->out.master_key_status = &status->reply;
+    }
+
+    return flow;
+}
+
+static enum km_flow prepare_key(struct km_call *call, ProtobufCBinaryData check, bool generates)
+{
+    /* Keeps one request from reporting a key that another is about to replace. */
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+    const char *source = call->service->conf.master_keys[0];
+
+    /* Whoever chose the seed of a generated key may know that key. */
+    if (!generates && source && km_master_key_has_copy(source, check.data))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the key in next_master_key is left from an unfinished `rotate "
+                          "--generate`; repeat that, or put your own key into that file");
+    if (pthread_mutex_trylock(&lock) != 0)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "another request is preparing a master key");
+
+    enum km_flow flow = generates ? generate_key(call, check) : report_key(call, check);
+    pthread_mutex_unlock(&lock);
+    return flow;
 }
 
 static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
@@ -259,11 +346,13 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
     if (!state || state->check.len == 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED, "the cluster has no master key yet");
 
-    if (call->action == KM_ACTION_MASTER_KEY_RETIRE) {
-        if (!km_bytes_are_equal(&state->check, &check))
-            return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                              "the master key has changed; repeat the command");
+    bool generates = call->in->master_key_change->seed.len > 0;
+    bool retires = call->action == KM_ACTION_MASTER_KEY_RETIRE;
+    if ((generates || retires) && !km_bytes_are_equal(&state->check, &check))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the master key has changed; repeat the command");
 
+    if (retires) {
         km_master_key_state_retire(state);
         return commit_state(call, state);
     }
@@ -272,7 +361,7 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
         return km_call_rv(
             call, CKR_ACTION_PROHIBITED,
             "this key was the master key before; make a new one with `keymoot pki master-key`");
-    return call->action == KM_ACTION_MASTER_KEY_PREPARE ? prepare_key(call, check)
+    return call->action == KM_ACTION_MASTER_KEY_PREPARE ? prepare_key(call, check, generates)
                                                         : switch_key(call, state, check);
 }
 

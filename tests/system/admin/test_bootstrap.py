@@ -463,8 +463,13 @@ class AsRoot(BootstrapTest):
         def hsm(server, *arguments):
             return succeeded(self.keymoot("hsm", *arguments, "--config", server.config)).stdout
 
-        self.create(*self.hsm_options(self.a))
-        self.join(self.b, self.invite(self.b), *self.hsm_options(self.b))
+        outputs = [self.create(*self.hsm_options(self.a)).stdout]
+        outputs.append(self.join(self.b, self.invite(self.b), *self.hsm_options(self.b)))
+        for server, output in zip((self.a, self.b), outputs):
+            self.assertIn("master key:    encrypted under the HSM", output)
+            self.assertEqual(master_key.protection_of(master_key.key_file(server)), "hsm")
+            self.assert_owned(server.directory / "server")
+
         hsm(self.a, "init")
         (fingerprint,) = re.findall(r"\d{5}(?:-\d{5}){7}", hsm(self.b, "join"))
         so_pin = f"file:{self.cluster.directory}/so-pin"
@@ -475,6 +480,19 @@ class AsRoot(BootstrapTest):
         for server in (self.a, self.b):
             status = ["hsm", "status", "--config", server.config]
             wait_until(lambda: "its HSM is up" in self.keymoot(*status).stdout, "the HSM is up")
+
+    def test_an_interrupted_creation_with_an_hsm_never_writes_a_plain_master_key(self):
+        arguments = [*self.create_arguments(), *self.hsm_options(self.a)]
+        self.assert_fails(self.keymoot(*arguments[:-2]), "--protection none")
+
+        for run in interruptions("kill", step=7):
+            run([BUILD / "keymoot", *arguments])
+            files = self.a.directory.glob("server/*master.key*")
+            self.assertLessEqual(set(map(master_key.protection_of, files)), {"hsm"}, run)
+            if self.a.config.exists():
+                break
+
+        self.assert_starts(self.a)
 
     def test_enroll_gives_the_key_to_the_applications_user(self):
         self.create()

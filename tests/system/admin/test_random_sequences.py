@@ -52,7 +52,7 @@ class PrivateKey:
 class SavedState:
     file: backup.Backup
     keys: list
-    master_key: str
+    key_files: dict  # the content of each server's master_key
     must_verify: bool = True
 
 
@@ -110,8 +110,8 @@ class Sequence:
             raise AssertionError(f"{arguments}: status {process.returncode}:\n{process.stderr}")
         return process.returncode == 0
 
-    def interrupt(self, server, *arguments, stdin=""):
-        run = Interruption(self.random.choice(FAULTS), self.random.randint(1, 40))
+    def interrupt(self, server, *arguments, stdin="", calls=40):
+        run = Interruption(self.random.choice(FAULTS), self.random.randint(1, calls))
         run([BUILD / "keymoot", *arguments, "--config", server.config], stdin=stdin)
 
     # Keys.
@@ -143,9 +143,21 @@ class Sequence:
         if self.random.random() < 0.5:
             self.cluster.run("master-key", "retire", "--yes")
 
+    def step_generate_a_master_key(self):
+        self.cluster.run("master-key", "rotate", "--generate")
+        self.cluster.run("master-key", "retire", "--yes")
+
+    def step_protect_the_master_key(self):
+        protections = ["hsm"] + self.random.choices(["hsm", "none"], k=2)
+        for server, protection in zip(self.cluster.servers, protections):
+            arguments = ["master-key", "protect", "--protection", protection]
+            self.interrupt(server, *arguments, calls=12)
+            self.cluster.run(*arguments, config=server.config)
+        master_key.wait_until_files_are_read(self.cluster)
+
     def step_start_with_a_wrong_master_key(self):
         server = self.any_server()
-        configuration = server.config.read_text()
+        right = master_key.key_file(server).read_bytes()
         server.stop()
         master_key.use_own_file(server, master_key.new_key())
         server.start()
@@ -157,7 +169,7 @@ class Sequence:
         )
 
         server.stop()
-        server.config.write_text(configuration)
+        master_key.key_file(server).write_bytes(right)
         server.start()
 
     # HSMs.
@@ -222,9 +234,9 @@ class Sequence:
     # Backups.
 
     def step_backup(self):
-        path = master_key.key_file(self.cluster.servers[0])
+        key_files = {s: master_key.key_file(s).read_bytes() for s in self.cluster.servers}
         file = backup.take_backup(self.cluster)
-        self.last_backup = SavedState(file, list(self.keys), path.read_text())
+        self.last_backup = SavedState(file, list(self.keys), key_files)
         self.backups.append(self.last_backup)
 
     def step_restore(self):
@@ -235,10 +247,10 @@ class Sequence:
 
     def restore_if_it_verifies(self, saved):
         old_key = self.cluster.directory / "old-master.key"
-        master_key.write_key(old_key, saved.master_key)
-        verified = backup.verify(
-            self.cluster, saved.file, "--master-key", old_key, server=self.any_server()
-        )
+        verifier = self.any_server()
+        old_key.touch(mode=0o600)
+        old_key.write_bytes(saved.key_files[verifier])
+        verified = backup.verify(self.cluster, saved.file, "--master-key", old_key, server=verifier)
         if verified.returncode != 0:
             if saved.must_verify:
                 raise AssertionError(f"a backup does not verify:\n{verified.stderr}")
@@ -247,7 +259,7 @@ class Sequence:
 
         for server in self.cluster.servers:
             backup.wipe(server)
-        old_key.replace(master_key.key_file(self.cluster.servers[0]))
+            master_key.key_file(server).write_bytes(saved.key_files[server])
 
         arguments = ["restore", "--from", saved.file.path]
         for server in self.cluster.servers:
@@ -267,6 +279,9 @@ class RandomSequences(ClusterTest):
         is_native = mode == "native"
         size = 1 if is_native else 3
         cluster = self.start_cluster(size, hsm=True, sections=f"[hsm]\nmode = {mode}\n")
+        for server in cluster.servers:
+            master_key.use_own_file(server)
+        cluster.restart()
         cluster.apply_policy(TEST_POLICY)
         sequence = Sequence(cluster, seed, is_native)
 
@@ -276,10 +291,10 @@ class RandomSequences(ClusterTest):
             raise AssertionError(f"SEED={seed}, steps: {', '.join(sequence.steps)}") from error
 
     def test_wrap_mode(self):
-        self.run_sequence("wrap", seed=1, length=17)
+        self.run_sequence("wrap", seed=1, length=19)
 
     def test_native_mode(self):
-        self.run_sequence("native", seed=2, length=17)
+        self.run_sequence("native", seed=2, length=19)
 
     @pytest.mark.minutes
     def test_wrap_mode_with_a_new_seed(self):

@@ -296,7 +296,7 @@ cluster_init_executes_keymootd() {
     KEYMOOTD=$scratch/keymootd "$keymoot" "${init[@]}" --join 2>"$output" || rc=$?
     [ "$rc" -eq 42 ]
     [ "$(cat "$output")" = "--init --config x.conf --join" ]
-    KEYMOOTD=$scratch/none expect 1 "(from KEYMOOTD): No such file" "${init[@]}"
+    KEYMOOTD=$scratch/none expect 1 "$scratch/none: No such file" "${init[@]}"
 
     # Next to keymoot.
     cp "$keymoot" "$scratch/keymoot"

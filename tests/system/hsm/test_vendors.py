@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fixture import GCM, GCM_NEW_IV, TEST_POLICY, USER_PIN, ClusterTest, backup, fake_hsm, keyset
-from fixture import ck, made, mechanism
+from fixture import ck, made, master_key, mechanism
 from fixture.agent import Agent, write_private
 from fixture.cluster import Cluster
 from fixture.environment import SOURCE, TIMEOUT_S
@@ -75,6 +75,7 @@ class VendorTest(ClusterTest):
         self.first = self.servers[0]
 
         for server, install in zip(self.servers, hsms):
+            master_key.use_own_file(server)
             install(server)
 
     def start(self, *hsms):
@@ -150,6 +151,9 @@ class WholeProductTest(VendorTest):
 
         saved = backup.take_backup(cluster)
         keyset.retire(cluster)
+        cluster.stop()
+        for server in self.servers:
+            cluster.run("master-key", "protect", config=server.config)
         backup.restore(cluster, saved)
         self.assert_keys_work(file)
         self.assertTrue(self.transit("decrypt", ciphertext=ciphertext) == plaintext)

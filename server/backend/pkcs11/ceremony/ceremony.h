@@ -13,6 +13,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/identity.h"
+#include "common/util/secret.h"
 #include "server/backend/hsm_conf.h"
 
 #define KM_HSM_FINGERPRINT_LEN 48 /* eight groups of five digits, hyphens and a NUL */
@@ -85,6 +86,13 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf,
  * km_hsm_rewrap needs for older sets. */
 enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
                           struct km_error *error) KM_CHECKED;
+
+/* Encrypts a storage key (storage_key.h) under an RSA key in the token, which is generated if there
+ * is none, or decrypts one. `output` must have KM_STORAGE_ENCRYPTED_MAX bytes, and is shortened to
+ * the result. KM_ERR_DENIED means that the PIN must not be tried again. */
+enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decrypts,
+                                     const struct km_secret *input, struct km_secret *output,
+                                     struct km_error *error) KM_CHECKED;
 
 /* --- for `keymoot hsm check` --- */
 

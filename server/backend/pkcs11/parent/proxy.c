@@ -11,6 +11,7 @@
 
 #include <assert.h>
 #include <errno.h>
+#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -20,6 +21,7 @@
 /* Global, because PKCS#11 functions have no context argument. */
 static struct km_ipc_channel channel = {.fd = -1};
 static struct km_child child;
+static volatile sig_atomic_t is_login_unanswered;
 
 /* The arguments of any function. See ProxyCall in hsm.proto. */
 struct arguments {
@@ -166,14 +168,19 @@ static CK_RV call(const struct arguments *args)
         request.capacity = args->n_items ? *args->n_items : 1;
     }
 
+    if (args->function == KMH__PROXY_CALL__FUNCTION__LOGIN)
+        is_login_unanswered = true;
+
     Kmh__ProxyResult *result = exchange(&request.base, &kmh__proxy_result__descriptor);
     if (!result)
         return CKR_DEVICE_REMOVED;
+    is_login_unanswered = false;
 
     bool is_valid =
         is_query ? copy_attributes(args, result) : copy_output(args, request.capacity, result);
     CK_RV rv = is_valid ? result->rv : CKR_DEVICE_ERROR;
 
+    km_wipe(result->output.data, result->output.len); /* may be a storage key */
     kmh__proxy_result__free_unpacked(result, NULL);
     return rv;
 }
@@ -442,6 +449,11 @@ enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret
 
     *ret = &functions;
     return KM_OK;
+}
+
+bool km_proxy_is_login_unanswered(void)
+{
+    return is_login_unanswered;
 }
 
 void km_proxy_close(void)

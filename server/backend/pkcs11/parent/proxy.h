@@ -17,6 +17,10 @@
 enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret,
                           struct km_error *error) KM_CHECKED;
 
+/* True during C_Login, and after the child has died in it, when the HSM may have counted a wrong
+ * PIN. A signal handler may call this. */
+bool km_proxy_is_login_unanswered(void);
+
 /* Ends the child. */
 void km_proxy_close(void);
 

@@ -316,22 +316,6 @@ void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_
 
 /* --- generating and destroying --- */
 
-static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
-                       CK_MECHANISM *mechanism, struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
-{
-    static const CK_ULONG bits = MAC_RSA_BITS;
-    CK_OBJECT_HANDLE public = KM_NO_OBJECT;
-    struct km_attrs public_attrs = {.n = 0};
-    CK_RV rv;
-
-    km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
-    km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
-    rv = km_library_generate_pair(library, session, mechanism, public_attrs, *attrs, &public, ret);
-    if (rv == CKR_OK)
-        library->f->C_DestroyObject(session, public);
-    return rv;
-}
-
 static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session,
                       enum km_keyset_role role, unsigned number, CK_OBJECT_HANDLE *ret)
 {
@@ -345,7 +329,7 @@ static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session,
 
     km_keyset_template(library->conf, role, number, can_leave, &text, &attrs);
     if (text.class == CKO_PRIVATE_KEY)
-        return make_pair(library, session, &mechanism, &attrs, ret);
+        return km_library_generate_rsa(library, session, MAC_RSA_BITS, attrs, ret);
     if (role != KM_KR_MAC || macs[mac].has_len)
         km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     return km_library_generate(library, session, &mechanism, attrs, ret);

@@ -75,6 +75,23 @@ CK_RV km_library_generate_pair(struct km_library *library, CK_SESSION_HANDLE ses
                                          private.n, ret_public, ret_private);
 }
 
+CK_RV km_library_generate_rsa(struct km_library *library, CK_SESSION_HANDLE session, CK_ULONG bits,
+                              struct km_attrs attrs, CK_OBJECT_HANDLE *ret)
+{
+    CK_MECHANISM mechanism = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    CK_OBJECT_HANDLE public = KM_NO_OBJECT;
+    struct km_attrs public_attrs = {.n = 0};
+
+    km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
+    km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
+
+    CK_RV rv =
+        km_library_generate_pair(library, session, &mechanism, public_attrs, attrs, &public, ret);
+    if (rv == CKR_OK)
+        library->f->C_DestroyObject(session, public);
+    return rv;
+}
+
 CK_RV km_library_derive(struct km_library *library, CK_SESSION_HANDLE session,
                         CK_MECHANISM *mechanism, CK_OBJECT_HANDLE base, struct km_attrs attrs,
                         CK_OBJECT_HANDLE *ret)

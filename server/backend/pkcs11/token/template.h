@@ -40,4 +40,8 @@ CK_RV km_library_unwrap(struct km_library *library, CK_SESSION_HANDLE session,
                         struct km_wrapped_key wrapped, struct km_attrs attrs,
                         CK_OBJECT_HANDLE *ret);
 
+/* Generates an RSA private key with the public exponent 65537, and destroys its public key. */
+CK_RV km_library_generate_rsa(struct km_library *library, CK_SESSION_HANDLE session, CK_ULONG bits,
+                              struct km_attrs attrs, CK_OBJECT_HANDLE *ret);
+
 #endif

@@ -1,0 +1,367 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Creates, encrypts and replaces master key files. Each step writes one file atomically, and leaves
+ * files with which the server can start. A lock on their directory keeps a command and the monitor
+ * from changing them at the same time.
+ */
+#include "server/backend/master_key_file.h"
+
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "server/backend/keyring.h"
+#include "server/backend/seal.h"
+#include "server/backend/secret_source.h"
+
+#include <openssl/rand.h>
+
+#include <errno.h>
+#include <fcntl.h>
+#include <glob.h>
+#include <libgen.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define COPIES_MAX 256
+#define CHECK_PATTERN "????????????????????????????????"
+#define COPY_PATH_SIZE (PATH_MAX + sizeof(CHECK_PATTERN))
+
+struct files {
+    char current[PATH_MAX];
+    char next[PATH_MAX];
+    struct km_storage_key storage; /* of `current` */
+    glob_t copies;
+    int lock_fd;
+};
+
+enum km_err km_master_key_write(const char *path, const struct km_secret *key,
+                                const struct km_storage_key *storage, enum km_file_policy policy,
+                                struct km_error *error)
+{
+    struct km_secret random = KM_SECRET_EMPTY;
+    struct km_secret text = KM_SECRET_EMPTY;
+    enum km_err err;
+
+    if (km_secret_new(&random, KM_MASTER_KEY_LEN) != KM_OK ||
+        km_secret_new(&text, KM_HEX_SIZE(KM_MASTER_KEY_LEN)) != KM_OK) {
+        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        goto out;
+    }
+
+    if (!key && RAND_priv_bytes(random.data, KM_MASTER_KEY_LEN) != 1) {
+        err = km_fail(error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
+        goto out;
+    }
+
+    km_hex_encode(key ? key->data : random.data, KM_MASTER_KEY_LEN, (char *)text.data, text.len);
+    text.data[text.len - 1] = '\n';
+    err = km_storage_seal(storage, &text, error);
+    if (!err)
+        err = km_file_write(path, 0600, text.data, text.len, policy, error);
+
+out:
+    km_secret_free(&random);
+    km_secret_free(&text);
+    return err;
+}
+
+/* Call files_close afterwards, also after a failure. */
+static enum km_err files_open(char *const sources[KM_KEY_FILES], struct files *ret,
+                              struct km_error *error)
+{
+    char text[COPY_PATH_SIZE];
+
+    *ret = (struct files){.lock_fd = -1};
+    for (size_t i = 0; i < KM_KEY_FILES; i++)
+        if (strncmp(sources[i], "file:", strlen("file:")) != 0 ||
+            !km_source_path(sources[i], i == 0 ? ret->current : ret->next))
+            return km_fail(error, KM_ERR_CONF,
+                           "keymoot does not write to %s; first change to a file: source "
+                           "(docs/master-key.md)",
+                           sources[i]);
+
+    const char *directory = dirname(strcpy(text, ret->current));
+    ret->lock_fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (ret->lock_fd < 0)
+        return km_fail(error, KM_ERR_IO, "cannot open %s: %s", directory, strerror(errno));
+    if (flock(ret->lock_fd, LOCK_EX | LOCK_NB) != 0)
+        return km_fail(error, KM_ERR_BUSY, "another process is changing %s; try again",
+                       ret->current);
+
+    snprintf(text, sizeof(text), "%s." CHECK_PATTERN, ret->current);
+    glob(text, 0, NULL, &ret->copies);
+    return km_master_key_file_storage(ret->current, &ret->storage, error);
+}
+
+static void files_close(struct files *files)
+{
+    globfree(&files->copies);
+    if (files->lock_fd >= 0)
+        close(files->lock_fd);
+}
+
+/* --- changing the protection --- */
+
+/* Overwrites a file that has no name any more. Flash memory and some file systems keep the old
+ * blocks anyway, so a failure is not reported. */
+static void overwrite(int read_fd, size_t len)
+{
+    static const uint8_t zeros[KM_KEY_FILE_MAX];
+    char path[32];
+    struct stat st;
+
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", read_fd);
+
+    int fd = open(path, O_WRONLY | O_CLOEXEC);
+    if (fd < 0)
+        return;
+
+    if (fstat(fd, &st) == 0 && st.st_nlink == 0 && km_file_write_all(fd, zeros, len))
+        fsync(fd);
+    close(fd);
+}
+
+static enum km_err protect_file(const char *path, const struct km_storage_key *storage,
+                                bool *was_plain, struct km_error *error)
+{
+    struct km_secret content = KM_SECRET_EMPTY;
+    struct km_secret key = KM_SECRET_EMPTY;
+    struct km_storage_key before;
+    struct km_file_edit edit;
+    uint8_t *data = NULL;
+    size_t len = 0;
+
+    enum km_err err = km_file_edit_begin(&edit, path, KM_KEY_FILE_MAX, &data, &len, error);
+    if (!err && km_secret_new(&content, len + 1) != KM_OK)
+        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+    if (err)
+        goto out;
+
+    memcpy(content.data, data, len);
+    km_secret_shrink(&content, len);
+    km_storage_parse(&content, &before);
+
+    err = km_storage_unseal(path, &content, error);
+    if (!err)
+        err = km_master_key_file_decode(path, content.data, content.len, NULL, &key, error);
+    if (err || km_storage_key_equal(&before, storage))
+        goto out;
+
+    err = km_storage_seal(storage, &content, error);
+    if (!err)
+        err = km_file_edit_commit(&edit, content.data, content.len, error);
+    if (!err && before.protection == KM_PROTECTION_NONE) {
+        overwrite(edit.fd, len);
+        *was_plain = true;
+    }
+
+out:
+    km_wipe(data, len);
+    free(data);
+    km_secret_free(&key);
+    km_secret_free(&content);
+    km_file_edit_end(&edit);
+    return err;
+}
+
+static enum km_err protect_others(const struct files *files, bool *was_plain,
+                                  struct km_error *error)
+{
+    for (size_t i = 0; i < files->copies.gl_pathc; i++) {
+        const char *path = files->copies.gl_pathv[i];
+
+        enum km_err err = protect_file(path, &files->storage, was_plain, error);
+        if (err == KM_ERR_BUSY)
+            km_log(
+                KM_LOG_WARN,
+                "skipping a copy; unless its device is lost, repeat this before you erase that: %s",
+                error->reason);
+        else if (err)
+            return err;
+    }
+
+    if (!km_file_exists(files->next))
+        return KM_OK;
+    return protect_file(files->next, &files->storage, was_plain, error);
+}
+
+enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_protection protection,
+                                  bool *ret_was_plain, struct km_error *error)
+{
+    struct files files;
+
+    /* With the file's own storage key, protect_file only tests it. */
+    enum km_err err = files_open(sources, &files, error);
+    if (!err)
+        err = protect_file(files.current, &files.storage, ret_was_plain, error);
+
+    /* A running server reads each file as soon as it changes, so it gets the storage key first. */
+    if (!err && files.storage.protection != protection) {
+        err = km_storage_key_new(protection, &files.storage, error);
+        if (!err)
+            err = km_storage_key_hand_over(&files.storage, error);
+    }
+
+    /* `keymoot doctor` does not look at the copies, so master_key is plain whenever they are. */
+    if (!err && protection == KM_PROTECTION_NONE)
+        err = protect_file(files.current, &files.storage, ret_was_plain, error);
+    if (!err)
+        err = protect_others(&files, ret_was_plain, error);
+    if (!err)
+        err = protect_file(files.current, &files.storage, ret_was_plain, error);
+
+    files_close(&files);
+    return err;
+}
+
+enum km_err km_master_key_test_hsm(const char *source, struct km_error *error)
+{
+    struct km_secret value = KM_SECRET_EMPTY;
+    struct km_storage_key storage;
+    char path[PATH_MAX];
+
+    if (!km_source_path(source, path) ||
+        km_master_key_file_storage(path, &storage, NULL) != KM_OK ||
+        storage.protection != KM_PROTECTION_HSM)
+        return KM_OK;
+
+    enum km_err err = km_storage_key_decrypt(&storage, &value, error);
+    km_secret_free(&value);
+    if (err)
+        km_error_set(error, "%s is encrypted under the HSM: %s", path, error->reason);
+    return err;
+}
+
+/* --- rotating --- */
+
+static const char *copy_path(const char *current, const uint8_t check[KM_MASTER_CHECK_LEN],
+                             char ret[COPY_PATH_SIZE])
+{
+    char text[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
+
+    km_hex_encode(check, KM_MASTER_CHECK_LEN, text, sizeof(text));
+    snprintf(ret, COPY_PATH_SIZE, "%s.%s", current, text);
+    return ret;
+}
+
+static enum km_err write_copy(const struct files *files, const struct km_secret *key,
+                              struct km_error *error)
+{
+    uint8_t check[KM_MASTER_CHECK_LEN];
+    char path[COPY_PATH_SIZE];
+
+    if (km_master_key_check(key, check) != KM_OK)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot compute the master key's check value");
+
+    return km_master_key_write(copy_path(files->current, check, path), key, &files->storage,
+                               KM_FILE_REPLACE, error);
+}
+
+bool km_master_key_has_copy(const char *source, const uint8_t check[KM_MASTER_CHECK_LEN])
+{
+    char current[PATH_MAX];
+    char path[COPY_PATH_SIZE];
+
+    return km_source_path(source, current) && access(copy_path(current, check, path), F_OK) == 0;
+}
+
+/* True if next_master_key holds a key that has a copy. Its check value is then in `ret_check`. */
+static bool next_has_copy(char *const sources[KM_KEY_FILES], uint8_t ret_check[KM_MASTER_CHECK_LEN])
+{
+    struct km_secret key = KM_SECRET_EMPTY;
+    bool is_read = km_master_key_read(sources[1], NULL, &key, NULL) == KM_OK &&
+                   km_master_key_check(&key, ret_check) == KM_OK;
+
+    km_secret_free(&key);
+    return is_read && km_master_key_has_copy(sources[0], ret_check);
+}
+
+static enum km_err derive(const char *source, const uint8_t seed[KM_MASTER_SEED_LEN],
+                          struct km_secret *ret, struct km_error *error)
+{
+    struct km_algorithms crypto = {0};
+    struct km_secret current = KM_SECRET_EMPTY;
+
+    enum km_err err = km_master_key_read(source, NULL, &current, error);
+    if (!err &&
+        (km_secret_new(ret, KM_MASTER_KEY_LEN) != KM_OK || km_algorithms_open(&crypto) != KM_OK ||
+         km_seal_derive(&crypto, &current, seed, KM_MASTER_SEED_LEN, "keymoot next master key v1",
+                        ret->data, ret->len) != KM_OK))
+        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+
+    km_algorithms_close(&crypto);
+    km_secret_free(&current);
+    return err;
+}
+
+enum km_err km_master_key_generate(char *const sources[KM_KEY_FILES],
+                                   const uint8_t seed[KM_MASTER_SEED_LEN], struct km_error *error)
+{
+    struct km_secret key = KM_SECRET_EMPTY;
+    uint8_t check[KM_MASTER_CHECK_LEN];
+    struct files files;
+
+    enum km_err err = files_open(sources, &files, error);
+
+    /* An operator's key may already have replaced the one in master_key, which an intruder may
+     * know. The intruder would then also know the derived key, and could rotate to it. */
+    if (!err && km_file_exists(files.next) && !next_has_copy(sources, check))
+        err = km_fail(error, KM_ERR_EXISTS,
+                      "%s seems to be installed by hand; move it away, unless you have put it "
+                      "there and want to rotate to it without --generate",
+                      files.next);
+    if (!err && files.copies.gl_pathc >= COPIES_MAX)
+        err = km_fail(
+            error, KM_ERR_FULL,
+            "there are %d earlier keys beside %s; move them and any %s to another directory",
+            COPIES_MAX, files.current, files.next);
+
+    /* This precedes the login, whose failure could not be recorded in such a directory either. */
+    if (!err && faccessat(files.lock_fd, ".", W_OK, 0) != 0)
+        err = km_fail(error, KM_ERR_IO,
+                      "the server cannot write beside %s: %s; allow that, or install a key by hand",
+                      files.current, strerror(errno));
+
+    /* The new key exists nowhere else, so it must not be entrusted to an HSM that was erased. */
+    if (!err)
+        err = km_master_key_test_hsm(sources[0], error);
+    if (!err)
+        err = derive(sources[0], seed, &key, error);
+    if (!err)
+        err = write_copy(&files, &key, error);
+    if (!err)
+        err = km_master_key_write(files.next, &key, &files.storage, KM_FILE_REPLACE, error);
+
+    km_secret_free(&key);
+    files_close(&files);
+    return err;
+}
+
+enum km_err km_master_key_promote(char *const sources[KM_KEY_FILES],
+                                  const uint8_t check[KM_MASTER_CHECK_LEN], struct km_error *error)
+{
+    struct km_secret replaced = KM_SECRET_EMPTY;
+    uint8_t found[KM_MASTER_CHECK_LEN];
+    struct files files;
+
+    /* A server keeps asking while an operator's key is in the file, so that case takes no lock. */
+    if (!km_master_key_has_copy(sources[0], check))
+        return KM_ERR_NOT_FOUND;
+
+    enum km_err err = files_open(sources, &files, error);
+    if (!err && !(next_has_copy(sources, found) && memcmp(found, check, sizeof(found)) == 0))
+        err = KM_ERR_NOT_FOUND;
+    if (!err)
+        err = km_master_key_read(sources[0], NULL, &replaced, error);
+    if (!err)
+        err = write_copy(&files, &replaced, error);
+    if (!err)
+        err = km_file_rename(files.next, files.current, error);
+
+    km_secret_free(&replaced);
+    files_close(&files);
+    return err;
+}

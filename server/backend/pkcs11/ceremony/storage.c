@@ -1,0 +1,183 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Encrypts and decrypts storage keys with RSA-OAEP, which even small devices have. The RSA key
+ * belongs to no key set, because a server needs it before any ceremony and after any rotation.
+ * OpenSSL encrypts, because some HSMs keep no public keys. One thread.
+ */
+#include "server/backend/pkcs11/ceremony/ceremony_private.h"
+
+#include "common/crypto/pubkey.h"
+#include "server/backend/pkcs11/token/template.h"
+
+#include <openssl/core_names.h>
+#include <openssl/param_build.h>
+#include <openssl/rand.h>
+#include <openssl/rsa.h>
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define BITS 3072
+#define TPM_BITS 2048 /* most TPMs have no other size */
+
+struct job {
+    struct km_library library;
+    CK_SESSION_HANDLE session;
+    struct km_attrs name;   /* the class and the label of the private key */
+    struct km_handles keys; /* servers that share a token may each have generated one */
+};
+
+static CK_RV generate(struct job *job, CK_OBJECT_HANDLE *ret)
+{
+    const struct km_hsm_conf *conf = job->library.conf;
+    struct km_attrs attrs = job->name;
+    uint64_t unique;
+    char id[112];
+
+    if (RAND_bytes((uint8_t *)&unique, sizeof(unique)) != 1)
+        return CKR_FUNCTION_FAILED;
+
+    snprintf(id, sizeof(id), "keymoot:%s:storage:%016" PRIx64, conf->cluster, unique);
+    km_attrs_bytes(&attrs, CKA_ID, id, strlen(id));
+    km_attrs_bool(&attrs, CKA_TOKEN, true);
+    km_attrs_bool(&attrs, CKA_PRIVATE, true);
+    km_attrs_bool(&attrs, CKA_SENSITIVE, true);
+    km_attrs_bool(&attrs, CKA_EXTRACTABLE, false);
+    km_attrs_bool(&attrs, CKA_DECRYPT, true);
+    km_attrs_bool(&attrs, CKA_SIGN, false);
+    km_attrs_bool(&attrs, CKA_UNWRAP, false);
+    return km_library_generate_rsa(&job->library, job->session,
+                                   conf->quirks.is_tpm ? TPM_BITS : BITS, attrs, ret);
+}
+
+static bool encrypt_for(const CK_ATTRIBUTE *modulus, const char *hash,
+                        const struct km_secret *input, uint8_t *ret, size_t *len)
+{
+    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
+    BIGNUM *n = BN_bin2bn(modulus->pValue, (int)modulus->ulValueLen, NULL);
+    EVP_PKEY *key = NULL;
+
+    if (bld && n && BN_num_bits(n) >= TPM_BITS &&
+        OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, n) &&
+        OSSL_PARAM_BLD_push_uint(bld, OSSL_PKEY_PARAM_RSA_E, RSA_F4))
+        key = km_pkey_from(NULL, "RSA", EVP_PKEY_PUBLIC_KEY, bld);
+
+    EVP_PKEY_CTX *ctx = key ? EVP_PKEY_CTX_new(key, NULL) : NULL;
+    bool is_done = ctx && EVP_PKEY_encrypt_init(ctx) == 1 &&
+                   EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_OAEP_PADDING) == 1 &&
+                   EVP_PKEY_CTX_set_rsa_oaep_md_name(ctx, hash, NULL) == 1 &&
+                   EVP_PKEY_encrypt(ctx, ret, len, input->data, input->len) == 1;
+
+    EVP_PKEY_CTX_free(ctx);
+    EVP_PKEY_free(key);
+    BN_free(n);
+    OSSL_PARAM_BLD_free(bld);
+    return is_done;
+}
+
+/* The first byte of the result is 1 for SHA-1, so that it survives a change of oaep_hash. */
+static enum km_err encrypt(struct job *job, const struct km_secret *input, struct km_secret *output,
+                           struct km_error *error)
+{
+    uint8_t bytes[1024];
+    CK_ATTRIBUTE modulus = {CKA_MODULUS, bytes, sizeof(bytes)};
+    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    bool uses_sha1 = job->library.conf->quirks.oaep_hash == CKM_SHA_1;
+    size_t len = output->len - 1;
+    CK_RV rv = CKR_OK;
+
+    if (job->keys.n > 0)
+        key = job->keys.list[0];
+    else
+        rv = generate(job, &key);
+
+    if (rv == CKR_OK)
+        rv = job->library.f->C_GetAttributeValue(job->session, key, &modulus, 1);
+    if (rv != CKR_OK)
+        return km_ceremony_rv(rv, "generating an RSA key", error);
+    if (!encrypt_for(&modulus, uses_sha1 ? "SHA1" : "SHA256", input, output->data + 1, &len))
+        return km_fail(error, KM_ERR_CRYPTO, "the HSM returned an invalid RSA modulus");
+
+    output->data[0] = uses_sha1;
+    km_secret_shrink(output, 1 + len);
+    return KM_OK;
+}
+
+static enum km_err decrypt(struct job *job, const struct km_secret *input, struct km_secret *output,
+                           struct km_error *error)
+{
+    CK_FUNCTION_LIST *f = job->library.f;
+    CK_RSA_PKCS_OAEP_PARAMS param;
+    CK_MECHANISM mechanism = km_keyset_oaep(&param, input->data[0] ? CKM_SHA_1 : CKM_SHA256);
+    char rv_text[KM_FAULT_TEXT_SIZE];
+    CK_RV rv = CKR_OK;
+
+    for (size_t i = 0; i < job->keys.n; i++) {
+        CK_ULONG len = output->len;
+        CK_SESSION_HANDLE session;
+
+        rv = km_operation_session_take(&job->library, &session);
+        if (rv != CKR_OK)
+            return km_ceremony_rv(rv, "opening a session", error);
+
+        rv = f->C_DecryptInit(session, &mechanism, job->keys.list[i]);
+        if (rv == CKR_OK)
+            rv = f->C_Decrypt(session, input->data + 1, input->len - 1, output->data, &len);
+        km_operation_session_release(&job->library, session, rv);
+        if (rv == CKR_OK) {
+            km_secret_shrink(output, len);
+            return KM_OK;
+        }
+    }
+
+    /* Only a wrong key must be reported as such, because the remedy for that is drastic. */
+    enum km_fault fault = km_fault_of(rv);
+    if (rv != CKR_OK && fault != KM_FAULT_INPUT && fault != KM_FAULT_AMBIGUOUS)
+        return km_ceremony_rv(rv, "decrypting the storage key", error);
+
+    return km_fail(error, KM_ERR_NOT_FOUND,
+                   "no key in the token %s decrypts it (%s); connect the HSM that encrypted it, or "
+                   "see \"Lost hardware\" in docs/master-key.md",
+                   job->library.conf->token,
+                   job->keys.n > 0 ? km_fault_text(rv, rv_text) : "there is no such key");
+}
+
+enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decrypts,
+                                     const struct km_secret *input, struct km_secret *output,
+                                     struct km_error *error)
+{
+    static const CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
+    struct job job = {0};
+    char label[96];
+
+    snprintf(label, sizeof(label), "keymoot %s storage", conf->cluster);
+    km_attrs_ulong(&job.name, CKA_CLASS, &class);
+    km_attrs_bytes(&job.name, CKA_LABEL, label, strlen(label));
+
+    enum km_err err = km_ceremony_connect(conf, &job.library, error);
+    if (!err)
+        err = km_library_login(&job.library, CKU_USER, conf->pin, error);
+
+    /* With this flag, no PIN was sent, so the caller may try again. */
+    if (err == KM_ERR_DENIED && (job.library.token.flags & CKF_USER_PIN_FINAL_TRY))
+        err = KM_ERR_IO;
+    if (err)
+        goto out;
+
+    CK_RV rv = km_library_session_take(&job.library, &job.session);
+    if (rv == CKR_OK)
+        rv = km_object_find_all(&job.library, job.session, job.name, &job.keys);
+
+    err = km_ceremony_rv(rv, "looking for the RSA key", error);
+    if (!err)
+        err = (decrypts ? decrypt : encrypt)(&job, input, output, error);
+    if (err == KM_ERR_DENIED) /* the caller would take it for a wrong PIN */
+        err = KM_ERR_IO;
+
+out:
+    free(job.keys.list);
+    km_ceremony_close(&job.library);
+    return err;
+}

@@ -1,0 +1,109 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Decrypts storage keys for the monitor. Clients' requests may be waiting for the caller, so a
+ * thread of its own asks the hardware, and only a key's first attempt is awaited. Any thread.
+ */
+#include "config.h"
+
+#include "server/backend/process/monitor.h"
+
+#include "common/util/clock.h"
+#include "server/util/thread.h"
+
+#include <stdlib.h>
+#include <time.h>
+
+#define FIRST_WAIT_MS 5000
+#define RETRY_MS 2000
+
+/* There is one for each storage key that has appeared in the files. */
+struct attempt {
+    struct attempt *next;
+    struct km_storage_key key;
+    struct km_secret value;
+    struct km_error error; /* of the last failure */
+    bool is_running;
+    int64_t retry_ms; /* 0 before the first attempt */
+};
+
+static struct attempt *attempts;
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+static pthread_cond_t has_ended = PTHREAD_COND_INITIALIZER;
+
+static void *run_attempt(void *arg)
+{
+    struct attempt *attempt = arg;
+    struct km_secret value = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+    enum km_err err = KM_OK;
+
+    if (!km_storage_key_take_over(&attempt->key, &value))
+        err = km_storage_key_decrypt(&attempt->key, &value, &error);
+
+    /* Trying a rejected PIN again could lock the HSM. */
+    if (err == KM_ERR_DENIED)
+        km_error_set(&error, "%s, and restart the server", error.reason);
+
+    pthread_mutex_lock(&lock);
+    attempt->value = km_secret_take(&value);
+    attempt->error = error;
+    attempt->is_running = false;
+    attempt->retry_ms = err == KM_ERR_DENIED ? INT64_MAX : km_now_ms() + RETRY_MS;
+    pthread_cond_broadcast(&has_ended);
+    pthread_mutex_unlock(&lock);
+    return NULL;
+}
+
+/* Requires the lock. */
+static void start_attempt(struct attempt *attempt)
+{
+    const struct timespec until = km_clock_after(CLOCK_MONOTONIC, FIRST_WAIT_MS);
+    bool should_wait = attempt->retry_ms == 0;
+    pthread_t thread;
+
+    attempt->is_running = km_thread_start(&thread, NULL, "km-storage-key", run_attempt, attempt);
+    if (attempt->is_running)
+        pthread_detach(thread);
+
+    while (should_wait && attempt->is_running)
+        should_wait = pthread_cond_clockwait(&has_ended, &lock, CLOCK_MONOTONIC, &until) == 0;
+}
+
+/* Returns NULL if out of memory. Requires the lock. */
+static struct attempt *find_attempt(const struct km_storage_key *key)
+{
+    for (struct attempt *at = attempts; at; at = at->next)
+        if (km_storage_key_equal(&at->key, key))
+            return at;
+
+    struct attempt *attempt = calloc(1, sizeof(*attempt));
+    if (attempt) {
+        km_error_set(&attempt->error, "the device has not answered yet");
+        attempt->key = *key;
+        attempt->next = attempts;
+        attempts = attempt;
+    }
+
+    return attempt;
+}
+
+enum km_err km_monitor_decrypt(const struct km_storage_key *key, struct km_secret *ret,
+                               struct km_error *error)
+{
+    enum km_err err = KM_OK;
+
+    pthread_mutex_lock(&lock);
+    struct attempt *attempt = find_attempt(key);
+    if (attempt && !attempt->is_running && !attempt->value.data && km_now_ms() >= attempt->retry_ms)
+        start_attempt(attempt);
+
+    if (!attempt)
+        err = km_fail(error, KM_ERR_NOMEM, "out of memory");
+    else if (!attempt->value.data)
+        err = km_fail(error, KM_ERR_IO, "%s", attempt->error.reason);
+    else
+        *ret = km_secret_take(&attempt->value);
+
+    pthread_mutex_unlock(&lock);
+    return err;
+}

@@ -1,0 +1,476 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Storage keys and the files that they encrypt. The hardware is reached through programs that
+ * filter standard input to standard output: keymootd for an HSM, and systemd-creds for a TPM.
+ */
+#include "config.h"
+
+#include "server/backend/storage_key.h"
+
+#include "common/util/file.h"
+#include "common/util/hex.h"
+#include "server/backend/seal.h"
+
+#include <openssl/rand.h>
+#include <openssl/sha.h>
+
+#include <errno.h>
+#include <fcntl.h>
+#include <pthread.h>
+#include <signal.h>
+#include <spawn.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <sysexits.h>
+#include <unistd.h>
+
+#define RUNTIME_DIRECTORY "/run/keymoot"
+#define CREDENTIAL_NAME "--name=keymoot-storage-key"
+
+/* systemd 252 needs a PCR. Unlike the default, 7, this one survives updates of the firmware, which
+ * would otherwise lock all servers out at once. */
+#define CREDENTIAL_PCRS "--tpm2-pcrs=22"
+
+static const struct {
+    const char *name;
+    const char *text;
+    const char *first_line;
+} protections[KM_PROTECTIONS] = {
+    [KM_PROTECTION_NONE] = {"none", "not encrypted", NULL},
+    [KM_PROTECTION_HSM] = {"hsm", "encrypted under the HSM", "keymoot master key v1 hsm\n"},
+    [KM_PROTECTION_TPM] = {"tpm", "encrypted under the TPM", "keymoot master key v1 tpm\n"},
+};
+
+struct known_key {
+    struct known_key *next;
+    struct km_storage_key key;
+    struct km_secret value;
+};
+
+static char daemon_path[PATH_MAX] = "/proc/self/exe";
+static char config_path[PATH_MAX] = KM_SERVICE_CONFIG;
+static km_storage_decrypt_fn *decrypt_key = km_storage_key_decrypt;
+
+static pthread_mutex_t known_lock = PTHREAD_MUTEX_INITIALIZER;
+static struct known_key *known_keys;
+
+/* --- choosing the hardware --- */
+
+const char *km_protection_text(enum km_protection protection)
+{
+    return protections[protection].text;
+}
+
+/* Only keymootd.service has root decrypt the credential. Whoever names a device for systemd-creds
+ * is expected to arrange that. */
+static bool has_tpm(const char *config)
+{
+    char resolved[PATH_MAX];
+
+    if (realpath(config, resolved) && strcmp(resolved, KM_SERVICE_CONFIG) == 0)
+        config = resolved;
+
+    return getenv("SYSTEMD_TPM2_DEVICE") ||
+           (strcmp(config, KM_SERVICE_CONFIG) == 0 && access("/run/systemd/system", F_OK) == 0 &&
+            access("/dev/tpmrm0", F_OK) == 0);
+}
+
+enum km_protection km_protection_best(const char *config, bool has_hsm)
+{
+    if (has_hsm)
+        return KM_PROTECTION_HSM;
+    if (has_tpm(config))
+        return KM_PROTECTION_TPM;
+    return KM_PROTECTION_NONE;
+}
+
+enum km_err km_protection_choose(const char *name, const char *config, bool has_hsm,
+                                 enum km_protection *ret, struct km_error *error)
+{
+    enum km_protection named = KM_PROTECTION_NONE;
+
+    if (!name)
+        name = protections[km_protection_best(config, has_hsm)].name;
+    while (named < KM_PROTECTIONS && strcmp(name, protections[named].name) != 0)
+        named++;
+
+    if (named == KM_PROTECTIONS)
+        return km_fail(error, KM_ERR_ARG, "invalid --protection '%s': expected hsm, tpm or none",
+                       name);
+    if (named == KM_PROTECTION_HSM && !has_hsm)
+        return km_fail(error, KM_ERR_ARG,
+                       "--protection hsm: this server has no HSM; configure one (docs/hsm.md)");
+    if (named == KM_PROTECTION_TPM && !has_tpm(config))
+        return km_fail(error, KM_ERR_ARG,
+                       "--protection tpm needs /dev/tpmrm0 and a server that runs as "
+                       "keymootd.service; enable the TPM in the firmware, or choose another");
+
+    *ret = named;
+    return KM_OK;
+}
+
+void km_storage_configure(const char *program, const char *config)
+{
+    if (program)
+        snprintf(daemon_path, sizeof(daemon_path), "%s", program);
+    if (config)
+        snprintf(config_path, sizeof(config_path), "%s", config);
+}
+
+/* --- running a filter --- */
+
+/* Returns 0 or an errno value. */
+static int spawn(const char *program, char **arguments, const int standard_fds[3], pid_t *ret)
+{
+    posix_spawn_file_actions_t actions;
+    posix_spawnattr_t attr;
+    sigset_t none;
+    int rc = 0;
+
+    /* The monitor blocks all signals, which its children would inherit. */
+    sigemptyset(&none);
+    posix_spawnattr_init(&attr);
+    posix_spawnattr_setsigmask(&attr, &none);
+    posix_spawnattr_setflags(&attr, POSIX_SPAWN_SETSIGMASK);
+
+    posix_spawn_file_actions_init(&actions);
+    for (int i = 0; i < 3 && rc == 0; i++)
+        rc = posix_spawn_file_actions_adddup2(&actions, standard_fds[i], i);
+    if (rc == 0)
+        rc = posix_spawn_file_actions_addclosefrom_np(&actions, 3);
+    if (rc == 0)
+        rc = posix_spawnp(ret, program, &actions, &attr, arguments, environ);
+
+    posix_spawn_file_actions_destroy(&actions);
+    posix_spawnattr_destroy(&attr);
+    return rc;
+}
+
+/* Libraries print messages of their own, so only the last line is the program's. */
+static enum km_err explain_exit(const char *name, int status, int messages_fd,
+                                struct km_error *error)
+{
+    char text[KM_ERROR_REASON_MAX] = "";
+    off_t start = lseek(messages_fd, 0, SEEK_END) - (off_t)sizeof(text);
+    ssize_t len = pread(messages_fd, text, sizeof(text), start > 0 ? start : 0);
+
+    if (!WIFEXITED(status) || len <= 0)
+        return km_fail(error, KM_ERR_IO, "%s ended without a result", name);
+
+    text[len - 1] = '\0';
+
+    const char *newline = strrchr(text, '\n');
+    return km_fail(error, WEXITSTATUS(status) == EX_NOPERM ? KM_ERR_DENIED : KM_ERR_IO, "%s",
+                   newline ? newline + 1 : text);
+}
+
+static void close_fd(int *fd)
+{
+    if (*fd >= 0)
+        close(*fd);
+    *fd = -1;
+}
+
+/* Fills `output`, and shortens it to what the program wrote. The input fits into a pipe's buffer.
+ */
+static enum km_err run_filter(const char *program, char **arguments, const uint8_t *input,
+                              size_t input_len, struct km_secret *output, struct km_error *error)
+{
+    int messages = memfd_create("messages", MFD_CLOEXEC);
+    int in[2] = {-1, -1};
+    int out[2] = {-1, -1};
+    int status = -1;
+    pid_t pid = 0;
+    enum km_err err = KM_OK;
+
+    if (messages >= 0 && pipe2(in, O_CLOEXEC) == 0 && pipe2(out, O_CLOEXEC) == 0 &&
+        km_file_write_all(in[1], input, input_len))
+        errno = spawn(program, arguments, (int[]){in[0], out[1], messages}, &pid);
+    if (pid == 0)
+        err = km_fail(error, KM_ERR_IO, "cannot run %s: %s", arguments[0], strerror(errno));
+
+    close_fd(&in[0]);
+    close_fd(&in[1]);
+    close_fd(&out[1]);
+
+    ssize_t len = err ? -1 : km_file_read_all(out[0], output->data, output->len);
+    close_fd(&out[0]);
+    if (!err && (TEMP_FAILURE_RETRY(waitpid(pid, &status, 0)) != pid || status != 0 || len <= 0))
+        err = explain_exit(arguments[0], status, messages, error);
+    if (!err)
+        km_secret_shrink(output, (size_t)len);
+
+    close_fd(&messages);
+    return err;
+}
+
+/* `verb` is "encrypt" or "decrypt". The caller frees `ret`, also on failure. */
+static enum km_err ask_hardware(enum km_protection protection, char *verb, const uint8_t *input,
+                                size_t len, struct km_secret *ret, struct km_error *error)
+{
+    char *hsm[] = {"keymootd", KM_STORAGE_OPTION, verb, config_path, NULL};
+    char *tpm[] = {
+        "systemd-creds", "--with-key=tpm2", CREDENTIAL_NAME, CREDENTIAL_PCRS, verb, "-", "-", NULL};
+
+    if (km_secret_new(ret, KM_STORAGE_ENCRYPTED_MAX) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+    if (protection == KM_PROTECTION_HSM)
+        return run_filter(daemon_path, hsm, input, len, ret, error);
+    if (geteuid() != 0)
+        return km_fail(error, KM_ERR_IO,
+                       "only root can use the TPM; run commands as root, and start the server with "
+                       "`systemctl restart keymootd`");
+
+    return run_filter(tpm[0], tpm, input, len, ret, error);
+}
+
+/* --- storage keys --- */
+
+enum km_err km_storage_key_decrypt(const struct km_storage_key *key, struct km_secret *ret,
+                                   struct km_error *error)
+{
+    enum km_err err =
+        ask_hardware(key->protection, "decrypt", key->encrypted, key->len, ret, error);
+
+    if (!err && ret->len != KM_STORAGE_KEY_LEN)
+        err = km_fail(error, KM_ERR_IO, "the decrypted storage key has a wrong length");
+    if (err)
+        km_secret_free(ret);
+    return err;
+}
+
+void km_storage_set_decrypt(km_storage_decrypt_fn *decrypt)
+{
+    decrypt_key = decrypt;
+}
+
+enum km_err km_storage_key_get(const struct km_storage_key *key, const struct km_secret **ret,
+                               struct km_error *error)
+{
+    enum km_err err = KM_OK;
+
+    pthread_mutex_lock(&known_lock);
+    struct known_key *known = known_keys;
+    while (known && !km_storage_key_equal(&known->key, key))
+        known = known->next;
+
+    if (!known) {
+        known = calloc(1, sizeof(*known));
+        err = known ? decrypt_key(key, &known->value, error)
+                    : km_fail(error, KM_ERR_NOMEM, "out of memory");
+        if (err) {
+            free(known);
+            goto out;
+        }
+
+        known->key = *key;
+        known->next = known_keys;
+        known_keys = known;
+    }
+
+    *ret = &known->value;
+
+out:
+    pthread_mutex_unlock(&known_lock);
+    return err;
+}
+
+bool km_storage_key_equal(const struct km_storage_key *a, const struct km_storage_key *b)
+{
+    return a->protection == b->protection && a->len == b->len &&
+           memcmp(a->encrypted, b->encrypted, a->len) == 0;
+}
+
+enum km_err km_storage_key_new(enum km_protection protection, struct km_storage_key *ret,
+                               struct km_error *error)
+{
+    struct km_secret value = KM_SECRET_EMPTY;
+    struct km_secret encrypted = KM_SECRET_EMPTY;
+    const struct km_secret *decrypted = NULL;
+    enum km_err err = KM_OK;
+
+    *ret = (struct km_storage_key){.protection = protection};
+    if (protection == KM_PROTECTION_NONE)
+        return KM_OK;
+
+    if (km_secret_new(&value, KM_STORAGE_KEY_LEN) != KM_OK ||
+        RAND_priv_bytes(value.data, KM_STORAGE_KEY_LEN) != 1)
+        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+    if (!err)
+        err = ask_hardware(protection, "encrypt", value.data, value.len, &encrypted, error);
+    if (!err) {
+        ret->len = encrypted.len;
+        memcpy(ret->encrypted, encrypted.data, encrypted.len);
+        err = km_storage_key_get(ret, &decrypted, error);
+    }
+
+    if (!err && !km_secret_equal(&value, decrypted))
+        err = km_fail(error, KM_ERR_IO, "a test decryption gave a wrong result");
+    if (err)
+        km_error_set(error, "the master key cannot be %s: %s", protections[protection].text,
+                     error->reason);
+
+    km_secret_free(&encrypted);
+    km_secret_free(&value);
+    return err;
+}
+
+static void format_handover_path(const struct km_storage_key *key, char ret[PATH_MAX])
+{
+    uint8_t hash[SHA256_DIGEST_LENGTH] = {0};
+    char name[KM_HEX_SIZE(sizeof(hash))];
+
+    SHA256(key->encrypted, key->len, hash);
+    snprintf(ret, PATH_MAX, RUNTIME_DIRECTORY "/%s",
+             km_hex_encode(hash, sizeof(hash), name, sizeof(name)));
+}
+
+enum km_err km_storage_key_hand_over(const struct km_storage_key *key, struct km_error *error)
+{
+    const struct km_secret *value = NULL;
+    struct km_file_draft draft;
+    struct stat directory;
+    char path[PATH_MAX];
+
+    if (key->protection != KM_PROTECTION_TPM || stat(RUNTIME_DIRECTORY, &directory) != 0)
+        return KM_OK;
+
+    enum km_err err = km_storage_key_get(key, &value, error);
+    if (err)
+        return err;
+
+    format_handover_path(key, path);
+    err = km_file_draft_open(&draft, path, KM_FILE_REPLACE, error);
+    if (!err && (!km_file_write_all(draft.fd, value->data, value->len) ||
+                 fchown(draft.fd, directory.st_uid, directory.st_gid) != 0))
+        err = km_fail(error, KM_ERR_IO, "cannot write %s: %s", path, strerror(errno));
+    if (!err)
+        err = km_file_draft_commit(&draft, 0600, error);
+
+    km_file_draft_close(&draft);
+    return err;
+}
+
+bool km_storage_key_take_over(const struct km_storage_key *key, struct km_secret *ret)
+{
+    char path[PATH_MAX];
+
+    format_handover_path(key, path);
+
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
+    bool is_read = fd >= 0 && km_secret_new(ret, KM_STORAGE_KEY_LEN) == KM_OK &&
+                   km_file_read_all(fd, ret->data, ret->len) == KM_STORAGE_KEY_LEN;
+
+    /* The kernel could write the file's pages to the swap space. */
+    if (is_read)
+        unlink(path);
+    else
+        km_secret_free(ret);
+
+    close_fd(&fd);
+    return is_read;
+}
+
+/* --- files --- */
+
+static size_t header_len(const struct km_storage_key *key)
+{
+    return strlen(protections[key->protection].first_line) + 2 + key->len;
+}
+
+/* A damaged length gives a key of 0 bytes. */
+void km_storage_parse(const struct km_secret *content, struct km_storage_key *ret)
+{
+    *ret = (struct km_storage_key){0};
+
+    for (enum km_protection i = KM_PROTECTION_HSM; i < KM_PROTECTIONS; i++) {
+        size_t at = strlen(protections[i].first_line);
+        if (content->len < at + 2 || memcmp(content->data, protections[i].first_line, at) != 0)
+            continue;
+
+        size_t len = (size_t)content->data[at] << 8 | content->data[at + 1];
+        ret->protection = i;
+        if (len <= KM_STORAGE_ENCRYPTED_MAX && at + 2 + len < content->len)
+            ret->len = len;
+        memcpy(ret->encrypted, content->data + at + 2, ret->len);
+    }
+}
+
+enum km_err km_storage_unseal(const char *path, struct km_secret *content, struct km_error *error)
+{
+    struct km_algorithms crypto = {0};
+    struct km_secret plain = KM_SECRET_EMPTY;
+    const struct km_secret *value = NULL;
+    struct km_storage_key key;
+    struct km_error cause = {0};
+
+    km_storage_parse(content, &key);
+    if (key.protection == KM_PROTECTION_NONE)
+        return KM_OK;
+    if (key.len > 0 && km_storage_key_get(&key, &value, &cause) != KM_OK)
+        return km_fail(error, KM_ERR_BUSY, "%s is %s: %s", path, protections[key.protection].text,
+                       cause.reason);
+
+    const ProtobufCBinaryData header = {header_len(&key), content->data};
+    const ProtobufCBinaryData seal = {content->len - header.len, content->data + header.len};
+
+    enum km_err err = value ? km_algorithms_open(&crypto) : KM_ERR_CORRUPT;
+    if (!err)
+        err = km_unseal(&crypto, &(struct km_master_key){.secret = *value}, &header, &seal, &plain);
+    km_algorithms_close(&crypto);
+
+    if (err == KM_ERR_CORRUPT)
+        return km_fail(
+            error, KM_ERR_CONF,
+            "%s is damaged; put a copy of this server's file back, or replace the server", path);
+    if (err)
+        return km_fail(error, KM_ERR_NOMEM, "%s: " KM_NO_LOCKED_MEMORY, path);
+
+    km_secret_free(content);
+    *content = km_secret_take(&plain);
+    return KM_OK;
+}
+
+enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *content,
+                            struct km_error *error)
+{
+    struct km_algorithms crypto = {0};
+    struct km_secret file = KM_SECRET_EMPTY;
+    const struct km_secret *value = NULL;
+    ProtobufCBinaryData seal = {0, NULL};
+
+    if (key->protection == KM_PROTECTION_NONE)
+        return KM_OK;
+
+    enum km_err err = km_storage_key_get(key, &value, error);
+    if (err)
+        return err;
+    if (km_secret_new(&file, header_len(key) + KM_SEAL_OVERHEAD + content->len) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+
+    const ProtobufCBinaryData header = {header_len(key), file.data};
+    uint8_t *at = (uint8_t *)stpcpy((char *)file.data, protections[key->protection].first_line);
+    at[0] = (uint8_t)(key->len >> 8);
+    at[1] = (uint8_t)key->len;
+    memcpy(at + 2, key->encrypted, key->len);
+
+    err = km_algorithms_open(&crypto);
+    if (!err)
+        err = km_seal(&crypto, &(struct km_master_key){.secret = *value}, &header, content, &seal);
+    if (err) {
+        km_error_set(error, "cannot encrypt the master key: %s", km_err_text(err));
+    } else {
+        memcpy(file.data + header.len, seal.data, seal.len);
+        km_secret_free(content);
+        *content = km_secret_take(&file);
+    }
+
+    free(seal.data);
+    km_secret_free(&file);
+    km_algorithms_close(&crypto);
+    return err;
+}

@@ -1,0 +1,208 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymootd --storage-key. It is a process of its own so that it can become the server's user, and
+ * can be ended if the HSM hangs. Main thread.
+ */
+#include "server/tools/storage_key.h"
+
+#include "common/util/file.h"
+#include "server/backend/backend.h"
+#include "server/backend/pkcs11/ceremony/ceremony.h"
+#include "server/backend/pkcs11/parent/proxy.h"
+#include "server/backend/secret_source.h"
+#include "server/config/service_user.h"
+
+#include <fcntl.h>
+#include <libgen.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sysexits.h>
+#include <unistd.h>
+
+#define DECRYPT_S 30
+
+enum pin_state { PIN_UNTRIED, PIN_ACCEPTED, PIN_REFUSED };
+
+/* Timers and restarts would try a wrong PIN until the HSM is locked. A file beside the master key
+ * therefore records what became of this version of the PIN's file. */
+static struct pin_note {
+    uint64_t stamp;
+    uint64_t state;
+} note;
+static char note_path[PATH_MAX + 16];
+
+static void read_note(const struct km_server_conf *conf)
+{
+    char path[PATH_MAX] = "";
+    struct pin_note stored;
+
+    km_source_path(conf->master_key, path);
+    snprintf(note_path, sizeof(note_path), "%s/hsm.pin-state", dirname(path));
+    km_source_path(conf->hsm.pin, path);
+    note = (struct pin_note){km_file_stamp(path), PIN_UNTRIED};
+
+    int fd = open(note_path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return;
+
+    if (km_file_read_all(fd, &stored, sizeof(stored)) == sizeof(stored) &&
+        stored.stamp == note.stamp)
+        note = stored;
+    close(fd);
+}
+
+/* A signal handler may call this. If it fails, only the token's own flags limit the attempts. */
+static void write_note(enum pin_state state)
+{
+    if (note.state == state)
+        return;
+
+    int fd = open(note_path, O_WRONLY | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return;
+
+    note.state = state;
+    if (km_file_write_all(fd, &note, sizeof(note)))
+        fsync(fd);
+    close(fd);
+}
+
+/* The HSM may have counted a PIN that it has never accepted, although the library did not answer.
+ */
+static bool is_pin_in_doubt(void)
+{
+    return km_proxy_is_login_unanswered() && note.state != PIN_ACCEPTED;
+}
+
+static void on_timeout(int number)
+{
+    static const char text[] = "the HSM did not respond in time; check its connection\n";
+    bool is_in_doubt = is_pin_in_doubt();
+
+    (void)number;
+    if (is_in_doubt)
+        write_note(PIN_REFUSED);
+
+    km_file_write_all(STDERR_FILENO, text, sizeof(text) - 1);
+    _exit(is_in_doubt ? EX_NOPERM : EXIT_FAILURE);
+}
+
+static enum km_err ask_hsm(const struct km_server_conf *conf, bool decrypts,
+                           const struct km_secret *input, struct km_secret *output,
+                           struct km_error *error)
+{
+    unsigned generate_s = conf->hsm.conf.generate_timeout_s;
+
+    read_note(conf);
+    if (note.state == PIN_REFUSED)
+        return km_fail(error, KM_ERR_DENIED,
+                       "the HSM has rejected the PIN from %s before, or has not answered; correct "
+                       "that file, or touch it to allow another attempt",
+                       conf->hsm.pin);
+
+    if (generate_s == 0)
+        generate_s = KM_HSM_GENERATE_TIMEOUT_S;
+    sigaction(SIGALRM, &(struct sigaction){.sa_handler = on_timeout}, NULL);
+    alarm(decrypts ? DECRYPT_S : DECRYPT_S + generate_s);
+
+    enum km_err err = km_hsm_crypt_storage_key(&conf->hsm.conf, decrypts, input, output, error);
+    if (is_pin_in_doubt())
+        err = km_fail(error, KM_ERR_DENIED, "the HSM's library crashed during the login");
+    if (!err)
+        write_note(PIN_ACCEPTED);
+    if (err != KM_ERR_DENIED)
+        return err;
+
+    write_note(PIN_REFUSED);
+    return km_fail(error, err, "%s; check the PIN", error->reason);
+}
+
+static enum km_err filter(const struct km_server_conf *conf, bool decrypts, struct km_error *error)
+{
+    struct km_secret input = KM_SECRET_EMPTY;
+    struct km_secret output = KM_SECRET_EMPTY;
+
+    if (!conf->hsm.is_there)
+        return km_fail(error, KM_ERR_CONF, "%s has no [hsm] section; put it back", conf->path);
+
+    enum km_err err = km_service_user_enter(conf, false /* creates_dirs */, error);
+    if (err)
+        return err;
+
+    /* A change of user clears this signal, so it comes afterwards. */
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
+
+    if (km_secret_new(&input, KM_STORAGE_ENCRYPTED_MAX) != KM_OK ||
+        km_secret_new(&output, KM_STORAGE_ENCRYPTED_MAX) != KM_OK) {
+        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        goto out;
+    }
+
+    ssize_t len = km_file_read_all(STDIN_FILENO, input.data, input.len);
+    if (len < KM_STORAGE_KEY_LEN) {
+        err = km_fail(error, KM_ERR_ARG, "the storage key is incomplete");
+        goto out;
+    }
+
+    km_secret_shrink(&input, (size_t)len);
+    err = ask_hsm(conf, decrypts, &input, &output, error);
+    if (!err && !km_file_write_all(STDOUT_FILENO, output.data, output.len))
+        err = km_fail(error, KM_ERR_IO, "cannot write to standard output");
+
+out:
+    km_secret_free(&output);
+    km_secret_free(&input);
+    return err;
+}
+
+/* The server itself reports files that cannot be read. */
+static enum km_err hand_over(const struct km_server_conf *conf, struct km_error *error)
+{
+    const char *sources[] = {conf->master_key, conf->next_master_key};
+    enum km_err err = KM_OK;
+
+    alarm(DECRYPT_S);
+    for (size_t i = 0; i < KM_KEY_FILES && !err; i++) {
+        struct km_storage_key key;
+        char path[PATH_MAX];
+
+        if (km_source_path(sources[i], path) &&
+            km_master_key_file_storage(path, &key, NULL) == KM_OK)
+            err = km_storage_key_hand_over(&key, error);
+    }
+
+    if (err)
+        km_error_set(error, "the TPM has not decrypted the master key: %s", error->reason);
+    return err;
+}
+
+int km_storage_main(const char *verb, const char *config)
+{
+    struct km_server_conf conf;
+    struct km_error error = {0};
+    enum km_err err;
+
+    signal(SIGPIPE, SIG_IGN);
+    if (km_server_conf_read(config, &conf, &error) != KM_OK) {
+        fprintf(stderr, "%s; correct that server.conf, or name another (see --help)\n",
+                error.reason);
+        return EX_CONFIG;
+    }
+
+    if (strcmp(verb, "hand-over") == 0)
+        err = hand_over(&conf, &error);
+    else if (strcmp(verb, "encrypt") == 0 || strcmp(verb, "decrypt") == 0)
+        err = filter(&conf, strcmp(verb, "decrypt") == 0, &error);
+    else
+        err = km_fail(&error, KM_ERR_ARG, KM_STORAGE_OPTION " is for internal use by keymoot");
+
+    km_server_conf_fini(&conf);
+    if (!err)
+        return EXIT_SUCCESS;
+
+    fprintf(stderr, "%s\n", error.reason);
+    return err == KM_ERR_DENIED ? EX_NOPERM : EXIT_FAILURE;
+}

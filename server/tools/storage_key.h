@@ -1,0 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymootd --storage-key VERB CONFIG, which other keymoot processes and keymootd.service run.
+ */
+#ifndef KM_SERVER_TOOLS_STORAGE_KEY_H
+#define KM_SERVER_TOOLS_STORAGE_KEY_H
+
+#include "server/backend/storage_key.h"
+
+/* With "encrypt" or "decrypt", filters a storage key through the HSM of the server.conf `config`.
+ * With "hand-over", calls km_storage_key_hand_over for its key files. Returns the exit status,
+ * which is EX_NOPERM if the HSM's PIN must not be tried again. The reason for a failure is the last
+ * line on standard error. Main thread. */
+int km_storage_main(const char *verb, const char *config);
+
+#endif

@@ -1,0 +1,435 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A master key that is encrypted under an HSM or a TPM, and one that the servers generate."""
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from unittest import mock
+
+import pytest
+
+from .backup_case import KEYMOOT, QUICK_START, BackupCase, execute
+from fixture import BUILD, backup, ck, fake_hsm, keyset, master_key, outcome, process, wait_until
+from fixture.bootstrap import BootstrapTest
+from fixture.cluster import Cluster
+from fixture.enrollment import succeeded
+from fixture.environment import SOURCE
+from fixture.hsm_objects import Hsm, try_adopt
+from fixture.interrupt import interruptions
+from fixture.master_key import key_file, next_key_file, protection_of
+
+RSA_LABEL = b"keymoot quickstart storage"
+LOCKED = "has not decrypted its master key"
+
+
+def files_with(secret, directory):
+    command = [sys.executable, SOURCE / "tests/support/find_secret.py", directory]
+    return subprocess.check_output(command, input=secret).split()
+
+
+@contextlib.contextmanager
+def software_tpm(state):
+    """A context in which systemd-creds uses a new TPM, whose files are in the directory `state`."""
+    bus = f"unix:path={state}/bus"
+    variables = {"DBUS_SESSION_BUS_ADDRESS": bus, "SYSTEMD_TPM2_DEVICE": "tabrmd:bus_type=session"}
+    swtpm = ["swtpm", "socket", "--tpm2", "--tpmstate", f"dir={state}"]
+    swtpm += ["--server", f"type=unixio,path={state}/tpm", "--flags", "not-need-init,startup-clear"]
+    swtpm += ["--ctrl", f"type=unixio,path={state}/tpm.ctrl"]
+    probe = ["systemd-creds", "encrypt", "--with-key=tpm2", "--name=probe", "-", "-"]
+
+    def start(*command):
+        program = stack.enter_context(subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command]))
+        stack.callback(program.kill)
+
+    def listens(name):
+        with socket.socket(socket.AF_UNIX) as client:
+            return client.connect_ex(str(state / name)) == 0
+
+    state.mkdir()
+    with contextlib.ExitStack() as stack, mock.patch.dict(os.environ, variables):
+        start(*swtpm)
+        start("dbus-daemon", "--session", "--nofork", "--nopidfile", f"--address={bus}")
+        wait_until(lambda: all(map(listens, ["tpm", "tpm.ctrl", "bus"])), "both programs listen")
+
+        # systemd relies on a resource manager, normally the kernel's, to close its sessions.
+        start("tpm2-abrmd", "--session", "--allow-root", f"--tcti=swtpm:path={state}/tpm")
+        wait_until(lambda: execute(probe, "text").returncode == 0, "the TPM works")
+        yield
+
+
+class ProtectionCase(BackupCase):
+    def start(self, size=1, hsm=True):
+        """Each server has its own key file. An HSM key and a built-in key exist if they can."""
+        self.cluster = Cluster(size)
+        self.addCleanup(self.cluster.close)
+        self.cluster.configure(hsm, QUICK_START if size == 1 else {}, "")
+        self.servers = self.cluster.servers
+        self.server = self.servers[0]
+        self.first_key = key_file(self.server).read_text()
+
+        for server in self.servers:
+            master_key.use_own_file(server)
+            if hsm:
+                fake_hsm.install(server)
+        (self.cluster.directory / "pki/master.key").unlink()
+        self.cluster.start()
+
+        self.marker = os.urandom(32)
+        self.user = self.cluster.new_token()
+        self.aes = self.user.import_secret(self.marker, SENSITIVE=False, EXTRACTABLE=True)
+        _, self.ec = self.user.generate_ec()
+        self.ciphertext = self.assert_ok(self.user.encrypt(self.aes)).use.data
+
+    def protect(self, *options, server=None):
+        config = (server or self.server).config
+        return self.cluster.keymoot("master-key", "protect", *options, config=config)
+
+    def start_protected(self, size=1):
+        self.start(size)
+        for server in self.servers:
+            self.assert_succeeds(self.protect(server=server), "encrypted under the HSM")
+
+    def key_options(self):
+        return ["--master-key", key_file(self.server), "--server-config", self.server.config]
+
+    def assert_locked(self, server, cause):
+        reply = self.cluster.connect(server=server).call_once(token_list={})
+        self.assertEqual(outcome(reply), "RETRY_OTHER")
+        wait_until(lambda: cause in server.log(), "the log names the cause")
+
+    def findings(self):
+        """What `doctor` gets from the server's check about the master key."""
+        report = execute([BUILD / "keymootd", "--check", "--json", "--config", self.server.config])
+        results = json.loads(report.stdout)["results"]
+        return {r["status"]: r for r in results if r["check"] == "master-key"}
+
+
+class WithHsm(ProtectionCase):
+    def test_a_running_server_is_converted_and_its_disk_has_no_key(self):
+        self.start()
+        key = bytes.fromhex(self.first_key)
+        self.assertTrue(files_with(key, self.cluster.directory))
+        report = execute([KEYMOOT, "doctor", "--dir", self.server.directory]).stdout
+        self.assertRegex(report, r"warning .*master.key is a plain file")
+
+        with key_file(self.server).open("rb") as former:
+            remedy = self.findings()["warning"]["remedy"].split()
+            self.assert_succeeds(execute([KEYMOOT, *remedy[1:]]), "rotate --generate")
+            self.assertEqual(former.read(), bytes(65))
+
+        master_key.wait_until_files_are_read(self.cluster)
+        self.assertEqual(list(self.findings()), ["skipped"])
+        self.assert_keys_work()
+        self.cluster.restart()
+        self.assert_keys_work()
+        for secret in key, self.marker:
+            self.assertEqual(files_with(secret, self.cluster.directory), [])
+
+        self.assert_succeeds(self.protect("--protection", "none"), "not encrypted")
+        self.assertEqual(key_file(self.server).read_text(), self.first_key)
+
+    def test_the_hsms_key_is_unextractable_and_not_offered_to_applications(self):
+        self.start_protected()
+        hsm = Hsm(self.server)
+        self.assertEqual(hsm.read("NEVER_EXTRACTABLE", LABEL=RSA_LABEL), [b"\1"])
+
+        (key_id,) = hsm.read("ID", LABEL=RSA_LABEL)
+        self.assertNotEqual(try_adopt(self.cluster, "--id", key_id.hex()).returncode, 0)
+        self.assertEqual(len(self.user.find(LABEL=RSA_LABEL).objects.objects), 0)
+
+    def test_a_server_whose_hsm_is_down_at_its_start_votes_and_serves_later(self):
+        self.start_protected(2)
+        a, b = self.servers
+        tokens = b.directory / "hsm/tokens"
+        self.cluster.stop()
+        tokens.rename(b.directory / "unplugged")
+        for server in a, b:
+            server.start()
+
+        self.cluster.new_token("needs both votes", server=a)
+        self.assert_locked(b, "is encrypted under the HSM")
+        wait_until(lambda: LOCKED in self.cluster.member_status(b)["problem"], "status names it")
+
+        (b.directory / "unplugged").rename(tokens)
+        self.assert_keys_work(b)
+        master_key.wait_until_files_are_read(self.cluster)
+        self.assertNotIn("only in memory", b.log())
+
+    def test_a_running_server_needs_its_hsm_only_once(self):
+        self.start_protected()
+        master_key.wait_until_files_are_read(self.cluster)
+
+        with fake_hsm.setting(self.server, "error", "C_Login 0") as logins:
+            os.kill(self.server.pid_of("keys"), signal.SIGKILL)
+            self.assert_keys_work()
+            master_key.wait_until_files_are_read(self.cluster)
+            self.assertEqual(logins(), 0)
+
+    def test_a_rejected_pin_is_tried_once(self):
+        self.start_protected()
+        self.server.stop()
+        pin = self.server.directory / "hsm/pin"
+        right = pin.read_text()
+        pin.write_text("a wrong PIN")
+
+        with fake_hsm.setting(self.server, "error", "C_Login 0") as logins:
+            for _ in range(3):
+                self.assert_fails(self.protect(), "rejected the PIN")
+            self.assertEqual(logins(), 1)
+
+        self.server.start()
+        self.assert_locked(self.server, "and restart the server")
+        pin.write_text(right)
+        self.cluster.restart()
+        self.assert_keys_work()
+
+    def test_after_a_crash_in_the_login_only_a_proven_pin_is_tried_again(self):
+        self.start_protected()
+        self.server.stop()
+        pin = self.server.directory / "hsm/pin"
+
+        with fake_hsm.setting(self.server, "abort-login"):
+            self.assert_fails(self.protect(), "cannot log in")
+        self.assert_succeeds(self.protect())
+
+        pin.touch()
+        with fake_hsm.setting(self.server, "abort-login"):
+            self.assert_fails(self.protect(), "crashed")
+        self.assert_fails(self.protect(), "touch it")
+        pin.touch()
+        self.assert_succeeds(self.protect())
+
+    def test_a_running_server_survives_the_loss_of_the_hsms_key(self):
+        self.start_protected()
+        master_key.wait_until_files_are_read(self.cluster)
+        self.cluster.run("master-key", "rotate", "--generate")
+        Hsm(self.server).destroy(LABEL=RSA_LABEL)
+
+        join = ["hsm", "join", "--out", self.cluster.directory / "request"]
+        self.assert_fails(self.cluster.keymoot(*join, config=self.server.config), "Lost hardware")
+        self.assert_fails(self.cluster.keymoot("master-key", "rotate", "--generate"), "Lost hard")
+
+        master_key.rotate(self.cluster)
+        self.assert_succeeds(self.protect(), "encrypted under the HSM")
+        self.cluster.restart()
+        self.assert_keys_work()
+
+    def test_a_token_on_its_last_attempt_is_used_once_that_is_reset(self):
+        self.start_protected()
+        self.server.stop()
+
+        with fake_hsm.setting(self.server, "flags", str(ck.CKF_USER_PIN_FINAL_TRY)):
+            self.assert_fails(self.protect(), "reset the counter")
+        self.assert_succeeds(self.protect())
+
+    def test_the_shares_are_the_way_back_from_a_dead_hsm(self):
+        self.start_protected()
+        self.assert_ok(self.user.destroy(self.ec))
+        master_key.wait_until_files_are_read(self.cluster)
+        self.cluster.run("master-key", "rotate", "--generate")
+
+        options = ["--out", self.cluster.directory / "keyless", "--quorum", "1", "--shares", "1"]
+        self.assertIn("with --master-key", self.cluster.keymoot("backup", *options).stderr)
+        saved = backup.take_backup(self.cluster, *self.key_options())
+
+        self.server.stop()
+        keyset.empty_token(self.server)
+        self.server.start()
+        self.assert_locked(self.server, "Lost hardware")
+        self.assert_fails(self.protect("--protection", "none"), "Lost hardware")
+
+        path = key_file(self.server)
+        self.assert_fails(backup.try_restore(self.cluster, saved, "--master-key", path), "rename")
+        path.rename(f"{path}.lost")
+        backup.restore(self.cluster, saved, "--master-key", path)
+        self.assertEqual(protection_of(path), "hsm")
+        user = self.cluster.connect(token=self.user.token).login()
+        self.assertEqual(user.encrypt(self.aes).use.data, self.ciphertext)
+
+    def test_a_damaged_file_is_refused(self):
+        self.start_protected()
+        self.server.stop()
+        path = key_file(self.server)
+        content = path.read_bytes()
+
+        for damaged in content[:28], content[:100], content[:-1], content + b"x":
+            path.write_bytes(damaged)
+            self.assert_fails(self.protect("--protection", "none"), "is damaged")
+            self.assertEqual(path.read_bytes(), damaged)
+
+    def test_an_interrupted_conversion_can_be_repeated(self):
+        self.check_conversion(interruptions(step=5))
+
+    @pytest.mark.minutes
+    def test_a_conversion_can_be_interrupted_at_every_write(self):
+        self.check_conversion(interruptions())
+
+    def check_conversion(self, runs):
+        self.start()
+        self.cluster.run("master-key", "rotate", "--generate")
+        master_key.install_next(self.servers)
+        self.server.stop()
+        plain = {path: path.read_bytes() for path in self.server.directory.glob("master.key*")}
+        self.assertEqual(len(plain), 4)
+
+        for run in runs:
+            with self.subTest(str(run)):
+                run([KEYMOOT, "master-key", "protect", "--config", self.server.config])
+                self.assertEqual("warning" in self.findings(), "none" in map(protection_of, plain))
+                self.assert_succeeds(self.protect())
+                self.assertEqual(set(map(protection_of, plain)), {"hsm"})
+
+                self.assert_succeeds(self.protect("--protection", "none"))
+                self.assertEqual({path: path.read_bytes() for path in plain}, plain)
+
+    @pytest.mark.root
+    def test_only_the_key_process_keeps_a_generated_key(self):
+        self.start_protected()
+        master_key.wait_until_files_are_read(self.cluster)
+        self.cluster.run("master-key", "rotate", "--generate")
+        self.assert_succeeds(self.protect("--protection", "none"))
+        keys = {bytes.fromhex(text) for text in (self.first_key, key_file(self.server).read_text())}
+
+        self.assertEqual(process.find_in_memory(self.server.pid_of("keys"), keys), keys)
+        for pid in self.server.process.pid, self.server.pid_of("hsm"):
+            self.assertEqual(process.find_in_memory(pid, keys), set())
+
+
+class Generated(ProtectionCase):
+    def generate(self, server, seed=None, check=None):
+        check = check or bytes.fromhex(master_key.status(self.cluster)["master_key"])
+        body = {"step": "PREPARE", "check": check, "seed": seed or os.urandom(32)}
+        return self.cluster.operator(server=server).call(master_key_change=body)
+
+    def rotate(self):
+        return self.cluster.keymoot("master-key", "rotate", "--generate")
+
+    def test_servers_with_and_without_protection_rotate_and_keep_the_earlier_keys(self):
+        self.start(3)
+        self.assert_succeeds(self.protect())
+        master_key.wait_until_files_are_read(self.cluster)
+        earlier = backup.take_backup(self.cluster)
+        checks = [master_key.check_value(self.first_key).hex()]
+
+        for _ in range(2):
+            self.assert_succeeds(self.rotate(), "take a backup with --master-key")
+            checks.append(master_key.status(self.cluster)["master_key"])
+        self.assertEqual(len(set(checks)), 3)
+
+        self.cluster.restart()
+        for server, protection in zip(self.servers, ("hsm", "none", "none")):
+            self.assert_keys_work(server)
+            files = list(server.directory.glob("master.key*"))
+            self.assertEqual({path.suffix[1:] for path in files}, {"key", *checks})
+            self.assertEqual(set(map(protection_of, files)), {protection})
+
+        copy = f"{key_file(self.server)}.{checks[0]}"
+        self.assert_succeeds(backup.verify(self.cluster, earlier, "--master-key", copy))
+
+    def test_a_rotation_that_ended_after_any_request_is_repeated_with_a_new_key(self):
+        self.start(3, hsm=False)
+
+        for n_requests in range(1, 5):
+            before, seed = key_file(self.server).read_text(), os.urandom(32)
+            for server in self.servers[:n_requests]:
+                self.assert_ok(self.generate(server, seed))
+
+            left = next_key_file(self.server).read_text()
+            if n_requests > len(self.servers):
+                check = master_key.check_value(left)
+                self.servers[-1].kill()
+                body = {"step": "SWITCH", "check": check}
+                self.assert_ok(self.cluster.operator().call(master_key_change=body))
+                self.servers[-1].start()
+                master_key.wait_until_files_are_read(self.cluster)
+
+            # Whoever chose the seed may know the key, so the command must not use it.
+            self.assert_succeeds(self.rotate())
+            (after,) = {key_file(server).read_text() for server in self.servers}
+            self.assertNotIn(after, [before, left])
+            self.assertEqual(files_with(seed, self.cluster.directory), [])
+            self.assert_keys_work(self.servers[-1])
+
+    def test_a_switch_that_races_with_another_seed_leaves_the_key_in_the_files(self):
+        self.start(2, hsm=False)
+        a, b = self.servers
+        operator = self.cluster.operator(server=a)
+
+        for delay_ms in range(8):
+            current, seed = master_key.check_value(key_file(a).read_text()), os.urandom(32)
+            for server in a, b:
+                check = self.assert_ok(self.generate(server, seed)).master_key_status.check
+
+            rival = self.cluster.operator(server=b)
+            body = {"step": "PREPARE", "check": current, "seed": os.urandom(32)}
+            thread = threading.Timer(delay_ms / 1000, rival.call, [], {"master_key_change": body})
+            thread.start()
+            operator.call(master_key_change={"step": "SWITCH", "check": check})
+            thread.join()
+            master_key.wait_until_files_are_read(self.cluster)
+
+    def test_a_key_that_was_left_behind_is_not_taken_for_the_operators(self):
+        self.start(hsm=False)
+        self.assert_ok(self.generate(self.server))
+        self.assert_fails(self.cluster.keymoot("master-key", "rotate"), "left from an unfinished")
+
+    def test_refusals_change_no_file(self):
+        self.start(hsm=False)
+        self.assert_fails(self.protect(), "neither an HSM nor a TPM")
+        self.assert_fails(self.protect("--protection", "hsm"), "has no HSM")
+        self.assert_refused(self.generate(self.server, b"short"), "ARGUMENTS_BAD")
+        self.assert_refused(self.generate(self.server, check=bytes(16)), "ACTION_PROHIBITED")
+
+        installed = master_key.install_next(self.servers)
+        self.assert_refused(self.generate(self.server), "ACTION_PROHIBITED", "installed by hand")
+        texts = [path.read_text() for path in sorted(self.server.directory.glob("master.key*"))]
+        self.assertEqual(texts, [self.first_key, installed])
+
+        next_key_file(self.server).unlink()
+        for n in range(256):
+            shutil.copy(key_file(self.server), f"{key_file(self.server)}.{n:032x}")
+        self.assert_fails(self.rotate(), ".next to another directory")
+
+
+@pytest.mark.root
+@pytest.mark.program("swtpm", "tpm2-abrmd", "dbus-daemon", "systemd-creds")
+class WithTpm(BootstrapTest):
+    """Both servers run as root and share one TPM. tests/system/deploy covers keymootd.service."""
+
+    def start(self, server):
+        server.environment = dict(os.environ)
+        server.start()
+
+    def test_create_and_join_choose_the_tpm_and_nobody_handles_the_key(self):
+        directory = self.cluster.directory
+        path = self.a.directory / "server/master.key"
+        saved = ["--out", "all.kmb", "--quorum", "1", "--shares", "1", "--master-key", path]
+
+        with software_tpm(directory / "tpm"):
+            self.assertIn("encrypted under the TPM", self.create().stdout)
+            self.assertIn("encrypted under the TPM", self.join(self.b, self.invite(self.b)))
+            user = self.cluster.new_token()
+            key = user.generate_aes()
+            succeeded(self.administer("operator", "master-key", "rotate", "--generate"))
+            shares = backup.printed_shares(self.administer("operator", "backup", *saved).stdout)
+
+        self.assertEqual(set(map(protection_of, directory.glob("*/server/master.key*"))), {"tpm"})
+        self.cluster.stop()
+
+        with software_tpm(directory / "new-tpm"):
+            protect = self.keymoot("master-key", "protect", "--config", self.a.config)
+            self.assert_fails(protect, "is encrypted under the TPM")
+
+            path.unlink()
+            backup.wipe(self.a)
+            restore = ["restore", "--alone", "--from", "all.kmb", "--master-key", path]
+            restored = self.keymoot(*restore, "--config", self.a.config, stdin=shares)
+            self.assertIn("encrypted under the TPM", succeeded(restored).stdout)
+            self.start(self.a)
+            self.assert_ok(self.cluster.connect(token=user.token).login().encrypt(key))
