@@ -30,7 +30,7 @@ STEP = re.compile(
 FINGERPRINT = re.compile(r"(\d{5}-){7}\d{5}")
 
 # These show a state that takes a moment to arrive.
-READS_ONLY = re.compile(r"promtool query|keymoot hsm status")
+READS_ONLY = re.compile(r"promtool query|keymoot (hsm|cluster) status")
 
 # Each command has a shell of its own, which takes over the variables of the last one on its host.
 SHELL = """
@@ -44,11 +44,47 @@ systemctl stop keymootd && mount -t tmpfs -o size=300M tmpfs /mnt &&
     cp -a /var/lib/keymoot/. /mnt && mount --bind /mnt /var/lib/keymoot && systemctl start keymootd
 """
 
+PROTECT = "keymoot master-key protect --config /etc/keymoot/server.conf"
+SECRET = "keymoot secret {} password --token web --pin-file /etc/keymoot/web.pin"
+
+# Decrypts a copy of the master key's files in memory, and prints the keys.
+PRINT_MASTER_KEYS = """
+cp -a /etc/keymoot/server /run/copy &&
+    sed 's|/etc/keymoot/server/master|/run/copy/master|' /etc/keymoot/server.conf >/run/copy.conf &&
+    keymoot master-key protect --protection none --config /run/copy.conf >/dev/null &&
+    cat /run/copy/master.key* && rm -r /run/copy
+"""
+
+# The HSM's directory stands for the device. No server writes to /usr.
+COPY_DISK = "tar -C / -c --one-file-system --exclude=./{usr,var/cache,var/lib/keymoot-softhsm} ."
+
+TPM = "SYSTEMD_TPM2_DEVICE=tabrmd:bus_type=system"
+NO_TPM = "SYSTEMD_TPM2_DEVICE=/dev/missing"
+START_TPM = """
+systemd-run --quiet --unit tpm --property StateDirectory=tpm --property Type=forking \\
+    swtpm socket --daemon --tpm2 --tpmstate dir=/var/lib/tpm --flags not-need-init,startup-clear \\
+    --server type=unixio,path=/run/tpm --ctrl type=unixio,path=/run/tpm.ctrl
+"""
+
+# systemd relies on a resource manager, normally the kernel's, to close its sessions.
+ADD_RESOURCE_MANAGER = """
+cat >/etc/systemd/system/tpm2-abrmd.service <<END
+[Service]
+BusName=com.intel.tss2.Tabrmd
+ExecStart=tpm2-abrmd --allow-root --tcti=swtpm:path=/run/tpm
+END
+apt install -y --no-install-recommends tpm2-abrmd libtss2-tcti-tabrmd0 && systemctl start tpm2-abrmd
+"""
+
+
+def on_host(host, command):
+    prefix = ["bash", "-c", '. "$0" && host_run "$@"', SOURCE / "tests/system/deploy/hosts.sh"]
+    return [*prefix, host, "bash", "-c", SHELL + command]
+
 
 def run(host, command, stdin=""):
     process = subprocess.run(
-        ["bash", "-c", '. "$0" && host_run "$@"', SOURCE / "tests/system/deploy/hosts.sh", host]
-        + ["bash", "-c", SHELL + command],
+        on_host(host, command),
         input=stdin,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -131,8 +167,50 @@ class Deployment(unittest.TestCase):
             self.check(host, "find /var/lib/keymoot* /etc/keymoot/server ! -user keymoot", "")
             self.check(host, "systemctl is-system-running", "running\n")
 
+        self.check_that_a_disk_without_its_hsm_yields_nothing()
         self.check_that_repeated_commands_keep_the_hsm()
+        self.check_the_units_with_a_tpm()
         self.check_the_drill_that_fills_a_disk()
+
+    def wait_for_servers(self, n):
+        command = "keymoot cluster status --json --config /etc/keymoot/admin/operator.conf"
+        self.check("a", f"{command} | grep -c '\"serving\": true'", f"{n}\n")
+
+    def check_that_a_disk_without_its_hsm_yields_nothing(self):
+        secret = os.urandom(16).hex()
+        self.assertEqual(run("web", SECRET.format("put"), secret).status, 0)
+        keys = set(run("a", PRINT_MASTER_KEYS).output.split())
+        self.assertEqual([len(key) for key in keys], [64, 64])  # the first and the generated one
+
+        for host in SERVERS:
+            disk = subprocess.run(on_host(host, COPY_DISK), capture_output=True).stdout
+            self.assertTrue(b"password" in disk and b"keymoot master key v1 hsm" in disk)
+            for text in secret, *keys:
+                self.assertFalse(text.encode() in disk or bytes.fromhex(text) in disk, host)
+
+        # The thief has the PIN and all programs, but no token.
+        self.check("b", "systemctl stop keymootd && mkdir hsm", "")
+        self.check("b", "mv /var/lib/keymoot-softhsm/* hsm && systemctl start keymootd", "")
+        self.assertIn("is encrypted under the HSM: the HSM", run("b", PRINT_MASTER_KEYS).output)
+        self.wait_for_servers(2)
+        self.check("b", "mv hsm/* /var/lib/keymoot-softhsm", "")
+        self.wait_for_servers(3)
+
+    def check_the_units_with_a_tpm(self):
+        rotation = find_step("keymoot master-key rotate")
+        self.check("a", "apt install -y --no-install-recommends swtpm", "...\n")
+        self.check("a", f"systemctl set-environment {TPM} && {START_TPM}", "")
+        self.check("a", ADD_RESOURCE_MANAGER, "...\n")
+
+        self.check("a", f"{TPM} {PROTECT} --protection tpm", "... under the TPM.\n...\n")
+        self.check("a", rotation["command"], rotation["output"])
+        self.check("a", "systemctl start keymoot-backup", "")
+
+        self.check("a", f"systemctl set-environment {NO_TPM} && systemctl restart keymootd", "")
+        self.wait_for_servers(2)
+        self.check("a", f"systemctl set-environment {TPM} && systemctl restart keymootd", "")
+        self.wait_for_servers(3)
+        self.check("a", "ls /run/keymoot", "")
 
     def check_that_repeated_commands_keep_the_hsm(self):
         for step in STEP.finditer(GUIDE):
