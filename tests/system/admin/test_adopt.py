@@ -3,11 +3,14 @@
 
 import hmac
 import json
+import os
 import subprocess
+from unittest import mock
 
 from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, wait_until, wire
 from fixture.backup import restore, take_backup, verify
 from fixture.client import P256_OID
+from fixture.environment import LEAKING_HSM
 from fixture.hsm_objects import Hsm, adopt, adopt_new_key, remove_orphans, try_adopt
 from fixture.keyset import retire, rotate
 
@@ -47,6 +50,7 @@ class Adopt(ClusterTest):
         self.assertNotEqual(process.returncode, 0, process.stdout)
         self.assertIn(reason, process.stderr)
 
+    @mock.patch.dict(os.environ, LEAKING_HSM)  # SoftHSMv2 leaks the name of an Edwards curve
     def check_every_type(self, mode):
         cluster, user, hsm = self.start(mode=mode)
         hsm.generate_pair("RSA_PKCS_KEY_PAIR_GEN", RSA, LABEL=b"rsa")

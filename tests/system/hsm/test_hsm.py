@@ -3,6 +3,8 @@
 
 import pytest
 
+from fixture.environment import LEAKING_HSM
+
 
 @pytest.mark.program("softhsm2-util")
 @pytest.mark.parametrize("rounds", [4, pytest.param(100, marks=pytest.mark.minutes)])
@@ -23,4 +25,4 @@ def test_shared_hsm(run_suite):
 
 @pytest.mark.program("swtpm", "tpm2-abrmd", "dbus-daemon")
 def test_tpm(run_suite):
-    run_suite("tests/system/hsm/tpm")
+    run_suite("tests/system/hsm/tpm", env=LEAKING_HSM)
