@@ -85,11 +85,8 @@ static enum km_err files_open(char *const sources[KM_KEY_FILES], struct files *r
 
     const char *directory = dirname(strcpy(text, ret->current));
     ret->lock_fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (ret->lock_fd < 0)
-        return km_fail(error, KM_ERR_IO, "cannot open %s: %s", directory, strerror(errno));
-    if (flock(ret->lock_fd, LOCK_EX | LOCK_NB) != 0)
-        return km_fail(error, KM_ERR_BUSY, "another process is changing %s; try again",
-                       ret->current);
+    if (ret->lock_fd < 0 || flock(ret->lock_fd, LOCK_EX) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot lock %s: %s", directory, strerror(errno));
 
     snprintf(text, sizeof(text), "%s." CHECK_PATTERN, ret->current);
     glob(text, 0, NULL, &ret->copies);

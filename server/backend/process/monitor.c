@@ -136,18 +136,14 @@ static bool send_storage_key(struct km_ipc_channel *channel, const Kmh__MonitorC
 
 static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
 {
-    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
     Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
     struct km_error error = {0};
 
-    /* The lock on the directory does not wait, and a request can coincide with the job. */
-    pthread_mutex_lock(&lock);
     reply.status = KM_ERR_ARG;
     if (call->op == KMH__MONITOR_CALL__OP__GENERATE_KEY && call->data.len == KM_MASTER_SEED_LEN)
         reply.status = km_master_key_generate(conf->master_keys, call->data.data, &error);
     if (call->op == KMH__MONITOR_CALL__OP__PROMOTE_KEY && call->data.len == KM_MASTER_CHECK_LEN)
         reply.status = km_master_key_promote(conf->master_keys, call->data.data, &error);
-    pthread_mutex_unlock(&lock);
 
     km_wipe(call->data.data, call->data.len);
     reply.reason = error.reason;
