@@ -136,6 +136,7 @@ class WithHsm(ProtectionCase):
 
     def test_the_hsms_key_is_unextractable_and_not_offered_to_applications(self):
         self.start_protected()
+        master_key.wait_until_files_are_read(self.cluster)
         hsm = Hsm(self.server)
         self.assertEqual(hsm.read("NEVER_EXTRACTABLE", LABEL=RSA_LABEL), [b"\1"])
 
@@ -148,6 +149,7 @@ class WithHsm(ProtectionCase):
         a, b = self.servers
         tokens = b.directory / "hsm/tokens"
         self.cluster.stop()
+        (b.directory / "log").unlink()
         tokens.rename(b.directory / "unplugged")
         for server in a, b:
             server.start()
@@ -165,11 +167,9 @@ class WithHsm(ProtectionCase):
         self.start_protected()
         master_key.wait_until_files_are_read(self.cluster)
 
-        with fake_hsm.setting(self.server, "error", "C_Login 0") as logins:
-            os.kill(self.server.pid_of("keys"), signal.SIGKILL)
-            self.assert_keys_work()
-            master_key.wait_until_files_are_read(self.cluster)
-            self.assertEqual(logins(), 0)
+        Hsm(self.server).destroy(LABEL=RSA_LABEL)
+        os.kill(self.server.pid_of("keys"), signal.SIGKILL)
+        self.assert_keys_work()
 
     def test_a_rejected_pin_is_tried_once(self):
         self.start_protected()
