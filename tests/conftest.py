@@ -21,9 +21,7 @@ SANITIZER_OPTIONS = {
     "ASAN_OPTIONS": "exitcode=99",
     # GCC 12's TSan misreads the size of a loaded module's thread-local block if that block begins
     # 16 bytes into a page, so it must not intercept __tls_get_addr.
-    # A suppression matches the earlier access only while its stack is in the thread's history.
-    "TSAN_OPTIONS":
-        f"suppressions={SOURCE}/tests/tsan.supp intercept_tls_get_addr=0 history_size=5",
+    "TSAN_OPTIONS": f"suppressions={SOURCE}/tests/tsan.supp intercept_tls_get_addr=0",
     "UBSAN_OPTIONS": "print_stacktrace=1 exitcode=99",
 }
 

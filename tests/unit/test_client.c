@@ -752,6 +752,15 @@ static void client_conf_is_parsed_and_errors_name_the_file(void **state)
     }
 }
 
+/* A suppression (tests/tsan.supp) matches the earlier access only while its stack is in that
+ * thread's history. Other tests keep the default, because they measure their memory. */
+__attribute__((visibility("default"))) const char *__tsan_default_options(void);
+
+const char *__tsan_default_options(void)
+{
+    return "history_size=5";
+}
+
 int main(void)
 {
     signal(SIGPIPE, SIG_DFL); /* as in an application, a SIGPIPE would be fatal */
