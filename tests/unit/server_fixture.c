@@ -136,6 +136,17 @@ static void *run(void *arg)
     return NULL;
 }
 
+void fixture_set_backend_ops(const struct km_backend_ops *ops)
+{
+    const uint8_t *from = (const uint8_t *)ops;
+    uint8_t *to = (uint8_t *)&counting;
+
+    /* Writing an unchanged pointer would race with the job that reads it. */
+    for (size_t i = 0; i < sizeof(counting); i++)
+        if (to[i] != from[i])
+            to[i] = from[i];
+}
+
 int fixture_setup(void **state)
 {
     struct km_secret master = KM_SECRET_EMPTY;

@@ -28,6 +28,10 @@ extern char fixture_dir[64];
 extern atomic_int fixture_n_evicted;         /* calls of the back end's evict function */
 extern atomic_bool fixture_is_out_of_memory; /* makes the back end's imports fail */
 
+/* Replaces the back end's functions between two requests. The jobs keep calling `probe` and
+ * `evict`, so those must stay the same. */
+void fixture_set_backend_ops(const struct km_backend_ops *ops);
+
 /* A peer link that discards all messages. */
 extern struct km_link fixture_link;
 

@@ -343,19 +343,19 @@ static uint64_t token_version(void)
 
 static void expect_all_denied(void)
 {
-    static struct km_backend_ops keyless; /* any key operation would call a null pointer */
-    const struct km_backend_ops *real = fixture_service->backend->ops;
+    const struct km_backend_ops real = *fixture_service->backend->ops;
     size_t denials = count_records("deny-all");
     size_t proposals = count_records("proposed");
     uint64_t version = token_version();
 
-    keyless = (struct km_backend_ops){.mac = real->mac, .probe = real->probe, .evict = real->evict};
-    fixture_service->backend->ops = &keyless;
+    /* Any key operation would call a null pointer. */
+    fixture_set_backend_ops(
+        &(struct km_backend_ops){.mac = real.mac, .probe = real.probe, .evict = real.evict});
 
     for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++)
         if (kmw__request__descriptor.fields[i].flags & PROTOBUF_C_FIELD_FLAG_ONEOF)
             denials += expect_denial(&kmw__request__descriptor.fields[i]);
-    fixture_service->backend->ops = real;
+    fixture_set_backend_ops(&real);
 
     WAIT_UNTIL(count_records("deny-all") == denials);
     assert_int_equal(count_records("proposed"), proposals);

@@ -276,20 +276,19 @@ static enum km_backend_result failing_mac(struct km_backend *backend, const char
 
 static void a_verified_ticket_needs_no_mac(void **state)
 {
-    static struct km_backend_ops failing;
-    const struct km_backend_ops *real = fixture_service->backend->ops;
+    const struct km_backend_ops real = *fixture_service->backend->ops;
+    struct km_backend_ops failing = real;
 
     (void)state;
     uint64_t version = km_store_cluster_version(fixture_store);
-    failing = *real;
     failing.mac = failing_mac;
     make_token(&app, "cached");
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
     EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
 
-    fixture_service->backend->ops = &failing;
+    fixture_set_backend_ops(&failing);
     Kmw__Reply *reply = send_request(&app, req_find(t_new()), false);
-    fixture_service->backend->ops = real;
+    fixture_set_backend_ops(&real);
 
     if (version == km_store_cluster_version(fixture_store)) /* a change empties the cache */
         assert_true(reply->verdict == KMW__REPLY__VERDICT__ANSWER && reply->rv == CKR_OK);
