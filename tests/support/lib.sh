@@ -192,11 +192,11 @@ count_descriptors() { find "/proc/$1/fd" -mindepth 1 | wc -l; }
 
 # monitor_pid DIR NAME: the parent of a server's key process and HSM process.
 monitor_pid() { pgrep -P "$(cluster_pid "$1" "$2")"; }
+key_process_pid() { pgrep -x keymoot-keys -P "$(monitor_pid "$1" "$2")"; }
 
 # read_proc DIR NAME FILE: prints /proc/PID/FILE of a server's network process and key process.
 read_proc() {
-    cat "/proc/$(cluster_pid "$1" "$2")/$3" \
-        "/proc/$(pgrep -x keymoot-keys -P "$(monitor_pid "$1" "$2")")/$3"
+    cat "/proc/$(cluster_pid "$1" "$2")/$3" "/proc/$(key_process_pid "$1" "$2")/$3"
 }
 
 # conf_with_timeout MS: prints the path of a client.conf for calls that are expected to time out.
