@@ -105,16 +105,22 @@ class Timers(ClusterTest):
         disks = with_slow_disks(cluster)
         set_timers(cluster, "--election-timeout", "400ms", "--lease", "400ms")
 
-        # A candidate waits for up to twice the timeout, so storing a vote must take longer.
-        for server in cluster.servers:
+        # A restarted server uses its initial timeout until it has applied the log, so only one that
+        # keeps running is certain to fall back.
+        first, *others = cluster.servers
+        wait_until(lambda: "election timeout 400 ms" in first.log(), "the short timers are in use")
+        for server in others:
             server.kill()
-            disks[server.name].set_sync_delay(850)
-        for server in cluster.servers:
+        wait_until(lambda: "no stable leader" in first.log(), "the server uses its initial timeout")
+
+        # A candidate waits for up to twice the timeout, so storing a vote must take longer.
+        for disk in disks.values():
+            disk.set_sync_delay(850)
+        for server in others:
             server.start()
 
         set_timers(cluster, "--election-timeout", "3s", "--lease", "10s", "--timeout", "100")
         self.assertEqual(settings(cluster)["election_ms"], 3000)
-        self.assertIn("no stable leader", "".join(s.log() for s in cluster.servers))
 
     def test_a_long_lease_delays_nothing_while_all_servers_answer(self):
         cluster = self.start_cluster(3)
