@@ -252,8 +252,12 @@ class Adopt(ClusterTest):
         Hsm(b).create_secret(value(3), ID=b"2", LABEL=b"aes")
         wait_until(lambda: at_b.call_once(use=use).lacks_key, "server b reports the key missing")
 
+        # After another process has written to its token, SoftHSMv2 can fail a health check.
+        # Server b then gives no answer either, until it has restarted the library.
         c.stop()
-        self.assertEqual(adopt(cluster, "--label", "ec")[0]["no_answer"], "c")
+        wait_until(
+            lambda: adopt(cluster, "--label", "ec")[0]["no_answer"] == "c", "only c gives no answer"
+        )
 
     def check_rotation_and_restore(self, size, mode="wrap"):
         cluster, user, _ = self.start(size, mode)
