@@ -3,8 +3,6 @@
 
 import pytest
 
-from fixture.environment import LEAKING_HSM
-
 
 @pytest.mark.program("softhsm2-util")
 @pytest.mark.parametrize("rounds", [4, pytest.param(100, marks=pytest.mark.minutes)])
@@ -25,4 +23,6 @@ def test_shared_hsm(run_suite):
 
 @pytest.mark.program("swtpm", "tpm2-abrmd", "dbus-daemon")
 def test_tpm(run_suite):
-    run_suite("tests/system/hsm/tpm", env=LEAKING_HSM)
+    # While the TPM is down, its libraries leak from a module that they unload, which no suppression
+    # can name.
+    run_suite("tests/system/hsm/tpm", env={"LSAN_OPTIONS": "detect_leaks=0"})
