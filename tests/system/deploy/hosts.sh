@@ -147,13 +147,14 @@ host_boot() {
         ip -n "$name" link set lo up
     ' sh "$name" "$address" || return
 
-    # By default, systemd-nspawn forbids Landlock, which the sandbox of an HSM's library needs.
+    # By default, systemd-nspawn forbids Landlock, which the sandbox of an HSM's library needs, and
+    # bpf, without which systemd does not enforce a unit's restrictions on devices.
     hosts_exec_in_cgroup "$name" nsenter --target "$(cat "$HOSTS_DIR/pid")" --all sh -ec '
         echo $$ >"/run/hosts/$1/pid"
         exec systemd-nspawn --boot --directory "/run/hosts/$1/root" --machine "$1" \
             --network-namespace-path "/run/netns/$1" --register no --keep-unit --link-journal no \
             --resolv-conf off --timezone off --console read-only \
-            --capability CAP_IPC_LOCK,CAP_NET_ADMIN \
+            --capability CAP_IPC_LOCK,CAP_NET_ADMIN --system-call-filter bpf \
             --system-call-filter "landlock_create_ruleset landlock_add_rule landlock_restrict_self"
     ' sh "$name" </dev/null >"$HOSTS_DIR/$name.console" 2>&1 &
     disown
