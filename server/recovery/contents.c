@@ -141,7 +141,7 @@ enum km_err km_contents_decode_master_key(const Kmw__BackupHeader *header, const
     return km_fail(
         error, KM_ERR_DENIED,
         "%s is not the master key that this backup needs (check value %s); keep the file, and "
-        "name another one with --master-key",
+        "name another one with --master-key and, to restore, in server.conf",
         path, check);
 }
 
