@@ -76,6 +76,16 @@ END
 apt install -y --no-install-recommends tpm2-abrmd libtss2-tcti-tabrmd0 && systemctl start tpm2-abrmd
 """
 
+# The software TPM is no device, so the tunnel driver stands in for one. The last command shows that
+# this host enforces restrictions on devices.
+OPEN_TPM_DEVICE = """
+mknod -m 600 /dev/tpmrm0 c 10 200 && mkdir /run/systemd/system/keymootd.service.d &&
+    printf '[Service]\\nExecStartPre=+sh -c ": <>/dev/tpmrm0"\\n' \\
+        >/run/systemd/system/keymootd.service.d/device.conf &&
+    systemctl daemon-reload && systemctl restart keymootd &&
+    ! systemd-run --quiet --wait --collect --property DevicePolicy=closed sh -c ': <>/dev/tpmrm0'
+"""
+
 
 def on_host(host, command):
     prefix = ["bash", "-c", '. "$0" && host_run "$@"', SOURCE / "tests/system/deploy/hosts.sh"]
@@ -182,11 +192,16 @@ class Deployment(unittest.TestCase):
         keys = set(run("a", PRINT_MASTER_KEYS).output.split())
         self.assertEqual([len(key) for key in keys], [64, 64])  # the first and the generated one
 
+        # Two of these open a backup, which includes the master key.
+        custodians = run("mon", "sed -sn 3p custodians/*.key").output.split()
+        self.assertEqual([len(line) for line in custodians], [64] * 3)
+
         for host in SERVERS:
             disk = subprocess.run(on_host(host, COPY_DISK), capture_output=True).stdout
             self.assertTrue(b"password" in disk and b"keymoot master key v1 hsm" in disk)
             for text in secret, *keys:
                 self.assertFalse(text.encode() in disk or bytes.fromhex(text) in disk, host)
+            self.assertFalse(any(line.encode() in disk for line in custodians), host)
 
         # The thief has the PIN and all programs, but no token.
         self.check("b", "systemctl stop keymootd && mkdir hsm", "")
@@ -211,6 +226,9 @@ class Deployment(unittest.TestCase):
         self.check("a", f"systemctl set-environment {TPM} && systemctl restart keymootd", "")
         self.wait_for_servers(3)
         self.check("a", "ls /run/keymoot", "")
+
+        self.check("a", OPEN_TPM_DEVICE, "")
+        self.wait_for_servers(3)
 
     def check_that_repeated_commands_keep_the_hsm(self):
         for step in STEP.finditer(GUIDE):
