@@ -206,26 +206,25 @@ static bool run_steps(const struct check *check, struct km_error *error)
            km_hsm_check_keys(&conf, check->so_pin, error);
 }
 
-/* A server also works with a plain master key, so this step is not required. */
-static void check_storage_key(const struct check *check)
+static bool protects_storage_key(const struct km_hsm_conf *conf, struct km_error *error)
 {
     struct km_secret values[3] = {0}; /* plain, encrypted and decrypted */
-    struct km_error error = {.reason = KM_NO_LOCKED_MEMORY};
 
+    km_error_set(error, KM_NO_LOCKED_MEMORY);
     enum km_err err = km_secret_new(&values[0], KM_STORAGE_KEY_LEN);
     for (size_t i = 1; i < 3 && !err; i++) {
         err = km_secret_new(&values[i], KM_STORAGE_ENCRYPTED_MAX);
         if (!err)
-            err = km_hsm_crypt_storage_key(&check->conf, i == 2 /* decrypts */, &values[i - 1],
-                                           &values[i], &error);
+            err = km_hsm_crypt_storage_key(conf, i == 2 /* decrypts */, &values[i - 1], &values[i],
+                                           error);
     }
 
     if (!err && !km_secret_equal(&values[0], &values[2]))
-        err = km_fail(&error, KM_ERR_CRYPTO, "CKM_RSA_PKCS_OAEP gave a wrong result");
-    km_hsm_check_print(err ? "no" : "ok", "master-key protect", err ? error.reason : "RSA-OAEP");
+        err = km_fail(error, KM_ERR_CRYPTO, "CKM_RSA_PKCS_OAEP gave a wrong result");
 
     for (size_t i = 0; i < 3; i++)
         km_secret_free(&values[i]);
+    return !err;
 }
 
 /* Returns false if `quirks` already has the setting. */
@@ -236,6 +235,33 @@ static bool apply(const struct alternative *setting, struct km_hsm_quirks *quirk
     memcpy(before, quirks, sizeof(before));
     return km_hsm_quirk_set(quirks, setting->name, setting->value, NULL) == KM_OK &&
            memcmp(before, (const uint8_t *)quirks, sizeof(before)) != 0;
+}
+
+/* A server also works with a plain master key, so this step is not required. In native mode, no
+ * other step depends on the OAEP hash, so this one tries the alternatives. */
+static void check_storage_key(struct check *check)
+{
+    struct km_error error = {0};
+    bool works = protects_storage_key(&check->conf, &error);
+
+    for (size_t i = 0; i < N_ALTERNATIVES && !works; i++) {
+        struct km_hsm_conf conf = check->conf;
+
+        if (conf.quirks.mode == KM_HSM_NATIVE && !strcmp(alternatives[i].name, "oaep_hash") &&
+            apply(&alternatives[i], &conf.quirks))
+            works = check->is_applied[i] = protects_storage_key(&conf, &(struct km_error){0});
+    }
+
+    km_hsm_check_print(works ? "ok" : "no", "master-key protect",
+                       works ? "RSA-OAEP" : error.reason);
+}
+
+static bool has_changed_settings(const struct check *check)
+{
+    for (size_t i = 0; i < N_ALTERNATIVES; i++)
+        if (check->is_applied[i])
+            return true;
+    return false;
 }
 
 /* Applies the next setting that may help against `reason`. False if none is left. */
@@ -289,7 +315,6 @@ static void name_clusters(struct check *check)
 bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct km_error *error)
 {
     struct check check = {.given = hsm, .conf = hsm->conf, .so_pin = so_pin};
-    unsigned n_runs = 0;
     bool works;
 
     name_clusters(&check);
@@ -298,7 +323,6 @@ bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct 
 
     catch_signals();
     do {
-        n_runs++;
         works = run_steps(&check, error);
         if (works && !is_interrupted)
             check_storage_key(&check);
@@ -323,5 +347,5 @@ bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct 
              "hsm init, repeat the check with --so-pin, or set trusted = no.");
 
     km_error_set(error, "the given settings do not work; use those above");
-    return n_runs == 1;
+    return !has_changed_settings(&check);
 }

@@ -101,6 +101,10 @@ class Settings(CheckTest):
         self.first.config.write_text(section)
         self.assert_recommends("wrap_mechanism = 0x210a", "oaep_hash = sha1")
 
+    def test_a_hash_that_only_the_master_key_needs(self):
+        self.prepare(imitated("generic", "mode = native", profile="softhsm"))
+        self.assert_recommends("mode = native", "oaep_hash = sha1")
+
     def test_an_hsm_that_appends_the_iv(self):
         self.prepare(imitated("luna", "gcm_iv = caller", profile="luna-fips"))
         self.assert_recommends("gcm_iv = appended")

@@ -99,10 +99,10 @@ enum km_err km_ceremony_prove_sets(struct km_library *library,
         if (!set->is_retired && km_keyset_is_complete(set, expected->mode) &&
             !km_keyset_list_has(&sets.list, set))
             return km_fail(error, KM_ERR_CORRUPT,
-                           "key set %u does not work in the token %s after this command; run no "
+                           "key set %u does not work in the token after this command; run no "
                            "ceremony on other HSMs of this kind, and restore the set from one of "
                            "them or from the vendor's backup",
-                           set->number, library->conf->token);
+                           set->number);
     }
 
     return KM_OK;

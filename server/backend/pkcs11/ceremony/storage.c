@@ -112,6 +112,7 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
     CK_RSA_PKCS_OAEP_PARAMS param;
     CK_MECHANISM mechanism = km_keyset_oaep(&param, input->data[0] ? CKM_SHA_1 : CKM_SHA256);
     char rv_text[KM_FAULT_TEXT_SIZE];
+    CK_RV init_rv = CKR_OK;
     CK_RV rv = CKR_OK;
 
     for (size_t i = 0; i < job->keys.n; i++) {
@@ -122,7 +123,7 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
         if (rv != CKR_OK)
             return km_ceremony_rv(rv, "opening a session", error);
 
-        rv = f->C_DecryptInit(session, &mechanism, job->keys.list[i]);
+        rv = init_rv = f->C_DecryptInit(session, &mechanism, job->keys.list[i]);
         if (rv == CKR_OK)
             rv = f->C_Decrypt(session, input->data + 1, input->len - 1, output->data, &len);
         km_operation_session_release(&job->library, session, rv);
@@ -132,15 +133,16 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
         }
     }
 
-    /* Only a wrong key must be reported as such, because the remedy for that is drastic. */
+    /* Only a wrong key must be reported as such, because the remedy for that is drastic.
+     * C_DecryptInit does not see the ciphertext, so its failure never means a wrong key. */
     enum km_fault fault = km_fault_of(rv);
-    if (rv != CKR_OK && fault != KM_FAULT_INPUT && fault != KM_FAULT_AMBIGUOUS)
+    if (init_rv != CKR_OK ||
+        (rv != CKR_OK && fault != KM_FAULT_INPUT && fault != KM_FAULT_AMBIGUOUS))
         return km_ceremony_rv(rv, "decrypting the storage key", error);
 
     return km_fail(error, KM_ERR_NOT_FOUND,
-                   "no key in the token %s decrypts it (%s); connect the HSM that encrypted it, or "
+                   "no key in the token decrypts it (%s); connect the HSM that encrypted it, or "
                    "see \"Lost hardware\" in docs/master-key.md",
-                   job->library.conf->token,
                    job->keys.n > 0 ? km_fault_text(rv, rv_text) : "there is no such key");
 }
 
