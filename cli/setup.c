@@ -79,7 +79,18 @@ static void append_members(BIO *text, const Kmw__Server *self, Kmw__Server *cons
 static bool has_hsm(const struct setup_options *options)
 {
     return options->hsm_preset || options->hsm_library || options->hsm_token ||
-           options->hsm_pin_file || options->hsm_env.n > 0;
+           options->hsm_pin_file || options->hsm_env.n > 0 || options->hsm_set.n > 0;
+}
+
+/* Each item has the form NAME=VALUE. */
+static void append_assignments(BIO *text, const char *prefix, const struct km_option_list *list)
+{
+    for (size_t i = 0; i < list->n; i++) {
+        const char *item = list->items[i];
+        int name_len = (int)strcspn(item, "=");
+
+        append(text, "%s%.*s = %s\n", prefix, name_len, item, item + name_len + 1);
+    }
 }
 
 static void append_hsm(BIO *text, const struct setup *setup)
@@ -91,13 +102,8 @@ static void append_hsm(BIO *text, const struct setup *setup)
     append_setting(text, "library", options->hsm_library);
     append_setting(text, "token", options->hsm_token);
     append(text, "pin = file:%s\n", setup_path(setup, "server/hsm.pin").text);
-
-    for (size_t i = 0; i < options->hsm_env.n; i++) {
-        const char *item = options->hsm_env.items[i];
-        int name_len = (int)strcspn(item, "=");
-
-        append(text, "env.%.*s = %s\n", name_len, item, item + name_len + 1);
-    }
+    append_assignments(text, "", &options->hsm_set);
+    append_assignments(text, "env.", &options->hsm_env);
 }
 
 /* Returns the text of server.conf. Free it with BIO_free. */
@@ -141,6 +147,20 @@ static bool is_plain(const char *value)
                           value);
 }
 
+static bool are_assignments(const char *option, const struct km_option_list *list)
+{
+    for (size_t i = 0; i < list->n; i++) {
+        const char *item = list->items[i];
+
+        if (!strchr(item, '='))
+            return KM_LOG_FAILURE(false, "invalid %s '%s': expected NAME=VALUE", option, item);
+        if (!is_plain(item))
+            return false;
+    }
+
+    return true;
+}
+
 static bool are_options_valid(const struct setup *setup)
 {
     const struct setup_options *options = &setup->options;
@@ -151,14 +171,9 @@ static bool are_options_valid(const struct setup *setup)
         return KM_LOG_FAILURE(false, "cannot read %s: %s; check --hsm-library",
                               options->hsm_library, strerror(errno));
 
-    for (size_t i = 0; i < options->hsm_env.n; i++) {
-        const char *item = options->hsm_env.items[i];
-
-        if (!strchr(item, '='))
-            return KM_LOG_FAILURE(false, "invalid --hsm-env '%s': expected NAME=VALUE", item);
-        if (!is_plain(item))
-            return false;
-    }
+    if (!are_assignments("--hsm-set", &options->hsm_set) ||
+        !are_assignments("--hsm-env", &options->hsm_env))
+        return false;
 
     return is_plain(setup->dir) && is_plain(setup->data_dir) && is_plain(options->metrics) &&
            is_plain(options->hsm_preset) && is_plain(options->hsm_library) &&
@@ -502,7 +517,8 @@ enum cli_exit setup_store_master_key(const struct setup *setup)
     } else {
         err = km_storage_key_new(setup->protection, &storage, &error);
         if (err)
-            km_error_set(&error, "%s (--protection none writes a plain file)", error.reason);
+            km_error_set(&error, "%s (%s--protection none writes a plain file)", error.reason,
+                         has_hsm(&setup->options) ? "--hsm-set changes [hsm]; " : "");
 
         setup_act_as_server(setup, true);
         if (!err)

@@ -63,6 +63,7 @@ struct setup_options {
     const char *hsm_library;
     const char *hsm_token;
     const char *hsm_pin_file;
+    struct km_option_list hsm_set;
     struct km_option_list hsm_env;
     const char *protection;
     unsigned timeout_s;
@@ -81,6 +82,8 @@ struct setup_options {
     {"hsm-token", KM_OPT_TEXT, &(target)->hsm_token, "LABEL", .help = "the HSM's token"}, \
     {"hsm-pin-file", KM_OPT_TEXT, &(target)->hsm_pin_file, "FILE", \
      .help = "file with the HSM's user PIN, which is copied"}, \
+    {"hsm-set", KM_OPT_LIST, &(target)->hsm_set, "NAME=VALUE", \
+     .help = "another setting of [hsm], such as mode=native; may be repeated"}, \
     {"hsm-env", KM_OPT_LIST, &(target)->hsm_env, "NAME=VALUE", \
      .help = "environment variable for the HSM's library; may be repeated"}, \
     CLI_PROTECTION_OPTION(&(target)->protection), \

@@ -459,6 +459,21 @@ class AsRoot(BootstrapTest):
             succeeded(self.keymoot(*command, "--config", self.a.config, stdin=shares))
             self.assert_starts(self.a)
 
+    def test_the_remedy_for_an_hsm_that_refuses_the_presets_hash_works(self):
+        options = ["generic" if word == "softhsm" else word for word in self.hsm_options(self.a)]
+
+        for extra, message in (
+            ([], "refuses C_DecryptInit .* set oaep_hash .*--hsm-set"),
+            (["--hsm-set", "sha1"], "expected NAME=VALUE"),
+            (["--hsm-set", "hash=sha1"], "oaep_hash"),
+        ):
+            process = self.keymoot(*self.create_arguments(), *options, *extra)
+            self.assertNotEqual(process.returncode, 0)
+            self.assertRegex(process.stderr, message)
+
+        output = self.create(*options, "--hsm-set", "oaep_hash=sha1").stdout
+        self.assertIn("encrypted under the HSM", output)
+
     def test_the_ceremony_leaves_the_hsms_files_to_the_servers_user(self):
         def hsm(server, *arguments):
             return succeeded(self.keymoot("hsm", *arguments, "--config", server.config)).stdout
