@@ -245,6 +245,23 @@ static const char *find_unmet_option(const struct setup *setup, const struct km_
     return NULL;
 }
 
+static enum cli_exit check_existing_protection(const struct setup *setup)
+{
+    struct setup_path key = setup_path(setup, "server/master.key");
+    struct km_storage_key storage;
+
+    if (!setup->options.protection ||
+        km_master_key_file_storage(key.text, &storage, NULL) != KM_OK ||
+        storage.protection == setup->protection)
+        return CLI_OK;
+
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s exists already and is %s; to change that, run `keymoot master-key "
+                          "protect --protection %s --config %s`",
+                          key.text, km_protection_text(storage.protection),
+                          setup->options.protection, setup_path(setup, "server.conf").text);
+}
+
 static enum cli_exit check_existing_conf(struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server.conf");
@@ -270,10 +287,13 @@ static enum cli_exit check_existing_conf(struct setup *setup)
                               "leave out the option, or edit the file and restart the server",
                               path.text, unmet);
     else
-        printf("%s exists already and is kept as it is.\n", path.text);
+        printf("%s exists already and is kept as it is.%s\n", path.text,
+               setup->options.hsm_set.n > 0 ? " --hsm-set has no effect on it." : "");
 
     if (code == CLI_OK)
         code = choose_protection(setup, "server.conf", conf.hsm.is_there);
+    if (code == CLI_OK)
+        code = check_existing_protection(setup);
 
     self->id = conf.id;
     snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", conf.listen_address);
@@ -447,6 +467,7 @@ void setup_close(struct setup *setup)
         close(setup->lock_fd);
     km_secret_free(&setup->hsm_pin);
     km_secret_free(&setup->master_key);
+    free(setup->options.hsm_set.items);
     free(setup->options.hsm_env.items);
 }
 

@@ -474,6 +474,16 @@ class AsRoot(BootstrapTest):
         output = self.create(*options, "--hsm-set", "oaep_hash=sha1").stdout
         self.assertIn("encrypted under the HSM", output)
 
+    def test_a_repeated_create_does_not_claim_another_protection(self):
+        arguments = [*self.create_arguments(), *self.hsm_options(self.a), "--protection"]
+        for _ in range(2):
+            succeeded(self.keymoot(*arguments, "none"))
+
+        process = self.keymoot(*arguments, "hsm")
+        self.assertNotEqual(process.returncode, 0)
+        succeeded(self.keymoot(*process.stderr.split("`")[1].split()[1:]))
+        succeeded(self.keymoot(*arguments, "hsm"))
+
     def test_the_ceremony_leaves_the_hsms_files_to_the_servers_user(self):
         def hsm(server, *arguments):
             return succeeded(self.keymoot("hsm", *arguments, "--config", server.config)).stdout
