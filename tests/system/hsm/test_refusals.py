@@ -20,6 +20,20 @@ def templates(server):
 
 
 class Ceremonies(VendorTest):
+    def test_an_hsm_that_drops_the_hash_of_the_master_keys_file(self):
+        def protect():
+            return self.cluster.keymoot("master-key", "protect", config=self.first.config)
+
+        self.prepare(imitated("securosys"))
+        self.assertEqual(protect().returncode, 0)
+
+        fake_hsm.path(self.first, "profile").write_text("softhsm")
+        keyset.configure(self.first, "oaep_hash = sha1")
+        self.assertRegex(protect().stderr, "C_DecryptInit .* SHA-256.* permit it in the HSM again")
+
+        fake_hsm.path(self.first, "profile").write_text("securosys")
+        self.assertEqual(protect().returncode, 0)
+
     def assert_fails(self, server, arguments, pattern):
         process = self.cluster.keymoot("hsm", *arguments, config=server.config)
         self.assertEqual(process.returncode, 1)

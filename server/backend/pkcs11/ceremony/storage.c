@@ -133,6 +133,14 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
         }
     }
 
+    if ((init_rv == CKR_ARGUMENTS_BAD || init_rv == CKR_MECHANISM_PARAM_INVALID) &&
+        param.hashAlg != job->library.conf->quirks.oaep_hash)
+        return km_fail(error, KM_ERR_UNSUPPORTED,
+                       "the HSM refuses C_DecryptInit for RSA-OAEP with %s, which this file needs "
+                       "regardless of oaep_hash; permit it in the HSM again, or see \"Lost "
+                       "hardware\" in docs/master-key.md",
+                       input->data[0] ? "SHA-1" : "SHA-256");
+
     /* Only a wrong key must be reported as such, because the remedy for that is drastic.
      * C_DecryptInit does not see the ciphertext, so its failure never means a wrong key. */
     enum km_fault fault = km_fault_of(rv);
