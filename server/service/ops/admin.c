@@ -753,7 +753,9 @@ static enum km_flow execute_set(struct km_call *call)
     Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    if (in->election_ms != 0)
+    /* A longer timeout is never refused: it is the remedy for round trips that are too long. */
+    if (in->election_ms != 0 &&
+        in->election_ms < km_store_settings(call->service->store).election_ms)
         KM_STEP(check_election_timeout(call, in->election_ms));
     if (in->leader_zone[0] != '\0')
         KM_STEP(check_leader_zone(call, in->leader_zone));

@@ -103,7 +103,10 @@ class Timers(ClusterTest):
     def test_timers_that_are_too_short_for_the_disks_can_be_corrected(self):
         cluster = self.start_cluster(3, initial_election_ms=3000)
         disks = with_slow_disks(cluster)
-        set_timers(cluster, "--election-timeout", "400ms", "--lease", "400ms")
+
+        # The first measurements include the servers' start, and can be too long for this timeout.
+        shorten = ("cluster", "set", "--election-timeout", "400ms", "--lease", "400ms")
+        wait_until(lambda: cluster.keymoot(*shorten).returncode == 0, "the round trips are short")
 
         # A restarted server uses its initial timeout until it has applied the log, so only one that
         # keeps running is certain to fall back.
@@ -120,7 +123,11 @@ class Timers(ClusterTest):
             server.start()
 
         set_timers(cluster, "--election-timeout", "3s", "--lease", "10s", "--timeout", "100")
-        self.assertEqual(settings(cluster)["election_ms"], 3000)
+        for disk in disks.values():
+            disk.set_sync_delay(0)
+        for server in cluster.servers:
+            cluster.wait_until_serving(server)
+        wait_until(lambda: settings(cluster)["election_ms"] == 3000, "the timers are corrected")
 
     def test_a_long_lease_delays_nothing_while_all_servers_answer(self):
         cluster = self.start_cluster(3)
