@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """`keymoot hsm check`."""
 
+import os
 import re
 import signal
 import subprocess
+from unittest import mock
 
 import pytest
 from test_vendors import VendorTest, imitated, nss, replace_settings
 
 from fixture import BUILD, ck, fake_hsm, keyset, wait_until
-from fixture.environment import SOURCE, TIMEOUT_S
+from fixture.environment import LEAKING_HSM, SOURCE, TIMEOUT_S
 from fixture.hsm_objects import Hsm, object_files
 
 
@@ -101,6 +103,7 @@ class Settings(CheckTest):
         self.first.config.write_text(section)
         self.assert_recommends("wrap_mechanism = 0x210a", "oaep_hash = sha1")
 
+    @mock.patch.dict(os.environ, LEAKING_HSM)  # SoftHSMv2 leaks the name of an Edwards curve
     def test_a_hash_that_only_the_master_key_needs(self):
         self.prepare(imitated("generic", "mode = native", profile="softhsm"))
         self.assert_recommends("mode = native", "oaep_hash = sha1")
