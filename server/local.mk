@@ -128,6 +128,7 @@ server_libkmserver_la_SOURCES = \
 	server/audit/audit_segment.h \
 	server/audit/audit_share.c \
 	server/audit/audit_space.c \
+	server/audit/audit_uptime.c \
 	server/audit/audit_verifier.c \
 	server/audit/audit_verifier.h \
 	server/auth/enrollment.c \

@@ -251,6 +251,7 @@ static void free_audit(struct km_audit *audit)
     free(audit->queue.data);
     free(audit->batch.data);
     free(audit->lines);
+    free(audit->uptime.hours);
     free(audit);
 }
 
@@ -318,6 +319,7 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
     }
 
     audit->server_id = server_id;
+    km_audit_uptime_load(&audit->uptime, dir);
     audit->class = class;
     audit->free_bytes = UINT64_MAX;
     audit->stop_bytes = UINT64_MAX;

@@ -168,7 +168,7 @@ bool km_audit_compare(struct km_audit *audit, const struct km_audit_chain *commi
 void km_audit_watch_disk(struct km_audit *audit, uint64_t raft_bytes);
 
 /* Does one short round of maintenance: compresses, drops what exceeds `limits`, and looks for
- * damage. `utc_ms` is a time that can be trusted to expire records, or 0. Requires a successful
+ * damage. `utc_ms` is the cluster's time, or 0, which expires no record. Requires a successful
  * km_audit_compare. */
 void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *limits,
                        uint64_t utc_ms);

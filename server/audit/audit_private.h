@@ -61,6 +61,14 @@ struct km_audit_copy {
     struct km_audit_chain head;
 };
 
+/* How long the server has run. */
+struct km_audit_uptime {
+    char path[PATH_MAX];
+    uint64_t *hours; /* the UTC at the end of each, in milliseconds and little endian */
+    size_t n;
+    int64_t next_ms; /* when the current hour ends; km_boot_ms */
+};
+
 struct km_audit {
     uint64_t server_id;
     enum km_audit_class class;
@@ -110,6 +118,7 @@ struct km_audit {
     uint64_t committed; /* the sequence number of the committed head */
     uint64_t dropped;   /* the last record that this process has dropped */
     struct km_audit_verifier verifier;
+    struct km_audit_uptime uptime;
     int64_t next_file_check_ms;
     int64_t next_warning_ms[2]; /* that space is short, and that it has run out */
     int64_t next_share_warning_ms;
@@ -177,5 +186,18 @@ void km_audit_copies_close(struct km_audit *audit);
  * must be opened again afterwards. Errors: KM_ERR_IO. */
 enum km_err km_audit_make_copy(struct km_audit *audit, uint64_t server,
                                struct km_error *error) KM_CHECKED;
+
+/* --- audit_uptime.c --- */
+
+/* Fills the zeroed `uptime` from the file in `dir`, if it is readable. The caller frees `hours`. */
+void km_audit_uptime_load(struct km_audit_uptime *uptime, const char *dir);
+
+/* Records `utc_ms` durably if another hour has passed, unless it is 0. Logs a failure. */
+void km_audit_uptime_advance(struct km_audit_uptime *uptime, uint64_t utc_ms);
+
+/* Returns the UTC before which a record is `age_ms` old, both at `utc_ms` and by the time that the
+ * server has run since. Returns 0 if no record is that old. */
+uint64_t km_audit_uptime_cutoff_ms(const struct km_audit_uptime *uptime, uint64_t utc_ms,
+                                   uint64_t age_ms);
 
 #endif

@@ -116,8 +116,9 @@ bool km_audit_has_space(const struct km_audit *audit, enum km_audit_priority pri
 
 /* The limits of one log. */
 struct allowance {
-    uint64_t retention_ms;
-    uint64_t utc_ms; /* 0: unknown */
+    uint64_t utc_ms;     /* 0: unknown */
+    uint64_t expired_ms; /* earlier records are past their retention */
+    uint64_t fresh_ms;   /* earlier records are older than KM_AUDIT_FRESH_MS */
     uint64_t quota_bytes;
     uint64_t disk_bytes;
     bool may_drop_early;
@@ -140,22 +141,37 @@ static void apply_allowance(struct km_audit_log *log, const struct allowance *al
     log->limit_bytes = bytes;
 }
 
-/* Returns why `segment` must go while the log has `bytes`, or NULL. After the quota was lowered,
- * fresh records only make room for new ones. A segment expires only if `next` (NULL: none) is not
- * fresh either, so that the remaining records show a verifier that the drop was due. */
-static const char *cause_to_drop(const struct km_audit_log *log, const struct km_segment *segment,
-                                 const struct km_segment *next, uint64_t bytes,
+/* Returns when segment `i` was last written, or 0 if there is none. A date in the future comes from
+ * a wrong clock and would hold up all later segments, so the next plausible date replaces it. */
+static uint64_t written_ms(struct km_audit_log *log, size_t i, uint64_t utc_ms)
+{
+    struct km_segment segment;
+    uint64_t time_ms = 0;
+
+    while (km_audit_log_segment(log, i++, &segment)) {
+        time_ms = segment.modified_ms;
+        if (time_ms <= utc_ms || utc_ms == 0)
+            break;
+    }
+
+    return time_ms;
+}
+
+/* Returns why segment `i` must go while the log has `bytes`, or NULL. After the quota was lowered,
+ * fresh records only make room for new ones. A segment expires only if the next is not fresh
+ * either, so that the remaining records show a verifier that the drop was due. */
+static const char *cause_to_drop(struct km_audit_log *log, size_t i, uint64_t bytes,
                                  const struct allowance *allowance)
 {
-    uint64_t age_ms = allowance->utc_ms - MIN(segment->modified_ms, allowance->utc_ms);
-    bool is_next_fresh = next && next->modified_ms + KM_AUDIT_FRESH_MS > allowance->utc_ms;
+    uint64_t time_ms = written_ms(log, i, allowance->utc_ms);
 
-    if (age_ms > allowance->retention_ms && !is_next_fresh)
+    if (time_ms < allowance->expired_ms &&
+        written_ms(log, i + 1, allowance->utc_ms) < allowance->fresh_ms)
         return "retention";
     if (!allowance->may_drop_early)
         return NULL;
     if (bytes > allowance->quota_bytes &&
-        (age_ms > KM_AUDIT_FRESH_MS || bytes > log->bytes_at_reduction))
+        (time_ms < allowance->fresh_ms || bytes > log->bytes_at_reduction))
         return "quota";
 
     return bytes > allowance->disk_bytes ? "disk" : NULL;
@@ -173,7 +189,7 @@ static size_t count_excess(struct km_audit_log *log, const struct allowance *all
 
     for (; km_audit_log_segment(log, n, &segment); n++) {
         bool has_next = km_audit_log_segment(log, n + 1, &next);
-        const char *cause = cause_to_drop(log, &segment, has_next ? &next : NULL, bytes, allowance);
+        const char *cause = cause_to_drop(log, n, bytes, allowance);
         bool may_go =
             has_next ? next.first <= keep_from : keep_from == UINT64_MAX && segment.is_compressed;
 
@@ -388,6 +404,7 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
 
     note_limits(audit, limits);
     km_audit_look_for_damage(audit);
+    km_audit_uptime_advance(&audit->uptime, utc_ms);
 
     bool is_compressed = compress(audit, audit->log);
 
@@ -395,8 +412,10 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
     uint64_t used = audit->log->bytes + copy_bytes(audit, &n_copies);
     uint64_t divisor = n_copies > 0 ? 2 : 1;
     struct allowance own = {
-        .retention_ms = MAX(limits->retention_ms, KM_AUDIT_FRESH_MS),
         .utc_ms = utc_ms,
+        .expired_ms = km_audit_uptime_cutoff_ms(&audit->uptime, utc_ms,
+                                                MAX(limits->retention_ms, KM_AUDIT_FRESH_MS)),
+        .fresh_ms = km_audit_uptime_cutoff_ms(&audit->uptime, utc_ms, KM_AUDIT_FRESH_MS),
         .quota_bytes = limits->quota_bytes / divisor,
         .disk_bytes = disk_allowance(audit, used) / divisor,
         .may_drop_early = !limits->stops_when_full,

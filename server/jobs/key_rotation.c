@@ -69,7 +69,7 @@ static uint32_t newest_if_due(const struct round *round, const struct km_object 
 {
     struct km_store *store = round->job->env->store;
     const struct km_key_class *class = km_class_of(round->document, round->token, metadata);
-    uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms);
+    uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms, round->horizon_ms);
 
     if (due_ms == 0 || due_ms > round->horizon_ms)
         return 0;
@@ -79,8 +79,10 @@ static uint32_t newest_if_due(const struct round *round, const struct km_object 
         return 1;
 
     const Kml__SeriesVersion *last = km_series_last(series);
-    bool is_due = last && km_rotation_due_ms(class, last->created_ms) <= round->horizon_ms &&
-                  !is_pending(store, object->id, last);
+    bool is_due =
+        last &&
+        km_rotation_due_ms(class, last->created_ms, round->horizon_ms) <= round->horizon_ms &&
+        !is_pending(store, object->id, last);
     uint32_t newest = is_due ? series->newest : 0;
 
     kml__series__free_unpacked(series, NULL);
@@ -151,14 +153,14 @@ static bool is_overdue(const struct round *round, const struct km_object *object
 {
     const struct km_job_env *env = round->job->env;
     const struct km_key_class *class = km_class_of(round->document, round->token, metadata);
-    uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms);
     uint64_t now_ms = round->job->pass_ms;
+    uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms, now_ms);
 
     if (due_ms == 0 || due_ms > now_ms || km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
         return false;
 
     uint64_t base_ms = km_schedule_base_ms(env->store, object, metadata->created_ms);
-    return km_rotation_due_ms(class, base_ms) <= now_ms;
+    return km_rotation_due_ms(class, base_ms, now_ms) <= now_ms;
 }
 
 static void rotate_if_due(struct round *round, const struct km_object *object,

@@ -16,11 +16,21 @@ const char *km_transparent_refusal(const Kml__Metadata *key);
 /* Returns the reason why `key` cannot be rotated in versioned mode (static), or NULL if it can. */
 const char *km_versioned_refusal(const Kml__Metadata *key);
 
+#define KM_ROTATION_FUTURE_MS (24 * 3600 * 1000) /* more than any wrong time zone explains */
+
 /* Returns the cluster time at which a key in `class` (may be NULL) is due for rotation, if its
  * current version was created at `created_ms`. Returns 0 if the class has no schedule. */
-static inline uint64_t km_rotation_due_ms(const struct km_key_class *class, uint64_t created_ms)
+static inline uint64_t km_rotation_due_ms(const struct km_key_class *class, uint64_t created_ms,
+                                          uint64_t now_ms)
 {
-    return class && class->rotation.every_ms > 0 ? created_ms + class->rotation.every_ms : 0;
+    if (!class || class->rotation.every_ms == 0)
+        return 0;
+
+    /* A version from the future was made under a wrong clock. It is due once its date would
+     * postpone the rotation by more than a period. */
+    if (created_ms > now_ms + class->rotation.every_ms + KM_ROTATION_FUTURE_MS)
+        return now_ms;
+    return created_ms + class->rotation.every_ms;
 }
 
 #endif

@@ -143,11 +143,11 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
     if (!km_algorithm_complies(call->document, class, metadata, now_ms, &violation))
         KM_STEP(copy_text(call, violation.reason, &info->violations[info->n_violations++]));
 
-    if (km_rotation_due_ms(class, info->created_ms) == 0)
+    if (km_rotation_due_ms(class, info->created_ms, now_ms) == 0)
         return KM_FLOW_CONTINUE;
 
     info->next_rotation_ms = km_rotation_due_ms(
-        class, km_schedule_base_ms(call->service->store, object, info->created_ms));
+        class, km_schedule_base_ms(call->service->store, object, info->created_ms), now_ms);
     if (now_ms < info->next_rotation_ms)
         return KM_FLOW_CONTINUE;
 

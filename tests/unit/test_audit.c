@@ -13,6 +13,7 @@
 #include "common/util/log.h"
 #include "server/audit/audit_private.h"
 
+#include <endian.h>
 #include <fcntl.h>
 #include <inttypes.h>
 #include <signal.h>
@@ -116,6 +117,21 @@ static void maintain_in(unsigned days)
         assert_true(km_audit_compare(audit, &committed));
         km_audit_maintain(audit, &limits, km_utc_ms() + days * KM_DAY_MS);
     } while (audit->verifier.reader);
+}
+
+/* As maintain_in, after the server has run until then. */
+static void run_until(unsigned days)
+{
+    struct km_audit_uptime *uptime = &audit->uptime;
+
+    /* Only the last hour goes through the maintenance, which syncs the file each time. */
+    uptime->hours = reallocarray(uptime->hours, days * 24, sizeof(*uptime->hours));
+    assert_non_null(uptime->hours);
+    for (; uptime->n < days * 24; uptime->n++)
+        uptime->hours[uptime->n] = htole64(km_utc_ms() + uptime->n * KM_DAY_MS / 24);
+
+    uptime->next_ms = 0;
+    maintain_in(days);
 }
 
 /* Writes `n` segments of exactly 150 records, and compresses them. */
@@ -530,9 +546,28 @@ static void records_are_dropped_after_their_retention(void **state)
     put_segments(2);
     put(1);
 
-    maintain_in(29);
+    run_until(29);
     assert_intact(301);
-    maintain_in(31);
+    run_until(31);
+    assert_gap_is_recorded("retention");
+}
+
+static void a_wrong_clock_drops_nothing_and_holds_up_nothing(void **state)
+{
+    (void)state;
+    open_log();
+    put_segments(3);
+    put(1);
+    run_until(20);
+
+    open_log();
+    assert_int_equal(audit->uptime.n, 20 * 24 + 1);
+    audit->uptime.next_ms = 0;
+    maintain_in(800);
+    assert_intact(451);
+
+    audit->log->segments[0].modified_ms += 800 * KM_DAY_MS;
+    run_until(31);
     assert_gap_is_recorded("retention");
 }
 
@@ -555,14 +590,14 @@ static void lower_limits_are_recorded_and_erase_no_fresh_record(void **state)
     put_segments(4);
 
     limits = (struct km_audit_limits){.retention_ms = 1, .quota_bytes = 1 * KIB};
-    maintain_in(6);
+    run_until(6);
     open_log();
     maintain_in(6);
     assert_intact(601);
     assert_int_equal(read_dir(dir, "\"old_quota_bytes\":1048576").n_matches, 1);
 
     put(1);
-    maintain_in(8);
+    run_until(8);
     assert_gap_is_recorded("retention");
 }
 
@@ -888,6 +923,7 @@ int main(void)
         TEST(an_interrupted_compression_is_repeated),
         TEST(a_reader_starts_anywhere_and_follows_the_writer),
         TEST(records_are_dropped_after_their_retention),
+        TEST(a_wrong_clock_drops_nothing_and_holds_up_nothing),
         TEST(a_full_quota_drops_the_oldest_records),
         TEST(a_burst_of_records_does_not_postpone_the_quota),
         TEST(lower_limits_are_recorded_and_erase_no_fresh_record),

@@ -500,3 +500,20 @@ class Guide(GuideTest):
         }
 
         self.run_guide("docs/rotation.md")
+
+
+class WrongClock(RotationTest):
+    def test_a_version_from_the_future_does_not_postpone_the_schedule(self):
+        self.start(classes(k="mode: transparent, every: 30d"))
+        clock = Clock(self.cluster.servers[0])
+        clock.set_offset(300 * DAY)
+        self.cluster.restart()
+        self.reconnect()
+
+        # A key gets the time of the previous log entry.
+        self.user.generate_aes()
+        self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
+        self.assertEqual(self.current(b"k"), 1)
+
+        clock.set_offset(0)
+        wait_until(lambda: 2 in self.versions(b"k"), "the key is rotated")
