@@ -42,6 +42,7 @@ struct envelope_key {
     char label[ENVELOPE_LABEL_LEN + 1]; /* only for messages; may be truncated or out of date */
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint32_t version;
+    bool is_backed_up; /* false for a key that was read from a header */
 };
 
 /* Receives the next `len` bytes of a result. `data` is borrowed. */

@@ -41,8 +41,8 @@ static void explain_missing_key(const struct envelope_key *key, struct km_error 
         return;
 
     km_error_set(error,
-                 "version %u of key '%s' is not in token '%s'; it was destroyed, or the policy "
-                 "hides it; see `keymoot key list`",
+                 "version %u of key '%s' is not in token '%s'; it was destroyed or lost in a "
+                 "restore, or the policy hides it; see `keymoot key list`",
                  key->version, key->label, key->token);
 }
 
@@ -87,6 +87,7 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
     snprintf(found.label, sizeof(found.label), "%.*s", (int)current->label.len,
              current->label.len > 0 ? (const char *)current->label.data : "");
     found.version = current->key_version;
+    found.is_backed_up = current->is_backed_up;
     *ret = found;
 
     kmw__reply__free_unpacked(reply, NULL);

@@ -33,6 +33,7 @@ struct rewrap {
     const char *context;
     bool is_header_only;
     bool is_quiet;
+    bool is_forced;
 };
 
 /* The move of one file. */
@@ -97,12 +98,20 @@ static void warn_if_compromised(const char *name, const struct move *move)
 }
 
 /* Makes the new header. It will be the only copy of the data key, so the caller must be able to
- * unwrap it. */
+ * unwrap it, also after a restore. */
 static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
                                  struct km_error *error)
 {
     const struct envelope_token *new_token = &rewrap->to.token;
     struct km_secret check = KM_SECRET_EMPTY;
+
+    if (!move->new_key.is_backed_up && !rewrap->is_forced) {
+        km_error_set(error,
+                     "no backup contains version %u of key '%s', so a restore would lose the data; "
+                     "repeat this command after the next `keymoot backup`",
+                     move->new_key.version, move->new_key.label);
+        return CLI_REFUSED;
+    }
 
     move->new_header = move->old_header;
 
@@ -374,6 +383,8 @@ enum cli_exit cli_rewrap(const struct cli_command *self, int argc, char **argv)
          .help = "user PIN of that token (default: a prompt)"},
         {"header-only", KM_OPT_FLAG, &rewrap.is_header_only, NULL,
          .help = "do not read the data to check that it is intact"},
+        {"force", KM_OPT_FLAG, &rewrap.is_forced, NULL,
+         .help = "use a version that no backup contains; a restore then loses the data"},
         {"quiet", KM_OPT_FLAG, &rewrap.is_quiet, NULL, .help = "print only errors"},
         LOGIN_OPTIONS(&rewrap.from.options),
         {NULL, KM_OPT_LIST, &paths, "FILE...",

@@ -25,4 +25,8 @@ static inline unsigned km_revocation_max_ms(unsigned election_ms, unsigned lease
     return lease_ms * 9 / 8 + 4 * election_ms;
 }
 
+/* The time of erasure of an object that is not erased unless it is destroyed again. It is the end
+ * of the year 9999, which also means "no date" in RFC 5280 4.1.2.5. */
+#define KM_ERASE_ON_HOLD_MS 253402300799000ULL
+
 #endif

@@ -221,6 +221,8 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
 {
     const Kml__Metadata *metadata = key->metadata;
     struct km_identity creator;
+    uint64_t backup_index;
+    uint64_t backup_ms;
 
     info->key_version = key->version.number;
     info->is_current = km_version_is_current(&key->version);
@@ -231,6 +233,9 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     info->state = km_reply_state(key);
     info->may_process = key->may_process;
     info->since_ms = object->state_ms ? object->state_ms : metadata->created_ms;
+
+    km_store_keys_since_backup(call->service->store, &backup_index, &backup_ms);
+    info->is_backed_up = km_object_created_index(object) <= backup_index;
 
     info->created_ms = metadata->created_ms;
     info->last_use_ms = km_store_last_use_ms(call->service->store, object->id);

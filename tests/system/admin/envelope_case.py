@@ -31,6 +31,8 @@ def with_flipped_bit(file, offset):
 
 
 class EnvelopeCase(ClusterTest):
+    forces_rewrap = True  # most tests take no backup
+
     def start(self, size=1, **options):
         """Starts a cluster with the key "key" in the token "shared". self.files is empty."""
         settings = {"initial_election_ms": 100} if size == 1 else {}
@@ -64,6 +66,7 @@ class EnvelopeCase(ClusterTest):
         """The command line, with the configuration, the PIN file and `token` unless it is None."""
         options = ["--config", self.config, "--pin-file", self.pin_file]
         options += ["--token", token] if token else []
+        options += ["--force"] if name == "rewrap" and self.forces_rewrap else []
         return [BUILD / "keymoot", name, *options, *arguments]
 
     def execute(self, name, *arguments, stdin=b"", token="shared", **options):

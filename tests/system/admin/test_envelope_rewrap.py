@@ -8,8 +8,33 @@ from pathlib import Path
 
 from .envelope_case import DATA, HEADER_LEN, EnvelopeCase, with_field, with_flipped_bit
 from fixture import USER_PIN, ck, wait_until
+from fixture.backup import restore, take_backup
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
+
+
+class WithBackups(EnvelopeCase):
+    forces_rewrap = False
+
+    def test_a_file_never_depends_on_a_key_that_no_backup_contains(self):
+        self.start()
+        path = self.encrypt_to("file")
+        self.succeed("rewrap", path)
+        take_backup(self.cluster)
+        self.rotate(self.key, "TRANSPARENT")
+        self.new_key("new")
+        old = path.read_bytes()
+
+        self.refuse("no backup contains version 2", "rewrap", path, status=4)
+        self.refuse("no backup contains version 1", "rewrap", "--to-key", "new", path, status=4)
+        self.assertEqual(self.refuse("no backup", "rewrap", stdin=old, status=4).stdout, b"")
+        self.assertEqual(path.read_bytes(), old)
+
+        backup = take_backup(self.cluster)
+        self.succeed("rewrap", path)
+        restore(self.cluster, backup)
+        self.succeed("rewrap", "--to-key", "new", path)
+        self.assert_decrypts(path)
 
 
 class Rewrap(EnvelopeCase):

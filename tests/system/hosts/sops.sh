@@ -29,6 +29,7 @@ sops_decrypts_files_from_before_and_after_a_rotation() {
 
     cp "$new" "$old"
     agent_recipe client sops-rotate.sh >/dev/null
+    agent_recipe client sops-rewrap.sh >/dev/null
     sops_decrypts "$new" 2
     sops_decrypts "$old" 1
 

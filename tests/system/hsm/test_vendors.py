@@ -147,7 +147,7 @@ class WholeProductTest(VendorTest):
         # The last HSM rewraps all keys, and now sponsors the first.
         keyset.rotate(cluster, self.servers[-1])
         self.keymoot("key", "rotate", "--label", "files")
-        self.assertIn("moved to version 2", self.keymoot("rewrap", file))
+        self.assertIn("moved to version 2", self.keymoot("rewrap", "--force", file))
 
         saved = backup.take_backup(cluster)
         keyset.retire(cluster)
