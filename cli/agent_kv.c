@@ -164,6 +164,20 @@ static json_t *children_of(const struct secret_list *list, size_t directory_len)
     return names;
 }
 
+static void omit_destroyed(struct secret_list *list)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < list->n; i++) {
+        if (list->entries[i].is_destroyed)
+            free(list->entries[i].name);
+        else
+            list->entries[n++] = list->entries[i];
+    }
+
+    list->n = n;
+}
+
 enum km_err agent_kv_list(struct login *login, const struct agent_request *request, json_t **ret,
                           struct km_error *error)
 {
@@ -176,6 +190,7 @@ enum km_err agent_kv_list(struct login *login, const struct agent_request *reque
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     enum km_err err = secret_list(login, directory, &list, error);
+    omit_destroyed(&list);
     if (!err && list.n == 0)
         err = km_fail(error, KM_ERR_NOT_FOUND, "there are no secrets in this directory");
     if (!err)

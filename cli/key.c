@@ -14,6 +14,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/wire/timers.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -407,13 +408,26 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
     cli_table_cell(table, "%s", class == CKO_CERTIFICATE ? "" : type_name(key_type));
 }
 
-void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
+const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE])
 {
     char time[CLI_TIME_SIZE];
 
-    cli_table_cell(
-        table, "%s%s%s%s", key_state_name(key->state), key->may_process ? ", may process" : "",
-        key->erase_ms != 0 ? ", to be erased at " : "", cli_format_time(key->erase_ms, time));
+    if (erase_ms == 0)
+        return "";
+    if (erase_ms == KM_ERASE_ON_HOLD_MS)
+        return "erasure on hold";
+
+    snprintf(ret, KEY_ERASURE_TEXT_SIZE, "to be erased at %s", cli_format_time(erase_ms, time));
+    return ret;
+}
+
+void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
+{
+    char erasure[KEY_ERASURE_TEXT_SIZE];
+
+    cli_table_cell(table, "%s%s%s%s", key_state_name(key->state),
+                   key->may_process ? ", may process" : "", key->erase_ms != 0 ? ", " : "",
+                   key_erasure_text(key->erase_ms, erasure));
 }
 
 struct cli_table *key_table_new(bool has_tokens, bool is_json)

@@ -106,6 +106,11 @@ bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len);
 void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
                     const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type);
 
+#define KEY_ERASURE_TEXT_SIZE (CLI_TIME_SIZE + 16)
+
+/* Describes KeyInfo.erase_ms. Returns `ret` or a static text, which is empty for 0. */
+const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE]);
+
 /* Returns the name of a state in NIST SP 800-57 (static). */
 const char *key_state_name(Kmw__KeyState state);
 

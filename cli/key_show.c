@@ -6,6 +6,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
+#include "common/wire/timers.h"
 #include "server/policy/document.h"
 
 #include <stdlib.h>
@@ -89,6 +90,8 @@ static void destruction_cell(struct cli_table *table, const Kmw__KeyShowReply *s
 
     if (n == 0)
         cli_table_cell(table, "%s", "");
+    else if (first_ms == KM_ERASE_ON_HOLD_MS)
+        cli_table_cell(table, "on hold since a restore; repeat or cancel it");
     else
         cli_table_cell(table, "%zu version%s will be erased, starting at %s", n, n == 1 ? "" : "s",
                        cli_format_time(first_ms, time));

@@ -169,9 +169,8 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
     for (size_t i = 0; i < page->n_keys; i++) {
         const Kmw__KeyInfo *version = page->keys[i];
         const char *label = (const char *)version->label.data;
+        bool is_current = version->is_current && version->erase_ms == 0;
 
-        if (version->erase_ms != 0)
-            continue;
         if (!label || version->label.len < strlen(prefix) || memcmp(label, prefix, strlen(prefix)))
             continue;
 
@@ -181,8 +180,10 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
 
         entries[list->n++] = (struct secret_entry){
             .name = name,
-            .version = version->is_current ? version->key_version : 0,
-            .created_ms = version->is_current ? version->created_ms : 0,
+            .version = is_current ? version->key_version : 0,
+            .created_ms = is_current ? version->created_ms : 0,
+            .erase_ms = version->erase_ms,
+            .is_destroyed = version->erase_ms != 0,
             .is_overdue = version->n_violations > 0,
         };
     }
@@ -202,6 +203,15 @@ static int compare_entries(const void *a, const void *b)
     return (first->version < second->version) - (first->version > second->version);
 }
 
+/* Adds what `version` says about erasure to the entry of its secret, and frees it. */
+static void merge_entry(struct secret_entry *secret, struct secret_entry *version)
+{
+    if (version->erase_ms != 0 && (secret->erase_ms == 0 || version->erase_ms < secret->erase_ms))
+        secret->erase_ms = version->erase_ms;
+    secret->is_destroyed &= version->is_destroyed;
+    free(version->name);
+}
+
 static void keep_one_entry_per_name(struct secret_list *list)
 {
     size_t n = 0;
@@ -210,7 +220,7 @@ static void keep_one_entry_per_name(struct secret_list *list)
 
     for (size_t i = 0; i < list->n; i++) {
         if (n > 0 && strcmp(list->entries[i].name, list->entries[n - 1].name) == 0)
-            free(list->entries[i].name);
+            merge_entry(&list->entries[n - 1], &list->entries[i]);
         else
             list->entries[n++] = list->entries[i];
     }

@@ -55,6 +55,8 @@ struct secret_entry {
     uint32_t version;    /* the current one; 0 if that is destroyed */
     uint64_t created_ms; /* of that version; UTC */
     bool is_overdue;     /* for rotation */
+    uint64_t erase_ms;   /* the earliest KeyInfo.erase_ms of its versions, or 0 */
+    bool is_destroyed;   /* all its versions wait to be erased */
 };
 
 struct secret_list {
@@ -62,7 +64,7 @@ struct secret_list {
     size_t n;
 };
 
-/* Lists the visible secrets whose names begin with `prefix`, which may be empty, except for
+/* Lists the visible secrets whose names begin with `prefix`, which may be empty, including
  * those that wait to be erased. An empty list is no error. Free `ret` with secret_list_fini. */
 enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
                         struct km_error *error) KM_CHECKED;

@@ -4,6 +4,8 @@
  */
 #include "cli/secret_command.h"
 
+#include "cli/key.h"
+
 #include <string.h>
 
 static const struct cli_column columns[] = {
@@ -17,6 +19,20 @@ static const char *status_of(const struct secret_entry *entry, const struct secr
             return "deleted";
 
     return entry->is_overdue ? "overdue" : "ok";
+}
+
+static void status_cell(struct cli_table *table, const struct secret_entry *entry,
+                        const struct secret_list *deleted)
+{
+    char text[KEY_ERASURE_TEXT_SIZE];
+    const char *erasure = key_erasure_text(entry->erase_ms, text);
+
+    if (entry->is_destroyed)
+        cli_table_cell(table, "%s", erasure);
+    else if (entry->erase_ms != 0)
+        cli_table_cell(table, "%s; a version: %s", status_of(entry, deleted), erasure);
+    else
+        cli_table_cell(table, "%s", status_of(entry, deleted));
 }
 
 static enum cli_exit print_list(struct login *login, const char *prefix, bool is_json)
@@ -42,7 +58,7 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
         else
             cli_table_cell(table, "%s", "");
         cli_table_time(table, list.entries[i].created_ms);
-        cli_table_cell(table, "%s", status_of(&list.entries[i], &deleted));
+        status_cell(table, &list.entries[i], &deleted);
     }
 
     if (list.n > 0 || is_json)

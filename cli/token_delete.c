@@ -28,11 +28,20 @@ static enum cli_exit show(struct km_client *client, const char *label, const Kmw
     printf("Token '%s' in slot %" PRIu64 " has %" PRIu64 " object%s, of which %zu %s.\n", label,
            token->slot, token->objects, token->objects == 1 ? "" : "s", list.n,
            list.n == 1 ? "is a key" : "are keys");
+
+    code =
+        key_find(client, &(struct key_selector){.token = label, .wants_secrets = true}, id, &list);
+    if (code != CLI_OK) {
+        key_list_free(&list);
+        return code;
+    }
+
     if (list.n > 0)
         key_print(list.keys, list.n < KEYS_SHOWN_MAX ? list.n : KEYS_SHOWN_MAX,
                   false /* is_json */);
     if (list.n > KEYS_SHOWN_MAX)
-        printf("... and %zu more; see `keymoot key list`\n", list.n - KEYS_SHOWN_MAX);
+        printf("... and %zu more; see `keymoot key list` and `secret list`\n",
+               list.n - KEYS_SHOWN_MAX);
 
     puts(
         "Deleting the token destroys all its objects and stops the applications that use it. Data\n"

@@ -15,6 +15,8 @@
 #include "server/backend/keyring.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
+#include "server/store/store_destruction.h"
+#include "server/store/store_series.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -123,7 +125,8 @@ static void print_key(const char *verdict, struct km_store *store, const struct 
         snprintf(label_text, sizeof(label_text), "%.*s", (int)label->len,
                  (const char *)label->data);
 
-    snprintf(line, sizeof(line), "%s: key '%s' (%s) on token '%s': %s", verdict, label_text,
+    snprintf(line, sizeof(line), "%s: %s '%s' (%s) on token '%s': %s", verdict,
+             object->class == CKO_DATA ? "secret" : "key", label_text,
              km_hex_encode(object->id, KM_ID_LEN, id, sizeof(id)), token.label,
              reason[0] != '\0' ? reason : "its record cannot be decrypted");
     km_sanitize_text(line);
@@ -193,4 +196,26 @@ enum km_err km_key_check_records(struct km_store *store, struct km_secret *maste
         check.builtin->ops->close(check.builtin);
     kml__cluster_state__free_unpacked(cluster, NULL);
     return err;
+}
+
+static bool print_if_unfinished(void *store, const struct km_object *object)
+{
+    const struct km_version version = km_store_version_of(store, object->id);
+
+    if (object->seal_len == 0)
+        return true;
+
+    if (km_store_destruction(store, object->id).erase_ms != 0)
+        print_key("erasure on hold", store, object,
+                  "it stays disabled until its destruction is repeated or canceled");
+    else if (version.is_prepared && !version.awaits_backup)
+        print_key("not promoted", store, object,
+                  "if this version was promoted later, run `keymoot key promote` again");
+    return true;
+}
+
+void km_key_check_print_unfinished(struct km_store *store)
+{
+    if (km_store_walk(store, print_if_unfinished, store) != KM_OK)
+        km_log(KM_LOG_WARN, "cannot list the unfinished changes; see `keymoot key list`");
 }

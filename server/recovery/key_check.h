@@ -32,4 +32,8 @@ enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *h
 enum km_err km_key_check_records(struct km_store *store, struct km_secret *master_key,
                                  struct km_backend *hsm, struct km_key_counts *ret) KM_CHECKED;
 
+/* Prints a line for each key or secret that waits for its erasure or its promotion. The lost part
+ * of the log may have canceled the former and completed the latter. */
+void km_key_check_print_unfinished(struct km_store *store);
+
 #endif

@@ -8,6 +8,7 @@
 
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
+#include "server/recovery/key_check.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
@@ -309,6 +310,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
         return err;
 
     printf("%s\n", summary);
+    km_key_check_print_unfinished(recovery->store);
     print_losses(recovery);
 
     enum km_confirmation answer = confirm(recovery);

@@ -584,6 +584,7 @@ static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km
     snprintf(summary, sizeof(summary), "backup %.16s; %s; unusable keys: %zu",
              job->backup.fingerprint, job->summary, job->keys.unusable);
     begin_history(job);
+    km_key_check_print_unfinished(job->store);
     log.store = job->store;
     log.summary = summary;
 
@@ -614,6 +615,8 @@ static void print_result(struct job *job, bool is_repeat)
     if (job->options->alone)
         puts("Do not restore or start the other servers; add them with `keymoot cluster invite` "
              "and `join`.");
+    puts("Every later change is undone: new keys and secrets, rotations, destructions, key\n"
+         "states, PINs and the policy. Repeat those that still apply.");
     puts("Identities that were revoked after the backup are valid again; revoke them again at "
          "once.");
 }

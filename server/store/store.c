@@ -177,7 +177,7 @@ void km_store_end_history(struct km_store *store, bool is_recovery)
     km_history_end(store->state, is_recovery);
     km_approvals_clear(store->state);          /* the lost log may have used them */
     km_server_invitations_clear(store->state); /* likewise */
-    km_destructions_restart(store->state);     /* the lost log may have canceled them */
+    km_destructions_hold(store->state);        /* the lost log may have canceled them */
     store->state->index += KM_INDEX_JUMP;
     if (!is_recovery)
         km_audit_heads_clear(store->state);

@@ -191,7 +191,7 @@ enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t
 
 /* Prepares a restored or recovered state to start a new log (server/recovery/). Advances the index
  * by KM_INDEX_JUMP, so that no index of the lost log is reused, and clears the history id, which
- * invalidates all logins, and the approvals. The waiting periods of destructions begin again. A
+ * invalidates all logins, and the approvals. Scheduled destructions are put on hold. A
  * restore (`is_recovery` is false) also clears the recorded audit log heads. */
 void km_store_end_history(struct km_store *store, bool is_recovery);
 

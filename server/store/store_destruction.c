@@ -35,6 +35,19 @@ static uint64_t shift_ms(const struct km_state *state)
     return shift ? shift->erase_ms : 0;
 }
 
+static uint64_t due_ms(const struct km_state *state, const Kml__Destruction *destruction)
+{
+    if (destruction->is_on_hold)
+        return KM_ERASE_ON_HOLD_MS;
+    return destruction->erase_ms + shift_ms(state);
+}
+
+static bool is_due(const struct km_state *state, const Kml__Destruction *destruction,
+                   uint64_t now_ms)
+{
+    return !destruction->is_on_hold && due_ms(state, destruction) <= now_ms;
+}
+
 Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[KM_ID_LEN])
 {
     Kml__Destruction destruction = KML__DESTRUCTION__INIT;
@@ -44,7 +57,7 @@ Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[K
         km_table_get(store->state, KM_TABLE_DESTRUCTIONS, id, KM_ID_LEN);
     if (stored) {
         destruction = *stored;
-        destruction.erase_ms += shift_ms(store->state);
+        destruction.erase_ms = due_ms(store->state, stored);
     }
 
     pthread_rwlock_unlock(&store->lock);
@@ -64,8 +77,7 @@ static bool note_if_due(void *arg, ProtobufCBinaryData key, const void *value)
     struct survey *survey = arg;
     const Kml__Destruction *destruction = value;
 
-    if (destruction->erase_ms + shift_ms(survey->store->state) <= survey->now_ms &&
-        key.len == KM_ID_LEN)
+    if (is_due(survey->store->state, destruction, survey->now_ms) && key.len == KM_ID_LEN)
         memcpy(survey->ids[survey->n++], key.data, KM_ID_LEN);
     return survey->n < survey->max;
 }
@@ -133,7 +145,7 @@ static void erase(struct km_state *state, struct km_token_state *token,
     }
 }
 
-/* A wait that has begun keeps its end. */
+/* A wait that has begun keeps its end. One that is on hold begins again. */
 static void schedule(struct km_state *state, const Kml__ObjectDestroy *body, ProtobufCBinaryData id)
 {
     const Kml__Destruction *old = find(state, id);
@@ -141,10 +153,10 @@ static void schedule(struct km_state *state, const Kml__ObjectDestroy *body, Pro
 
     destruction.wait_ms = body->wait_ms;
     destruction.erase_ms = state->time_ms + body->wait_ms - shift_ms(state);
-    if (old)
+    if (old && !old->is_on_hold)
         destruction = *old;
 
-    destruction.is_by_officer |= body->is_by_officer;
+    destruction.is_by_officer = body->is_by_officer || (old && old->is_by_officer);
     km_table_put(state, KM_TABLE_DESTRUCTIONS, id.data, id.len, &destruction.base);
 }
 
@@ -210,7 +222,7 @@ bool km_apply_destruction_finish(struct km_state *state, const Kml__DestructionF
     for (size_t i = 0; i < body->n_ids; i++) {
         const Kml__Destruction *destruction = find(state, body->ids[i]);
 
-        if (!destruction || destruction->erase_ms + shift_ms(state) > state->time_ms)
+        if (!destruction || !is_due(state, destruction, state->time_ms))
             return km_refuse(ret, CKR_ACTION_PROHIBITED,
                              "the destruction was canceled or is not due");
     }
@@ -226,27 +238,26 @@ void km_destructions_note_time(struct km_state *state, uint64_t time_ms)
 {
     bool is_small_step =
         time_ms >= state->time_ms && time_ms - state->time_ms <= KM_TIME_STEP_MAX_MS;
-    bool is_serving = state->cluster->history.len > 0; /* false after a restore or recovery */
     Kml__Destruction shift = KML__DESTRUCTION__INIT;
 
-    if ((is_small_step && is_serving) || state->tables[KM_TABLE_DESTRUCTIONS].n == 0)
+    if (is_small_step || state->tables[KM_TABLE_DESTRUCTIONS].n == 0)
         return;
 
     shift.erase_ms = shift_ms(state) + time_ms - state->time_ms;
     km_table_put(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0, &shift.base);
 }
 
-static bool restart_wait(void *arg, ProtobufCBinaryData key, const void *value)
+static bool hold(void *arg, ProtobufCBinaryData key, const void *value)
 {
     struct km_state *state = arg;
     Kml__Destruction destruction = *(const Kml__Destruction *)value;
 
-    destruction.erase_ms = state->time_ms + destruction.wait_ms - shift_ms(state);
+    destruction.is_on_hold = true;
     km_table_put(state, KM_TABLE_DESTRUCTIONS, key.data, key.len, &destruction.base);
     return true;
 }
 
-void km_destructions_restart(struct km_state *state)
+void km_destructions_hold(struct km_state *state)
 {
-    km_table_each(state, KM_TABLE_DESTRUCTIONS, restart_wait, state);
+    km_table_each(state, KM_TABLE_DESTRUCTIONS, hold, state);
 }

@@ -6,14 +6,15 @@
 #ifndef KM_STORE_STORE_DESTRUCTION_H
 #define KM_STORE_STORE_DESTRUCTION_H
 
+#include "common/wire/timers.h"
 #include "server/store/store_table.h"
 
 /* A leader writes a command at least once a minute. If more than this time lies between two
  * commands, the clocks have jumped or the cluster was down, and waiting periods do not count it. */
 #define KM_TIME_STEP_MAX_MS (3u * 60 * 1000)
 
-/* Returns the scheduled destruction of the object `id`. Its erase_ms is 0 if there is none. The
- * result contains no pointers. */
+/* Returns the scheduled destruction of the object `id`. Its erase_ms is 0 if there is none, and
+ * KM_ERASE_ON_HOLD_MS if it is on hold. The result contains no pointers. */
 Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[KM_ID_LEN]);
 
 /* Stores the ids of up to `max` (not 0) objects that are due at `now_ms`. Returns their number. */

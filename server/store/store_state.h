@@ -541,8 +541,8 @@ bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBi
  * restore, it moves the scheduled destructions along. */
 void km_destructions_note_time(struct km_state *state, uint64_t time_ms);
 
-/* Begins all waiting periods again. */
-void km_destructions_restart(struct km_state *state);
+/* Stops all waiting periods. The objects stay disabled. */
+void km_destructions_hold(struct km_state *state);
 
 /* --- store_fingerprint.c --- */
 

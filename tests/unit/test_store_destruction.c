@@ -155,7 +155,7 @@ static void jumps_of_the_time_do_not_count(void **state)
     expect_erasure_after_minutes(f, 4);
 }
 
-static void a_restore_begins_the_wait_again(void **state)
+static void a_restore_holds_the_erasure_until_it_is_repeated(void **state)
 {
     struct fixture *f = *state;
 
@@ -165,6 +165,10 @@ static void a_restore_begins_the_wait_again(void **state)
 
     pass_minutes(f, 2);
     begin_history(f);
+    pass_minutes(f, 20);
+    assert_int_equal(finish(f), CKR_ACTION_PROHIBITED);
+
+    assert_int_equal(destroy(f, 10 * MINUTE_MS, false /* is_by_officer */), CKR_OK);
     expect_erasure_after_minutes(f, 10);
 }
 
@@ -188,7 +192,7 @@ int main(void)
         TEST(a_later_destruction_does_not_shorten_the_wait),
         TEST(a_cancellation_overtakes_an_erasure),
         TEST(jumps_of_the_time_do_not_count),
-        TEST(a_restore_begins_the_wait_again),
+        TEST(a_restore_holds_the_erasure_until_it_is_repeated),
         TEST(a_waiting_key_is_resealed_but_not_changed_by_a_client),
     };
 

@@ -224,7 +224,8 @@ static bool would_change(const struct km_call *call, const struct km_resolved_ob
 
     if (is_cancellation(call))
         return destruction.erase_ms != 0 && (is_officer(call) || !destruction.is_by_officer);
-    return destruction.erase_ms == 0 || (is_officer(call) && !destruction.is_by_officer);
+    return destruction.erase_ms == 0 || destruction.is_on_hold ||
+           (is_officer(call) && !destruction.is_by_officer);
 }
 
 /* The command names only objects that it changes, because only those need an approval. */

@@ -7,7 +7,7 @@ from datetime import datetime
 
 from fixture import USER_PIN, ck, wait_until
 from fixture.application import Application
-from fixture.backup import restore, take_backup
+from fixture.backup import take_backup, try_restore
 from fixture.clock import DAY, Clock
 from fixture.destruction import POLICY, DestructionTest
 from fixture.hsm_objects import Hsm
@@ -234,16 +234,37 @@ class Erasure(CommandTest):
         self.assert_ok(self.user.encrypt(key))
         self.assertEqual(self.cluster.final_audit_records("key.erase"), [])
 
-    def test_an_old_backup_holds_the_key_and_its_wait_begins_again(self):
+    def test_a_restore_erases_nothing_until_it_is_destroyed_again(self):
         self.start("2d")
-        key = self.user.generate_aes(LABEL=b"kept")
-        self.assert_ok(self.user.destroy(key))
-        backup = take_backup(self.cluster)
+        canceled, repeated = (self.user.generate_aes(LABEL=name) for name in (b"kept", b"kept-2"))
+        put = {"name": "kept-secret", "value": b"x"}
+        self.assert_ok(self.user.call(secret_put=put, change=self.user.next_change()))
+        self.assert_ok(self.user.destroy(canceled))
+        self.assert_ok(self.user.destroy(repeated))
 
-        Clock(self.cluster.servers[0]).set_offset(5 * DAY)
-        restore(self.cluster, backup)
+        def officer(*arguments):
+            return self.cluster.run(*arguments, config=self.cluster.config("officer/officer"))
+
+        delete = ["secret", "delete", "kept-secret", "--token", "shared", "--yes"]
+        secrets = ["secret", "list", "--token", "shared"]
+        officer(*delete)
+        self.assertRegex(officer(*secrets), "kept-secret .* to be erased at")
+        self.assertIn("kept-secret", officer("token", "delete", "shared", "--dry-run"))
+        self.assertIn("wait for erasure: 3", officer("cluster", "status"))
+
+        output = try_restore(self.cluster, take_backup(self.cluster)).stdout
+        self.assertIn("erasure on hold: key 'kept'", output)
+        self.assertIn("erasure on hold: secret 'kept-secret'", output)
+        self.cluster.start()
         self.reconnect()
-        self.assertEqual(self.days_left("kept", 5 * DAY), [2])
+        self.assert_waiting(self.user.encrypt(canceled))
+        self.assertIn("erasure on hold", self.key("list", "--label", "kept"))
+        self.assertRegex(officer(*secrets), "kept-secret .* erasure on hold")
+        self.assertIn("on hold since a restore or recovery: 3", officer("cluster", "status"))
 
         self.key("destroy", "--label", "kept", "--cancel")
-        self.assert_ok(self.user.encrypt(key))
+        self.assert_ok(self.user.encrypt(canceled))
+        self.key("destroy", "--label", "kept-2", "--yes", who="client/app")
+        self.assertEqual(self.days_left("kept-2"), [2])
+        officer(*delete)
+        self.assertNotIn("on hold", officer("cluster", "status"))

@@ -184,7 +184,7 @@ class Commands(SecretCommandTest):
         self.assertIn(b"Disabled all versions", self.output(self.secret("delete", "a", "--yes")))
         self.assert_fails(self.secret("get", "a"), 4, "secret delete --cancel")
         self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "secret delete --cancel")
-        self.assertEqual(self.output(self.secret("list")), b"no secrets\n")
+        self.assertIn(b"to be erased at", self.output(self.secret("list")))
 
         self.output(self.secret("delete", "a", "--cancel"))
         self.assertEqual(self.output(self.secret("get", "a")), b"2")
