@@ -10,8 +10,8 @@
 
 #include <stdbool.h>
 
-#define PKI_CA_DAYS 3650
-#define PKI_DAYS 365
+#define PKI_CA_DAYS 3653 /* ten years, with their leap days */
+#define PKI_CLIENT_DAYS 365
 #define PKI_PATH_MAX 4096
 #define PKI_TIME_SIZE 32
 
@@ -48,8 +48,9 @@ enum km_err pki_csr_read_key(const char *path, EVP_PKEY **ret, struct km_error *
 enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *key, bool is_forced,
                            struct km_error *error) KM_CHECKED;
 
-/* Issues the certificate of ROLE/NAME in `cluster` for `key`, valid for PKI_DAYS. Free it with
- * X509_free. Errors: KM_ERR_IDENTITY, KM_ERR_CONF (the CA expires earlier), KM_ERR_CRYPTO. */
+/* Issues the certificate of ROLE/NAME in `cluster` for `key`, with the default lifetime. Free it
+ * with X509_free. Errors: KM_ERR_IDENTITY, KM_ERR_CONF (the CA has less than a day left),
+ * KM_ERR_CRYPTO. */
 enum km_err pki_certify(const struct km_issuer *ca, const char *cluster, const char *role,
                         const char *name, EVP_PKEY *key, X509 **ret,
                         struct km_error *error) KM_CHECKED;

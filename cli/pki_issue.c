@@ -21,6 +21,8 @@
 #define ROLES_ROW(name, text) " " text
 #define ROLES_TEXT KM_ROLES(ROLES_ROW)
 
+#define DAYS_HELP "validity period (default: that of the CA; for a client, 365)"
+
 #define PEM_FILE_MAX (1024 * 1024)
 #define PEM_BEGIN "-----BEGIN CERTIFICATE-----"
 #define PEM_END "-----END CERTIFICATE-----"
@@ -81,15 +83,22 @@ static enum km_err keep_custodian_key(const struct km_identity *id, const char *
     return KM_OK;
 }
 
-/* A certificate that outlives its CA would stop working before its stated expiry. */
-static enum km_err check_ca_lifetime(const struct km_issuer *ca, unsigned days,
-                                     struct km_error *error)
+/* Chooses the lifetime, if `days` is 0, and checks it. Only clients get a deadline of their own;
+ * the others could stop the whole cluster with it, and are ended by revocation instead. */
+static enum km_err choose_days(const struct km_issuer *ca, enum km_role role, unsigned days,
+                               int *ret, struct km_error *error)
 {
     char expiry[PKI_TIME_SIZE];
     int days_left = pki_days_left(ca->cert);
 
-    if ((int)days <= days_left)
+    if (days == 0 && role == KM_ROLE_CLIENT && days_left >= PKI_CLIENT_DAYS)
+        days = PKI_CLIENT_DAYS;
+
+    /* A certificate that outlives its CA would stop working before its stated expiry. */
+    if (days_left > 0 && (int)days <= days_left) {
+        *ret = days > 0 ? (int)days : KM_UNTIL_CA_EXPIRES;
         return KM_OK;
+    }
 
     pki_format_time(X509_get0_notAfter(ca->cert), expiry);
     if (days_left > 0)
@@ -106,13 +115,14 @@ enum km_err pki_certify(const struct km_issuer *ca, const char *cluster, const c
 {
     struct km_identity id;
     char who[KM_WHO_MAX];
+    int days = 0;
 
     snprintf(who, sizeof(who), "%s/%s", role, name);
     if (km_identity_parse_who(cluster, who, &id) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY, "invalid identity %s of cluster %s", who, cluster);
 
-    enum km_err err = check_ca_lifetime(ca, PKI_DAYS, error);
-    return err ? err : km_issuer_certify(ca, &id, key, PKI_DAYS, ret, error);
+    enum km_err err = choose_days(ca, id.role, 0, &days, error);
+    return err ? err : km_issuer_certify(ca, &id, key, days, ret, error);
 }
 
 static enum km_err make_identity(const struct issue_options *opt, const struct km_issuer *ca,
@@ -171,6 +181,7 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
     struct pki_paths paths;
     EVP_PKEY *key = NULL;
     X509 *cert = NULL;
+    int days = 0;
     enum km_err err;
 
     if (opt->out)
@@ -180,11 +191,11 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
     if (!err)
         err = make_identity(opt, ca, &id, error);
     if (!err)
-        err = check_ca_lifetime(ca, opt->days, error);
+        err = choose_days(ca, id.role, opt->days, &days, error);
     if (!err)
         err = get_key(opt, &id, &paths, &key, error);
     if (!err)
-        err = km_issuer_certify(ca, &id, key, (int)opt->days, &cert, error);
+        err = km_issuer_certify(ca, &id, key, days, &cert, error);
     if (!err)
         err = write_files(opt, &paths, cert, key, error);
 
@@ -201,7 +212,7 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
 
 enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **argv)
 {
-    struct issue_options opt = {.days = PKI_DAYS};
+    struct issue_options opt = {0};
     const struct km_option options[] = {
         {"dir", KM_OPT_TEXT, &opt.dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
          .is_required = true},
@@ -212,8 +223,7 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
          .help = "cluster name; needed if the CA is not from `keymoot pki init`"},
         {"csr", KM_OPT_TEXT, &opt.csr, "FILE",
          .help = "certify the public key of this signing request, and write no key"},
-        {"days", KM_OPT_NUMBER, &opt.days, "DAYS", .help = "validity period (default: 365)",
-         .min = 1, .max = PKI_CA_DAYS},
+        {"days", KM_OPT_NUMBER, &opt.days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
         {"out", KM_OPT_TEXT, &opt.out, "PREFIX",
          .help = "write PREFIX.crt and PREFIX.key (default: DIR/NAME)"},
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace existing files"},
@@ -315,13 +325,14 @@ static enum km_err replace_cert(const char *path, const struct cert_file *old, X
 }
 
 /* The CA must have issued the old certificate, or its holder could choose any identity. */
-static enum km_err renew(const char *path, unsigned days, const struct km_issuer *ca,
+static enum km_err renew(const char *path, unsigned wanted_days, const struct km_issuer *ca,
                          struct km_error *error)
 {
     char expiry[PKI_TIME_SIZE];
     struct km_identity id;
     struct cert_file old = {0};
     X509 *cert = NULL;
+    int days = 0;
 
     if (!km_file_exists(path))
         return km_fail(error, KM_ERR_IO, "%s does not exist; use `keymoot pki issue`", path);
@@ -331,9 +342,9 @@ static enum km_err renew(const char *path, unsigned days, const struct km_issuer
         err = km_fail(error, KM_ERR_IDENTITY,
                       "%s is not a certificate that `keymoot pki issue` made with this CA", path);
     if (!err)
-        err = check_ca_lifetime(ca, days, error);
+        err = choose_days(ca, id.role, wanted_days, &days, error);
     if (!err)
-        err = km_issuer_certify(ca, &id, X509_get0_pubkey(old.cert), (int)days, &cert, error);
+        err = km_issuer_certify(ca, &id, X509_get0_pubkey(old.cert), days, &cert, error);
     if (!err)
         err = replace_cert(path, &old, cert, error);
 
@@ -353,14 +364,13 @@ enum cli_exit cli_pki_renew(const struct cli_command *self, int argc, char **arg
 {
     const char *path = NULL;
     const char *dir = NULL;
-    unsigned days = PKI_DAYS;
+    unsigned days = 0;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &path, "FILE", .help = "the certificate, which is replaced",
          .is_required = true},
         {"dir", KM_OPT_TEXT, &dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
          .is_required = true},
-        {"days", KM_OPT_NUMBER, &days, "DAYS", .help = "validity period (default: 365)", .min = 1,
-         .max = PKI_CA_DAYS},
+        {"days", KM_OPT_NUMBER, &days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
         {0},
     };
     const struct cli_usage usage = {

@@ -54,12 +54,15 @@ static bool add_subject_entry(X509 *cert, int nid, const char *value)
                                       (const unsigned char *)value, -1, -1, 0) == 1;
 }
 
-static bool set_validity(X509 *cert, int days)
+static bool set_validity(X509 *cert, const X509 *signer, int days)
 {
     int first_day = days < 0 ? days : 0;
 
-    return X509_time_adj_ex(X509_getm_notBefore(cert), first_day, -BACKDATE_S, NULL) &&
-           X509_time_adj_ex(X509_getm_notAfter(cert), days, 0, NULL);
+    if (!X509_time_adj_ex(X509_getm_notBefore(cert), first_day, -BACKDATE_S, NULL))
+        return false;
+    if (days == KM_UNTIL_CA_EXPIRES)
+        return X509_set1_notAfter(cert, X509_get0_notAfter(signer)) == 1;
+    return X509_time_adj_ex(X509_getm_notAfter(cert), days, 0, NULL);
 }
 
 static bool add_extensions(X509 *cert, X509 *signer, const struct km_cert_extension *extensions)
@@ -90,7 +93,7 @@ enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_na
                      add_subject_entry(cert, NID_organizationName, issuer->cluster) &&
                      add_subject_entry(cert, NID_commonName, common_name) &&
                      X509_set_issuer_name(cert, X509_get_subject_name(signer)) == 1 &&
-                     set_validity(cert, days) && X509_set_pubkey(cert, key) == 1 &&
+                     set_validity(cert, signer, days) && X509_set_pubkey(cert, key) == 1 &&
                      add_extensions(cert, signer, extensions) &&
                      X509_sign(cert, issuer->key, NULL /* the default digest */) > 0;
 

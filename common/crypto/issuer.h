@@ -8,6 +8,7 @@
 #include "common/util/file.h"
 #include "common/util/identity.h"
 
+#include <limits.h>
 #include <openssl/evp.h>
 #include <openssl/x509.h>
 
@@ -25,6 +26,8 @@ struct km_cert_extension {
     int nid;
     const char *value; /* in the syntax of x509v3_config(5) */
 };
+
+#define KM_UNTIL_CA_EXPIRES INT_MAX /* in place of a number of days */
 
 /* Creates a CA for `cluster` with a new key, valid for `days`. A name constraint makes its
  * certificates invalid for any other cluster. One level of intermediate CAs is allowed below it.

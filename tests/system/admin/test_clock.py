@@ -86,7 +86,7 @@ class OneWrongClock(ClockTest):
 class BeyondTheCertificates(ClockTest):
     """The clock is so wrong that all certificates seem expired, or not valid yet."""
 
-    OFFSETS = (800 * DAY, -800 * DAY)
+    OFFSETS = (4000 * DAY, -800 * DAY)
 
     def start_application(self, server):
         application = Application(self.cluster, zone=server.name)

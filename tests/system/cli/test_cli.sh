@@ -112,7 +112,7 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "unknown option '-f'" pki init -f
     expect 2 "FILE is missing" pki show
     expect 2 "FILE is given twice" pki show a --json b
-    expect 2 "--days takes a number from 1 to 3650, not '0'" "${issue[@]}" --role client --days 0
+    expect 2 "--days takes a number from 1 to 3653, not '0'" "${issue[@]}" --role client --days 0
     expect 2 "not '-1'" "${issue[@]}" --role client --days=-1
     expect 2 "not '4294967297'" "${issue[@]}" --role client --days 4294967297
     expect 2 "invalid cluster name 'Prod'" pki init --dir "$pki" --cluster Prod
