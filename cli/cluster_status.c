@@ -20,6 +20,8 @@
 #define ELECTION_ROUND_TRIPS_MIN 4
 #define ELECTION_ROUND_TRIPS 5
 
+#define WARNINGS_MAX 32 /* from one server */
+
 static const struct cli_column columns[] = {
     {"ID", "id"},           {"NAME", "name"},         {"ZONE", "zone"},
     {"ROLE", "role"},       {"LEADER", "leader"},     {"UP", "up"},
@@ -254,6 +256,51 @@ static void print_round_trips(const struct cluster_report *report)
                remedy.reason);
 }
 
+/* --- warnings --- */
+
+static void add_warning(json_t *warnings, const char *topic, const char *message,
+                        const char *remedy)
+{
+    json_t *warning =
+        json_pack("{s:s, s:s, s:s}", "topic", topic, "message", message, "remedy", remedy);
+    bool is_known = false;
+
+    for (size_t i = 0; i < json_array_size(warnings); i++)
+        is_known |= json_equal(json_array_get(warnings, i), warning);
+
+    if (!is_known)
+        json_array_append(warnings, warning);
+    json_decref(warning);
+}
+
+static void add_warnings_of(json_t *warnings, const Kmw__ClusterStatusReply *status)
+{
+    for (size_t i = 0; status && i < MIN(status->n_warnings, WARNINGS_MAX); i++)
+        add_warning(warnings, status->warnings[i]->topic, status->warnings[i]->message,
+                    status->warnings[i]->remedy);
+}
+
+json_t *cluster_warnings(const struct cluster_report *report)
+{
+    json_t *warnings = json_array();
+
+    add_warnings_of(warnings, report->status);
+    for (size_t i = 0; i < report->status->n_servers; i++)
+        add_warnings_of(warnings, cluster_own_status(report, i));
+    return warnings;
+}
+
+static void print_warnings(const json_t *warnings)
+{
+    for (size_t i = 0; i < json_array_size(warnings); i++) {
+        const json_t *warning = json_array_get(warnings, i);
+
+        printf("\nwarning: %s\nremedy: %s\n",
+               json_string_value(json_object_get(warning, "message")),
+               json_string_value(json_object_get(warning, "remedy")));
+    }
+}
+
 /* --- the whole report --- */
 
 uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status)
@@ -341,7 +388,8 @@ static json_t *settings_json(const Kmw__ClusterSettings *settings)
                      settings->leader_zone[0] != '\0' ? settings->leader_zone : NULL);
 }
 
-static void print_json(const struct cluster_report *report, struct cli_table *table)
+static void print_json(const struct cluster_report *report, struct cli_table *table,
+                       json_t *warnings)
 {
     const Kmw__ClusterStatusReply *status = report->status;
     struct km_error remedy = {0};
@@ -362,7 +410,7 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
     /* clang-format off */
     cli_json_print(json_pack(
         "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:b, s:I, "
-        "s:I, s:I, s:O}",
+        "s:I, s:I, s:O, s:O}",
         "cluster", status->cluster,
         "term", (json_int_t)status->term,
         "commit_index", (json_int_t)status->commit_index,
@@ -381,6 +429,7 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
         "keys_since_backup", (json_int_t)status->keys_since_backup,
         "open_alerts", (json_int_t)status->open_alerts,
         "blocked_identities", (json_int_t)status->blocked_identities,
+        "warnings", warnings,
         "servers", cli_table_get_json(table)));
     /* clang-format on */
 }
@@ -471,11 +520,16 @@ static void print_report(const char *config, const Kmw__ClusterStatusReply *stat
         add_row(table, &report, i, is_json);
     }
 
-    if (is_json)
-        print_json(&report, table);
-    else
-        print_text(&report, table);
+    json_t *warnings = cluster_warnings(&report);
 
+    if (is_json) {
+        print_json(&report, table, warnings);
+    } else {
+        print_text(&report, table);
+        print_warnings(warnings);
+    }
+
+    json_decref(warnings);
     for (size_t i = 0; i < status->n_servers; i++)
         kmw__reply__free_unpacked(report.replies[i], NULL);
     free(report.replies);

@@ -27,4 +27,8 @@ bool cluster_timers_are_too_short(const struct cluster_report *report, struct km
 /* Returns the age of the last backup by this machine's clock. There must be a backup. */
 uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status);
 
+/* Returns the servers' warnings, each once, as an array of objects with a topic, a message and a
+ * remedy. The caller releases it. */
+json_t *cluster_warnings(const struct cluster_report *report);
+
 #endif

@@ -33,6 +33,7 @@ static const struct {
     {"client-ports", doctor_check_client_ports},
     {"peer-ports", doctor_check_peer_ports},
     {"health", doctor_check_health},
+    {"warnings", doctor_check_warnings},
     {"clocks", doctor_check_clocks},
     {"round-trips", doctor_check_round_trips},
     {"versions", doctor_check_versions},

@@ -35,7 +35,6 @@ struct doctor_probe {
     Kmw__Reply *list_reply;
     Kmw__Reply *status_reply; /* only for an administrator */
     struct km_error status_error;
-    Kmw__Reply *metrics_reply; /* likewise */
 };
 
 /* The cluster, as seen with one configuration file. */
@@ -143,6 +142,7 @@ void doctor_check_backup_timer(struct doctor *doctor);
 void doctor_check_client_ports(struct doctor *doctor);
 void doctor_check_peer_ports(struct doctor *doctor);
 void doctor_check_health(struct doctor *doctor);
+void doctor_check_warnings(struct doctor *doctor);
 void doctor_check_clocks(struct doctor *doctor);
 void doctor_check_round_trips(struct doctor *doctor);
 void doctor_check_versions(struct doctor *doctor);

@@ -165,6 +165,25 @@ void doctor_check_health(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_OK, "every server that answers is serving");
 }
 
+void doctor_check_warnings(struct doctor *doctor)
+{
+    if (!doctor_require_status(doctor, "other identities, erasures and the policy"))
+        return;
+
+    json_t *warnings = cluster_warnings(&doctor->report);
+    for (size_t i = 0; i < json_array_size(warnings); i++) {
+        const json_t *warning = json_array_get(warnings, i);
+
+        doctor_add(doctor, DOCTOR_WARNING, "%s",
+                   json_string_value(json_object_get(warning, "message")));
+        doctor_remedy(doctor, "%s", json_string_value(json_object_get(warning, "remedy")));
+    }
+
+    json_decref(warnings);
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "the servers report no warnings");
+}
+
 /* --- clocks --- */
 
 /* Returns the offset that is closest to all others: their median. Between two, this machine's clock

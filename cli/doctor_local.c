@@ -8,7 +8,6 @@
 #include "cli/doctor.h"
 
 #include "cli/daemon.h"
-#include "cli/metrics.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 
@@ -32,11 +31,7 @@
 #define DISK_ERROR_BYTES (64 * MIB)
 #define DISK_WARNING_BYTES (1024 * MIB)
 
-/* A certificate gets a warning in the last tenth of its lifetime, but no earlier than this. */
-#define DAY_S (24 * 3600)
-#define EXPIRY_NOTICE_MAX_S (30 * DAY_S)
-#define OTHERS_EXPIRY_NOTICE_S (7 * DAY_S) /* the metrics do not give the lifetime */
-
+#define NEW_CA_REMEDY "replace the CA as docs/certificates.md describes"
 #define RENEW_REMEDY "keymoot pki renew %s --dir CA_DIR"
 
 /* --- keymootd --check --- */
@@ -332,19 +327,12 @@ static bool is_expiring(struct doctor *doctor, const char *what, long long start
                    what);
     else if (now_s > end_s)
         doctor_add(doctor, if_invalid, "%s expired at %s", what, end);
-    else if (end_s - now_s < MIN((end_s - start_s) / 10, EXPIRY_NOTICE_MAX_S))
+    else if (km_expiry_is_near((struct km_validity){start_s, end_s}, now_s))
         doctor_add(doctor, DOCTOR_WARNING, "%s expires at %s", what, end);
     else
         return false;
 
     return true;
-}
-
-static long long seconds_of(const ASN1_TIME *time)
-{
-    struct tm utc = {0};
-
-    return ASN1_TIME_to_tm(time, &utc) == 1 ? timegm(&utc) : 0;
 }
 
 /* An expired CA is no error in itself: the file may have its successor too. */
@@ -356,9 +344,11 @@ static void check_ca_file(struct doctor *doctor, const char *path, long long *fi
 
     km_error_set(&what, "a CA certificate in %s", path);
     while (file && (ca = PEM_read_bio_X509_AUX(file, NULL, NULL, (char[]){""}))) {
-        if (is_expiring(doctor, what.reason, seconds_of(X509_get0_notBefore(ca)),
-                        seconds_of(X509_get0_notAfter(ca)), DOCTOR_WARNING, first_end_s))
-            doctor_remedy(doctor, "replace the CA as docs/certificates.md describes");
+        struct km_validity validity = km_validity_of(ca);
+
+        if (is_expiring(doctor, what.reason, validity.start_s, validity.end_s, DOCTOR_WARNING,
+                        first_end_s))
+            doctor_remedy(doctor, NEW_CA_REMEDY);
         X509_free(ca);
     }
 
@@ -376,7 +366,9 @@ static void check_own_certificate(struct doctor *doctor, const struct doctor_vie
     if (!is_expiring(doctor, path, self->not_before, self->not_after, DOCTOR_ERROR, first_end_s))
         return;
 
-    if (!self->is_enrolled)
+    if (self->not_after >= km_tls_ca_validity(view->tls).end_s && time(NULL) >= self->not_before)
+        doctor_remedy(doctor, NEW_CA_REMEDY);
+    else if (!self->is_enrolled)
         doctor_remedy(doctor, RENEW_REMEDY, path);
     else if (self->not_after > time(NULL))
         doctor_remedy(doctor,
@@ -401,42 +393,7 @@ static void check_server_certificates(struct doctor *doctor, long long *first_en
         km_error_set(&what, "the certificate of server %s", peer->name);
         if (is_expiring(doctor, what.reason, peer->not_before, peer->not_after, DOCTOR_ERROR,
                         first_end_s))
-            doctor_remedy(doctor, RENEW_REMEDY ", and install it on server %s", "FILE", peer->name);
-    }
-}
-
-/* A certificate that expired long ago belongs to an identity that is no longer used. */
-static void check_other_identities(struct doctor *doctor)
-{
-    const Kmw__MetricsReply *metrics = NULL;
-    double now_s = (double)km_utc_ms() / 1000;
-    char end[CLI_TIME_SIZE];
-
-    if (!doctor_require_status(doctor, "the certificates of other identities"))
-        return;
-
-    DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN])
-        if (probe->metrics_reply && probe->status_reply->cluster_status == doctor->report.status)
-            metrics = probe->metrics_reply->metrics;
-    if (!metrics) {
-        doctor_add(doctor, DOCTOR_SKIPPED, "other identities: the server has sent no metrics");
-        return;
-    }
-
-    const Kmw__MetricFamily *expiries =
-        metrics_family(metrics, "keymoot_client_certificate_expiry_timestamp_seconds");
-    for (size_t i = 0; i < expiries->n_samples; i++) {
-        const char *who = metrics_label(expiries->samples[i], "identity");
-        double end_s = expiries->samples[i]->value;
-
-        if (!(end_s > now_s - OTHERS_EXPIRY_NOTICE_S && end_s < now_s + OTHERS_EXPIRY_NOTICE_S))
-            continue;
-
-        doctor_add(doctor, DOCTOR_WARNING, "the certificate of %s %s at %s", who,
-                   end_s < now_s ? "expired" : "expires",
-                   cli_format_time((uint64_t)end_s * 1000, end));
-        doctor_remedy(doctor, "run `keymoot doctor` on its machine, or `keymoot identity revoke` "
-                              "if it is no longer used");
+            doctor_remedy(doctor, "on server %s, run `keymoot doctor`", peer->name);
     }
 }
 
@@ -473,8 +430,7 @@ void doctor_check_certificates(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_OK, "valid; the first one expires at %s",
                    cli_format_time((uint64_t)first_end_s * 1000, end));
 
-    if (doctor_require_answer(doctor, "the servers' certificates"))
-        check_other_identities(doctor);
+    doctor_require_answer(doctor, "the servers' certificates");
 }
 
 /* --- the backup timer --- */

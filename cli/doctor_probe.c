@@ -6,7 +6,6 @@
  */
 #include "cli/doctor.h"
 
-#include "cli/metrics.h"
 #include "common/util/clock.h"
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
@@ -123,7 +122,6 @@ void doctor_view_fini(struct doctor_view *view)
     DOCTOR_EACH_PROBE (probe, view) {
         kmw__reply__free_unpacked(probe->list_reply, NULL);
         kmw__reply__free_unpacked(probe->status_reply, NULL);
-        kmw__reply__free_unpacked(probe->metrics_reply, NULL);
     }
 
     km_tls_unref(view->tls);
@@ -229,8 +227,6 @@ static void *probe_client_port(void *arg)
         probe->err = fetch_list(client, task);
     if (!probe->err && task->wants_status)
         fetch_status(client, probe);
-    if (probe->status_reply)
-        metrics_fetch_from(client, &probe->metrics_reply, NULL);
 
     km_client_free(client);
     return NULL;

@@ -40,15 +40,6 @@ enum cli_exit metrics_fetch(const char *config, const Kmw__Server *server, Kmw__
     return code == CLI_OK ? take_reply(reply, ret, error) : code;
 }
 
-enum cli_exit metrics_fetch_from(struct km_client *client, Kmw__Reply **ret, struct km_error *error)
-{
-    Kmw__Request request = metrics_request();
-    Kmw__Reply *reply = NULL;
-    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
-
-    return code == CLI_OK ? take_reply(reply, ret, error) : code;
-}
-
 const Kmw__MetricFamily *metrics_family(const Kmw__MetricsReply *metrics, const char *name)
 {
     static const Kmw__MetricFamily empty = KMW__METRIC_FAMILY__INIT;

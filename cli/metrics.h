@@ -14,10 +14,6 @@
 enum cli_exit metrics_fetch(const char *config, const Kmw__Server *server, Kmw__Reply **ret,
                             struct km_error *error);
 
-/* As metrics_fetch, for polling over a lasting connection from cluster_open_server. */
-enum cli_exit metrics_fetch_from(struct km_client *client, Kmw__Reply **ret,
-                                 struct km_error *error);
-
 /* Returns the family `name`, or an empty one; never NULL. The family of a histogram has the name
  * without _bucket, _sum or _count, and its buckets are cumulative and in ascending order. */
 const Kmw__MetricFamily *metrics_family(const Kmw__MetricsReply *metrics, const char *name);

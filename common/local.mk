@@ -96,6 +96,7 @@ common_libkmcommon_la_SOURCES = \
 	common/util/duration.h \
 	common/util/error.c \
 	common/util/error.h \
+	common/util/expiry.h \
 	common/util/file.c \
 	common/util/file.h \
 	common/util/fork_barrier.c \

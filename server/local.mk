@@ -548,6 +548,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/thread_pool.h \
 	server/service/version_select.c \
 	server/service/version_select.h \
+	server/service/warnings.c \
+	server/service/warnings.h \
 	server/store/command.c \
 	server/store/command.def \
 	server/store/command_identity.c \

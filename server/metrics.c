@@ -13,7 +13,9 @@
 #include "server/backend/router.h"
 #include "server/service/alert_queue.h"
 #include "server/service/health.h"
+#include "server/service/warnings.h"
 #include "server/store/store_alerts.h"
+#include "server/store/store_identity.h"
 #include "server/store/store_table.h"
 
 #include <raft.h>
@@ -27,12 +29,13 @@
 static bool check_health(const struct km_metrics *metrics, struct km_error *error)
 {
     long long now_s = km_certificate_time_s();
+    struct km_validity certificate = km_service_certificate(metrics->service);
 
-    if (now_s >= metrics->certificate_start && now_s <= metrics->certificate_end)
+    if (now_s >= certificate.start_s && now_s <= certificate.end_s)
         return km_service_is_healthy(metrics->service, error);
 
     km_error_set(error, "this server's certificate %s, or its clock is wrong",
-                 now_s < metrics->certificate_start ? "is not valid yet" : "has expired");
+                 now_s < certificate.start_s ? "is not valid yet" : "has expired");
     return false;
 }
 
@@ -54,7 +57,7 @@ static void collect_server(const struct km_metrics *metrics, struct km_samples *
                      (double)metrics->start_ms / 1e3);
     km_samples_gauge(out, "certificate_expiry_timestamp_seconds",
                      "Expiry of this server's certificate, as a Unix time",
-                     (double)metrics->certificate_end);
+                     (double)km_service_certificate(metrics->service).end_s);
 }
 
 static void collect_members(const struct km_replica_status *status, const struct km_member *members,
@@ -206,18 +209,13 @@ static void insert_expiry(struct expiries *list, const char *who, uint64_t not_a
     list->rows[i].distance_s = distance_s;
 }
 
-/* The certificate that expires last supersedes the identity's others. */
 static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *value)
 {
     struct certificate_survey *survey = arg;
     const Kml__Identity *record = value;
-    uint64_t not_after_s = 0;
+    uint64_t not_after_s = km_identity_expiry_s(record);
 
     (void)key;
-    for (size_t i = 0; i < record->n_keys; i++)
-        if (!record->keys[i]->revocation)
-            not_after_s = MAX(not_after_s, record->keys[i]->not_after_s);
-
     if (not_after_s >= survey->now_s)
         insert_expiry(&survey->valid, record->who, not_after_s, not_after_s - survey->now_s);
     else if (not_after_s > 0)
@@ -330,6 +328,17 @@ static void collect_alerts(const struct km_metrics *metrics, struct km_samples *
                        (double)km_alert_queue_total(queue, kind));
 }
 
+static void collect_warnings(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct km_warning warnings[KM_WARNING_TOPICS];
+
+    km_service_warnings(metrics->service, warnings);
+    km_samples_begin(out, "warning", "gauge", "1 if `keymoot cluster status` warns of the topic");
+    for (size_t i = 0; i < KM_WARNING_TOPICS; i++)
+        km_samples_add(out, KM_LABELS("topic", warnings[i].topic),
+                       warnings[i].message.reason[0] != '\0');
+}
+
 void km_metrics_collect(void *metrics, struct km_samples *samples)
 {
     collect_server(metrics, samples);
@@ -342,6 +351,7 @@ void km_metrics_collect(void *metrics, struct km_samples *samples)
     collect_audit(metrics, samples);
     collect_connections(metrics, samples);
     collect_alerts(metrics, samples);
+    collect_warnings(metrics, samples);
 }
 
 /* --- pages --- */

@@ -22,8 +22,6 @@ struct km_metrics {
     struct km_audit *audit;
     const struct km_client_listener *_Atomic listener; /* NULL until it is open */
     uint64_t start_ms;                                 /* km_utc_ms */
-    atomic_llong certificate_start;                    /* Unix times */
-    atomic_llong certificate_end;
 };
 
 /* Adds the metrics of the server's state to `samples`; `metrics` is a struct km_metrics. The time

@@ -26,6 +26,7 @@
 #include "server/preflight.h"
 #include "server/raft/platform_uv.h"
 #include "server/recovery/data_dir.h"
+#include "server/service/warnings.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -399,8 +400,6 @@ static void init_metrics(struct km_server *server)
         .backend = server->backend,
         .audit = server->audit,
         .start_ms = km_utc_ms(),
-        .certificate_start = km_tls_self(server->server_tls)->not_before,
-        .certificate_end = km_tls_self(server->server_tls)->not_after,
     };
 }
 
@@ -444,6 +443,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
     }
 
     init_metrics(server);
+    km_service_set_certificates(server->service, server->server_tls);
     err = km_client_listener_open(&listener, server->server_tls, km_service_on_request,
                                   server->service, &server->listener, error);
     server->metrics.listener = server->listener;
@@ -559,8 +559,7 @@ void km_server_reload_certificates(struct km_server *server)
     km_tls_unref(server->client_tls);
     server->server_tls = server_tls;
     server->client_tls = client_tls;
-    server->metrics.certificate_start = km_tls_self(server_tls)->not_before;
-    server->metrics.certificate_end = km_tls_self(server_tls)->not_after;
+    km_service_set_certificates(server->service, server_tls);
     km_log(KM_LOG_INFO, "reloaded the certificates");
 }
 

@@ -8,11 +8,11 @@
 import { count, duration, sentence, total } from "./dom.js";
 
 const DAY_S = 86400;
-const CERTIFICATE_WARNING_S = 14 * DAY_S;
-const CLIENT_CERTIFICATE_WARNING_S = 7 * DAY_S; // as in `keymoot doctor` and the Prometheus rules
-const EXPIRIES_MAX = 32; // valid client certificates that a server lists
 const LAG_WARNING = 1000; // log entries
 const TONES = ["critical", "warning", "info"];
+
+// The topics of the status's warnings that have another tone than "warning".
+const TOPIC_TONES = new Map([["history", "critical"], ["erasure", "info"]]);
 
 const SUBJECTS = {
   metrics: "the metrics",
@@ -121,6 +121,10 @@ function* checkStatus(status) {
   for (const server of status.servers) yield* checkServer(server);
   yield* checkBackup(status);
 
+  for (const { topic, message, remedy } of status.warnings) {
+    yield problem(TOPIC_TONES.get(topic) ?? "warning", null, sentence(message).slice(0, -1), "",
+      sentence(remedy));
+  }
   if (status.timers_remedy) {
     yield problem("warning", "cluster", "The round trips are too long for the election timeout",
       "Elections may fail.", `Run \`${status.timers_remedy}\`.`);
@@ -132,46 +136,6 @@ function* checkStatus(status) {
       count(status.open_alerts, "alert is open", "alerts are open"),
       blocked ? `${count(blocked, "identity is", "identities are")} blocked.` : "",
       "Look up the identity in the audit log. An officer then runs `keymoot alerts clear ID`.");
-  }
-}
-
-function* checkServerCertificates(servers) {
-  for (const server of servers) {
-    const left = valueOf(server, "keymoot_certificate_expiry_timestamp_seconds") -
-      valueOf(server, "keymoot_time_seconds");
-
-    if (left < CERTIFICATE_WARNING_S) {
-      yield problem(left < 2 * DAY_S ? "critical" : "warning", "cluster",
-        `The certificate of server ${server.name} expires in ${duration(Math.max(left, 0))}`, "",
-        "Renew it with `keymoot pki renew`, and reload the server.");
-    }
-  }
-}
-
-function* checkClientCertificates(server) {
-  const now = valueOf(server, "keymoot_time_seconds");
-  const nearest = samplesOf(server, "keymoot_client_certificate_expiry_timestamp_seconds")
-    .map(({ labels, value }) => ({ identity: labels.identity, left: value - now }))
-    .sort((a, b) => Math.abs(a.left) - Math.abs(b.left));
-  const expiring = nearest.filter(({ left }) => left >= 0 && left < CLIENT_CERTIFICATE_WARNING_S);
-  const expired = nearest.find(({ left }) => left < 0);
-  const nExpired = samplesOf(server, "keymoot_client_certificates")
-    .find(({ labels }) => labels.state === "expired")?.value;
-  const unused = "If it is no longer used, an officer runs `keymoot identity revoke`.";
-
-  if (nExpired > 0) {
-    yield problem("warning", null,
-      `${count(nExpired, "client certificate has", "client certificates have")} expired`,
-      expired && `That of ${expired.identity} expired ${duration(-expired.left)} ago.`,
-      `Replace it with \`keymoot identity invite\` or \`keymoot pki renew\`. ${unused}`);
-  }
-  if (expiring.length > 0) {
-    const n = count(expiring.length, "client certificate expires", "client certificates expire");
-
-    yield problem("warning", null,
-      `${expiring.length >= EXPIRIES_MAX ? "At least " : ""}${n} within 7 days`,
-      `That of ${expiring[0].identity} expires in ${duration(expiring[0].left)}.`,
-      `Run \`keymoot renew\` on its machine, or \`keymoot pki renew\`. ${unused}`);
   }
 }
 
@@ -192,14 +156,9 @@ function* checkMetrics({ metrics, status, tokens }) {
   const servers = metrics.data?.servers ?? [];
   const leader = status.data.servers.find((server) => server.leader);
 
-  yield* checkServerCertificates(servers);
-
   // Every server reports the replicated state, but a follower may be behind.
   const server = servers.find(({ name }) => name === leader?.name) ?? servers[0];
-  if (server) {
-    yield* checkClientCertificates(server);
-    yield* checkPins(server, tokens);
-  }
+  if (server) yield* checkPins(server, tokens);
 }
 
 function* checkGovernance({ violations, verification, approvals }) {

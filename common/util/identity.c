@@ -100,6 +100,15 @@ static bool seconds_of(const ASN1_TIME *time, long long *ret)
     return true;
 }
 
+struct km_validity km_validity_of(const X509 *cert)
+{
+    struct km_validity validity = {0};
+
+    seconds_of(X509_get0_notBefore(cert), &validity.start_s);
+    seconds_of(X509_get0_notAfter(cert), &validity.end_s);
+    return validity;
+}
+
 /* A serial number that is longer than the standard allows is truncated. */
 static void format_serial(const X509 *cert, char ret[KM_SERIAL_MAX])
 {

@@ -7,6 +7,7 @@
 #define KM_COMMON_UTIL_IDENTITY_H
 
 #include "common/util/error.h"
+#include "common/util/expiry.h"
 
 #include <openssl/x509.h>
 #include <stdbool.h>
@@ -69,5 +70,8 @@ enum km_err km_role_parse(const char *text, enum km_role *ret) KM_CHECKED;
 
 /* Formats an address such as km_identity.address. A mapped IPv4 address gets the dotted form. */
 void km_address_format(const uint8_t address[KM_ADDRESS_LEN], char ret[KM_ADDRESS_TEXT_MAX]);
+
+/* Returns the period of validity of `cert`. A malformed time is 0. */
+struct km_validity km_validity_of(const X509 *cert);
 
 #endif

@@ -67,6 +67,10 @@ struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity);
  * Errors: KM_ERR_TLS. */
 enum km_err km_tls_verify_self(const struct km_tls *tls, struct km_error *error) KM_CHECKED;
 
+/* Returns the validity of the CA that expires first among those above the endpoint's certificate.
+ * It ends at LLONG_MAX if none of them is known. */
+struct km_validity km_tls_ca_validity(const struct km_tls *tls);
+
 /* Verifies a client's `chain`, which starts with its own certificate, as a server's channel does,
  * and writes its identity to `ret`. Enrolled certificates are refused. The caller must have proof
  * that the client holds the key. Any thread. Errors: KM_ERR_IDENTITY, KM_ERR_NOMEM. */

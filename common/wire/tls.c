@@ -36,8 +36,6 @@
 /* How long files that lack a previous CA must be unchanged before they are used. */
 #define SETTLE_S 5
 
-/* Warnings begin in the last tenth of a certificate's lifetime, but no earlier than this. */
-#define EXPIRY_NOTICE_MAX_S (14 * 24 * 3600)
 #define EXPIRY_WARNING_INTERVAL_MS (3600 * 1000)
 
 /* Returns the text of OpenSSL's latest error. */
@@ -555,12 +553,11 @@ static enum km_err set_up(struct km_tls *tls, const struct km_tls *previous, str
 static void warn_of_expiry(struct km_tls *tls)
 {
     long long left_s = tls->self.not_after - (long long)time(NULL);
-    long long notice_s =
-        MIN((tls->self.not_after - tls->self.not_before) / 10, EXPIRY_NOTICE_MAX_S);
+    struct km_validity validity = {tls->self.not_before, tls->self.not_after};
     int64_t due_ms = tls->next_expiry_warning_ms;
     int64_t now_ms = km_boot_ms();
 
-    if (left_s >= MAX(notice_s, 0) || now_ms < due_ms ||
+    if (!km_expiry_is_near(validity, time(NULL)) || now_ms < due_ms ||
         !atomic_compare_exchange_strong(&tls->next_expiry_warning_ms, &due_ms,
                                         now_ms + EXPIRY_WARNING_INTERVAL_MS))
         return;
@@ -626,8 +623,23 @@ enum km_err km_tls_new_client_side(const struct km_tls *tls, struct km_tls **ret
 
 /* --- reloading --- */
 
-/* Verifies the endpoint's own certificate with its own CA file. Returns an X509_V_ code. */
-static int verify_self(const struct km_tls *tls, unsigned long flags)
+static struct km_validity first_ca_to_expire(const STACK_OF(X509) * chain)
+{
+    struct km_validity first = {0, LLONG_MAX};
+
+    for (int i = 1; i < sk_X509_num(chain); i++) {
+        struct km_validity validity = km_validity_of(sk_X509_value(chain, i));
+
+        if (validity.end_s < first.end_s)
+            first = validity;
+    }
+
+    return first;
+}
+
+/* Verifies the endpoint's own certificate with its own CA file. Returns an X509_V_ code. `ret_ca`
+ * may be NULL. */
+static int verify_self(const struct km_tls *tls, unsigned long flags, struct km_validity *ret_ca)
 {
     X509_STORE_CTX *store = X509_STORE_CTX_new();
     STACK_OF(X509) *chain = NULL;
@@ -638,6 +650,8 @@ static int verify_self(const struct km_tls *tls, unsigned long flags)
                                      SSL_CTX_get0_certificate(tls->ctx), chain) == 1) {
         X509_STORE_CTX_set_flags(store, flags);
         code = X509_verify_cert(store) == 1 ? X509_V_OK : X509_STORE_CTX_get_error(store);
+        if (ret_ca)
+            *ret_ca = first_ca_to_expire(X509_STORE_CTX_get0_chain(store));
     }
 
     X509_STORE_CTX_free(store);
@@ -645,9 +659,17 @@ static int verify_self(const struct km_tls *tls, unsigned long flags)
     return code;
 }
 
+struct km_validity km_tls_ca_validity(const struct km_tls *tls)
+{
+    struct km_validity validity = {0, LLONG_MAX};
+
+    verify_self(tls, 0, &validity);
+    return validity;
+}
+
 enum km_err km_tls_verify_self(const struct km_tls *tls, struct km_error *error)
 {
-    int code = verify_self(tls, 0);
+    int code = verify_self(tls, 0, NULL);
 
     if (code != X509_V_OK)
         return km_fail(error, KM_ERR_TLS, "%s cannot be verified with %s: %s", tls->cert.path,
@@ -672,7 +694,7 @@ static enum km_err check_successor(const struct km_tls *tls, const struct km_tls
 
     /* A client's CA file need not contain its own CA. But if it did, then a file is now truncated
      * or wrong, or only one of the two has been replaced so far. */
-    if (verify_self(old, X509_V_FLAG_NO_CHECK_TIME) == X509_V_OK)
+    if (verify_self(old, X509_V_FLAG_NO_CHECK_TIME, NULL) == X509_V_OK)
         return km_tls_verify_self(tls, error);
 
     return KM_OK;

@@ -261,30 +261,19 @@ tests:
     promql_expr_test:
       - {expr: *firing, eval_time: 140m, exp_samples: []}
 
-  - name: a server's certificate is renewed late
+  - name: the CA is replaced late
     interval: 1m
     input_series:
-      - series: keymoot_certificate_expiry_timestamp_seconds{job="keymoot", instance="a"}
-        values: 1209900x10 9000000x9
+      - series: keymoot_warning{job="keymoot", instance="a", topic="ca"}
+        values: 0x5 1x4 0x9
+      - series: keymoot_warning{job="keymoot", instance="a", topic="erasure"}
+        values: 1x20
     promql_expr_test:
       - {expr: *firing, eval_time: 4m, exp_samples: []}
       - expr: *firing
         eval_time: 9m
         exp_samples:
-          - {labels: '{alertname="KeymootServerCertificateExpiring"}', value: 1}
-      - {expr: *firing, eval_time: 12m, exp_samples: []}
-
-  - name: a client's certificate is renewed late
-    interval: 1m
-    input_series:
-      - series: keymoot_client_certificate_expiry_timestamp_seconds{job="keymoot", identity="x"}
-        values: 605100x10 9000000x9
-    promql_expr_test:
-      - {expr: *firing, eval_time: 4m, exp_samples: []}
-      - expr: *firing
-        eval_time: 9m
-        exp_samples:
-          - {labels: '{alertname="KeymootClientCertificateExpiring"}', value: 1}
+          - {labels: '{alertname="KeymootStatusWarning"}', value: 1}
       - {expr: *firing, eval_time: 12m, exp_samples: []}
 
   - name: a rotation is overdue

@@ -153,21 +153,13 @@ groups:
 
   - name: keymoot-security
     rules:
-      - alert: KeymootServerCertificateExpiring
-        expr: keymoot_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+      - alert: KeymootStatusWarning
+        # Someone has asked for a scheduled erasure, so it needs no alert.
+        expr: max by (job, topic) (keymoot_warning{topic!="erasure"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within 14 days."
-          runbook_url: docs/runbooks.md#keymootservercertificateexpiring
-
-      - alert: KeymootClientCertificateExpiring
-        expr: |
-          max by (job, identity) (keymoot_client_certificate_expiry_timestamp_seconds)
-            - time() < 7 * 86400
-        labels: {severity: warning}
-        annotations:
-          summary: "The certificate of {{ $labels.identity }} expires within 7 days, or has."
-          runbook_url: docs/runbooks.md#keymootclientcertificateexpiring
+          summary: "`keymoot cluster status` has a warning about {{ $labels.topic }}."
+          runbook_url: docs/runbooks.md#keymootstatuswarning
 
       - alert: KeymootRotationOverdue
         # After an election, no server has this metric until the new leader has checked all keys.

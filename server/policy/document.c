@@ -169,3 +169,13 @@ const uint8_t *km_document_pinned_key(const struct km_document *document, const 
 
     return NULL;
 }
+
+unsigned km_document_count_approvers(const struct km_document *document,
+                                     const struct km_approval_rule *entry)
+{
+    unsigned n = 0;
+
+    for (size_t i = 0; i < document->n_approvers; i++)
+        n += km_patterns_match(&entry->by, document->approvers[i].who);
+    return n;
+}

@@ -161,10 +161,17 @@ struct km_quotas {
     uint32_t mib_total;
 };
 
-/* An entry of `approvers`: an officer and the fingerprint of the officer's certificate key. */
-struct km_approver {
+/* An approver or a custodian, and the fingerprint of the key in that identity's certificate. */
+struct km_pinned_key {
     const char *who;
     uint8_t key[KM_TLS_KEY_LEN];
+};
+
+/* `custodians`. A backup that only `quorum` or more of them can open needs no approval. */
+struct km_pinned_custodians {
+    struct km_pinned_key *keys;
+    size_t n;
+    unsigned quorum;
 };
 
 /* An entry of `approvals`. */
@@ -226,10 +233,11 @@ struct km_document {
     struct km_rate_limit *rate_limits;
     size_t n_rate_limits;
     struct km_quotas quotas;
-    struct km_approver *approvers;
+    struct km_pinned_key *approvers;
     size_t n_approvers;
     struct km_approval_rule *approvals;
     size_t n_approvals;
+    struct km_pinned_custodians custodians;
     struct km_alert_rule *alerts;
     size_t n_alerts;
     struct km_audit_settings audit;
@@ -310,6 +318,10 @@ bool km_approval_rule_matches(const struct km_approval_rule *entry, const struct
 const struct km_key_class *km_document_classify(const struct km_document *document,
                                                 const char *token, const void *label,
                                                 size_t label_len);
+
+/* Returns how many of the `approvers` can vote under `entry`. */
+unsigned km_document_count_approvers(const struct km_document *document,
+                                     const struct km_approval_rule *entry);
 
 /* Returns the key that `approvers` pins for `who` (KM_TLS_KEY_LEN bytes, borrowed), or NULL. */
 const uint8_t *km_document_pinned_key(const struct km_document *document, const char *who);

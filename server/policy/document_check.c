@@ -10,6 +10,7 @@
 #include "server/policy/syntax.h"
 #include "server/policy/yaml_tree.h"
 
+#include <stdio.h>
 #include <string.h>
 
 const char *const km_verdict_names[] = {[KM_VERDICT_DENY] = "deny",
@@ -373,6 +374,95 @@ static enum km_err check_approvers_protected(const struct km_document *document,
                       entry->id);
 }
 
+const struct km_approval_rule *
+km_document_find_approval_without_spare(const struct km_document *document)
+{
+    for (size_t i = 0; i < document->n_approvals; i++) {
+        const struct km_approval_rule *entry = &document->approvals[i];
+
+        /* A new policy can repair the entries for all other actions. */
+        if ((entry->selector.permissions & BIT(POLICY)) &&
+            km_document_count_approvers(document, entry) <= entry->need)
+            return entry;
+    }
+
+    return NULL;
+}
+
+static enum km_err check_spare_approver(const struct km_document *document, struct km_error *error)
+{
+    const struct km_approval_rule *entry = km_document_find_approval_without_spare(document);
+
+    if (!entry)
+        return KM_OK;
+    return km_fail_at(error, entry->position,
+                      "warning: %s needs every approver, so one lost key blocks all changes of the "
+                      "policy; add a spare approver",
+                      entry->id);
+}
+
+/* Tries one operator for each pattern. */
+static bool can_any_back_up(const struct km_document *document, const struct km_patterns *patterns,
+                            uint64_t now_ms)
+{
+    char who[KM_INDEX_KEY_MAX];
+    const struct km_query query = {
+        .who = who,
+        .permission = KM_PERMISSION_BACKUP,
+        .now_ms = now_ms,
+        .is_anywhere_anytime = true,
+        .is_routine = document->custodians.n > 0,
+    };
+
+    for (size_t i = 0; i < patterns->n; i++) {
+        const char *pattern = patterns->items[i];
+
+        snprintf(who, sizeof(who), "%s", strcmp(pattern, "*") == 0 ? "operator/*" : pattern);
+        for (char *star = who; (star = strchr(star, '*'));)
+            *star = '0';
+
+        if (km_document_evaluate(document, &query).outcome == KM_VERDICT_ALLOW)
+            return true;
+    }
+
+    return false;
+}
+
+bool km_document_allows_unattended_backups(const struct km_document *document, uint64_t now_ms)
+{
+    for (size_t i = 0; i < document->n_rules; i++) {
+        const struct km_rule *rule = &document->rules[i];
+        const struct km_patterns *who =
+            rule->forbids ? &rule->selector.except : &rule->selector.who;
+
+        if ((rule->selector.permissions & BIT(BACKUP)) && can_any_back_up(document, who, now_ms))
+            return true;
+    }
+
+    for (size_t i = 0; i < document->n_approvals; i++)
+        if (can_any_back_up(document, &document->approvals[i].selector.except, now_ms))
+            return true;
+
+    return false;
+}
+
+static enum km_err check_backup_timer(const struct km_document *document, uint64_t now_ms,
+                                      struct km_error *error)
+{
+    const struct km_approval_rule *entry = find_approval(document, KM_PERMISSION_BACKUP);
+
+    if (km_document_allows_unattended_backups(document, now_ms))
+        return KM_OK;
+    if (entry && document->custodians.n == 0)
+        return km_fail_at(error, entry->position,
+                          "warning: %s stops the backup timer; pin the timer's custodians under "
+                          "\"custodians\"",
+                          entry->id);
+    return km_fail_at(
+        error, document->private->rules_position,
+        "warning: the rules stop the backup timer; allow an operator the action backup");
+}
+
 static bool covers_every_policy_change(const struct km_selector *selector)
 {
     /* Only a pattern for all officers matches this text. */
@@ -418,55 +508,49 @@ static enum km_err check_alert(const struct km_alert_rule *alert, uint64_t now_m
     return check_selector(alert->id, &alert->selector, alert->position, now_ms, error);
 }
 
+struct findings {
+    km_finding_fn *report;
+    void *context;
+    struct km_error last; /* what the last check has written */
+    size_t n;
+};
+
+static void report_if_failed(struct findings *findings, enum km_err err)
+{
+    if (err) {
+        findings->report(findings->context, findings->last.reason);
+        findings->n++;
+    }
+}
+
 size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
                                    km_finding_fn *report, void *context)
 {
-    struct km_error warning = {0};
-    size_t n = km_document_report_overlaps(document, report, context);
+    struct findings all = {report, context,
+                           .n = km_document_report_overlaps(document, report, context)};
 
     for (size_t i = 0; i < document->n_rate_limits; i++) {
         const struct km_rate_limit *limit = &document->rate_limits[i];
 
-        if (check_selector(limit->id, &limit->selector, limit->position, now_ms, &warning) !=
-            KM_OK) {
-            report(context, warning.reason);
-            n++;
-        }
+        report_if_failed(
+            &all, check_selector(limit->id, &limit->selector, limit->position, now_ms, &all.last));
     }
 
-    for (size_t i = 0; i < document->n_alerts; i++) {
-        if (check_alert(&document->alerts[i], now_ms, &warning) != KM_OK) {
-            report(context, warning.reason);
-            n++;
-        }
-    }
-
-    for (size_t i = 0; i < document->n_rules; i++) {
-        if (check_rule(&document->rules[i], now_ms, &warning) != KM_OK) {
-            report(context, warning.reason);
-            n++;
-        }
-    }
+    for (size_t i = 0; i < document->n_alerts; i++)
+        report_if_failed(&all, check_alert(&document->alerts[i], now_ms, &all.last));
+    for (size_t i = 0; i < document->n_rules; i++)
+        report_if_failed(&all, check_rule(&document->rules[i], now_ms, &all.last));
 
     for (size_t i = 0; i < document->n_approvals; i++) {
         const struct km_approval_rule *entry = &document->approvals[i];
 
-        if (check_selector(entry->id, &entry->selector, entry->position, now_ms, &warning) !=
-            KM_OK) {
-            report(context, warning.reason);
-            n++;
-        }
+        report_if_failed(
+            &all, check_selector(entry->id, &entry->selector, entry->position, now_ms, &all.last));
     }
 
-    if (check_approvers_protected(document, &warning) != KM_OK) {
-        report(context, warning.reason);
-        n++;
-    }
-
-    if (check_policy_needs_approval(document, &warning) != KM_OK) {
-        report(context, warning.reason);
-        n++;
-    }
-
-    return n;
+    report_if_failed(&all, check_approvers_protected(document, &all.last));
+    report_if_failed(&all, check_policy_needs_approval(document, &all.last));
+    report_if_failed(&all, check_spare_approver(document, &all.last));
+    report_if_failed(&all, check_backup_timer(document, now_ms, &all.last));
+    return all.n;
 }

@@ -57,10 +57,17 @@ struct km_verdict km_document_evaluate_with(const struct km_document *document,
 size_t km_document_report_errors(const struct km_document *document, uint64_t now_ms,
                                  km_finding_fn *report, void *context);
 
-/* Reports entries that are valid but have no effect at `now_ms`, and approvals that one officer can
- * remove. Returns the number of warnings. */
+/* Reports entries that are valid but have no effect at `now_ms`, approvals that one officer can
+ * remove, and what the next two functions find. Returns the number of warnings. */
 size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
                                    km_finding_fn *report, void *context);
+
+/* True if some operator can take a backup without approval, at some address and hour. */
+bool km_document_allows_unattended_backups(const struct km_document *document, uint64_t now_ms);
+
+/* Returns an entry for changes of the policy that needs all its approvers (borrowed), or NULL. */
+const struct km_approval_rule *
+km_document_find_approval_without_spare(const struct km_document *document);
 
 /* Returns the number of entries in `tests`. */
 size_t km_document_count_tests(const struct km_document *document);

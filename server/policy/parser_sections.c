@@ -377,36 +377,79 @@ static bool parse_fingerprint(const char *text, uint8_t ret[KM_TLS_KEY_LEN])
            km_hex_decode(text + prefix_len, ret, KM_TLS_KEY_LEN);
 }
 
-static bool read_approver(struct km_parser *parser, const struct km_node *node, void *ret)
+static bool read_pinned_key(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_approver *approver = ret;
-    enum km_role role;
+    struct km_pinned_key *pinned = ret;
 
-    if (!km_parse_who(node->key->text, &role) || role != KM_ROLE_OFFICER)
-        return km_parser_expected(parser, node->key, "one officer, such as officer/ana");
-    if (!parse_fingerprint(node->text, approver->key))
+    if (!parse_fingerprint(node->text, pinned->key))
         return km_parser_expected(parser, node,
-                                  "the fingerprint of the officer's key: " FINGERPRINT_PREFIX
+                                  "the fingerprint of a key: " FINGERPRINT_PREFIX
                                   " and 64 hexadecimal digits");
-    return km_read_text(parser, node->key, &approver->who);
+    return km_read_text(parser, node->key, &pinned->who);
+}
+
+/* Reads a mapping from identities of one `role`, which `expected` describes, to their keys. */
+static struct km_pinned_key *read_pinned_keys(struct km_parser *parser, const struct km_node *node,
+                                              enum km_role role, const char *expected,
+                                              size_t *ret_n)
+{
+    struct km_pinned_key *keys =
+        km_read_entries(parser, node, KM_NODE_MAPPING, read_pinned_key, sizeof(*keys), ret_n);
+
+    for (size_t i = 0; keys && i < *ret_n; i++) {
+        const struct km_node *entry = km_node_get(node, keys[i].who);
+        enum km_role found;
+
+        if (!km_parse_who(keys[i].who, &found) || found != role) {
+            km_parser_expected(parser, entry->key, expected);
+            return NULL;
+        }
+
+        for (size_t j = 0; j < i; j++) {
+            if (memcmp(keys[i].key, keys[j].key, KM_TLS_KEY_LEN) == 0) {
+                km_parser_fail(parser, entry, "%s has the same key; give each a separate key",
+                               keys[j].who);
+                return NULL;
+            }
+        }
+    }
+
+    return keys;
 }
 
 static bool read_approvers(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     struct km_document *document = ret;
-    struct km_approver *approvers = km_read_entries(parser, node, KM_NODE_MAPPING, read_approver,
-                                                    sizeof(*approvers), &document->n_approvers);
-    if (!approvers)
+
+    document->approvers = read_pinned_keys(
+        parser, node, KM_ROLE_OFFICER, "one officer, such as officer/ana", &document->n_approvers);
+    return document->approvers != NULL;
+}
+
+static bool read_custodian_keys(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_pinned_custodians *custodians = ret;
+
+    custodians->keys = read_pinned_keys(parser, node, KM_ROLE_CUSTODIAN,
+                                        "one custodian, such as custodian/alice", &custodians->n);
+    return custodians->keys != NULL;
+}
+
+static bool read_custodians(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_REQUIRED("quorum", km_read_count, struct km_pinned_custodians, quorum),
+        {.key = "keys", .read = read_custodian_keys, .is_required = true},
+        {0},
+    };
+    const struct km_pinned_custodians *custodians = ret;
+
+    if (!km_read_fields(parser, node, fields, ret))
         return false;
-
-    for (size_t i = 0; i < document->n_approvers; i++)
-        for (size_t j = 0; j < i; j++)
-            if (memcmp(approvers[i].key, approvers[j].key, KM_TLS_KEY_LEN) == 0)
-                return km_parser_fail(parser, km_node_get(node, approvers[i].who),
-                                      "%s has the same key; give each approver a separate key",
-                                      approvers[j].who);
-
-    document->approvers = approvers;
+    if (custodians->quorum > custodians->n)
+        return km_parser_fail(parser, km_node_get(node, "quorum"),
+                              "the quorum exceeds the number of keys, %zu; add keys, or lower it",
+                              custodians->n);
     return true;
 }
 
@@ -436,10 +479,7 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
                               "with a rule",
                               km_permission_name(__builtin_ctzll(refused)));
 
-    unsigned n_approvers = 0;
-    for (size_t i = 0; i < document->n_approvers; i++)
-        n_approvers += km_patterns_match(&approval->by, document->approvers[i].who);
-
+    unsigned n_approvers = km_document_count_approvers(document, approval);
     if (n_approvers < approval->need)
         return km_parser_fail(parser, km_node_get(node, "need"),
                               "%s needs %u approvals, but only %u of those in \"by\" have a key in "
@@ -606,6 +646,7 @@ static const struct km_field sections[] = {
     KM_OPTIONAL("quotas", read_quotas, struct km_document, quotas),
     {.key = "approvers", .read = read_approvers},
     {.key = "approvals", .read = read_approvals},
+    KM_OPTIONAL("custodians", read_custodians, struct km_document, custodians),
     {.key = "alerts", .read = read_alerts},
     KM_OPTIONAL("audit", read_audit, struct km_document, audit),
     {.key = "tests", .read = km_read_tests},

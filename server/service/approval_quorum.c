@@ -20,7 +20,7 @@ bool km_quorum_applies(const struct km_approval_rule *rule, const Kml__Approval 
 }
 
 bool km_quorum_includes(const struct km_call *call, const struct km_approval_rule *rule,
-                        const struct km_approver *approver, const Kml__Approval *approval)
+                        const struct km_pinned_key *approver, const Kml__Approval *approval)
 {
     return km_patterns_match(&rule->by, approver->who) &&
            strcmp(approver->who, approval->excluded) != 0 &&
@@ -41,7 +41,7 @@ unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rul
     return n > 0 ? n : 1;
 }
 
-bool km_quorum_has_vote(const struct km_approver *approver, const Kml__Approval *approval)
+bool km_quorum_has_vote(const struct km_pinned_key *approver, const Kml__Approval *approval)
 {
     for (size_t i = 0; i < approval->n_voters; i++) {
         const Kml__Voter *voter = approval->voters[i];
@@ -60,7 +60,7 @@ unsigned km_quorum_count(const struct km_call *call, const struct km_approval_ru
     unsigned n = 0;
 
     for (size_t i = 0; i < call->document->n_approvers; i++) {
-        const struct km_approver *approver = &call->document->approvers[i];
+        const struct km_pinned_key *approver = &call->document->approvers[i];
 
         if (km_quorum_has_vote(approver, approval) &&
             km_quorum_includes(call, rule, approver, approval))

@@ -14,7 +14,7 @@ bool km_quorum_applies(const struct km_approval_rule *rule, const Kml__Approval 
 /* True if `rule` accepts a vote by `approver` on `approval`. It accepts none by an officer who is
  * revoked, or whom the change would revoke. */
 bool km_quorum_includes(const struct km_call *call, const struct km_approval_rule *rule,
-                        const struct km_approver *approver, const Kml__Approval *approval);
+                        const struct km_pinned_key *approver, const Kml__Approval *approval);
 
 /* Returns the number of votes that `rule` demands for `approval`. The revocation of an officer
  * needs no more than the other approvers can cast, but at least one. */
@@ -22,7 +22,7 @@ unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rul
                         const Kml__Approval *approval);
 
 /* True if `approver` has voted for `approval` with the pinned key. */
-bool km_quorum_has_vote(const struct km_approver *approver, const Kml__Approval *approval);
+bool km_quorum_has_vote(const struct km_pinned_key *approver, const Kml__Approval *approval);
 
 /* Returns the number of votes for `approval` that `rule` accepts now. */
 unsigned km_quorum_count(const struct km_call *call, const struct km_approval_rule *rule,

@@ -52,6 +52,12 @@ struct km_service {
 
     atomic_bool is_backend_up;
     atomic_ullong n_rate_limited;
+
+    /* Unix times; see km_service_set_certificates. */
+    atomic_llong certificate_start_s;
+    atomic_llong certificate_end_s;
+    atomic_llong ca_start_s;
+    atomic_llong ca_end_s;
 };
 
 /* Continues the call on the thread pool for `context`. If the identity is over a limit, finishes

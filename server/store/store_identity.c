@@ -176,6 +176,17 @@ Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
     return copy;
 }
 
+uint64_t km_identity_expiry_s(const Kml__Identity *record)
+{
+    uint64_t not_after_s = 0;
+
+    for (size_t i = 0; i < record->n_keys; i++)
+        if (!record->keys[i]->revocation && record->keys[i]->not_after_s > not_after_s)
+            not_after_s = record->keys[i]->not_after_s;
+
+    return not_after_s;
+}
+
 bool km_store_is_revoked(struct km_store *store, const char *who, const uint8_t key[KM_TLS_KEY_LEN])
 {
     ProtobufCBinaryData bytes = {key ? KM_TLS_KEY_LEN : 0, (uint8_t *)(uintptr_t)key};

@@ -41,6 +41,10 @@ Kml__Credential km_credential_of(const struct km_identity *identity);
 /* Returns the standing of a certificate as of the last applied command. */
 enum km_standing km_store_standing(struct km_store *store, const Kml__Credential *credential);
 
+/* Returns the Unix time at which the identity's last certificate that is not revoked expires, or 0
+ * if it has none. */
+uint64_t km_identity_expiry_s(const Kml__Identity *record);
+
 /* True if the certificates of `who` (ROLE/NAME) for the key with the fingerprint `key` are revoked,
  * by name or by key. With a NULL `key`, true if the name is revoked. */
 bool km_store_is_revoked(struct km_store *store, const char *who,

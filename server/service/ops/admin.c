@@ -15,6 +15,7 @@
 #include "server/service/health.h"
 #include "server/service/operations.h"
 #include "server/service/ops/hsm.h"
+#include "server/service/warnings.h"
 #include "server/store/store_alerts.h"
 
 #include <inttypes.h>
@@ -152,6 +153,31 @@ static Kmw__AuditStatus *audit_status_of(struct km_call *call)
     return out;
 }
 
+/* Returns false if memory is short. */
+static bool put_warnings(struct km_call *call, Kmw__ClusterStatusReply *out)
+{
+    struct km_warning *found = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*found));
+    Kmw__Warning *warnings = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*warnings));
+
+    out->warnings = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*out->warnings));
+    if (!found || !warnings || !out->warnings)
+        return false;
+
+    km_service_warnings(call->service, found);
+    for (size_t i = 0; i < KM_WARNING_TOPICS; i++) {
+        if (found[i].message.reason[0] == '\0')
+            continue;
+
+        kmw__warning__init(&warnings[i]);
+        warnings[i].topic = (char *)(uintptr_t)found[i].topic;
+        warnings[i].message = found[i].message.reason;
+        warnings[i].remedy = (char *)(uintptr_t)found[i].remedy;
+        out->warnings[out->n_warnings++] = &warnings[i];
+    }
+
+    return true;
+}
+
 static enum km_flow execute_status(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -205,7 +231,7 @@ static enum km_flow execute_status(struct km_call *call)
         put_member(&servers[i], &members[i]);
     }
 
-    if (!put_history_and_keys(call, out))
+    if (!put_history_and_keys(call, out) || !put_warnings(call, out))
         return km_call_err(call, KM_ERR_NOMEM, "reading the state");
 
     call->out.result_case = KMW__REPLY__RESULT_CLUSTER_STATUS;

@@ -21,7 +21,7 @@ static bool is_requester(const struct km_call *call, const Kml__Approval *approv
 }
 
 /* Returns the caller's entry in the policy's `approvers`, whatever its key, or NULL. */
-static const struct km_approver *find_approver(const struct km_call *call)
+static const struct km_pinned_key *find_approver(const struct km_call *call)
 {
     for (size_t i = 0; i < call->document->n_approvers; i++)
         if (strcmp(call->document->approvers[i].who, call->identity->who) == 0)
@@ -32,7 +32,7 @@ static const struct km_approver *find_approver(const struct km_call *call)
 
 static bool has_pinned_key(const struct km_call *call)
 {
-    const struct km_approver *approver = find_approver(call);
+    const struct km_pinned_key *approver = find_approver(call);
 
     return approver && memcmp(approver->key, call->identity->tls_key, KM_TLS_KEY_LEN) == 0;
 }
@@ -133,7 +133,7 @@ static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_appr
     quorum->may_approve = names + document->n_approvers;
 
     for (size_t i = 0; i < document->n_approvers; i++) {
-        const struct km_approver *approver = &document->approvers[i];
+        const struct km_pinned_key *approver = &document->approvers[i];
         char *who = (char *)(uintptr_t)approver->who;
 
         if (!km_quorum_includes(call, rule, approver, approval))

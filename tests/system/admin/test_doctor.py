@@ -16,6 +16,7 @@ from fixture import BUILD, ClusterTest, wait_until
 from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
 from fixture.enrollment import enroll, revoke, succeeded
+from fixture.enrollment import wait_until_seen
 from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
 from fixture.impostor import Impostor
@@ -190,18 +191,34 @@ class Machines(DoctorTest):
         self.start()
         self.shift_own_clock(350 * DAY)
         remedy = self.finds("warning", "certificates", "app.crt expires")
-        self.finds("warning", "certificates", "of server a expires")
-
-        self.shift_own_clock(360 * DAY)
-        self.cluster.new_token(identity="client/other")
-        self.finds("warning", "certificates", "of client/other expires", *self.admin)
-
         self.apply(remedy.replace("CA_DIR", f"{self.pki} --days 1000"))
         self.assertNotIn("app.crt expires", self.doctor().stdout)
 
         self.shift_own_clock(3640 * DAY)
         self.finds("error", "certificates", "app.crt expired")
         self.finds("warning", "certificates", "a CA certificate .* expires")
+        self.finds("warning", "certificates", "of server a expires")
+
+    def test_the_servers_warn_of_every_expiry(self):
+        (server,) = self.start()
+        self.cluster.new_token(identity="client/other")
+        self.apply(f"keymoot pki renew {self.pki}/a.crt --dir {self.pki} --days 365")
+        clock = Clock(server)
+        clock.set_offset(360 * DAY)
+        wait_until_seen(self.cluster, "client/other", self.pki / "other.crt")
+        self.cluster.restart()
+
+        self.finds("warning", "warnings", "of client/other expires", *self.admin)
+        self.assertIn("of server a expires", self.cluster.run("cluster", "status"))
+        self.apply(f"keymoot pki renew {self.pki}/a.crt --dir {self.pki}")
+        wait_until(lambda: "of server a" not in self.cluster.run("cluster", "status"), "it is gone")
+
+        # Servers and administrators need no renewal until the end of the CA.
+        clock.set_offset(3600 * DAY)
+        self.finds("warning", "warnings", "the CA expires", *self.admin)
+        warnings = json.loads(self.cluster.run("cluster", "status", "--json"))["warnings"]
+        self.assertEqual([each["topic"] for each in warnings], ["ca", "clients-expired"])
+        self.assertRegex(self.cluster.run("cluster", "metrics"), r'warning +1\S* +{"topic":"ca"}')
 
     def test_a_wrong_key_a_wrong_ca_and_a_revoked_identity(self):
         self.start()

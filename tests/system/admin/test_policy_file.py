@@ -126,11 +126,22 @@ class Offline(ClusterTest):
 
     def test_check_warns_if_one_officer_can_revoke_the_approvers(self):
         text = HEAD + (
-            f"approvers: {{officer/ana: 'sha256:{'1' * 64}'}}\n"
+            f"approvers: {{officer/ana: 'sha256:{'1' * 64}', officer/ben: 'sha256:{'2' * 64}'}}\n"
             "approvals: [{id: one, action: [%s], by: officer/*, need: 1}]\n"
         )
         self.assertIn("add the action revoke-officer", self.check(text % "policy").stderr)
         self.assertIn("0 warnings", self.check(text % "policy, revoke-officer").stdout)
+
+    def test_check_warns_of_a_stopped_timer_and_a_missing_spare_approver(self):
+        sample = (EXAMPLES / "production.yaml").read_text().partition("\ntests:")[0]
+        self.assertIn("0 warnings", self.check(sample).stdout)
+
+        for removed, warning in (
+            (r"custodians:\n(  .*\n)+", "two-officers stops the backup timer"),
+            (r"  - {id: operators.*\n", "the rules stop the backup timer"),
+            (r"  officer/chi: .*\n", "add a spare approver"),
+        ):
+            self.assertIn(warning, self.check(re.sub(removed, "", sample)).stderr)
 
     def test_a_shadowed_class_is_refused(self):
         for classes, is_shadowed in [

@@ -283,8 +283,8 @@ alerts: [{{id: leak, when: export}}]
         clock.set_offset(5 * DAY)
         self.open()
 
-        self.page.wait_for("1 client certificate expires within 7 days", "client/soon expires in")
-        self.page.wait_for("1 client certificate has expired", "client/late expired")
+        self.page.wait_for("The certificate of client/soon expires on")
+        self.page.wait_for("The certificate of client/late expired on")
         self.page.check_layout("certificates-overview")
 
     def test_without_permission_charts_or_token(self):

@@ -1,0 +1,31 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * When to warn that a certificate expires. Logs, `cluster status`, `doctor`, the console and the
+ * alert rules all follow this definition. Any thread.
+ */
+#ifndef KM_COMMON_UTIL_EXPIRY_H
+#define KM_COMMON_UTIL_EXPIRY_H
+
+#include <stdbool.h>
+#include <sys/param.h>
+
+#define KM_EXPIRY_NOTICE_MAX_S (90 * 24 * 3600)
+
+/* For other identities' certificates, of which the cluster knows only the end. */
+#define KM_EXPIRY_NOTICE_OTHERS_S (7 * 24 * 3600)
+
+/* A certificate's period of validity, in Unix times. */
+struct km_validity {
+    long long start_s;
+    long long end_s;
+};
+
+/* True from the last tenth of the period on, but at most KM_EXPIRY_NOTICE_MAX_S before its end. */
+static inline bool km_expiry_is_near(struct km_validity validity, long long now_s)
+{
+    long long lifetime_s = MAX(validity.end_s - validity.start_s, 0);
+
+    return validity.end_s - now_s < MIN(lifetime_s / 10, KM_EXPIRY_NOTICE_MAX_S);
+}
+
+#endif
