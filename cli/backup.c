@@ -14,7 +14,6 @@
 #include "common/util/log.h"
 #include "common/wire/tls.h"
 #include "server/recovery/contents.h"
-#include "server/store/store_identity.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -45,8 +44,7 @@ struct job {
     struct km_secret master_key;
     struct km_secret master_key_file;
     struct km_secret key;
-    struct km_store *store;
-    Kml__ClusterState *cluster;
+    Kmw__Reply *first; /* the first piece */
 
     /* The header and the data that it points to. */
     Kmw__BackupHeader header;
@@ -54,7 +52,7 @@ struct job {
     ProtobufCBinaryData certificates[CHAIN_MAX];
     Kmw__BackupShare shares[KM_SHARES_MAX];
     Kmw__BackupShare *share_list[KM_SHARES_MAX];
-    struct km_keyset_message key_sets;
+    Kmw__BackupHeader *summary;
 };
 
 /* The lines of Backup.protection. */
@@ -68,7 +66,7 @@ static void job_fini(struct job *job)
 {
     for (size_t i = 0; i < KM_SHARES_MAX; i++) {
         X509_free(job->custodians[i].certificate);
-        OPENSSL_free(job->shares[i].sealed.data);
+        free(job->shares[i].sealed.data);
     }
 
     for (size_t i = 0; i < CHAIN_MAX; i++)
@@ -79,8 +77,8 @@ static void job_fini(struct job *job)
     km_secret_free(&job->master_key_file);
     km_secret_free(&job->key);
 
-    kml__cluster_state__free_unpacked(job->cluster, NULL);
-    km_store_free(job->store);
+    kmw__backup_header__free_unpacked(job->summary, NULL);
+    kmw__reply__free_unpacked(job->first, NULL);
     km_client_free(job->client);
     if (job->signer)
         km_tls_unref(job->signer);
@@ -166,11 +164,21 @@ static enum cli_exit fetch_snapshot(struct job *job)
 {
     Kmw__Backup position = KMW__BACKUP__INIT;
     struct protection protection = {0};
+    ProtobufCBinaryData custodians[KM_SHARES_MAX] = {0};
     enum cli_exit code;
 
     describe_protection(job, &protection);
     position.protection = protection.lines;
     position.n_protection = protection.n;
+    position.quorum = job->quorum;
+    position.custodians = custodians;
+
+    for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++) {
+        int len = i2d_X509(job->custodians[i].certificate, &custodians[i].data);
+
+        cli_check_allocation(len > 0);
+        custodians[position.n_custodians++].len = (size_t)len;
+    }
 
     do {
         Kmw__Request request = KMW__REQUEST__INIT;
@@ -186,43 +194,57 @@ static enum cli_exit fetch_snapshot(struct job *job)
         code = cluster_call(job->client, &request, &reply);
         if (code == CLI_OK)
             code = take_piece(reply, &position, &job->payload.snapshot);
-        kmw__reply__free_unpacked(reply, NULL);
+
+        position.n_custodians = 0;
+        if (job->first)
+            kmw__reply__free_unpacked(reply, NULL);
+        else
+            job->first = reply;
     } while (code == CLI_OK && position.offset < job->payload.snapshot.len);
 
+    for (size_t i = 0; i < KM_SHARES_MAX; i++)
+        OPENSSL_free(custodians[i].data);
     return code;
 }
 
-/* Identifies the tokens' versions and the options, so that a repeated command recognizes its own
- * file. */
-static enum km_err compute_content_id(struct job *job)
+/* Identifies the state and the options, so that a repeated command recognizes its own file. */
+static void compute_content_id(struct job *job)
 {
-    const Kmw__BackupHeader *header = &job->header;
-    const uint64_t numbers[] = {job->quorum, job->n_shares, header->has_master_key,
-                                job->cluster->master_key->version,
-                                km_keyset_list_newest(&job->key_sets.list)};
-    struct km_token *tokens = NULL;
-    size_t n_tokens = 0;
+    const uint64_t numbers[] = {job->quorum, job->n_shares, job->header.has_master_key};
+    const ProtobufCBinaryData *state = &job->summary->content_id;
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
-    bool is_ok = ctx && km_store_tokens(job->store, &tokens, &n_tokens) == KM_OK &&
-                 EVP_DigestInit(ctx, EVP_sha256()) &&
+    bool is_ok = ctx && EVP_DigestInit(ctx, EVP_sha256()) &&
                  EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
-                 EVP_DigestUpdate(ctx, header->history.data, header->history.len);
+                 EVP_DigestUpdate(ctx, state->data, state->len);
 
     for (size_t i = 0; i < job->n_shares && is_ok; i++)
         is_ok = EVP_DigestUpdate(ctx, job->custodians[i].key_id, sizeof(job->custodians[i].key_id));
 
-    for (size_t i = 0; i < n_tokens && is_ok; i++) {
-        const uint64_t version[] = {tokens[i].slot, tokens[i].instance, tokens[i].version};
+    cli_check_allocation(is_ok && EVP_DigestFinal(ctx, job->content_id, NULL));
+    EVP_MD_CTX_free(ctx);
+}
 
-        is_ok = EVP_DigestUpdate(ctx, version, sizeof(version));
+/* Only the server can summarize a snapshot that it has encrypted. */
+static enum km_err read_summary(struct job *job)
+{
+    const Kmw__BackupReply *first = job->first->backup;
+    ProtobufCBinaryData own = {0};
+
+    if (first->n_inner_shares == 0) {
+        enum km_err err = km_contents_summarize(job->payload.snapshot, &own);
+        if (err)
+            return err;
+
+        job->summary = kmw__backup_header__unpack(NULL, own.len, own.data);
+        free(own.data);
+    } else if (job->custodian_paths && first->n_inner_shares == job->n_shares) {
+        job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
     }
 
-    is_ok = is_ok && EVP_DigestFinal(ctx, job->content_id, NULL);
-
-    EVP_MD_CTX_free(ctx);
-    free(tokens);
-    return is_ok ? KM_OK : KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+    if (!job->summary)
+        return KM_LOG_FAILURE(KM_ERR_PROTO, "the server's reply is malformed; check its version");
+    return KM_OK;
 }
 
 /* The header is derived from the snapshot itself, so a concurrent rotation cannot make the two
@@ -230,44 +252,23 @@ static enum km_err compute_content_id(struct job *job)
 static enum km_err describe_snapshot(struct job *job)
 {
     Kmw__BackupHeader *header = &job->header;
-    struct km_keyset_list key_sets;
 
-    enum km_err err = km_contents_load(job->payload.snapshot, &job->store);
-
+    enum km_err err = read_summary(job);
     if (err)
         return err;
 
-    job->cluster = km_store_cluster(job->store);
-    if (!job->cluster->master_key || job->cluster->master_key->check.len == 0)
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
-                              "the cluster has no master key yet; see `keymoot cluster status`");
+    header->history = job->summary->history;
+    header->index = job->summary->index;
+    header->objects = job->summary->objects;
+    header->master_key_check = job->summary->master_key_check;
+    header->key_sets = job->summary->key_sets;
 
     header->version = KM_BACKUP_VERSION;
     header->cluster = job->conf.cluster;
-    header->history = job->cluster->history;
-    header->index = km_store_index(job->store);
     header->time_ms = km_utc_ms();
-    header->master_key_check = job->cluster->master_key->check;
     header->has_master_key = job->master_key_path != NULL;
     header->content_id = (ProtobufCBinaryData){sizeof(job->content_id), job->content_id};
-
-    km_store_count_keysets(job->store, &key_sets);
-    header->key_sets = km_keyset_list_encode(&key_sets, &job->key_sets);
-    return compute_content_id(job);
-}
-
-static enum km_err check_custodians(const struct job *job)
-{
-    for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++) {
-        const struct km_identity *custodian = &job->custodians[i].identity;
-
-        if (km_store_is_revoked(job->store, custodian->who, custodian->tls_key))
-            return KM_LOG_FAILURE(KM_ERR_DENIED,
-                                  "the certificate of %s is revoked, so no backup was written; "
-                                  "name another custodian in --custodians",
-                                  custodian->who);
-    }
-
+    compute_content_id(job);
     return KM_OK;
 }
 
@@ -346,12 +347,17 @@ static enum km_err distribute_shares(struct job *job)
         share->number = i + 1;
         share->custodian = job->custodians[i].identity.uri;
         job->share_list[i] = share;
+        if (i < job->first->backup->n_inner_shares)
+            share->inner = job->first->backup->inner_shares[i];
 
-        km_share_format(share->number, shares.data + i * KM_SHARE_LEN, text);
-        if (job->custodian_paths)
-            err = custodian_seal(&job->custodians[i], text, &share->sealed);
-        else
+        const uint8_t *value = shares.data + i * KM_SHARE_LEN;
+        if (job->custodian_paths) {
+            err =
+                km_share_seal(job->custodians[i].certificate, share->number, value, &share->sealed);
+        } else {
+            km_share_format(share->number, value, KM_SHARE_LEN, text);
             printf("share %u: %s\n", share->number, text);
+        }
     }
 
     km_wipe(text, sizeof(text));
@@ -482,8 +488,6 @@ static enum cli_exit save_snapshot(struct job *job)
 
     enum km_err err = describe_snapshot(job);
 
-    if (!err)
-        err = check_custodians(job);
     if (!err && job->master_key_path)
         err = add_master_key(job);
     if (!err)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encrypts shares for custodians, and implements `keymoot backup share`. A share is decrypted
+ * Reads custodians' certificates, and implements `keymoot backup share`. A share is decrypted
  * with the private key alone, so it survives the renewal or loss of the certificate. Main
  * thread.
  */
@@ -103,52 +103,42 @@ enum km_err custodians_read(const char *paths, const struct km_client_conf *conf
     return KM_OK;
 }
 
-enum km_err custodian_seal(const struct custodian *custodian, const char *text,
-                           ProtobufCBinaryData *ret)
+/* Accepts only a well-formed share, so that a crafted file cannot have other messages decrypted. */
+static bool open_share(ProtobufCBinaryData sealed, EVP_PKEY *key, unsigned *ret_number,
+                       uint8_t ret[KM_SHARE_LEN])
 {
-    STACK_OF(X509) *recipients = sk_X509_new_null();
-    BIO *in = BIO_new_mem_buf(text, -1);
-    CMS_ContentInfo *cms = NULL;
-    int len = -1;
-
-    if (recipients && in && sk_X509_push(recipients, custodian->certificate) > 0)
-        cms = CMS_encrypt(recipients, in, EVP_aes_256_cbc(), CMS_BINARY);
-    if (cms)
-        len = i2d_CMS_ContentInfo(cms, &ret->data);
-
-    CMS_ContentInfo_free(cms);
-    BIO_free(in);
-    sk_X509_free(recipients);
-    if (len <= 0)
-        return KM_LOG_FAILURE(KM_ERR_CRYPTO,
-                              "cannot encrypt a share for %s: %s; use an EC or RSA key",
-                              custodian->identity.uri, km_openssl_reason());
-
-    ret->len = (size_t)len;
-    return KM_OK;
-}
-
-/* Prints only a well-formed share, so that a crafted file cannot have other messages decrypted. */
-static bool print_share(const Kmw__BackupShare *entry, EVP_PKEY *key)
-{
-    const uint8_t *der = entry->sealed.data;
-    CMS_ContentInfo *cms = der ? d2i_CMS_ContentInfo(NULL, &der, (long)entry->sealed.len) : NULL;
+    const uint8_t *der = sealed.data;
+    CMS_ContentInfo *cms = der ? d2i_CMS_ContentInfo(NULL, &der, (long)sealed.len) : NULL;
     BIO *out = BIO_new(BIO_s_secmem());
     char text[KM_SHARE_TEXT_SIZE] = "";
-    uint8_t share[KM_SHARE_LEN];
-    unsigned number;
 
     bool is_open = cms && out && CMS_decrypt(cms, key, NULL, NULL, out, 0) == 1 &&
                    BIO_read(out, text, sizeof(text) - 1) > 0 &&
-                   km_share_parse(text, &number, share);
+                   km_share_parse(text, KM_SHARE_LEN, ret_number, ret);
 
-    if (is_open)
+    km_wipe(text, sizeof(text));
+    BIO_free(out);
+    CMS_ContentInfo_free(cms);
+    return is_open;
+}
+
+static bool print_share(const Kmw__BackupShare *entry, unsigned len, EVP_PKEY *key)
+{
+    char text[KM_SHARE_TEXT_SIZE];
+    uint8_t share[KM_SHARE_LEN_MAX];
+    unsigned number;
+
+    bool is_open = open_share(entry->sealed, key, &number, share);
+    if (is_open && len > KM_SHARE_LEN)
+        is_open = open_share(entry->inner, key, &number, share + KM_SHARE_LEN);
+
+    if (is_open) {
+        km_share_format(number, share, len, text);
         puts(text);
+    }
 
     km_wipe(text, sizeof(text));
     km_wipe(share, sizeof(share));
-    BIO_free(out);
-    CMS_ContentInfo_free(cms);
     return is_open;
 }
 
@@ -165,7 +155,7 @@ static enum cli_exit print_own_share(const struct km_backup *backup, const char 
                               km_openssl_reason());
 
     for (size_t i = 0; i < backup->header->n_shares && !is_printed; i++)
-        is_printed = print_share(backup->header->shares[i], key);
+        is_printed = print_share(backup->header->shares[i], km_backup_key_len(backup), key);
 
     EVP_PKEY_free(key);
     if (!is_printed)

@@ -22,9 +22,4 @@ struct custodian {
 enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
                             struct custodian ret[KM_SHARES_MAX], unsigned *ret_n) KM_CHECKED;
 
-/* Encrypts a share's text for the custodian's key (CMS EnvelopedData, RFC 5652). Free `ret->data`
- * with OPENSSL_free. Errors: KM_ERR_CRYPTO. */
-enum km_err custodian_seal(const struct custodian *custodian, const char *text,
-                           ProtobufCBinaryData *ret) KM_CHECKED;
-
 #endif

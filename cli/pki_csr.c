@@ -6,35 +6,18 @@
 #include "cli/pki.h"
 
 #include <errno.h>
-#include <openssl/core_names.h>
 #include <openssl/pem.h>
 #include <stdio.h>
 #include <string.h>
 
 #define RSA_BITS_MIN 2048
 
-/* TLS 1.3 has signature schemes only for these curves, and only by name. */
-static bool has_tls_curve(const EVP_PKEY *key)
-{
-    char name[32];
-    int is_explicit = 1;
-
-    if (EVP_PKEY_get_group_name(key, name, sizeof(name), NULL) != 1 ||
-        EVP_PKEY_get_int_param(key, OSSL_PKEY_PARAM_EC_DECODED_FROM_EXPLICIT_PARAMS,
-                               &is_explicit) != 1)
-        return false;
-
-    int nid = OBJ_txt2nid(name);
-    return !is_explicit &&
-           (nid == NID_X9_62_prime256v1 || nid == NID_secp384r1 || nid == NID_secp521r1);
-}
-
 static bool is_acceptable(const EVP_PKEY *key)
 {
     if (EVP_PKEY_is_a(key, "RSA"))
         return EVP_PKEY_get_bits(key) >= RSA_BITS_MIN;
     if (EVP_PKEY_is_a(key, "EC"))
-        return has_tls_curve(key);
+        return km_key_has_tls_curve(key);
     return EVP_PKEY_is_a(key, "ED25519");
 }
 

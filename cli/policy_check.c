@@ -63,6 +63,13 @@ size_t policy_warn(const char *name, const struct km_document *document)
     return km_document_report_warnings(document, km_utc_ms(), print_finding, &name);
 }
 
+void policy_print_custodians(const struct km_document *document)
+{
+    if (document->custodians.n > 0)
+        printf("A backup for pinned custodians needs no approval if its quorum is at least %u.\n",
+               document->custodians.quorum);
+}
+
 static const char *plural(size_t n)
 {
     return n == 1 ? "" : "s";
@@ -76,6 +83,7 @@ static enum cli_exit check(const char *path, const struct km_document *document)
     if (policy_check(path, document) != CLI_OK)
         return CLI_FAILED;
 
+    policy_print_custodians(document);
     printf("%s is valid: %zu rule%s, %zu test%s passed, %zu warning%s\n", path, document->n_rules,
            plural(document->n_rules), n_tests, plural(n_tests), n_warnings, plural(n_warnings));
     return CLI_OK;

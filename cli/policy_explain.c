@@ -265,6 +265,8 @@ static void print_text(const struct km_document *document, const char *source,
         printf("Reason:    %s\n", verdict->rule->reason);
     if (verdict->approval)
         print_approval(document, verdict->approval);
+    if (verdict->approval && (verdict->permissions & KM_PERMISSION_BIT(KM_PERMISSION_BACKUP)))
+        policy_print_custodians(document);
     print_further_effects(explanation->further);
 
     if (explanation->n_near > 0)

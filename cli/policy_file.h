@@ -19,6 +19,9 @@ enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
 /* Reads and parses a policy file, with the results and errors of the two functions above. */
 enum cli_exit policy_file_load(const char *path, struct km_document **ret);
 
+/* Prints which backups the pinned custodians exempt from approval, if there are any. */
+void policy_print_custodians(const struct km_document *document);
+
 /* Prints the policy's warnings, and returns their number. */
 size_t policy_warn(const char *name, const struct km_document *document);
 

@@ -4,7 +4,7 @@ sbin_PROGRAMS += keymootd
 keymootd_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) \
-	$(SYSTEMD_LIBS) $(GFSHARE_LIBS)
+	$(SYSTEMD_LIBS)
 EXTRA_DIST += conf/server.conf
 
 keymootd_SOURCES = \
@@ -46,7 +46,8 @@ CLEANFILES += $(server_generated)
 EXTRA_DIST += $(server_protos)
 
 noinst_LTLIBRARIES += server/libkmserver.la
-server_libkmserver_la_LIBADD = $(SECCOMP_LIBS) $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS)
+server_libkmserver_la_LIBADD = $(SECCOMP_LIBS) $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) \
+	$(GFSHARE_LIBS)
 nodist_server_libkmserver_la_SOURCES = $(server_generated) server/policy/starter.c
 
 # km_starter_policy is the text of starter.yaml as a C string.

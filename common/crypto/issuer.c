@@ -6,6 +6,7 @@
 #include "common/crypto/issuer.h"
 
 #include <openssl/bn.h>
+#include <openssl/core_names.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
@@ -46,6 +47,21 @@ static bool set_serial(X509 *cert)
 
     BN_free(serial);
     return is_set;
+}
+
+bool km_key_has_tls_curve(const EVP_PKEY *key)
+{
+    char name[32];
+    int is_explicit = 1;
+
+    if (EVP_PKEY_get_group_name(key, name, sizeof(name), NULL) != 1 ||
+        EVP_PKEY_get_int_param(key, OSSL_PKEY_PARAM_EC_DECODED_FROM_EXPLICIT_PARAMS,
+                               &is_explicit) != 1)
+        return false;
+
+    int nid = OBJ_txt2nid(name);
+    return !is_explicit &&
+           (nid == NID_X9_62_prime256v1 || nid == NID_secp384r1 || nid == NID_secp521r1);
 }
 
 static bool add_subject_entry(X509 *cert, int nid, const char *value)

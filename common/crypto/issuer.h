@@ -27,6 +27,10 @@ struct km_cert_extension {
     const char *value; /* in the syntax of x509v3_config(5) */
 };
 
+/* True if `key` names the curve P-256, P-384 or P-521. TLS 1.3 has signature schemes only for
+ * these, and not for explicit parameters. */
+bool km_key_has_tls_curve(const EVP_PKEY *key);
+
 #define KM_UNTIL_CA_EXPIRES INT_MAX /* in place of a number of days */
 
 /* Creates a CA for `cluster` with a new key, valid for `days`. A name constraint makes its

@@ -1,5 +1,5 @@
 # Web servers and a payment service, governed by three officers. Before you apply this file,
-# replace the cluster's name, the identities, the networks and the approvers' fingerprints.
+# replace the cluster's name, the identities, the networks and the fingerprints.
 format: 1
 cluster: prod
 
@@ -80,6 +80,14 @@ approvers:
   officer/ana: sha256:1111111111111111111111111111111111111111111111111111111111111111
   officer/ben: sha256:2222222222222222222222222222222222222222222222222222222222222222
   officer/chi: sha256:3333333333333333333333333333333333333333333333333333333333333333
+
+# The backup timer needs no approval, because only two of these together can open its backups.
+custodians:
+  quorum: 2
+  keys:
+    custodian/alice: sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa
+    custodian/bob: sha256:bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb
+    custodian/carol: sha256:cccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccc
 
 approvals:
   - id: two-officers

@@ -65,18 +65,20 @@ static bool take_field(ProtobufCBinaryData *rest, ProtobufCBinaryData *ret)
     return true;
 }
 
-static bool run_cipher(struct km_backup *backup, const struct km_secret *key, bool encrypts)
+/* `data` has `len` bytes: the associated data, the text and the tag. */
+static bool run_cipher(uint8_t *data, size_t associated_len, size_t len,
+                       const uint8_t key[KM_SHARE_LEN], bool encrypts)
 {
     static const uint8_t nonce[12];
-    uint8_t *tag = backup->data + backup->signature_offset - TAG_LEN;
+    uint8_t *tag = data + len - TAG_LEN;
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n = 0;
 
     bool is_ok = ctx &&
-                 EVP_CipherInit_ex(ctx, EVP_aes_256_gcm(), NULL, key->data, nonce, encrypts) == 1 &&
-                 EVP_CipherUpdate(ctx, NULL, &n, backup->data, (int)backup->payload_offset) == 1;
+                 EVP_CipherInit_ex(ctx, EVP_aes_256_gcm(), NULL, key, nonce, encrypts) == 1 &&
+                 EVP_CipherUpdate(ctx, NULL, &n, data, (int)associated_len) == 1;
 
-    for (uint8_t *at = backup->data + backup->payload_offset; is_ok && at < tag; at += n)
+    for (uint8_t *at = data + associated_len; is_ok && at < tag; at += n)
         is_ok = EVP_CipherUpdate(ctx, at, &n, at,
                                  tag - at < CIPHER_STEP ? (int)(tag - at) : CIPHER_STEP) == 1;
 
@@ -231,7 +233,9 @@ enum km_err km_backup_encode(const Kmw__BackupHeader *header,
     at = put_field(at, payload->master_key_file);
     memcpy(at, payload->snapshot.data, payload->snapshot.len);
 
-    if (!run_cipher(&backup, key, true /* encrypts */) || !append_signature(&backup, signer)) {
+    if (!run_cipher(backup.data, backup.payload_offset, backup.signature_offset, key->data,
+                    true /* encrypts */) ||
+        !append_signature(&backup, signer)) {
         km_backup_fini(&backup);
         return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encrypt and sign the backup");
     }
@@ -299,18 +303,43 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
     return err;
 }
 
+enum km_err km_backup_encrypt_snapshot(ProtobufCBinaryData *snapshot, const struct km_secret *key)
+{
+    uint8_t *data = realloc(snapshot->data, snapshot->len + TAG_LEN);
+    if (!data)
+        return KM_ERR_NOMEM;
+
+    *snapshot = (ProtobufCBinaryData){snapshot->len + TAG_LEN, data};
+    return run_cipher(data, 0, snapshot->len, key->data, true /* encrypts */) ? KM_OK
+                                                                              : KM_ERR_CRYPTO;
+}
+
+unsigned km_backup_key_len(const struct km_backup *backup)
+{
+    return backup->header->shares[0]->inner.len > 0 ? KM_SHARE_LEN_MAX : KM_SHARE_LEN;
+}
+
 enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *key,
                               struct km_backup_payload *ret)
 {
     ProtobufCBinaryData rest = {backup->signature_offset - TAG_LEN - backup->payload_offset,
                                 backup->data + backup->payload_offset};
 
-    if (!run_cipher(backup, key, false /* encrypts */))
+    if (!run_cipher(backup->data, backup->payload_offset, backup->signature_offset, key->data,
+                    false /* encrypts */))
         return KM_LOG_FAILURE(KM_ERR_CRYPTO,
                               "the shares do not open %s; each backup has its own shares",
                               backup->path);
     if (!take_field(&rest, &ret->master_key) || !take_field(&rest, &ret->master_key_file))
         return KM_LOG_FAILURE(KM_ERR_CORRUPT, "the content of %s is malformed", backup->path);
+
+    if (key->len == KM_SHARE_LEN_MAX) {
+        if (rest.len < TAG_LEN ||
+            !run_cipher(rest.data, 0, rest.len, key->data + KM_SHARE_LEN, false /* encrypts */))
+            return KM_LOG_FAILURE(
+                KM_ERR_CORRUPT, "the snapshot in %s is damaged; use another backup", backup->path);
+        rest.len -= TAG_LEN;
+    }
 
     ret->snapshot = rest;
     return KM_OK;

@@ -49,8 +49,17 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret) KM_CHECKED;
 enum km_err km_backup_check_signer(const struct km_backup *backup, const char *ca,
                                    struct km_identity *ret) KM_CHECKED;
 
-/* Decrypts in place, so call it only once. `ret` points into `backup`. Errors: KM_ERR_CRYPTO,
- * KM_ERR_CORRUPT. */
+/* Encrypts the malloc'ed `snapshot` under `key`, which must not be used for anything else. It may
+ * be moved, and stays the caller's. Errors, not logged: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+enum km_err km_backup_encrypt_snapshot(ProtobufCBinaryData *snapshot,
+                                       const struct km_secret *key) KM_CHECKED;
+
+/* Returns the length of the backup's key and shares: KM_SHARE_LEN_MAX if a server has encrypted its
+ * snapshot, and otherwise KM_SHARE_LEN. */
+unsigned km_backup_key_len(const struct km_backup *backup);
+
+/* Decrypts in place, so call it only once. With a key of KM_SHARE_LEN bytes, a snapshot that a
+ * server encrypted stays so. `ret` points into `backup`. Errors: KM_ERR_CRYPTO, KM_ERR_CORRUPT. */
 enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *key,
                               struct km_backup_payload *ret) KM_CHECKED;
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Summarizes a snapshot or a backup and checks its master key, for backup, restore and recover.
- * Main thread.
+ * Any thread.
  */
 #include "server/recovery/contents.h"
 
@@ -12,6 +12,7 @@
 
 #include <inttypes.h>
 #include <limits.h>
+#include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
@@ -44,6 +45,79 @@ enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret
 
     *ret = store;
     return KM_OK;
+}
+
+/* Identifies the versions of the tokens and of the keys that protect them. */
+static bool compute_content_id(struct km_store *store, const Kml__ClusterState *cluster,
+                               uint32_t key_set, uint8_t ret[SHA256_DIGEST_LENGTH])
+{
+    const uint64_t numbers[] = {cluster->master_key->version, key_set};
+    struct km_token *tokens = NULL;
+    size_t n_tokens = 0;
+    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+
+    bool is_ok = ctx && km_store_tokens(store, &tokens, &n_tokens) == KM_OK &&
+                 EVP_DigestInit(ctx, EVP_sha256()) &&
+                 EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
+                 EVP_DigestUpdate(ctx, cluster->history.data, cluster->history.len);
+
+    for (size_t i = 0; i < n_tokens && is_ok; i++) {
+        const uint64_t version[] = {tokens[i].slot, tokens[i].instance, tokens[i].version};
+
+        is_ok = EVP_DigestUpdate(ctx, version, sizeof(version));
+    }
+
+    is_ok = is_ok && EVP_DigestFinal(ctx, ret, NULL);
+
+    EVP_MD_CTX_free(ctx);
+    free(tokens);
+    return is_ok;
+}
+
+static enum km_err summarize(struct km_store *store, const Kml__ClusterState *cluster,
+                             ProtobufCBinaryData *ret)
+{
+    Kmw__BackupHeader header = KMW__BACKUP_HEADER__INIT;
+    uint8_t content_id[SHA256_DIGEST_LENGTH];
+    struct km_keyset_list key_sets;
+    struct km_keyset_message key_sets_message;
+    uint8_t *packed = NULL;
+
+    if (!cluster->master_key || cluster->master_key->check.len == 0)
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "the cluster has no master key yet; see `keymoot cluster status`");
+
+    km_store_count_keysets(store, &key_sets);
+    header.key_sets = km_keyset_list_encode(&key_sets, &key_sets_message);
+    header.history = cluster->history;
+    header.index = km_store_index(store);
+    header.objects = km_store_object_count(store);
+    header.master_key_check = cluster->master_key->check;
+    header.content_id = (ProtobufCBinaryData){sizeof(content_id), content_id};
+
+    if (compute_content_id(store, cluster, km_keyset_list_newest(&key_sets), content_id))
+        packed = malloc(kmw__backup_header__get_packed_size(&header));
+    if (!packed)
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+
+    *ret = (ProtobufCBinaryData){kmw__backup_header__pack(&header, packed), packed};
+    return KM_OK;
+}
+
+enum km_err km_contents_summarize(ProtobufCBinaryData snapshot, ProtobufCBinaryData *ret)
+{
+    struct km_store *store = NULL;
+
+    enum km_err err = km_contents_load(snapshot, &store);
+    if (err)
+        return err;
+
+    Kml__ClusterState *cluster = km_store_cluster(store);
+    err = summarize(store, cluster, ret);
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    km_store_free(store);
+    return err;
 }
 
 enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TEXT_MAX])

@@ -368,7 +368,8 @@ static enum km_err decrypt(struct job *job)
     struct km_secret key = KM_SECRET_EMPTY;
     const int64_t start_ms = km_now_ms();
 
-    enum km_err err = km_shares_ask(job->backup.header->quorum, &key);
+    enum km_err err =
+        km_shares_ask(job->backup.header->quorum, km_backup_key_len(&job->backup), &key);
     job->shares_ms = km_now_ms() - start_ms;
 
     if (!err)

@@ -64,7 +64,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     OPENSSL_free(certificate.data);
     add(genuine.data, genuine.len);
 
-    km_share_format(1, key.data, text);
+    km_share_format(1, key.data, KM_SHARE_LEN, text);
     add(text, strlen(text));
 }
 
@@ -93,7 +93,7 @@ static void read_as_share(const uint8_t *data, size_t len)
     uint8_t share[KM_SHARE_LEN];
     unsigned number;
 
-    if (km_share_parse(text, &number, share))
+    if (km_share_parse(text, KM_SHARE_LEN, &number, share))
         assert(number >= 1 && number <= KM_SHARES_MAX);
     free(text);
 }

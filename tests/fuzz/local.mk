@@ -60,7 +60,7 @@ tests_fuzz_fuzz_audit_LDADD = $(unit_libs)
 tests_fuzz_fuzz_peer_SOURCES = tests/fuzz/fuzz_peer.c $(fuzz_main)
 tests_fuzz_fuzz_peer_LDADD = $(unit_libs)
 tests_fuzz_fuzz_backup_SOURCES = tests/fuzz/fuzz_backup.c $(fuzz_main)
-tests_fuzz_fuzz_backup_LDADD = server/libkmserver.la $(fuzz_libs) $(GFSHARE_LIBS)
+tests_fuzz_fuzz_backup_LDADD = server/libkmserver.la $(fuzz_libs)
 tests_fuzz_fuzz_envelope_SOURCES = tests/fuzz/fuzz_envelope.c cli/envelope_format.c cli/progress.c \
 	$(fuzz_main)
 tests_fuzz_fuzz_envelope_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)

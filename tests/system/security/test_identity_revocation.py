@@ -186,7 +186,7 @@ class Revocation(RevocationTest):
         succeeded(revoke(cluster, "custodian/y"))
 
         process = cluster.keymoot("backup", "--out", out, "--quorum=1", "--custodians", custodians)
-        self.assertEqual(process.returncode, 1)
+        self.assertEqual(process.returncode, 4)
         self.assertIn("custodian/y is revoked", process.stderr)
         self.assertFalse(out.exists())
 
