@@ -44,7 +44,8 @@ struct job {
     struct km_secret master_key;
     struct km_secret master_key_file;
     struct km_secret key;
-    Kmw__Reply *first; /* the first piece */
+    Kmw__Reply *first;  /* the first piece */
+    Kmw__Reply *status; /* or NULL */
 
     /* The header and the data that it points to. */
     Kmw__BackupHeader header;
@@ -79,6 +80,7 @@ static void job_fini(struct job *job)
 
     kmw__backup_header__free_unpacked(job->summary, NULL);
     kmw__reply__free_unpacked(job->first, NULL);
+    kmw__reply__free_unpacked(job->status, NULL);
     km_client_free(job->client);
     if (job->signer)
         km_tls_unref(job->signer);
@@ -465,20 +467,29 @@ static enum cli_exit record_backup(const struct job *job, uint64_t index)
 }
 
 /* The operator may have a copy of the key elsewhere, so this is no reason to refuse the backup. */
-static void warn_of_missing_master_key(const struct job *job)
+static void warn_of_missing_master_key(const struct job *job, const Kmw__ClusterStatusReply *status)
 {
-    Kmw__Reply *reply = NULL;
-
-    bool has_status = cluster_try_status(job->client, &reply, NULL) == CLI_OK;
-    if (has_status && reply->cluster_status->is_master_key_encrypted)
+    if (status->is_master_key_encrypted)
         km_log(KM_LOG_WARN,
                "%s is useless without the master key, and a copy of a server's key file is useless "
                "without its HSM or TPM; take a backup with --master-key on a server",
                job->out);
-    if (has_status && reply->cluster_status->master_key_warning[0] != '\0')
+    if (status->master_key_warning[0] != '\0')
         km_log(KM_LOG_WARN, "%s is useless without the master key, and a server reports: %s",
-               job->out, reply->cluster_status->master_key_warning);
-    kmw__reply__free_unpacked(reply, NULL);
+               job->out, status->master_key_warning);
+}
+
+/* The policy may hide the status, which does not prevent the backup. */
+static enum cli_exit check_history(struct job *job)
+{
+    struct km_error conflict = {0};
+
+    if (cluster_try_status(job->client, &job->status, NULL) != CLI_OK ||
+        !cluster_find_other_history(job->config, job->status->cluster_status, &conflict))
+        return CLI_OK;
+
+    return KM_LOG_FAILURE(CLI_FAILED, "no backup was written, because %s; %s", conflict.reason,
+                          CLUSTER_TWO_HISTORIES_ADVICE);
 }
 
 static enum cli_exit save_snapshot(struct job *job)
@@ -496,6 +507,7 @@ static enum cli_exit save_snapshot(struct job *job)
 
     if (!err) {
         km_contents_print_header(&backup);
+        printf("objects:     %" PRIu64 "\n", backup.header->objects);
         printf("%s: any %u of %u shares restore it%s\n", job->out, job->quorum, job->n_shares,
                job->master_key_path ? "" : ", with the master key, which is NOT in it");
         code = record_backup(job, backup.header->index);
@@ -549,9 +561,11 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
     if (code == CLI_OK)
         code = fetch_snapshot(&job);
     if (code == CLI_OK)
+        code = check_history(&job);
+    if (code == CLI_OK)
         code = save_snapshot(&job);
-    if (code == CLI_OK && !job.master_key_path)
-        warn_of_missing_master_key(&job);
+    if (code == CLI_OK && !job.master_key_path && job.status)
+        warn_of_missing_master_key(&job, job.status->cluster_status);
 
     job_fini(&job);
     return code;

@@ -530,6 +530,46 @@ enum cli_exit cluster_fetch_status(struct km_client *client, const char *config,
     return CLI_OK;
 }
 
+bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name)
+{
+    for (size_t i = 0; i < status->n_servers; i++)
+        if (strcmp(status->servers[i]->name, name) == 0)
+            return true;
+    return false;
+}
+
+static bool serves_other_history(const Kmw__ClusterStatusReply *status, ProtobufCBinaryData history)
+{
+    return status->lease_valid && history.len > 0 && status->history.len == history.len &&
+           memcmp(status->history.data, history.data, history.len) != 0;
+}
+
+bool cluster_find_other_history(const char *config, const Kmw__ClusterStatusReply *status,
+                                struct km_error *ret)
+{
+    struct km_client_conf conf;
+    bool is_found = false;
+
+    if (cluster_read_conf(config, &conf) != CLI_OK)
+        return false;
+
+    /* Skip the members, because their links compare histories, and the status shows a mismatch. */
+    for (size_t i = 0; i < conf.n_servers && !is_found; i++) {
+        if (cluster_is_member(status, conf.servers[i].name))
+            continue;
+
+        Kmw__Reply *reply = fetch_single_status(config, &conf.servers[i]);
+        is_found = reply && serves_other_history(reply->cluster_status, status->history);
+        if (is_found)
+            km_error_set(ret, "there are two clusters named %s: server %s has another history",
+                         conf.cluster, conf.servers[i].name);
+        kmw__reply__free_unpacked(reply, NULL);
+    }
+
+    km_client_conf_fini(&conf);
+    return is_found;
+}
+
 Kmw__Reply *cluster_fetch_status_except(const char *config, const char *name)
 {
     struct km_client_conf conf;

@@ -183,4 +183,16 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config,
     "A copy of the master key's file is useless without this machine's hardware.\n" \
     "Include the key in every backup:\n  keymoot backup --master-key %s ...\n"
 
+/* True if `status` lists a member with this name. */
+bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name);
+
+#define CLUSTER_TWO_HISTORIES_ADVICE                                                             \
+    "stop the servers that were founded or restored by mistake, and keep their data; see \"Two " \
+    "histories\" in docs/backup.md"
+
+/* Asks the servers in `config` that `status` does not list. Returns true, and describes it in
+ * `ret`, if one of them serves another history. */
+bool cluster_find_other_history(const char *config, const Kmw__ClusterStatusReply *status,
+                                struct km_error *ret);
+
 #endif

@@ -9,6 +9,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/backend/secret_source.h"
+#include "server/recovery/known_servers.h"
 
 #include <string.h>
 
@@ -163,6 +164,13 @@ static enum cli_exit create_files(struct setup *setup)
 {
     struct km_issuer ca = {0};
     struct km_error error = {0};
+    struct km_member self = {0};
+
+    /* Check first, because the administrators' files with the old servers are replaced below. */
+    snprintf(self.address, sizeof(self.address), "%s", setup->self->address);
+    if (km_known_servers_check_new(setup_path(setup, "server.conf").text, setup->cluster,
+                                   setup->self->name, &self, 1, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     enum cli_exit code = mark_unfinished(setup);
     if (code != CLI_OK)

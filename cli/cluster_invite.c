@@ -324,14 +324,6 @@ static enum cli_exit invite(struct invite *job)
     return code;
 }
 
-static bool is_member(const Kmw__ClusterStatusReply *status, const char *name)
-{
-    for (size_t i = 0; i < status->n_servers; i++)
-        if (strcmp(status->servers[i]->name, name) == 0)
-            return true;
-    return false;
-}
-
 static enum cli_exit withdraw(struct invite *job)
 {
     Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
@@ -354,7 +346,7 @@ static enum cli_exit withdraw(struct invite *job)
         code = cluster_fetch_status(client, job->config, &status);
     }
 
-    if (code == CLI_OK && is_member(status->cluster_status, job->server.name))
+    if (code == CLI_OK && cluster_is_member(status->cluster_status, job->server.name))
         km_log(KM_LOG_WARN, "server %s is a member; see `keymoot cluster remove`",
                job->server.name);
     else if (code == CLI_OK)

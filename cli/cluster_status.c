@@ -521,6 +521,10 @@ static void print_report(const char *config, const Kmw__ClusterStatusReply *stat
     }
 
     json_t *warnings = cluster_warnings(&report);
+    struct km_error conflict = {0};
+
+    if (cluster_find_other_history(config, status, &conflict))
+        add_warning(warnings, "history", conflict.reason, CLUSTER_TWO_HISTORIES_ADVICE);
 
     if (is_json) {
         print_json(&report, table, warnings);

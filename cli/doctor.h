@@ -53,6 +53,10 @@ struct doctor_view {
     struct doctor_probe probes[DOCTOR_PROBES_MAX];
     size_t n_probes;
     const Kmw__ServerListReply *members; /* from a server with a lease, or NULL */
+
+    /* The first server that has named its history, and one that has named another; or NULL. */
+    const struct doctor_probe *reference;
+    const struct doctor_probe *dissenter;
 };
 
 struct doctor {
@@ -114,7 +118,8 @@ const Kmw__Server *doctor_find_member(const struct doctor_view *view, const char
 /* Returns a probe of the server `name`, if possible one that was answered, or NULL. */
 const struct doctor_probe *doctor_find_probe(const struct doctor_view *view, const char *name);
 
-/* True if the members are known and `probe` is not for one of them. */
+/* True if the members are known, all servers have one history, and `probe` is not for one of them.
+ */
 bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe);
 
 /* --- this machine (doctor_local.c) --- */

@@ -134,11 +134,24 @@ static void check_membership(struct doctor *doctor)
     doctor_remedy(doctor, "add it with `keymoot cluster add`; if it was removed, stop it");
 }
 
+static void check_histories(struct doctor *doctor)
+{
+    DOCTOR_EACH_VIEW (view, doctor) {
+        if (!view->dissenter)
+            continue;
+
+        doctor_add(doctor, DOCTOR_ERROR, "servers %s and %s have different histories",
+                   view->reference->server.name, view->dissenter->server.name);
+        doctor_remedy(doctor, CLUSTER_TWO_HISTORIES_ADVICE);
+    }
+}
+
 void doctor_check_health(struct doctor *doctor)
 {
     if (!doctor_require_answer(doctor, "whether the servers serve keys"))
         return;
 
+    check_histories(doctor);
     check_membership(doctor);
     DOCTOR_EACH_PROBE (probe, doctor->best) {
         const Kmw__ClusterStatusReply *status = status_of(probe);

@@ -295,7 +295,7 @@ const struct doctor_probe *doctor_find_probe(const struct doctor_view *view, con
 
 bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe)
 {
-    return view->members && !doctor_find_member(view, probe->server.name);
+    return view->members && !view->dissenter && !doctor_find_member(view, probe->server.name);
 }
 
 static void add_member(struct doctor_view *view, const Kmw__Server *member, bool with_peer_port)
@@ -334,6 +334,20 @@ static void add_other_members(struct doctor_view *view, enum doctor_role role)
         add_member(view, status->servers[i], false /* with_peer_port */);
 }
 
+/* A server that does not know its history yet sends 0. */
+static void compare_histories(struct doctor_view *view)
+{
+    DOCTOR_EACH_PROBE (probe, view) {
+        if (!probe->list || probe->list_reply->history == 0)
+            continue;
+
+        if (!view->reference)
+            view->reference = probe;
+        if (probe->list_reply->history != view->reference->list_reply->history)
+            view->dissenter = probe;
+    }
+}
+
 static void make_report(struct doctor *doctor)
 {
     const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
@@ -355,6 +369,8 @@ void doctor_probe_all(struct doctor *doctor, unsigned timeout_ms)
     for (enum doctor_role role = 0; role < DOCTOR_ROLES; role++)
         add_other_members(&doctor->views[role], role);
     run_probes(doctor, done, timeout_ms);
+    for (enum doctor_role role = 0; role < DOCTOR_ROLES; role++)
+        compare_histories(&doctor->views[role]);
 
     DOCTOR_EACH_VIEW (view, doctor)
         DOCTOR_EACH_PROBE (probe, view)

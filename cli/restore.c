@@ -54,6 +54,7 @@ enum cli_exit cli_restore(const struct cli_command *self, int argc, char **argv)
     const char *master_key = NULL;
     const char *protection = NULL;
     bool alone = false;
+    bool ignore_running = false;
     bool allow_unusable_keys = false;
     const struct km_option options[] = {
         BACKUP_SOURCE_OPTIONS(&source),
@@ -63,6 +64,8 @@ enum cli_exit cli_restore(const struct cli_command *self, int argc, char **argv)
         CLI_PROTECTION_OPTION(&protection),
         {"alone", KM_OPT_FLAG, &alone, NULL,
          .help = "make this server the only member; use it on one server only"},
+        {"ignore-running", KM_OPT_FLAG, &ignore_running, NULL,
+         .help = "proceed although an old server is running and cannot be stopped"},
         {"allow-unusable-keys", KM_OPT_FLAG, &allow_unusable_keys, NULL,
          .help = "restore even if some keys do not work on this server"},
         {0},

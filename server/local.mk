@@ -404,6 +404,8 @@ server_libkmserver_la_SOURCES = \
 	server/recovery/data_dir.h \
 	server/recovery/key_check.c \
 	server/recovery/key_check.h \
+	server/recovery/known_servers.c \
+	server/recovery/known_servers.h \
 	server/recovery/recover.c \
 	server/recovery/recovery.c \
 	server/recovery/recovery.h \

@@ -14,6 +14,7 @@
 #include "server/tools/dev.h"
 #include "server/backend/pkcs11/child/child.h"
 #include "server/recovery/data_dir.h"
+#include "server/recovery/known_servers.h"
 #include "server/recovery/recovery.h"
 #include "server/server.h"
 
@@ -258,8 +259,16 @@ static int init(const struct km_server_conf *conf, bool is_join)
 {
     struct km_error error = {0};
     bool is_repeat = false;
+    enum km_err err = KM_OK;
+    char log[PATH_MAX];
 
-    enum km_err err = km_service_user_enter(conf, true /* creates_dirs */, &error);
+    /* An existing log is never replaced, and km_data_dir_init has the better message for it. */
+    snprintf(log, sizeof(log), "%s/raft", conf->data_dir);
+    if (!is_join && !km_file_exists(log))
+        err = km_known_servers_check_new(conf->path, conf->cluster, conf->name, conf->members,
+                                         conf->n_members, &error);
+    if (!err)
+        err = km_service_user_enter(conf, true /* creates_dirs */, &error);
     if (!err)
         err = km_data_dir_init(conf, is_join, &is_repeat, &error);
     if (err) {

@@ -18,6 +18,11 @@
 #include <sys/random.h>
 #include <unistd.h>
 
+#define NO_DATA_ADVICE                                                                      \
+    "if its data is lost, replace this server with `keymoot cluster remove`, `invite` and " \
+    "`join`; "                                                                              \
+    "use `keymoot restore` only if all servers are lost, and `keymootd --init` only for a new one"
+
 #define FIRST_LINE "keymoot data folder" /* part of the file format */
 #define FORMAT_VERSION 3
 #define FILE_MAX 1024
@@ -27,9 +32,8 @@ enum km_err km_disk_directory_open_unlocked(const char *dir, int *ret_fd, struct
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 && (errno == ENOENT || errno == ENOTDIR))
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "%s: %s; check that its file system is mounted, restore a backup with "
-                       "`keymoot restore`, or create a new, empty server with `keymootd --init`",
-                       dir, strerror(errno));
+                       "%s: %s; check that its file system is mounted; " NO_DATA_ADVICE, dir,
+                       strerror(errno));
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
 
@@ -143,8 +147,8 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
 
     if (fd < 0 && errno == ENOENT)
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "%s: no identity file: this is not a data directory, or the file was lost; "
-                       "to create a new server, run `keymootd --init`",
+                       "%s: no identity file: this is not a data directory, or the file was "
+                       "lost; " NO_DATA_ADVICE,
                        dir);
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": %s", strerror(errno));

@@ -9,11 +9,11 @@
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/key_check.h"
+#include "server/recovery/known_servers.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "common/wire/sp.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/old_log.h"
 #include "server/policy/document.h"
@@ -23,8 +23,6 @@
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
-
-#define PROBE_TIMEOUT_MS 2000
 
 struct recovery {
     const struct km_server_conf *conf;
@@ -163,65 +161,40 @@ static const struct raft_configuration *old_members(struct recovery *recovery)
     return disk->snapshot ? &disk->snapshot->configuration : &recovery->members;
 }
 
-/* True if a server answers the SP greeting at `address`. */
-static bool is_running(const char *address)
-{
-    return km_sp_probe(address, PROBE_TIMEOUT_MS, NULL) == KM_OK;
-}
-
-/* True if `server` answers at its advertised peer address or at the one under [members]. `ret` then
- * has that address. */
-static bool find_running(const struct recovery *recovery, const struct raft_server *server,
-                         struct km_member *ret)
+/* A running server may have changes that this one lacks, and the recovery would stop it. */
+static enum km_err check_others_are_stopped(struct recovery *recovery, const struct km_member *self)
 {
     const struct km_server_conf *conf = recovery->conf;
-    Kml__ClusterState *cluster = km_store_cluster(recovery->store);
-    enum km_err err =
-        km_member_unpack(km_server_address(cluster, server->id, server->address), ret);
-
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    if (err)
-        return false;
-    if (is_running(ret->peer_address))
-        return true;
-
-    for (size_t i = 0; i < conf->n_members; i++) {
-        const struct km_member *configured = &conf->members[i];
-
-        if (configured->id == server->id && strcmp(configured->peer_address, ret->peer_address)) {
-            *ret = *configured;
-            return is_running(ret->peer_address);
-        }
-    }
-
-    return false;
-}
-
-/* A running server may have changes that this one lacks, and the recovery would stop it. */
-static enum km_err check_others_are_stopped(struct recovery *recovery)
-{
     const struct raft_configuration *members = old_members(recovery);
-    bool is_allowed = recovery->options->ignore_running || recovery->options->confirm.dry_run;
+    Kml__ClusterState *cluster = km_store_cluster(recovery->store);
+    struct km_known_servers known = {0};
+    struct km_error error = {0};
     struct km_member member;
 
     for (unsigned i = 0; i < members->n; i++) {
         const struct raft_server *server = &members->servers[i];
 
-        if (server->id == recovery->conf->id || !find_running(recovery, server, &member))
-            continue;
-
-        if (!is_allowed)
-            return KM_LOG_FAILURE(KM_ERR_BUSY,
-                                  "cannot recover server %s: server %s answers at %s and may have "
-                                  "newer keys; start this server normally if you can, or stop that "
-                                  "one and compare the two with --dry-run (see also "
-                                  "--ignore-running)",
-                                  recovery->conf->name, member.name, member.peer_address);
-
-        km_log(KM_LOG_WARN, "server %s answers at %s and may have newer keys", member.name,
-               member.peer_address);
+        if (km_member_unpack(km_server_address(cluster, server->id, server->address), &member) ==
+            KM_OK)
+            km_known_servers_add(&known, member.name, member.peer_address, "the log");
     }
 
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    for (size_t i = 0; i < conf->n_members; i++)
+        km_known_servers_add(&known, conf->members[i].name, conf->members[i].peer_address,
+                             "[members]");
+
+    if (km_known_servers_check(&known, conf->name, self, 1, &error) == KM_OK)
+        return KM_OK;
+    if (!recovery->options->ignore_running && !recovery->options->confirm.dry_run)
+        return KM_LOG_FAILURE(
+            KM_ERR_BUSY,
+            "cannot recover server %s: %s; start this server normally if you can, "
+            "or stop that one and compare the two with --dry-run (see also "
+            "--ignore-running)",
+            conf->name, error.reason);
+
+    km_log(KM_LOG_WARN, "%s", error.reason);
     return KM_OK;
 }
 
@@ -303,7 +276,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
     enum km_err err = replay(recovery);
 
     if (!err)
-        err = check_others_are_stopped(recovery);
+        err = check_others_are_stopped(recovery, log.members);
     if (!err)
         err = km_contents_describe(recovery->store, summary);
     if (err)

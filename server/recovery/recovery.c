@@ -51,7 +51,10 @@ static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km
         {0},
     };
 
-    return km_options_parse(options, argc, argv, error);
+    enum km_err err = km_options_parse(options, argc, argv, error);
+
+    ret->restore.ignore_running = ret->recover.ignore_running;
+    return err;
 }
 
 static enum km_err recover(const struct km_server_conf *conf,

@@ -18,6 +18,7 @@ struct km_restore_options {
     const char *master_key;
     const char *protection;
     bool alone;
+    bool ignore_running;
     bool allow_unusable_keys;
     bool header_only;
     unsigned result_fd; /* for km_rehearse_restore */
@@ -37,7 +38,8 @@ bool km_recovery_is_command(const char *argument);
 int km_recovery_main(int argc, char **argv);
 
 /* Checks a backup as km_verify_backup does, and creates the log of the server of `conf` from it.
- * The members in `conf` must be the backup's, unless `alone` makes that server the only one. */
+ * The members in `conf` must be the backup's, unless `alone` makes that server the only one. Fails
+ * with KM_ERR_BUSY if another known server is running, unless `ignore_running` is set. */
 enum km_err km_restore(const struct km_server_conf *conf,
                        const struct km_restore_options *options) KM_CHECKED;
 

@@ -10,6 +10,7 @@
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/key_check.h"
+#include "server/recovery/known_servers.h"
 #include "server/recovery/shares.h"
 
 #include "common/util/clock.h"
@@ -36,6 +37,7 @@ struct job {
     bool is_rehearsal;
     const struct km_member *members; /* of the restored cluster */
     size_t n_members;
+    struct km_known_servers known;
 
     struct km_backup backup;
     struct km_secret master_key; /* empty: to be taken from the backup */
@@ -323,6 +325,32 @@ static enum km_err check_included_file(struct job *job)
     return KM_OK;
 }
 
+static enum km_err check_others_are_stopped(struct job *job)
+{
+    const struct km_server_conf *conf = job->conf;
+    Kml__ClusterState *cluster = km_store_cluster(job->store);
+    struct km_error error = {0};
+    struct km_member member;
+
+    for (size_t i = 0; i < cluster->n_servers; i++)
+        if (!cluster->servers[i]->is_removed &&
+            km_member_unpack(cluster->servers[i]->address, &member) == KM_OK)
+            km_known_servers_add(&job->known, member.name, member.peer_address, "the backup");
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    for (size_t i = 0; i < conf->n_members; i++)
+        km_known_servers_add(&job->known, conf->members[i].name, conf->members[i].peer_address,
+                             "[members]");
+
+    if (km_known_servers_check(&job->known, conf->name, job->members, job->n_members, &error) ==
+        KM_OK)
+        return KM_OK;
+    return KM_LOG_FAILURE(KM_ERR_BUSY,
+                          "a restore would create a second cluster: %s; " KM_REPLACE_SERVER_ADVICE
+                          "; to return the whole cluster to the backup, first stop all its servers",
+                          error.reason);
+}
+
 static bool is_listed(const struct job *job, const Kml__ServerRecord *record)
 {
     for (size_t i = 0; i < job->n_members; i++)
@@ -430,6 +458,8 @@ static enum km_err check_contents(struct job *job)
         return err;
 
     err = decrypt(job);
+    if (!err && job->is_restore && !job->options->ignore_running)
+        err = check_others_are_stopped(job);
     if (!err && job->is_restore && !job->options->alone)
         err = check_members(job);
     if (!err && job->is_rehearsal)
@@ -662,6 +692,7 @@ enum km_err km_restore(const struct km_server_conf *conf, const struct km_restor
 
     job.members = conf->members;
     job.n_members = conf->n_members;
+    km_known_servers_read(&job.known, conf->path, conf->cluster);
 
     /* km_data_dir_check refuses a server that is not under [members]. */
     for (size_t i = 0; options->alone && i < conf->n_members; i++) {

@@ -89,13 +89,15 @@ class MasterKeyFile(BackupCase):
 
 
 class ScheduledBackup(BackupCase):
+    def try_take(self):
+        environment = {**os.environ, **{name: str(value) for name, value in self.settings.items()}}
+        options = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
+        return subprocess.run([SCHEDULED_BACKUP], env=environment, **options)
+
     def take(self):
         """Returns the name of the new file."""
         before = set(os.listdir(self.backups))
-        environment = {**os.environ, **{name: str(value) for name, value in self.settings.items()}}
-        options = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
-
-        self.assert_succeeds(subprocess.run([SCHEDULED_BACKUP], env=environment, **options))
+        self.assert_succeeds(self.try_take())
         (name,) = set(os.listdir(self.backups)) - before
         return name
 
@@ -120,4 +122,9 @@ class ScheduledBackup(BackupCase):
             (self.backups / name).touch()
 
         new = self.take()
+        self.assertEqual(set(os.listdir(self.backups)), {*kept, new})
+
+        officer = self.cluster.config("officer/officer")
+        self.cluster.run("token", "delete", "shared", "--yes", config=officer)
+        self.assert_fails(self.try_take(), "the cluster is empty")
         self.assertEqual(set(os.listdir(self.backups)), {*kept, new})
