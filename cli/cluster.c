@@ -80,7 +80,7 @@ enum status_rank { RANK_NO_LEASE, RANK_FOLLOWER, RANK_LEADER };
 /* The longest round trip between servers in the last status. */
 static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
 
-static const char *find_config(const char *config)
+const char *cluster_find_config(const char *config)
 {
     const char *from_environment = getenv("KEYMOOT_CONF");
 
@@ -93,7 +93,7 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
 {
     struct km_error error = {0};
 
-    if (km_client_conf_read(find_config(config), ret, &error) == KM_OK)
+    if (km_client_conf_read(cluster_find_config(config), ret, &error) == KM_OK)
         return CLI_OK;
 
     const char *example = ", such as " SETUP_OPERATOR_CONF " or officer.conf beside it";
@@ -112,7 +112,7 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
     if (km_client_new(conf, NULL /* previous */, ret, &error) == KM_OK)
         return CLI_OK;
 
-    km_log(KM_LOG_ERROR, "%s: %s", find_config(config), error.reason);
+    km_log(KM_LOG_ERROR, "%s: %s", cluster_find_config(config), error.reason);
     km_client_conf_fini(conf);
     return CLI_CONF;
 }

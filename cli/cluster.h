@@ -183,6 +183,9 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config,
     "A copy of the master key's file is useless without this machine's hardware.\n" \
     "Include the key in every backup:\n  keymoot backup --master-key %s ...\n"
 
+/* Returns `config`, or if that is NULL the path in $KEYMOOT_CONF or the default (borrowed). */
+const char *cluster_find_config(const char *config);
+
 /* True if `status` lists a member with this name. */
 bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name);
 

@@ -5,6 +5,7 @@
  */
 #include "cli/daemon.h"
 #include "cli/invitation.h"
+#include "cli/server_list.h"
 #include "cli/setup.h"
 
 #include "common/util/duration.h"
@@ -17,8 +18,6 @@
 #include <openssl/x509v3.h>
 #include <stdlib.h>
 #include <string.h>
-
-#define CONF_FILE_MAX (1024 * 1024)
 
 struct invite {
     /* The options: */
@@ -146,65 +145,14 @@ static enum cli_exit issue_certificate(struct invite *job)
 
 /* --- the administrators' configurations --- */
 
-/* Returns `text` with `line` as the last one of [servers], which may be empty, and without another
- * line for the server `name`. Free it with BIO_free. */
-static BIO *with_server_line(const char *text, const char *name, const char *line)
-{
-    BIO *result = BIO_new(BIO_s_mem());
-    bool is_written = result != NULL;
-    bool is_in_section = false;
-    size_t name_len = strlen(name);
-
-    for (size_t len; is_written && (len = strcspn(text, "\n")) + (*text == '\n') > 0;
-         text += len + (text[len] == '\n')) {
-        const char *start = text + strspn(text, " \t");
-
-        if (*start == '[' && is_in_section)
-            is_written = BIO_printf(result, "%s", line) >= 0;
-        if (*start == '[')
-            is_in_section = strncmp(start, "[servers]", strlen("[servers]")) == 0;
-
-        if (!is_in_section || strcspn(start, " \t=") != name_len ||
-            strncmp(start, name, name_len) != 0)
-            is_written &= BIO_printf(result, "%.*s\n", (int)len, text) > 0;
-    }
-
-    cli_check_allocation(is_written && BIO_printf(result, "%s", is_in_section ? line : "") >= 0);
-    return result;
-}
-
-static void edit_conf(const struct invite *job, const char *path, const char *line)
-{
-    struct km_file_edit edit;
-    struct km_error error = {0};
-    uint8_t *old = NULL;
-    size_t old_len = 0;
-
-    enum km_err err = km_file_edit_begin(&edit, path, CONF_FILE_MAX, &old, &old_len, &error);
-    if (!err) {
-        BIO *text = with_server_line((const char *)old, job->server.name, line);
-        ProtobufCBinaryData bytes = identity_bio_bytes(text);
-
-        if (bytes.len != old_len || memcmp(bytes.data, old, old_len) != 0)
-            err = km_file_edit_commit(&edit, bytes.data, bytes.len, &error);
-        BIO_free(text);
-    }
-
-    if (err)
-        km_log(KM_LOG_WARN, "%s; update server %s under [servers] there", error.reason,
-               job->server.name);
-
-    free(old);
-    km_file_edit_end(&edit);
-}
-
-/* Puts `line` into the operator's configuration, and into the others that `cluster create` wrote
- * beside it, so that they keep working without the first server. */
-static void edit_confs(const struct invite *job, const char *cluster, const char *line)
+/* Puts `server` (NULL: none) into the operator's configuration, and into the others that `cluster
+ * create` wrote beside it, so that they keep working without the first server. */
+static void edit_confs(const struct invite *job, const char *cluster,
+                       const struct km_client_server *server)
 {
     static const char *const others[] = {"operator.conf", "officer.conf", "auditor.conf"};
 
-    edit_conf(job, job->config, line);
+    server_list_set(job->config, job->server.name, server);
 
     for (size_t i = 0; i < sizeof(others) / sizeof(others[0]); i++) {
         struct setup_path path = beside_config(job, others[i]);
@@ -215,7 +163,7 @@ static void edit_confs(const struct invite *job, const char *cluster, const char
             continue;
 
         if (strcmp(conf.cluster, cluster) == 0)
-            edit_conf(job, path.text, line);
+            server_list_set(path.text, job->server.name, server);
         km_client_conf_fini(&conf);
     }
 }
@@ -260,7 +208,7 @@ static enum cli_exit write_invitation(struct invite *job)
 {
     struct km_error error = {0};
     char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
-    char line[2 * KM_NAME_MAX + SETUP_ADDRESS_SIZE + 8];
+    const struct km_client_server server = cluster_address_of(&job->server);
     EVP_PKEY *key = NULL;
     X509 *cert = NULL;
 
@@ -275,9 +223,7 @@ static enum cli_exit write_invitation(struct invite *job)
     job->draft.file.invited = &job->server;
     enum cli_exit code = register_invitation(job, key, &cert);
     if (code == CLI_OK) {
-        snprintf(line, sizeof(line), "%s = %s %s\n", job->server.name, job->server.zone,
-                 job->server.address);
-        edit_confs(job, job->draft.conf.cluster, line);
+        edit_confs(job, job->draft.conf.cluster, &server);
         code = invitation_draft_write(&job->draft, cert, key);
     }
 
@@ -350,7 +296,7 @@ static enum cli_exit withdraw(struct invite *job)
         km_log(KM_LOG_WARN, "server %s is a member; see `keymoot cluster remove`",
                job->server.name);
     else if (code == CLI_OK)
-        edit_confs(job, status->cluster_status->cluster, "");
+        edit_confs(job, status->cluster_status->cluster, NULL);
 
     kmw__reply__free_unpacked(status, NULL);
     kmw__reply__free_unpacked(reply, NULL);

@@ -193,8 +193,8 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config,
     const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
     if (removed && removed->tls_keys.len > 0) {
         code = publish_notice(config, timeout_s, &request, server->name, removed->tls_keys);
-        printf("Add these lines to every client.conf, so that new processes refuse it without "
-               "asking the cluster:\n"
+        printf("The renewal timer and the agent add these lines to client.conf. Elsewhere, run\n"
+               "`keymoot renew --if-enrolled` or add them by hand:\n"
                "[revoked]\n");
         print_keys(removed);
     }

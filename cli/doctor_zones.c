@@ -8,7 +8,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define ADD_REVOKED "add the [revoked] lines that `keymoot cluster remove` printed, and "
+#define UPDATE_REMEDY "keymoot renew --if-enrolled --config %s"
 
 /* What works outside one zone. */
 struct survivors {
@@ -147,28 +147,24 @@ static void check_list(struct doctor *doctor, const struct doctor_view *view)
     doctor_add(doctor, DOCTOR_WARNING, "without zone %s, %s lists no working server", zone,
                view->path);
     if (other)
-        doctor_remedy(doctor, "add under [servers]: %s = %s %s", other->server.name,
-                      other->server.zone, other->server.address);
+        doctor_remedy(doctor, UPDATE_REMEDY, view->path);
     else
         doctor_remedy(doctor, "start or add a server in another zone, and list it under [servers]");
 }
 
 static void check_former_members(struct doctor *doctor, const struct doctor_view *view)
 {
-    const struct doctor_probe *unlisted = find_outside(view, "", false /* is_configured */);
-
     DOCTOR_EACH_PROBE (probe, view) {
         if (!doctor_is_former_member(view, probe))
             continue;
 
         doctor_add(doctor, DOCTOR_WARNING, "%s lists server %s, which is not a member", view->path,
                    probe->server.name);
-        if (unlisted)
-            doctor_remedy(doctor, ADD_REVOKED "replace its line under [servers] with: %s = %s %s",
-                          unlisted->server.name, unlisted->server.zone, unlisted->server.address);
-        else
-            doctor_remedy(doctor, ADD_REVOKED "delete its line under [servers]");
-        unlisted = NULL;
+        doctor_remedy(doctor,
+                      "if it was removed, run `" UPDATE_REMEDY
+                      "`; if it was invited, finish `keymoot "
+                      "cluster join` there; otherwise delete its line",
+                      view->path);
     }
 }
 

@@ -185,6 +185,8 @@ keymoot_SOURCES = \
 	cli/secret_history.c \
 	cli/secret_list.c \
 	cli/secret_put.c \
+	cli/server_list.c \
+	cli/server_list.h \
 	cli/setup.c \
 	cli/setup.h \
 	cli/setup_start.c \

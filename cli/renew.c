@@ -1,14 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot renew: has the cluster renew an enrolled certificate for the same key. The CA file is
- * left alone, because a compromised server must not choose whom clients trust. Main thread.
+ * keymoot renew: has the cluster renew an enrolled certificate for the same key, and updates the
+ * list of servers. The CA file is left alone, because a compromised server must not choose whom
+ * clients trust. Main thread.
  */
 #include "cli/identity.h"
 #include "cli/pki.h"
+#include "cli/server_list.h"
 
 #include "common/util/log.h"
 #include "common/util/secret.h"
 
+#include <glob.h>
 #include <openssl/pem.h>
 #include <stdlib.h>
 #include <string.h>
@@ -135,7 +138,34 @@ static enum cli_exit renew(struct renewal *renewal)
     X509_free(renewal->cert);
     km_file_edit_end(&renewal->edit);
     km_client_conf_fini(&conf);
-    return code;
+
+    enum cli_exit list_code = server_list_update(renewal->config);
+    return code != CLI_OK ? code : list_code;
+}
+
+/* Continues after a failure, so that one configuration does not hold up the others. */
+static enum cli_exit renew_directory(const struct renewal *options, const char *dir)
+{
+    enum cli_exit result = CLI_OK;
+    char pattern[PATH_MAX];
+    glob_t paths = {0};
+
+    snprintf(pattern, sizeof(pattern), "%s/{client,admin/*}.conf", dir);
+    if (glob(pattern, GLOB_BRACE, NULL, &paths) != 0)
+        result =
+            KM_LOG_FAILURE(CLI_CONF, "%s has no client.conf and no admin/*.conf; check --dir", dir);
+
+    for (size_t i = 0; i < paths.gl_pathc; i++) {
+        struct renewal renewal = *options;
+
+        renewal.config = paths.gl_pathv[i];
+        enum cli_exit code = renew(&renewal);
+        if (code != CLI_OK)
+            result = code;
+    }
+
+    globfree(&paths);
+    return result;
 }
 
 enum cli_exit identity_renew_if_due(const char *config, unsigned timeout_s)
@@ -148,23 +178,31 @@ enum cli_exit identity_renew_if_due(const char *config, unsigned timeout_s)
 enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
 {
     struct renewal renewal = {0};
+    const char *dir = NULL;
     const struct km_option options[] = {
         {"force", KM_OPT_FLAG, &renewal.is_forced, NULL, .help = "renew even if it is not due"},
         {"if-enrolled", KM_OPT_FLAG, &renewal.ignores_offline, NULL,
-         .help = "do nothing if the certificate is from the offline CA"},
+         .help = "leave a certificate from the offline CA alone"},
+        {"dir", KM_OPT_TEXT, &dir, "DIR",
+         .help = "use DIR/client.conf and DIR/admin/*.conf instead of --config"},
         CLUSTER_CONFIG_OPTION(&renewal.config),
         CLUSTER_TIMEOUT_OPTION(&renewal.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "keymoot-renew.timer runs this command. In the first half of the certificate's lifetime it "
-        "does nothing and prints nothing. The key is kept, and so are the file's owner and mode. "
-        "Running "
-        "applications use the new certificate without a restart.",
+        "keymoot-renew.timer runs this command. It renews the certificate in the second half of "
+        "its "
+        "lifetime, for the same key. It also updates [servers] and [revoked] in the configuration. "
+        "The files keep their owner and mode, and running applications need no restart.",
         "--config /etc/keymoot/client.conf",
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    return code == CLI_PROCEED ? renew(&renewal) : code;
+    if (code != CLI_PROCEED)
+        return code;
+    if (dir && renewal.config)
+        return KM_LOG_FAILURE(CLI_USAGE, "give either --config or --dir");
+
+    return dir ? renew_directory(&renewal, dir) : renew(&renewal);
 }

@@ -419,9 +419,10 @@ class Zones(DoctorTest):
         replace_in(config, "c = c", "gone = c")
 
         remedy = self.finds("warning", "server-list", "server gone, which is not a member")
-        self.assertRegex(remedy, "replace its line .*: [bc] = ")
+        self.assertRegex(remedy, "keymoot renew .* delete its line")
         remedy = self.finds("warning", "server-list", "without zone a")
         self.finds("ok", "client-ports", "3 of 3")
 
-        replace_in(config, "gone = c %s:%d" % c.address, remedy.partition(": ")[2])
+        replace_in(config, "gone = c %s:%d" % c.address, "")
+        wait_until(lambda: self.apply(remedy) or "c = c" in config.read_text(), "it is listed")
         self.finds("ok", "server-list")

@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`keymoot renew` keeps [servers] and [revoked] current."""
+
+import configparser
+
+from fixture import wait_until
+from fixture.bootstrap import BootstrapTest
+from fixture.enrollment import succeeded
+
+
+def sections(path):
+    """The names under [servers] and under [revoked]."""
+    parser = configparser.ConfigParser()
+    parser.read_dict({"revoked": {}})
+    parser.read_string("[default]\n" + path.read_text())
+    return sorted(parser["servers"]), sorted(parser["revoked"].values())
+
+
+class ServerList(BootstrapTest):
+    def renew(self, directory):
+        return succeeded(self.keymoot("renew", "--if-enrolled", "--dir", directory)).stdout
+
+    def wait_for(self, directory, name, *expected):
+        def is_current():
+            self.renew(directory)
+            return sections(directory / name) == expected
+
+        wait_until(is_current, f"{name} has {expected}")
+
+    def test_a_machine_outlives_all_the_servers_that_it_knew(self):
+        self.create()
+        web = self.cluster.directory / "web"
+        config = web / "client.conf"
+        succeeded(self.administer("officer", "identity", "invite", "client/web"))
+        succeeded(self.keymoot("enroll", "web.invitation", "--dir", web))
+        config.write_text(config.read_text() + "\n# the owner's note")
+        config.chmod(0o640)
+        self.assertEqual(self.renew(web), "")
+
+        for server in (self.b, self.c):
+            self.join(server, self.invite(server))
+        self.wait_for(web, "client.conf", ["a", "b", "c"], [])
+
+        # A server that is only down keeps its line.
+        self.a.stop()
+        self.assertEqual(self.renew(web), "")
+
+        self.cluster.operator(server=self.b).list_tokens()
+        succeeded(self.administer("operator", "cluster", "remove", "--id", "1", "--yes"))
+        self.wait_for(web, "client.conf", ["b", "c"], ["a"])
+        self.wait_for(self.a.directory, "admin/officer.conf", ["b", "c"], ["a"])
+        succeeded(self.keymoot("token", "list", "--config", config, "--timeout", "100"))
+
+        self.assertEqual(self.renew(web), "")
+        self.assertIn("# the owner's note\n", config.read_text())
+        self.assertEqual(config.stat().st_mode & 0o777, 0o640)
+
+        self.cluster.stop()
+        self.assertEqual(self.renew(web), "")
