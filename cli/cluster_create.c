@@ -139,7 +139,7 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
 {
     static const char *const credentials[] = {"server/server.key", "server/server.crt",
                                               "server/ca.crt", "admin/operator.conf"};
-    const char *const claim = "server/claim.pending";
+    const char *const claim = SETUP_PENDING_CLAIM;
     struct km_error error = {0};
 
     if (exists(setup, claim))

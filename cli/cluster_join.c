@@ -269,7 +269,7 @@ static enum cli_exit join(struct join *job)
     bool is_started = false;
     size_t n_members = 0;
 
-    job->claim_path = setup_path(setup, "server/claim.pending");
+    job->claim_path = setup_path(setup, SETUP_PENDING_CLAIM);
 
     enum cli_exit code = check_existing_files(job);
     if (code == CLI_OK && setup->is_done && !km_file_exists(job->claim_path.text)) {

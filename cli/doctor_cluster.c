@@ -6,12 +6,14 @@
 
 #include "cli/doctor.h"
 
+#include "cli/setup.h"
 #include "server/store/store.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #define CLOCK_WARNING_MS 5000
 
@@ -21,6 +23,16 @@
 
 #define START_REMEDY \
     "on server %s, run `keymoot doctor`; if it is well, allow TCP to %s in the firewalls"
+
+#define JOIN_REMEDY "repeat `keymoot cluster join` on this machine, where it has not finished"
+
+static bool is_joining(const struct doctor *doctor)
+{
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/" SETUP_PENDING_CLAIM, doctor->dir);
+    return access(path, F_OK) == 0;
+}
 
 /* --- reachability --- */
 
@@ -37,6 +49,8 @@ static void report_unreachable(struct doctor *doctor, const struct doctor_view *
                       "check the name and address in %s, and compare `keymoot pki show %s` and the "
                       "clock with the server's",
                       view->path, view->conf.ca);
+    else if (probe->err == KM_ERR_DENIED && is_joining(doctor))
+        doctor_remedy(doctor, JOIN_REMEDY);
     else if (probe->err == KM_ERR_DENIED)
         doctor_remedy(doctor, "ask an officer whether `keymoot identity list` shows %s as revoked",
                       km_tls_self(view->tls)->who);
@@ -131,7 +145,10 @@ static void check_membership(struct doctor *doctor)
         return;
 
     doctor_add(doctor, DOCTOR_ERROR, "this server, %s, is not a member of the cluster", view->name);
-    doctor_remedy(doctor, "add it with `keymoot cluster add`; if it was removed, stop it");
+    if (is_joining(doctor))
+        doctor_remedy(doctor, JOIN_REMEDY);
+    else
+        doctor_remedy(doctor, "add it with `keymoot cluster add`; if it was removed, stop it");
 }
 
 static void check_histories(struct doctor *doctor)

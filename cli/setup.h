@@ -19,6 +19,10 @@
 
 /* Marks an unfinished run, and becomes server.conf at its end. */
 #define SETUP_PENDING_CONF "server.conf.pending"
+
+/* Exists until `cluster join` has finished. */
+#define SETUP_PENDING_CLAIM "server/claim.pending"
+
 #define SETUP_ADDRESS_SIZE 256
 
 /* --- a new server's name and addresses --- */

@@ -276,7 +276,7 @@ static void describe_missing_lease(const struct km_replica *replica, struct km_e
     if (!replica->status.is_started)
         km_error_set(error, "it is starting");
     else if (!self && replica->status.leader == 0)
-        km_error_set(error, "it is not a member yet; run `keymoot cluster add`");
+        km_error_set(error, "it is not a member yet; finish `keymoot cluster join` or `add`");
     else if (!self || self->role == RAFT_SPARE)
         km_error_set(error, "it is joining the cluster");
     else if (!leader)

@@ -14,6 +14,7 @@ import pytest
 
 from fixture import BUILD, ClusterTest, wait_until
 from fixture.backup import take_backup
+from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
 from fixture.enrollment import enroll, revoke, succeeded
 from fixture.enrollment import wait_until_seen
@@ -426,3 +427,20 @@ class Zones(DoctorTest):
         replace_in(config, "gone = c %s:%d" % c.address, "")
         wait_until(lambda: self.apply(remedy) or "c = c" in config.read_text(), "it is listed")
         self.finds("ok", "server-list")
+
+
+class UnfinishedJoin(BootstrapTest):
+    def test_the_remedy_is_to_repeat_it(self):
+        self.create()
+        invitation = self.invite(self.b)
+        self.try_join(self.b, invitation)
+        self.b.start()
+
+        def report():
+            return self.keymoot("doctor", "--dir", self.b.directory, "--timeout", "30").stdout
+
+        wait_until(lambda: "repeat `keymoot cluster join`" in report(), "doctor names the remedy")
+        self.assertNotIn("as revoked", report())
+
+        self.join(self.b, invitation)
+        self.assertNotIn("repeat `keymoot cluster join`", report())
