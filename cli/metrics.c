@@ -1,10 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The Metrics request, and lookups in its reply.
+ * The Metrics request.
  */
 #include "cli/metrics.h"
-
-#include <string.h>
 
 static const Kmw__Metrics empty_body = KMW__METRICS__INIT;
 
@@ -38,29 +36,4 @@ enum cli_exit metrics_fetch(const char *config, const Kmw__Server *server, Kmw__
     enum cli_exit code = cluster_try_call_server(config, server, &request, &reply, error);
 
     return code == CLI_OK ? take_reply(reply, ret, error) : code;
-}
-
-const Kmw__MetricFamily *metrics_family(const Kmw__MetricsReply *metrics, const char *name)
-{
-    static const Kmw__MetricFamily empty = KMW__METRIC_FAMILY__INIT;
-
-    for (size_t i = 0; i < metrics->n_families; i++)
-        if (strcmp(metrics->families[i]->name, name) == 0)
-            return metrics->families[i];
-    return &empty;
-}
-
-double metrics_value(const Kmw__MetricsReply *metrics, const char *name, double otherwise)
-{
-    const Kmw__MetricFamily *family = metrics_family(metrics, name);
-
-    return family->n_samples > 0 ? family->samples[0]->value : otherwise;
-}
-
-const char *metrics_label(const Kmw__MetricSample *sample, const char *name)
-{
-    for (size_t i = 0; i < sample->n_labels; i++)
-        if (strcmp(sample->labels[i]->name, name) == 0)
-            return sample->labels[i]->value;
-    return "";
 }
