@@ -43,6 +43,7 @@ struct envelope_key {
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint32_t version;
     bool is_backed_up; /* false for a key that was read from a header */
+    bool is_current;   /* likewise; also false if the current version was destroyed */
 };
 
 /* Receives the next `len` bytes of a result. `data` is borrowed. */

@@ -88,6 +88,7 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
              current->label.len > 0 ? (const char *)current->label.data : "");
     found.version = current->key_version;
     found.is_backed_up = current->is_backed_up;
+    found.is_current = current->is_current;
     *ret = found;
 
     kmw__reply__free_unpacked(reply, NULL);

@@ -72,7 +72,14 @@ static enum cli_exit choose_keys(const struct rewrap *rewrap, int fd, struct mov
     if (code != CLI_OK || to->key_label)
         return code;
 
-    return envelope_find_current(&from->token, &move->old_key, &move->new_key, error);
+    code = envelope_find_current(&from->token, &move->old_key, &move->new_key, error);
+    if (code != CLI_OK || move->new_key.is_current)
+        return code;
+
+    km_error_set(error,
+                 "the current version of key '%s' was destroyed; name another key with --to-key",
+                 move->new_key.label);
+    return CLI_REFUSED;
 }
 
 /* Chooses the keys and unwraps the data key, which authenticates the header. */

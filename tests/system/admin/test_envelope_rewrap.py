@@ -75,6 +75,16 @@ class Rewrap(EnvelopeCase):
         self.start(hsm=True)
         self.check_both_modes()
 
+    def test_an_old_version_does_not_pass_for_a_destroyed_current_one(self):
+        self.start()
+        path = self.encrypt_to("file")
+        self.assert_ok(self.user.destroy(self.rotate(self.key)))
+        self.refuse("was destroyed; name another key with --to-key", "rewrap", path, status=4)
+
+        self.new_key("new")
+        self.succeed("rewrap", "--to-key", "new", path)
+        self.assert_decrypts(path)
+
     def test_a_pipe_moves_to_another_key(self):
         self.start()
         self.new_key("new")
