@@ -128,3 +128,9 @@ class ScheduledBackup(BackupCase):
         self.cluster.run("token", "delete", "shared", "--yes", config=officer)
         self.assert_fails(self.try_take(), "the cluster is empty")
         self.assertEqual(set(os.listdir(self.backups)), {*kept, new})
+
+        # A backup of the same history is not displaced, and may be empty itself.
+        foreign = f"keymoot-20000101T000000Z-{'0' * 16}.kmb"
+        (self.backups / foreign).unlink()
+        empty = self.take()
+        self.assertEqual(set(os.listdir(self.backups)), {*kept, new, empty} - {foreign})
