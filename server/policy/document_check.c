@@ -360,18 +360,28 @@ static const struct km_approval_rule *find_approval(const struct km_document *do
     return NULL;
 }
 
-static enum km_err check_approvers_protected(const struct km_document *document,
-                                             struct km_error *error)
+/* The actions with which one person gets around an approved policy. */
+static const struct bypass {
+    enum km_permission permission;
+    const char *text;
+} bypasses[] = {
+    {KM_PERMISSION_REVOKE_OFFICER, "officer alone can revoke the approvers"},
+    {KM_PERMISSION_MEMBERSHIP, "operator alone can add a server, which bypasses all approvals"},
+    {KM_PERMISSION_INVITE, "officer alone can become any client"},
+    {KM_PERMISSION_RESET_PIN, "officer alone can replace any PIN"},
+};
+
+static enum km_err check_bypass(const struct km_document *document, const struct bypass *bypass,
+                                struct km_error *error)
 {
     const struct km_approval_rule *entry = find_approval(document, KM_PERMISSION_POLICY);
 
-    if (!entry || find_approval(document, KM_PERMISSION_REVOKE_OFFICER))
+    if (!entry || find_approval(document, bypass->permission))
         return KM_OK;
 
     return km_fail_at(error, entry->position,
-                      "warning: %s demands approval for policy, but one officer alone can revoke "
-                      "the approvers; add the action revoke-officer",
-                      entry->id);
+                      "warning: %s demands approval for policy, but one %s; add the action %s",
+                      entry->id, bypass->text, km_permission_name(bypass->permission));
 }
 
 const struct km_approval_rule *
@@ -548,7 +558,9 @@ size_t km_document_report_warnings(const struct km_document *document, uint64_t 
             &all, check_selector(entry->id, &entry->selector, entry->position, now_ms, &all.last));
     }
 
-    report_if_failed(&all, check_approvers_protected(document, &all.last));
+    for (size_t i = 0; i < sizeof(bypasses) / sizeof(bypasses[0]); i++)
+        report_if_failed(&all, check_bypass(document, &bypasses[i], &all.last));
+
     report_if_failed(&all, check_policy_needs_approval(document, &all.last));
     report_if_failed(&all, check_spare_approver(document, &all.last));
     report_if_failed(&all, check_backup_timer(document, now_ms, &all.last));

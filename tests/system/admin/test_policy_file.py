@@ -124,13 +124,14 @@ class Offline(ClusterTest):
             self.assertEqual(process.returncode, 0, process.stderr)
             self.assertNotIn("never applies", process.stderr)
 
-    def test_check_warns_if_one_officer_can_revoke_the_approvers(self):
+    def test_check_warns_if_one_person_can_bypass_the_approvals(self):
         text = HEAD + (
             f"approvers: {{officer/ana: 'sha256:{'1' * 64}', officer/ben: 'sha256:{'2' * 64}'}}\n"
             "approvals: [{id: one, action: [%s], by: officer/*, need: 1}]\n"
         )
-        self.assertIn("add the action revoke-officer", self.check(text % "policy").stderr)
-        self.assertIn("0 warnings", self.check(text % "policy, revoke-officer").stdout)
+        actions = re.findall(r"add the action (\S+)", self.check(text % "policy").stderr)
+        self.assertEqual(actions, ["revoke-officer", "membership", "invite", "reset-pin"])
+        self.assertIn("0 warnings", self.check(text % ", ".join(["policy", *actions])).stdout)
 
     def test_check_warns_of_a_stopped_timer_and_a_missing_spare_approver(self):
         sample = (EXAMPLES / "production.yaml").read_text().partition("\ntests:")[0]
