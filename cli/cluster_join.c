@@ -89,7 +89,8 @@ static enum cli_exit refuse_earlier_server(const struct setup *setup)
 {
     return KM_LOG_FAILURE(CLI_FAILED,
                           "an earlier server %s was set up here; to start afresh, stop it and move "
-                          "server.conf, server/ and its data directory out of the way",
+                          "server.conf, server/ and its data directory to a safe place; if it has "
+                          "an HSM, give the --hsm- options too",
                           setup->self->name);
 }
 

@@ -345,7 +345,8 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
            status->keys_since_backup);
 
     if (status->backup_needs_old_master_key)
-        puts("warning: the last backup needs an earlier master key; take a new backup");
+        puts("warning: the last backup needs an earlier master key; take a new backup with "
+             "--master-key");
 }
 
 static void print_alerts(const Kmw__ClusterStatusReply *status)

@@ -6,7 +6,16 @@
 #ifndef KM_CLI_DAEMON_H
 #define KM_CLI_DAEMON_H
 
+#include "server/backend/storage_key.h"
+
 #include <stdbool.h>
+
+/* For a variable that starts as KM_SERVICE_CONFIG, so that a command works as messages print it. */
+/* clang-format off */
+#define CLI_DEFAULT_SERVER_CONFIG_OPTION(target) \
+    {"config", KM_OPT_TEXT, target, "FILE", \
+     .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}
+/* clang-format on */
 
 /* Executes keymootd with the NULL-terminated `arguments`. Looks in $KEYMOOTD, next to this
  * program, and in PATH. Returns only on failure, which it logs. */

@@ -28,6 +28,7 @@ static const struct {
     {"configuration", doctor_check_configuration},
     {"permissions", doctor_check_permissions},
     {"ca-key", doctor_check_ca_key},
+    {"secrets", doctor_check_secrets},
     {"certificates", doctor_check_certificates},
     {"server", doctor_check_server},
     {"client-ports", doctor_check_client_ports},
@@ -282,8 +283,8 @@ enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
     if (!find_views(&doctor, config && config[0] != '\0' ? config : NULL))
         return KM_LOG_FAILURE(
             CLI_CONF,
-            "%s has neither server.conf nor client.conf; first run `keymoot cluster create`, "
-            "`cluster join` or `enroll`, or use --dir or --config",
+            "%s has neither server.conf nor client.conf; use --dir or --config, or first run "
+            "`keymoot cluster join` or `enroll`; only a new cluster needs `cluster create`",
             doctor.dir);
 
     doctor.results = json_array();

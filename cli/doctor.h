@@ -35,6 +35,7 @@ struct doctor_probe {
     Kmw__Reply *list_reply;
     Kmw__Reply *status_reply; /* only for an administrator */
     struct km_error status_error;
+    bool has_starter_policy; /* false if that is unknown */
 };
 
 /* The cluster, as seen with one configuration file. */
@@ -135,11 +136,12 @@ void doctor_add_server_results(struct doctor *doctor);
 void doctor_check_configuration(struct doctor *doctor);
 void doctor_check_permissions(struct doctor *doctor);
 void doctor_check_ca_key(struct doctor *doctor);
+void doctor_check_secrets(struct doctor *doctor);
 void doctor_check_certificates(struct doctor *doctor);
 void doctor_check_server(struct doctor *doctor);
 void doctor_check_disk(struct doctor *doctor);
 
-/* For doctor_check_backup: adds a warning for each missing file that backup.conf names. */
+/* For doctor_check_backup: warns of missing files and risky settings in backup.conf. */
 void doctor_check_backup_timer(struct doctor *doctor);
 
 /* --- the cluster (doctor_cluster.c and doctor_zones.c); likewise --- */

@@ -34,6 +34,14 @@ static bool is_joining(const struct doctor *doctor)
     return access(path, F_OK) == 0;
 }
 
+/* Without --config, a command would use an application's configuration. */
+static const char *operator_config(const struct doctor *doctor)
+{
+    const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
+
+    return km_tls_self(admin->tls)->role == KM_ROLE_OPERATOR ? admin->path : "OPERATOR.CONF";
+}
+
 /* --- reachability --- */
 
 static void report_unreachable(struct doctor *doctor, const struct doctor_view *view,
@@ -187,7 +195,11 @@ void doctor_check_health(struct doctor *doctor)
 
         if (status && status->master_key_warning[0] != '\0') {
             doctor_add(doctor, DOCTOR_ERROR, "server %s: %s", name, status->master_key_warning);
-            doctor_remedy(doctor, "copy the master key to server %s before it restarts", name);
+            doctor_remedy(doctor,
+                          "do not restart server %s; put back its own copy, master.key.CHECK_VALUE "
+                          "(see `keymoot master-key status`), or see docs/master-key.md; another "
+                          "server's file works only if it is not encrypted",
+                          name);
         }
     }
 
@@ -210,6 +222,16 @@ void doctor_check_warnings(struct doctor *doctor)
     }
 
     json_decref(warnings);
+    DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {
+        if (!probe->has_starter_policy)
+            continue;
+
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the starter policy is in force, so no change needs approval");
+        doctor_remedy(doctor, "an officer writes one as in docs/governance.md, tries it in "
+                              "report-only mode, and runs `keymoot policy apply`");
+    }
+
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK, "the servers report no warnings");
 }
@@ -306,7 +328,7 @@ void doctor_check_round_trips(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_WARNING,
                    "%u ms between servers is too long for the election timeout of %u ms",
                    longest_ms, settings->election_ms);
-        doctor_remedy(doctor, "%s", remedy.reason);
+        doctor_remedy(doctor, "%s --config %s", remedy.reason, operator_config(doctor));
     } else {
         doctor_add(doctor, DOCTOR_OK, "under %u ms between servers; the election timeout is %u ms",
                    longest_ms + 1, settings->election_ms);
@@ -329,14 +351,14 @@ void doctor_check_versions(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_WARNING,
                    "server %s runs release %.40s, and this machine has " PACKAGE_VERSION,
                    probe->server.name, probe->list->release);
-        doctor_remedy(doctor, "upgrade the older one, and restart an upgraded server with "
-                              "`systemctl restart keymootd` (docs/upgrade.md)");
+        doctor_remedy(doctor, "upgrade the older one, and restart upgraded servers one at a time "
+                              "with `systemctl restart keymootd` (docs/upgrade.md)");
     }
 
     if (status && cluster_common_level(status) > status->feature_level) {
         doctor_add(doctor, DOCTOR_WARNING, "all servers support feature level %u, but %u is in use",
                    cluster_common_level(status), status->feature_level);
-        doctor_remedy(doctor, "keymoot cluster upgrade");
+        doctor_remedy(doctor, "keymoot cluster upgrade --config %s", operator_config(doctor));
     }
 
     if (doctor->worst == DOCTOR_OK)
@@ -353,7 +375,8 @@ bool doctor_is_hsm_working(const Kmw__HsmStatus *hsm)
 static const char *hsm_remedy(const Kmw__HsmStatus *hsm)
 {
     if (strcmp(hsm->state, "stopped") == 0)
-        return "correct the PIN file, then `systemctl restart keymootd`";
+        return "correct the PIN file, then `systemctl restart keymootd`; if the HSM encrypts the "
+               "master key, do not restart before `keymoot master-key protect` succeeds";
     if (strcmp(hsm->state, "refused") == 0 || doctor_is_hsm_working(hsm))
         return "run `keymoot hsm status`, and get missing key sets with `keymoot hsm join`";
     return "check the HSM, its connection and [hsm] in server.conf";
@@ -431,8 +454,11 @@ static void check_backup_age(struct doctor *doctor)
                    n_keys);
 
     if (doctor->worst == DOCTOR_WARNING)
-        doctor_remedy(doctor, "keymoot backup --out FILE --quorum 2 --shares 3 --master-key FILE; "
-                              "docs/backup.md shows how to schedule it");
+        doctor_remedy(doctor,
+                      "run `systemctl start keymoot-backup` where the timer is set up "
+                      "(docs/backup.md), or on a server `keymoot backup --out FILE --quorum 2 "
+                      "--custodians CERTIFICATES --master-key KEY_FILE --config %s`",
+                      operator_config(doctor));
 }
 
 void doctor_check_backup(struct doctor *doctor)

@@ -14,6 +14,7 @@
 #include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <glob.h>
 #include <libgen.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
@@ -27,7 +28,7 @@
 #include <unistd.h>
 
 #define MIB (UINT64_C(1) << 20)
-#define BACKUP_CONF_MAX MIB
+#define FILE_MAX MIB
 #define DISK_ERROR_BYTES (64 * MIB)
 #define DISK_WARNING_BYTES (1024 * MIB)
 
@@ -286,13 +287,18 @@ static void look_for_ca_key(struct doctor *doctor, const char *directory, const 
     }
 }
 
+/* The keys of the CA and of people belong on a machine that is only an administrator's. */
+static bool is_only_for_administration(const struct doctor *doctor)
+{
+    return doctor->views[DOCTOR_SERVER].path[0] == '\0' &&
+           doctor->views[DOCTOR_APPLICATION].path[0] == '\0';
+}
+
 void doctor_check_ca_key(struct doctor *doctor)
 {
     char path[PATH_MAX];
 
-    /* The key belongs on a machine that is only an administrator's. */
-    if (doctor->views[DOCTOR_SERVER].path[0] == '\0' &&
-        doctor->views[DOCTOR_APPLICATION].path[0] == '\0')
+    if (is_only_for_administration(doctor))
         return;
 
     snprintf(path, sizeof(path), "%s/admin", doctor->dir);
@@ -375,7 +381,9 @@ static void check_own_certificate(struct doctor *doctor, const struct doctor_vie
                       "keymoot renew --config %s; systemctl enable --now keymoot-renew.timer",
                       view->path);
     else
-        doctor_remedy(doctor, "have an officer run `keymoot identity invite %s`, and enroll again",
+        doctor_remedy(doctor,
+                      "have an officer run `keymoot identity invite %s`, then run `keymoot enroll "
+                      "INVITATION --force`",
                       self->who);
 }
 
@@ -406,9 +414,11 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
                    view->conf.certificate);
     } else if (!is_server_view(doctor, view)) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
-        doctor_remedy(doctor,
-                      "correct certificate, key and ca in %s, or run `keymoot enroll` again",
-                      view->path);
+        doctor_remedy(
+            doctor,
+            "correct certificate, key and ca in %s, or have an officer run `keymoot identity "
+            "invite IDENTITY --replace`, then run `keymoot enroll INVITATION --force`",
+            view->path);
     }
 }
 
@@ -433,10 +443,87 @@ void doctor_check_certificates(struct doctor *doctor)
     doctor_require_answer(doctor, "the servers' certificates");
 }
 
+/* --- secrets that belong elsewhere --- */
+
+/* The certificate beside NAME.key tells whose key it is. */
+static void report_personal_key(struct doctor *doctor, const char *path)
+{
+    struct km_identity owner;
+    char certificate[PATH_MAX];
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    snprintf(certificate, sizeof(certificate), "%.*scrt", (int)(strlen(path) - strlen("key")),
+             path);
+    if (km_file_read(certificate, FILE_MAX, &text, &len, NULL) != KM_OK)
+        return;
+
+    BIO *pem = BIO_new_mem_buf(text, (int)len);
+    X509 *cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, (char[]){""}) : NULL;
+    if (cert && km_identity_of(cert, &owner) == KM_OK &&
+        (owner.role == KM_ROLE_OFFICER || owner.role == KM_ROLE_CUSTODIAN)) {
+        doctor_add(doctor, DOCTOR_WARNING, "the private key of %s is on this machine: %s",
+                   owner.who, path);
+        doctor_remedy(doctor, "move it to that person's machine; it may be the only copy");
+    }
+
+    X509_free(cert);
+    BIO_free(pem);
+    free(text);
+    ERR_clear_error();
+}
+
+static void report_so_pin(struct doctor *doctor, const char *path)
+{
+    doctor_add(doctor, DOCTOR_WARNING, "an SO PIN, which can erase its token, is in %s", path);
+    doctor_remedy(doctor, "move it to offline storage; it may be the only copy");
+}
+
+static void report_invitation(struct doctor *doctor, const char *path)
+{
+    doctor_add(doctor, DOCTOR_WARNING, "an invitation is in %s", path);
+    doctor_remedy(doctor, "delete it once it has been used");
+}
+
+/* Looks where the deployment guide leaves such files. */
+static void look_for(struct doctor *doctor, const char *name,
+                     void (*report)(struct doctor *doctor, const char *path))
+{
+    char pattern[2 * PATH_MAX];
+    glob_t found = {0};
+
+    snprintf(pattern, sizeof(pattern), "{%s{,/server,/admin,/admin/pki},~,/run/custodians}/%s",
+             doctor->dir, name);
+    glob(pattern, GLOB_BRACE | GLOB_TILDE, NULL, &found);
+    for (size_t i = 0; i < found.gl_pathc; i++)
+        report(doctor, found.gl_pathv[i]);
+    globfree(&found);
+}
+
+void doctor_check_secrets(struct doctor *doctor)
+{
+    if (is_only_for_administration(doctor))
+        return;
+
+    look_for(doctor, "*.key", report_personal_key);
+    look_for(doctor, "*so-pin", report_so_pin);
+    look_for(doctor, "*.invitation", report_invitation);
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK,
+                   "found no officer's or custodian's key, SO PIN or invitation");
+}
+
 /* --- the backup timer --- */
 
+struct backup_settings {
+    unsigned long quorum;
+    size_t n_custodians;
+    bool has_master_key;
+};
+
 /* `line` is NAME=VALUE, and is modified. A value that names files is a list of absolute paths. */
-static void check_backup_setting(struct doctor *doctor, const char *conf, char *line)
+static void check_backup_setting(struct doctor *doctor, const char *conf, char *line,
+                                 struct backup_settings *settings)
 {
     char *rest = line;
     const char *name = strsep(&rest, "=");
@@ -445,6 +532,13 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
         rest[--len] = '\0';
 
     for (const char *path; (path = strsep(&rest, ",\"'"));) {
+        if (path[0] == '\0')
+            continue;
+
+        settings->n_custodians += strcmp(name, "CUSTODIANS") == 0;
+        settings->has_master_key |= strcmp(name, "MASTER_KEY") == 0;
+        if (strcmp(name, "QUORUM") == 0)
+            settings->quorum = strtoul(path, NULL, 10);
         if (path[0] != '/' || access(path, F_OK) == 0 || errno != ENOENT)
             continue;
 
@@ -455,19 +549,35 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
 
 void doctor_check_backup_timer(struct doctor *doctor)
 {
+    const Kmw__ClusterStatusReply *status = doctor->report.status;
+    struct backup_settings settings = {0};
     char conf[PATH_MAX];
     uint8_t *text = NULL;
     size_t len = 0;
 
     snprintf(conf, sizeof(conf), "%s/backup.conf", doctor->dir);
-    if (km_file_read(conf, BACKUP_CONF_MAX, &text, &len, NULL) != KM_OK)
+    if (km_file_read(conf, FILE_MAX, &text, &len, NULL) != KM_OK)
         return;
 
     for (char *rest = (char *)text, *line; (line = strsep(&rest, "\n"));)
         if (isupper((unsigned char)line[0]))
-            check_backup_setting(doctor, conf, line);
-
+            check_backup_setting(doctor, conf, line, &settings);
     free(text);
+
+    if (settings.n_custodians <= settings.quorum) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the timer has no spare custodian, so one lost key makes its backups useless");
+        doctor_remedy(doctor,
+                      "list more CUSTODIANS than QUORUM in %s; if the policy pins custodians, add "
+                      "the new ones there first",
+                      conf);
+    }
+
+    if (!settings.has_master_key && status && status->is_master_key_encrypted) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the timer's backups lack the master key, so they need a server's HSM or TPM");
+        doctor_remedy(doctor, "set MASTER_KEY in %s; the timer must run on a server", conf);
+    }
 }
 
 /* --- disk space --- */
@@ -481,8 +591,8 @@ static void check_free_space(struct doctor *doctor, const char *server, uint64_t
 
     doctor_add(doctor, free_bytes < DISK_ERROR_BYTES ? DOCTOR_ERROR : DOCTOR_WARNING,
                "server %s has %llu MiB free", server, (unsigned long long)(free_bytes / MIB));
-    doctor_remedy(doctor, "enlarge the file system of its data_dir, or lower audit.quota in the "
-                          "policy; delete nothing in data_dir");
+    doctor_remedy(doctor, "enlarge the file system of its data_dir, or export the audit log and "
+                          "lower audit.quota in the policy; delete nothing in data_dir");
 }
 
 static void check_reported_disk(struct doctor *doctor, const char *server,

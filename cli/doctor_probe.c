@@ -198,6 +198,21 @@ static enum km_err fetch_list(struct km_client *client, const struct task *task)
     return KM_OK;
 }
 
+static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
+{
+    Kmw__PolicyGet body = KMW__POLICY_GET__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    struct km_error error = {0};
+
+    request.op_case = KMW__REQUEST__OP_POLICY_GET;
+    request.policy_get = &body;
+    if (cluster_try_call(client, &request, &reply, &error) == CLI_OK)
+        probe->has_starter_policy =
+            reply->result_case == KMW__REPLY__RESULT_POLICY && reply->policy->version == 0;
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
 static void fetch_status(struct km_client *client, struct doctor_probe *probe)
 {
     Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
@@ -227,6 +242,11 @@ static void *probe_client_port(void *arg)
         probe->err = fetch_list(client, task);
     if (!probe->err && task->wants_status)
         fetch_status(client, probe);
+
+    /* Any other server would wait for a leader. */
+    const Kmw__Reply *reply = probe->status_reply;
+    if (reply && reply->cluster_status->leader == reply->cluster_status->answered_by)
+        fetch_policy(client, probe);
 
     km_client_free(client);
     return NULL;

@@ -92,7 +92,7 @@ static void list_options(const struct hsm_command *command, struct hsm_options *
         bool applies;
         struct km_option option;
     } rows[] = {
-        {true, CLI_SERVER_CONFIG_OPTION(&opt->config)},
+        {true, CLI_DEFAULT_SERVER_CONFIG_OPTION(&opt->config)},
         {command->operand != NULL,
          {NULL, KM_OPT_TEXT, &opt->operand, command->operand, .help = command->operand_help,
           .is_required = command->needs_operand}},
@@ -128,6 +128,7 @@ static void list_options(const struct hsm_command *command, struct hsm_options *
 enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
 {
     struct hsm_options opt = {
+        .config = KM_SERVICE_CONFIG,
         .operand = "",
         .out = "",
         .fingerprint = "",

@@ -3,6 +3,7 @@
  * keymoot hsm adopt: selects objects in a server's HSM and has the server adopt them one at a
  * time. An interrupted run is completed by repeating it. Main thread.
  */
+#include "cli/daemon.h"
 #include "cli/hsm_objects.h"
 
 #include "common/util/hex.h"
@@ -89,7 +90,8 @@ static void report(struct cli_table *table, const Kmw__HsmAdopt *body,
     if (reply->n_holders == 0 && reply->fingerprint.len > 0)
         hsm_object_log(KM_LOG_WARN, body->object,
                        "no HSM has this key with the label, id and usage attributes that it was "
-                       "adopted with; destroy it in the token and adopt it again");
+                       "adopted with; remove its record with `keymoot key destroy`, which leaves "
+                       "the key in the HSMs, and adopt it again");
     if (reply->shares_label)
         hsm_object_log(KM_LOG_WARN, body->object,
                        "the token has another object with this label; rename one, or select by id "
@@ -189,12 +191,12 @@ static bool parse_selection(struct adoption *adoption)
 enum cli_exit cli_hsm_adopt(const struct cli_command *self, int argc, char **argv)
 {
     struct adoption adoption = {.body = KMW__HSM_ADOPT__INIT};
-    const char *config = NULL;
+    const char *config = KM_SERVICE_CONFIG;
     const char *token = NULL;
     const char *public_key = NULL;
     bool dry_run = false;
     const struct km_option options[] = {
-        CLI_SERVER_CONFIG_OPTION(&config),
+        CLI_DEFAULT_SERVER_CONFIG_OPTION(&config),
         {"token", KM_OPT_TEXT, &token, "LABEL", .help = "keymoot token to add the objects to",
          .is_required = true},
         {"label", KM_OPT_TEXT, &adoption.label, "LABEL",

@@ -3,6 +3,7 @@
  * keymoot hsm orphans: lists the objects that keymoot created in an HSM and has no record of. The
  * server decides which of them may be destroyed; see server/service/ops/hsm_objects.c.
  */
+#include "cli/daemon.h"
 #include "cli/hsm_objects.h"
 
 #define MIN_AGE_S 3600 /* far longer than a key generation may take */
@@ -106,11 +107,11 @@ static enum cli_exit remove_orphans(const struct hsm_objects *objects, unsigned 
 enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **argv)
 {
     struct km_confirm_options confirm = {0};
-    const char *config = NULL;
+    const char *config = KM_SERVICE_CONFIG;
     unsigned min_age_s = MIN_AGE_S;
     bool removes = false;
     const struct km_option options[] = {
-        CLI_SERVER_CONFIG_OPTION(&config),
+        CLI_DEFAULT_SERVER_CONFIG_OPTION(&config),
         {"remove", KM_OPT_FLAG, &removes, NULL, .help = "destroy the orphans"},
         {"min-age", KM_OPT_NUMBER, &min_age_s, "SECONDS",
          .help = "keep keys younger than this (default: 3600)", .max = UINT_MAX},

@@ -186,7 +186,7 @@ static enum cli_exit print_remaining(struct login *login, const struct options *
     if (n > 0) {
         puts(wants_certificates
                  ? "\nThese certificates remain. Remove them with a PKCS#11 tool, such as\n"
-                   "`pkcs11-tool --delete-object --type cert`:\n"
+                   "`pkcs11-tool --delete-object --type cert --id ID`:\n"
                  : "\nThese copies of the key remain. Remove each with `keymoot key destroy "
                    "--object`:\n");
         key_print(list.keys, n, false /* is_json */);

@@ -366,7 +366,7 @@ enum cli_exit cli_key_import(const struct cli_command *self, int argc, char **ar
         options,
         "Without --algorithm, the input is a private key in PEM or DER form, and the token also "
         "gets its public key. The attributes are those of `keymoot key create`. Delete the file "
-        "and its copies afterwards.\n"
+        "and its copies once a backup has the key.\n"
         "The command refuses a label that another key in the token has. It requires a client "
         "certificate and the user PIN.",
         "tls.key --token web --label tls --certificate tls.crt",

@@ -184,7 +184,7 @@ static const char *advice(const struct member *member, ProtobufCBinaryData curre
     if (current.len == 0 || is_same_key(keys->file->check, current))
         return "";
     if (is_same_key(keys->next_file->check, current))
-        return "move next_master_key to master_key";
+        return "save the old key, then move next_master_key to master_key";
 
     return "the cluster's key is in neither file; do not restart; put it back, or rotate";
 }
@@ -502,7 +502,8 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
     if (generates)
         puts("Only the servers have that key, so take a backup with --master-key now.");
     else
-        puts("Take a backup now, and keep a copy of the old key: earlier backups still need it.\n"
+        puts("Take a backup now, with the new key file as --master-key.\n"
+             "Keep a copy of the old key: earlier backups still need it.\n"
              "Then, on each server, move the new key file over the old one.");
     if (!generates && survey->cluster->cluster_status->is_master_key_encrypted)
         puts("If you installed a plain file, encrypt it with `keymoot master-key protect`.");

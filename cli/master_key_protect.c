@@ -32,7 +32,7 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
 
     cli_prepare_key_file(NULL, conf->path);
     if (km_master_key_protect((char *[]){conf->master_key, conf->next_master_key}, protection,
-                              &was_plain, &error) != KM_OK)
+                              name != NULL /* renews */, &was_plain, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     const char *path = conf->master_key + strlen("file:");
@@ -47,15 +47,15 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
 
 enum cli_exit cli_master_key_protect(const struct cli_command *self, int argc, char **argv)
 {
-    const char *config = NULL;
+    const char *config = KM_SERVICE_CONFIG;
     const char *protection = NULL;
     const struct km_option options[] = {
-        CLI_SERVER_CONFIG_OPTION(&config), CLI_PROTECTION_OPTION(&protection), {0}};
+        CLI_DEFAULT_SERVER_CONFIG_OPTION(&config), CLI_PROTECTION_OPTION(&protection), {0}};
     const struct cli_usage usage = {
         options,
         "Run it as root on each server, which can keep running. If the file is encrypted already, "
-        "the command tests that the hardware still decrypts it. Repeat the command if it is "
-        "interrupted.",
+        "the command tests that the hardware still decrypts it; with --protection, it also "
+        "encrypts it anew. Repeat the command if it is interrupted.",
         "--config /etc/keymoot/server.conf",
     };
     struct km_server_conf conf;

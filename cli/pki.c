@@ -52,7 +52,9 @@ static FILE *open_pem(const char *path, bool is_private, struct km_error *error)
 
     if (!file || fstat(fileno(file), &st) != 0)
         km_error_set(error, "cannot read %s: %s%s", path, strerror(errno),
-                     errno == ENOENT ? "; create a CA with `keymoot pki init`" : "");
+                     errno == ENOENT ? "; fetch the CA's files if they are offline; only a new "
+                                       "cluster needs `keymoot pki init`"
+                                     : "");
     else if (is_private && (st.st_mode & (S_IRWXG | S_IRWXO)) != 0)
         km_error_set(error, "cannot use %s: mode %04o is too open; run `chmod 600 %s`", path,
                      (unsigned)st.st_mode & 0777, path);

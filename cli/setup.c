@@ -245,21 +245,26 @@ static const char *find_unmet_option(const struct setup *setup, const struct km_
     return NULL;
 }
 
-static enum cli_exit check_existing_protection(const struct setup *setup)
+static enum cli_exit check_existing_protection(const struct setup *setup, const char *source)
 {
-    struct setup_path key = setup_path(setup, "server/master.key");
     struct km_storage_key storage;
+    char path[PATH_MAX];
 
-    if (!setup->options.protection ||
-        km_master_key_file_storage(key.text, &storage, NULL) != KM_OK ||
-        storage.protection == setup->protection)
+    if (!setup->options.protection)
+        return CLI_OK;
+    if (!km_source_path(source, path) || km_master_key_file_storage(path, &storage, NULL) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot read the master key %s to check --protection; run `keymoot "
+                              "doctor`, or leave out the option",
+                              source);
+    if (storage.protection == setup->protection)
         return CLI_OK;
 
     return KM_LOG_FAILURE(CLI_FAILED,
                           "%s exists already and is %s; to change that, run `keymoot master-key "
                           "protect --protection %s --config %s`",
-                          key.text, km_protection_text(storage.protection),
-                          setup->options.protection, setup_path(setup, "server.conf").text);
+                          path, km_protection_text(storage.protection), setup->options.protection,
+                          setup_path(setup, "server.conf").text);
 }
 
 static enum cli_exit check_existing_conf(struct setup *setup)
@@ -293,7 +298,7 @@ static enum cli_exit check_existing_conf(struct setup *setup)
     if (code == CLI_OK)
         code = choose_protection(setup, "server.conf", conf.hsm.is_there);
     if (code == CLI_OK)
-        code = check_existing_protection(setup);
+        code = check_existing_protection(setup, conf.master_key);
 
     self->id = conf.id;
     snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", conf.listen_address);
@@ -534,7 +539,7 @@ enum cli_exit setup_store_master_key(const struct setup *setup)
 
     if (km_file_exists(path.text)) {
         err = km_master_key_protect((char *[]){sources[0], sources[1]}, setup->protection,
-                                    &(bool){false}, &error);
+                                    false /* renews */, &(bool){false}, &error);
     } else {
         err = km_storage_key_new(setup->protection, &storage, &error);
         if (err)

@@ -228,10 +228,7 @@ static int run(struct daemon *daemon)
                               &daemon->server, &error);
     if (err) {
         if (err == KM_ERR_CORRUPT)
-            km_error_set(&error,
-                         "%s (use an empty data directory and `keymoot cluster replace`; if no "
-                         "other server has newer data, use `keymoot recover`)",
-                         error.reason);
+            km_error_set(&error, "%s (" KM_DAMAGED_DATA_ADVICE ")", error.reason);
 
         km_log(KM_LOG_ERROR, "cannot start: %s", error.reason);
         if (strcmp(conf->log, "stderr"))
@@ -328,6 +325,16 @@ static enum km_err parse_arguments(int argc, char **argv, struct arguments *ret,
     return check_arguments(ret, error);
 }
 
+/* Turns a write error on standard output, such as a full disk, into a failure. */
+static int check_output(int code)
+{
+    if (fflush(stdout) == 0 && !ferror(stdout))
+        return code;
+
+    fputs("keymootd: cannot write to standard output\n", stderr);
+    return code == EXIT_SUCCESS ? EXIT_FAILURE : code;
+}
+
 int main(int argc, char **argv)
 {
     static struct daemon daemon;
@@ -344,11 +351,11 @@ int main(int argc, char **argv)
     if (argc > 1 && !strcmp(argv[1], KM_KEY_CHILD))
         km_key_child_main();
     if (argc > 1 && !strcmp(argv[1], "--hsm"))
-        return km_ceremony_main(argc - 2, argv + 2);
+        return check_output(km_ceremony_main(argc - 2, argv + 2));
     if (argc == 4 && !strcmp(argv[1], KM_STORAGE_OPTION))
         return km_storage_main(argv[2], argv[3]);
     if (argc > 1 && km_recovery_is_command(argv[1]))
-        return km_recovery_main(argc - 1, argv + 1);
+        return check_output(km_recovery_main(argc - 1, argv + 1));
 
     if (parse_arguments(argc, argv, &args, &error) != KM_OK) {
         fprintf(stderr, "keymootd: %s; see `keymootd --help`\n", error.reason);
@@ -357,7 +364,7 @@ int main(int argc, char **argv)
 
     if (args.help || args.version) {
         fputs(args.help ? usage : PACKAGE_STRING "\n", stdout);
-        return EXIT_SUCCESS;
+        return check_output(EXIT_SUCCESS);
     }
 
     if (args.dev)
@@ -365,7 +372,7 @@ int main(int argc, char **argv)
 
     if (args.check) {
         raise_limits();
-        return km_check_main(args.config, args.user, args.json);
+        return check_output(km_check_main(args.config, args.user, args.json));
     }
 
     enum km_err err = km_server_conf_read(args.config, &daemon.conf, &error);
@@ -374,7 +381,7 @@ int main(int argc, char **argv)
         return EXIT_CONF;
     }
 
-    int code = args.init ? init(&daemon.conf, args.join) : run(&daemon);
+    int code = args.init ? check_output(init(&daemon.conf, args.join)) : run(&daemon);
 
     km_server_conf_fini(&daemon.conf);
     return code;

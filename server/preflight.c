@@ -13,6 +13,7 @@
 #include "server/backend/secret_source.h"
 #include "server/net/listener.h"
 #include "server/ports.h"
+#include "server/recovery/known_servers.h"
 
 #include <errno.h>
 #include <limits.h>
@@ -306,10 +307,10 @@ const struct km_preflight_check km_preflight_checks[] = {
      "set data_dir in server.conf to a directory that the server's user can write"},
     {"data", KM_PREFLIGHT_START, check_separation, "move the file"},
     {"data", KM_PREFLIGHT_SERVICE, km_preflight_data,
-     "correct data_dir in server.conf, or rebuild this server with `keymoot cluster replace`"},
+     "correct data_dir in server.conf, or " KM_DAMAGED_DATA_ADVICE},
     {"master-key", KM_PREFLIGHT_SERVICE, compare_master_key,
-     "copy the master key from another server; if it was rotated while this server was stopped, "
-     "just start the server"},
+     "keep that file, and install the cluster's key (another server's file works only if it is not "
+     "encrypted); if it was rotated while this server was stopped, just start the server"},
     {"master-key", KM_PREFLIGHT_ADVICE, check_protection, "see docs/master-key.md"},
     {"data", KM_PREFLIGHT_ADVICE, km_preflight_watermark,
      "create watermark_dir with mode 0700, owned by the server's user"},

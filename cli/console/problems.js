@@ -103,7 +103,7 @@ function* checkServer(server) {
 
 function* checkBackup(status) {
   const backup = status.last_backup;
-  const remedy = "Run `keymoot backup` as an operator.";
+  const remedy = "Run `keymoot backup --master-key FILE` as an operator, on a server.";
 
   if (status.backup_needs_old_master_key) {
     yield problem("warning", "cluster", "The last backup needs an earlier master key", "", remedy);

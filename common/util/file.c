@@ -518,10 +518,10 @@ enum km_err km_directory_remove(const char *path, struct km_error *error)
 
 bool km_file_reserve_standard_fds(void)
 {
-    /* Reading a closed standard input must fail, and not look like an empty input. */
+    /* Reading a closed input and writing a closed output must still fail. */
     for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
         if (fcntl(fd, F_GETFD) < 0 &&
-            open("/dev/null", fd == STDIN_FILENO ? O_WRONLY : O_RDWR) != fd)
+            open("/dev/null", fd == STDOUT_FILENO ? O_RDONLY : O_WRONLY) != fd)
             return false;
     return true;
 }

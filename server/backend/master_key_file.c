@@ -186,7 +186,7 @@ static enum km_err protect_others(const struct files *files, bool *was_plain,
 }
 
 enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_protection protection,
-                                  bool *ret_was_plain, struct km_error *error)
+                                  bool renews, bool *ret_was_plain, struct km_error *error)
 {
     struct files files;
 
@@ -196,7 +196,7 @@ enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_pro
         err = protect_file(files.current, &files.storage, ret_was_plain, error);
 
     /* A running server reads each file as soon as it changes, so it gets the storage key first. */
-    if (!err && files.storage.protection != protection) {
+    if (!err && (renews || files.storage.protection != protection)) {
         err = km_storage_key_new(protection, &files.storage, error);
         if (!err)
             err = km_storage_key_hand_over(&files.storage, error);

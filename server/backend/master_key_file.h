@@ -22,11 +22,12 @@ enum km_err km_master_key_write(const char *path, const struct km_secret *key,
 
 /* Gives `protection` to the files of both `sources` and to the copies beside them, one file at a
  * time, and proves that each can be decrypted. It logs and skips copies that the hardware fails to
- * decrypt.
+ * decrypt. With `renews`, files that have this protection already get a new storage key too.
  * `*ret_was_plain` is set if a plain file was encrypted. Errors: KM_ERR_BUSY, KM_ERR_CONF,
  * KM_ERR_DENIED, KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_protection protection,
-                                  bool *ret_was_plain, struct km_error *error) KM_CHECKED;
+                                  bool renews, bool *ret_was_plain,
+                                  struct km_error *error) KM_CHECKED;
 
 /* If the file of `source` is encrypted under an HSM, proves that the HSM still decrypts it,
  * whatever this process has kept. Errors: as km_storage_key_decrypt. */

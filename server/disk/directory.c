@@ -18,10 +18,10 @@
 #include <sys/random.h>
 #include <unistd.h>
 
-#define NO_DATA_ADVICE                                                                      \
-    "if its data is lost, replace this server with `keymoot cluster remove`, `invite` and " \
-    "`join`; "                                                                              \
-    "use `keymoot restore` only if all servers are lost, and `keymootd --init` only for a new one"
+#define NO_DATA_ADVICE                                                                            \
+    "if its data is lost, replace this server with `keymoot cluster remove`, `invite` and "       \
+    "`join`; use `keymoot restore` only if all servers are lost, and `keymootd --init` only for " \
+    "a new cluster"
 
 #define FIRST_LINE "keymoot data folder" /* part of the file format */
 #define FORMAT_VERSION 3
@@ -192,8 +192,8 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
             memcmp(text, expected, (size_t)n) == 0;
     if (!is_ok)
         return km_fail(error, KM_ERR_CORRUPT,
-                       KM_DISK_IDENTITY_FILE ": the file is damaged; restore it from a backup or "
-                                             "rebuild this server under a new id");
+                       KM_DISK_IDENTITY_FILE
+                       ": the file is damaged; rebuild this server under a new id");
 
     *ret = identity;
     return KM_OK;

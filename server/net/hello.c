@@ -172,14 +172,13 @@ const char *km_hello_reason(enum km_hello_verdict verdict)
         [KM_HELLO_NOT_MEMBER] = "not a member of this cluster",
         [KM_HELLO_REVOKED] = "revoked certificate of a removed server; a successor needs a new key",
         [KM_HELLO_OTHER_ORIGIN] =
-            "different history: the servers were not restored from the same backup; "
-            "restore the same one on all, or use `keymoot cluster replace`",
+            "different history: the servers were not restored from the same backup; keep the data "
+            "of each until you know which has the keys (docs/backup.md)",
         [KM_HELLO_OTHER_HISTORY] =
             "different history: the data directories come from different runs of `cluster init` or "
             "`restore`; keep each until you know which has the keys (docs/backup.md)",
-        [KM_HELLO_OTHER_KEY] =
-            "the id is bound to another member key; a new data directory needs a new id "
-            "(`keymoot cluster replace`)",
+        [KM_HELLO_OTHER_KEY] = "the id is bound to another member key; a new data directory needs "
+                               "a new id (`keymoot cluster remove`, `invite` and `join`)",
         [KM_HELLO_OTHER_FIRST_KEY] =
             "the server was added with a certificate for another key; see `cluster add` in "
             "docs/cli.md",

@@ -134,10 +134,12 @@ bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_ke
         if (!listed->sets[i].is_retired && km_keyset_list_has(held, &listed->sets[i]))
             return true;
 
-    km_error_set(
-        error, "this HSM lacks key set %u; run keymoot hsm join with a sponsor that has it%s",
-        current->number,
-        km_keyset_list_newest(held) > current->number ? ", or restore a newer backup" : "");
+    km_error_set(error,
+                 "this HSM lacks key set %u; run keymoot hsm join with a sponsor that has it%s",
+                 current->number,
+                 km_keyset_list_newest(held) > current->number
+                     ? ", or restore a newer backup if you restored an old one"
+                     : "");
     return false;
 }
 

@@ -141,10 +141,9 @@ void km_member_keys_refresh(struct km_replica *replica)
     const uint8_t *bound = km_member_keys_get(replica, replica->conf.id);
     if (bound && get_keys(replica, replica->conf.id, &own) &&
         memcmp(bound, own.member_key, KM_MEMBER_KEY_LEN) != 0)
-        km_replica_fatal(
-            replica,
-            "raft/member.key is not the key that this server's id is bound to; use `keymoot "
-            "cluster replace`, or `keymoot recover` if this is the only server");
+        km_replica_fatal(replica, "raft/member.key is not the key that this server's id is bound "
+                                  "to; use `keymoot cluster remove`, `invite` and `join`, or "
+                                  "`keymoot recover` if this is the only server");
 }
 
 void km_member_keys_check_address(struct km_replica *replica)

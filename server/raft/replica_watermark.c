@@ -182,7 +182,7 @@ void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
     snprintf(reason, sizeof(reason),
              "this server's data directory is older than server %llu has seen it (now term %llu, "
              "entry %llu; previously term %llu, entry %llu): an old copy was restored; rebuild "
-             "this server under a new id with `keymoot cluster replace`",
+             "this server under a new id with `keymoot cluster remove`, `invite` and `join`",
              (unsigned long long)from, own.term, own.last, known.term, known.last);
     km_replica_fatal(replica, reason);
 }

@@ -69,17 +69,23 @@ enum km_err km_known_servers_check(const struct km_known_servers *known, const c
                                    const struct km_member *members, size_t n_members,
                                    struct km_error *error)
 {
+    struct km_error found = {0};
+
     for (size_t i = 0; i < known->n; i++) {
         const struct km_known_server *server = &known->servers[i];
 
         if (!is_among(server, self, members, n_members) &&
             km_sp_probe(server->address, PROBE_TIMEOUT_MS, NULL) == KM_OK)
-            return km_fail(error, KM_ERR_BUSY,
-                           "server %s answers at %s (from %s) and may have newer keys",
-                           server->name, server->address, server->source);
+            km_error_set(&found, "%s, server %s answers at %s (from %s)", found.reason,
+                         server->name, server->address, server->source);
     }
 
-    return KM_OK;
+    if (found.reason[0] == '\0')
+        return KM_OK;
+
+    /* The limit leaves room for the caller's remedy. */
+    return km_fail(error, KM_ERR_BUSY, "%.600s and may have newer keys",
+                   found.reason + strlen(", "));
 }
 
 enum km_err km_known_servers_check_new(const char *path, const char *cluster, const char *self,

@@ -14,6 +14,8 @@
 #define KM_REPLACE_SERVER_ADVICE                                                                  \
     "if only this server's data is lost, replace it with `keymoot cluster remove`, `invite` and " \
     "`join`"
+#define KM_DAMAGED_DATA_ADVICE \
+    "keep the data directory; " KM_REPLACE_SERVER_ADVICE "; otherwise see docs/backup.md"
 
 /* Begins zeroed, and needs no cleanup. */
 struct km_known_servers {
@@ -35,7 +37,7 @@ void km_known_servers_read(struct km_known_servers *known, const char *path, con
 
 /* Checks that no known server answers, except for the `members` of the new history. The member with
  * the name `self` is excepted only at its own addresses. Takes up to 5 s for each silent server.
- * Errors: KM_ERR_BUSY, with the server and its source in `error`. */
+ * Errors: KM_ERR_BUSY, with each such server and its source in `error`. */
 enum km_err km_known_servers_check(const struct km_known_servers *known, const char *self,
                                    const struct km_member *members, size_t n_members,
                                    struct km_error *error) KM_CHECKED;

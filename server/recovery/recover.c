@@ -187,12 +187,12 @@ static enum km_err check_others_are_stopped(struct recovery *recovery, const str
     if (km_known_servers_check(&known, conf->name, self, 1, &error) == KM_OK)
         return KM_OK;
     if (!recovery->options->ignore_running && !recovery->options->confirm.dry_run)
-        return KM_LOG_FAILURE(
-            KM_ERR_BUSY,
-            "cannot recover server %s: %s; start this server normally if you can, "
-            "or stop that one and compare the two with --dry-run (see also "
-            "--ignore-running)",
-            conf->name, error.reason);
+        return KM_LOG_FAILURE(KM_ERR_BUSY,
+                              "cannot recover server %s: %s; start this server normally if you "
+                              "can; " KM_REPLACE_SERVER_ADVICE
+                              "; if a majority is lost, stop the survivors and compare them with "
+                              "--dry-run (see also --ignore-running)",
+                              conf->name, error.reason);
 
     km_log(KM_LOG_WARN, "%s", error.reason);
     return KM_OK;

@@ -36,7 +36,8 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
     [KM_WARNING_ERASURE_ON_HOLD] =
         {"erasure-on-hold",
          .remedy = FIND_WAITING
-         "run `key destroy` or `secret delete` for each, with --cancel to keep it"},
+         "to keep one, run `key destroy --cancel` or `secret delete --cancel`; to erase it, repeat "
+         "its destruction, with --version unless all versions are on hold"},
     [KM_WARNING_POLICY] = {"policy", .remedy = "an officer corrects the file until `keymoot policy "
                                                "check` has no warning, and applies it"},
 };

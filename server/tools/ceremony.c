@@ -138,11 +138,10 @@ static int init(struct work *w)
     unsigned existing = 0;
 
     if (!check_hsm(w, &held))
-        return failed(
-            "%s%s", w->error.reason,
-            w->cluster.listed.n > 0
-                ? " (the cluster has key sets; if all HSMs are lost, see keymoot hsm reset)"
-                : "");
+        return failed("%s%s", w->error.reason,
+                      w->cluster.listed.n > 0 ? " (the cluster has key sets; if all HSMs and "
+                                                "spares are lost, see keymoot hsm reset)"
+                                              : "");
 
     if (km_hsm_init(&w->conf.hsm.conf, &existing, &w->error))
         return failed("%s", w->error.reason);
@@ -338,10 +337,11 @@ static bool check_older_sets(struct work *w, const struct km_keyset_list *held)
         if (set->is_retired || km_keyset_list_has(held, set))
             continue;
         if (km_keyset_list_find(held, set->number)) {
-            km_error_set(&w->error,
-                         "key set %u is damaged in the token %s; restore it from another HSM, or "
-                         "run keymoot hsm retire if no key and no backup needs it",
-                         set->number, w->conf.hsm.token);
+            km_error_set(
+                &w->error,
+                "key set %u is damaged in the token %s; run keymoot hsm join with a sponsor that "
+                "has it, or run keymoot hsm retire if no key and no backup needs it",
+                set->number, w->conf.hsm.token);
             return false;
         }
 
@@ -371,15 +371,16 @@ static int rotate(struct work *w)
         return failed("%s", w->error.reason);
 
     notify_server(w);
-    printf("Key set %u is in the token %s.\n"
-           "1. Join every spare HSM FIRST (keymoot hsm join): once keys move, new backups need "
-           "this set.\n"
-           "2. %s\n"
-           "   Once all have it, the keys move to it; keymoot hsm status shows how many are left.\n"
-           "3. When none is left, run keymoot backup and then keymoot hsm retire.\n",
-           number, w->conf.hsm.token,
-           held.mode == KM_HSM_NATIVE ? "Let the other servers' HSMs clone the set."
-                                      : "Join the other servers' HSMs.");
+    printf(
+        "Key set %u is in the token %s.\n"
+        "1. Join every spare HSM FIRST (keymoot hsm join): once keys move, new backups need this "
+        "set.\n"
+        "2. %s\n"
+        "   Once all have it, the keys move to it; keymoot hsm status shows how many are left.\n"
+        "3. When none is left, run keymoot backup --master-key FILE and then keymoot hsm retire.\n",
+        number, w->conf.hsm.token,
+        held.mode == KM_HSM_NATIVE ? "Let the other servers' HSMs clone the set."
+                                   : "Join the other servers' HSMs.");
     return EXIT_SUCCESS;
 }
 

@@ -163,11 +163,10 @@ static enum km_err make_plan(const struct km_server_conf *conf, struct plan *pla
     const struct km_keyset_list only_mode = {.mode = plan->sets.list.mode};
 
     if (!km_cluster_keysets_read(conf, true /* with_peers */, &plan->cluster))
-        return km_fail(
-            error, KM_ERR_NET,
-            "cannot read the cluster's key sets: server %s must be a member of a running cluster. "
-            "For a spare HSM, initialize a new token instead",
-            conf->name);
+        return km_fail(error, KM_ERR_NET,
+                       "cannot read the cluster's key sets: server %s must be a member of a "
+                       "running cluster. For a spare HSM, keep this token and join with a new one",
+                       conf->name);
     if (km_keyset_list_conflicts(&only_mode, &plan->cluster.listed, error))
         return KM_ERR_CONF;
 

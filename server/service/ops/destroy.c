@@ -139,7 +139,7 @@ static enum km_flow check_single_version(struct km_call *call, const Kml__Series
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "applications use all versions of a transparent key through version 1, "
                           "so it is destroyed only with the whole key; an officer can disable it "
-                          "with `keymoot key revoke`");
+                          "with `keymoot key revoke --version 1`");
     return km_call_rv(
         call, CKR_ACTION_PROHIBITED,
         "this is the current version; rotate the key first, or destroy the whole key");

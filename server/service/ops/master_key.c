@@ -327,8 +327,9 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
         return refuse_missing_key(call);
     case KM_ERR_EXISTS:
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "this server's current key is in next_master_key; install it as "
-                          "master_key, and the new key as next_master_key");
+                          "this server's current key is in next_master_key; save the old key for "
+                          "earlier backups, then install the current one as master_key, and the "
+                          "new key as next_master_key");
     case KM_ERR_TOO_LARGE:
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "too many old master keys; run `keymoot master-key retire`");

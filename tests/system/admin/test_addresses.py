@@ -15,6 +15,7 @@ from fixture.application import Application
 from fixture.cluster import Cluster
 from fixture.members import PEER_PORT_OFFSET, start_successor
 from fixture.network import Network
+from fixture.remedy import advised
 
 KEEPALIVE_S = 60
 
@@ -115,6 +116,13 @@ class Move(AddressTest):
 
         server = self.cluster.servers[0]
         wait_until(lambda: "advertises this server at [::1]:1" in server.log(), "it is logged")
+
+        user = self.cluster.new_token()
+        key = user.generate_aes()
+        address, peer = addresses(server, server.address[0])
+        options = ["--id", "1", "--address", address, "--peer", peer]
+        self.cluster.run(*advised(server.log(), "cluster move"), *options)
+        self.assert_ok(user.encrypt(key))
 
     def test_an_application_follows_all_servers_to_new_addresses(self):
         self.cluster = self.start_cluster(3)

@@ -15,6 +15,7 @@ from fixture.bootstrap import BootstrapTest, contents
 from fixture.enrollment import connect_with, read_invitation, succeeded
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
+from fixture.remedy import advised
 
 OPERATIONS = [field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields]
 SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
@@ -263,8 +264,10 @@ class Interruptions(BootstrapTest):
 
         self.b.start()
         refused = self.keymoot("cluster", "join", invitation, *self.machine(self.b))
-        (command,) = re.findall(r"keymoot (cluster add .*)", refused.stderr)
-        succeeded(self.administer("operator", *command.split()))
+        user = self.cluster.new_token()
+        key = user.generate_aes()
+        succeeded(self.administer("operator", *advised(refused.stderr, "cluster add")))
+        self.assert_ok(self.cluster.connect(token=user.token, server=self.b).login().encrypt(key))
         self.assertEqual(self.members()["b"], (2, "voter"))
 
 
@@ -483,6 +486,11 @@ class AsRoot(BootstrapTest):
         self.assertNotEqual(process.returncode, 0)
         succeeded(self.keymoot(*process.stderr.split("`")[1].split()[1:]))
         succeeded(self.keymoot(*arguments, "hsm"))
+
+        master_key.key_file(self.a).rename(self.a.directory / "server/moved.key")
+        self.assert_fails(self.keymoot(*arguments, "none"), "cannot read the master key")
+        self.a.config.write_text(self.a.config.read_text().replace("master.key", "moved.key"))
+        self.assert_fails(self.keymoot(*arguments, "none"), "moved.key exists already")
 
     def test_the_ceremony_leaves_the_hsms_files_to_the_servers_user(self):
         def hsm(server, *arguments):

@@ -12,7 +12,7 @@ import types
 
 import pytest
 
-from fixture import BUILD, ClusterTest, wait_until
+from fixture import BUILD, TEST_POLICY, ClusterTest, wait_until
 from fixture.backup import take_backup
 from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
@@ -22,6 +22,7 @@ from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
 from fixture.impostor import Impostor
 from fixture.network import Network
+from fixture.remedy import advised
 
 WARNINGS = 7
 ERRORS = 8
@@ -45,7 +46,7 @@ class DoctorTest(ClusterTest):
         self.pki = self.cluster.directory / "pki"
         self.admin = ["--config", self.cluster.directory / "operator.conf"]
         self.directory = self.cluster.directory
-        self.environment = dict(os.environ)
+        self.environment = os.environ | {"HOME": str(self.directory / "home")}
         self.environment.pop("KEYMOOT_CONF", None)
         self.launcher = [BUILD / "keymoot"]
         return self.cluster.servers
@@ -91,7 +92,6 @@ class DoctorTest(ClusterTest):
 
     def apply(self, remedy):
         environment = os.environ | {"PATH": f"{BUILD}:{os.environ['PATH']}"}
-        environment["KEYMOOT_CONF"] = str(self.admin[1])
         subprocess.run(remedy, shell=True, check=True, env=environment, stdout=subprocess.DEVNULL)
 
     def shift_own_clock(self, seconds):
@@ -102,7 +102,7 @@ class DoctorTest(ClusterTest):
 
 class Machines(DoctorTest):
     def test_a_sound_machine_that_is_server_and_application(self):
-        a, _, _ = self.start(3)
+        a, _, _ = self.start(3, policy=TEST_POLICY)
         self.directory = a.directory
         shutil.copy(self.cluster.directory / "client.conf", a.directory)
         (a.directory / "admin").mkdir()
@@ -187,6 +187,25 @@ class Machines(DoctorTest):
 
         shutil.rmtree(server.directory / "admin")
         self.finds("ok", "ca-key")
+
+    def test_secrets_that_belong_elsewhere(self):
+        (server,) = self.start()
+        home = self.directory / "home"
+        self.directory = server.directory
+        self.cluster.config("custodian/dora")
+        self.apply(f"mkdir {home}; cp {self.pki}/*.crt {self.pki}/ops.key {home}")
+        self.apply(f"cp -r {home} {self.directory}/admin")
+
+        for path, text in [
+            (self.directory / "admin/officer.key", "key of officer/officer"),
+            (home / "dora.key", "key of custodian/dora"),
+            (home / "hsm.so-pin", "an SO PIN"),
+            (self.directory / "web-1.invitation", "an invitation"),
+        ]:
+            path.touch()
+            self.finds("warning", "secrets", f"{text}.*{path}")
+            path.unlink()
+        self.finds("ok", "secrets")
 
     def test_certificates_that_expire(self):
         self.start()
@@ -329,7 +348,8 @@ class Servers(DoctorTest):
             replace_in(server.config, *addresses)
         self.cluster.start()
 
-        self.apply(self.finds("warning", "round-trips", "election timeout of 1000", *self.admin))
+        remedy = self.finds("warning", "round-trips", "election timeout of 1000", *self.admin)
+        self.cluster.run_offline(*advised(remedy, "cluster set"))
         self.finds("ok", "round-trips", "between servers", *self.admin)
 
         config = self.directory / "client.conf"
@@ -353,7 +373,7 @@ class Servers(DoctorTest):
         impostor.answer = answer
         self.finds("warning", "versions", re.escape("release x?[2J????y"))
         remedy = self.finds("warning", "versions", "feature level 9", *self.admin)
-        self.assertEqual(remedy, "keymoot cluster upgrade")
+        self.assertEqual(remedy, f"keymoot cluster upgrade --config {self.admin[1]}")
         self.assertRegex(self.doctor(*self.admin).stdout, r"\A[ -~\n]+\Z")
 
     def test_a_backup_timer_that_lacks_a_file(self):
@@ -365,6 +385,10 @@ class Servers(DoctorTest):
 
         (self.pki / "bob.crt").touch()
         self.assertNotIn("timer will fail", self.doctor().stdout)
+
+        for quorum in 1, 2:
+            self.apply(f"echo QUORUM={quorum} >>{self.directory}/backup.conf")
+            self.assertEqual("no spare custodian" in self.doctor().stdout, quorum == 2)
 
     def test_backups(self):
         self.start()

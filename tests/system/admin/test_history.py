@@ -8,7 +8,8 @@ from fixture import ClusterTest, wait_until
 from fixture.application import Application
 from fixture.backup import recover, restore, take_backup, try_restore, wipe
 from fixture.environment import TIMEOUT_S
-from fixture.members import reissue, wait_until_bound
+from fixture.members import PEER_PORT_OFFSET, reissue, wait_until_bound
+from fixture.remedy import advised
 
 
 def history(cluster):
@@ -126,6 +127,26 @@ class History(ClusterTest):
             server.start()
         wait_until(lambda: "different history" in b.log(), "b refuses a")
         cluster.connect(token=user.token, server=b).login().generate_aes()
+
+    def test_a_server_that_is_no_founder_is_told_to_join(self):
+        cluster = self.start_cluster(2)
+        a, b = cluster.servers
+        user = cluster.new_token()
+        key = user.generate_aes()
+        recover(cluster, a)
+
+        wipe(b)
+        text = b.config.read_text()
+        b.config.write_text(text.replace("\nid = 2", "\nid = 3").replace("\n2 = ", "\n# "))
+        message = cluster.keymoot("cluster", "init", config=b.config).stderr
+        message = cluster.run(*advised(message, "cluster init"), config=b.config)
+        b.start()
+
+        host, port = b.address
+        addresses = ["--address", f"{host}:{port}", "--peer", f"{host}:{port + PEER_PORT_OFFSET}"]
+        names = ["--id", "3", "--name", "b", "--zone", "b"]
+        cluster.run(*advised(message, "cluster add"), *names, *addresses)
+        self.assert_ok(cluster.connect(token=user.token, server=b).login().encrypt(key))
 
     def test_recover_refuses_while_another_member_runs(self):
         cluster = self.start_cluster(3)

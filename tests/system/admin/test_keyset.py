@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from fixture import ClusterTest, backup, keyset, mechanism, outcome, template, wait_until
 from fixture import fake_hsm, members
 from fixture.keyset import Keys, grant_path, hsm, labels, set_labels
+from fixture.remedy import advised
 
 
 class KeySetTest(ClusterTest):
@@ -111,6 +112,8 @@ class Mismatch(KeySetTest):
         self.assert_fails(
             server, ["discard", "--yes"], "the matching backup, or see keymoot hsm reset"
         )
+        message = self.cluster.keymoot("hsm", "discard", "--yes", config=server.config).stderr
+        self.cluster.run(*advised(message, "hsm reset"), "--yes")
         self.assertEqual(backup.verify(self.cluster, newer).returncode, 0)
 
     def test_a_second_ceremony_at_the_same_time_is_refused(self):

@@ -23,6 +23,7 @@ from fixture.environment import SOURCE
 from fixture.hsm_objects import Hsm, try_adopt
 from fixture.interrupt import interruptions
 from fixture.master_key import key_file, next_key_file, protection_of
+from fixture.remedy import advised
 
 RSA_LABEL = b"keymoot quickstart storage"
 LOCKED = "has not decrypted its master key"
@@ -218,6 +219,23 @@ class WithHsm(ProtectionCase):
         master_key.rotate(self.cluster)
         self.assert_succeeds(self.protect(), "encrypted under the HSM")
         self.cluster.restart()
+        self.assert_keys_work()
+
+    def test_a_file_gets_another_oaep_hash_after_the_hsm_dropped_its_own(self):
+        self.start()
+        keyset.configure(self.server, "oaep_hash = sha256")
+        with fake_hsm.setting(self.server, "profile", "securosys"):
+            self.server.stop()
+            self.assert_succeeds(self.protect())
+
+        self.assert_fails(self.protect(), "restart no server")
+        self.edit_config("oaep_hash = sha256", "oaep_hash = sha1")
+        remedy = advised(self.protect().stderr, "master-key protect")
+        with fake_hsm.setting(self.server, "profile", "securosys"):
+            self.cluster.run(*remedy, config=self.server.config)
+
+        self.assert_succeeds(self.protect())
+        self.cluster.start()
         self.assert_keys_work()
 
     def test_a_token_on_its_last_attempt_is_used_once_that_is_reset(self):

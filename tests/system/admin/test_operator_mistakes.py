@@ -5,8 +5,9 @@ import json
 import re
 import subprocess
 
-from fixture import BUILD, ClusterTest, keyset, master_key, wait_until
+from fixture import BUILD, USER_PIN, ClusterTest, keyset, master_key, wait_until
 from fixture.backup import take_backup, verify, wipe
+from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import Hsm, adopt
 
 
@@ -23,6 +24,33 @@ class OperatorMistakes(ClusterTest):
             self.assertIn(b"shares would be lost", process.stderr)
             self.assertFalse((cluster.directory / "lost").exists())
         self.assertIsNone(json.loads(cluster.run("cluster", "status", "--json"))["last_backup"])
+
+    def test_a_command_whose_output_is_lost_fails(self):
+        cluster = self.start_cluster(hsm=True)
+        cluster.new_token()
+        master_key.write_key(cluster.directory / "pin", USER_PIN.decode())
+        login = "--config client.conf --token shared --pin-file pin"
+
+        def run(command):
+            options = {"shell": True, "cwd": cluster.directory, "timeout": TIMEOUT_S}
+            return subprocess.run(f"exec {BUILD}/{command}", **options).returncode
+
+        def check(command):
+            statuses = [run(f"{command} {to}") for to in (">&-", ">/dev/full", ">/dev/null")]
+            self.assertEqual(statuses, [1, 1, 0], command)
+
+        run(f"keymoot key create {login} --label key --algorithm aes-256")
+        run(f"keymoot encrypt {login} --key key --out file pin")
+        run(f"keymoot secret put name {login} --in pin")
+        check(f"keymoot encrypt {login} --key key pin")
+        check(f"keymoot decrypt {login} file")
+        check(f"keymoot secret get name {login}")
+        check("keymoot identity invite client/new --out - --config officer.conf")
+        check("keymoot audit export --cursor cursor --config auditor.conf")
+        check("keymoot hsm status --config a/server.conf")
+        cluster.stop()
+        check("keymoot recover --dry-run --config a/server.conf")
+        check("keymootd --check --json --config a/server.conf")
 
     def test_a_new_cluster_does_not_retire_the_key_sets_of_an_old_backup(self):
         cluster = self.start_cluster(hsm=True)

@@ -8,6 +8,7 @@ from fixture import wait_until
 from fixture.backup import restore, take_backup
 from fixture.client import P256_OID
 from fixture.hsm_objects import Hsm, adopt, remove_orphans, try_adopt
+from fixture.remedy import advised
 
 
 class Orphans(ClusterTest):
@@ -42,8 +43,10 @@ class Orphans(ClusterTest):
         self.assertIn("no matching", try_adopt(self.cluster, "--all").stderr)
 
         for lost in key, aes:
-            for result in "adopted", "already adopted":
-                self.assertEqual(adopt(self.cluster, "--id", lost.id.hex())[0]["result"], result)
+            remedy = advised(self.orphans().stdout, "hsm adopt", LABEL="shared", ID=lost.id.hex())
+            self.assertNotIn("already", self.cluster.run(*remedy, config=self.server.config))
+            again = adopt(self.cluster, "--id", lost.id.hex())
+            self.assertEqual(again[0]["result"], "already adopted")
         rescued = made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY))
         self.assertEqual(attribute(rescued, "EC_POINT"), attribute(key, "EC_POINT"))
         self.assert_ok(self.user.sign(rescued))

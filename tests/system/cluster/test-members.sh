@@ -81,7 +81,7 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
     printf 'damaged!' | dd of="$c/c/data/raft/identity" bs=1 seek=4 conv=notrunc status=none
     ! "$bin/keymootd" --config "$c/c/server.conf" 2>"$scratch/why" ||
         fail "a damaged disk was accepted"
-    grep -q 'cluster replace' "$scratch/why" || {
+    grep -q 'cluster remove' "$scratch/why" || {
         cat "$scratch/why"
         fail "the refusal does not name the remedy"
     }

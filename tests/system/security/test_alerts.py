@@ -12,6 +12,7 @@ from fixture.application import Application, run_pkcs11_tool
 from fixture.enrollment import connect_enrolled, enroll
 from fixture.environment import TIMEOUT_S
 from fixture.network import Network
+from fixture.remedy import advised
 
 HTTP_PORT = 6499
 DAYS = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"]
@@ -80,7 +81,8 @@ class Alerts(ClusterTest):
         self.assert_ok(other.encrypt(self.key))
 
         wait_until(self.alerts, "the alert is committed")
-        self.assert_refused(self.user.encrypt(self.key), "ACTION_PROHIBITED", "rule oracle")
+        blocked = self.user.encrypt(self.key)
+        self.assert_refused(blocked, "ACTION_PROHIBITED", "rule oracle")
         (alert,) = json.loads(self.keymoot("alerts", "--json", role="auditor").stdout)["alerts"]
         expected = {
             "id": 1,
@@ -100,7 +102,8 @@ class Alerts(ClusterTest):
         self.assertIn("open alerts: 1; blocked identities: 1", status)
 
         self.assertEqual(self.keymoot("alerts", "clear", "1", role="operator").returncode, 4)
-        self.assertEqual(self.keymoot("alerts", "clear", "1").stdout, "alert 1 was cleared\n")
+        remedy = advised(blocked.reason, "alerts clear")
+        self.assertEqual(self.keymoot(*remedy, "1").stdout, "alert 1 was cleared\n")
         self.assertIn("alert 1 is not open", self.keymoot("alerts", "clear", "1").stderr)
         self.assertEqual(self.keymoot("alerts").stdout, "no open alerts\n")
 

@@ -181,7 +181,7 @@ class Files(SeparationTest):
         check = operator.call(master_key_status={"reads_files": True}).master_key_status.file.check
         self.assert_ok(operator.call(master_key_change={"step": "PREPARE", "check": check}))
         reply = operator.call(master_key_change={"step": "SWITCH", "check": check})
-        self.assertIn("install it as master_key", reply.reason)
+        self.assertIn("install the current one as master_key", reply.reason)
 
     def test_a_replaced_key_in_next_master_key_is_reported(self):
         self.start()

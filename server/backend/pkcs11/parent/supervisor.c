@@ -55,7 +55,8 @@ static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state,
         km_log(KM_LOG_INFO, "the HSM %s is in use", supervisor->conf.token);
     else
         km_log(KM_LOG_ERROR, "the HSM %s is %s: %s", supervisor->conf.token,
-               state == KM_HSM_STOPPED ? "stopped; correct the problem and restart the server"
+               state == KM_HSM_STOPPED ? "stopped; correct the problem and restart the server as "
+                                         "`keymoot doctor` describes"
                                        : "unavailable",
                reason);
 }

@@ -134,7 +134,8 @@ static const char *remedy_for(const struct km_failed_call *call, CK_ATTRIBUTE_TY
 
     if (call->mechanism == CKM_RSA_PKCS_OAEP &&
         (call->rv == CKR_ARGUMENTS_BAD || call->rv == CKR_MECHANISM_PARAM_INVALID))
-        return "set oaep_hash in [hsm] to a hash that the HSM supports";
+        return "set oaep_hash in [hsm] to a hash that the HSM supports; if it encrypts the master "
+               "key, restart no server before `keymoot master-key protect` succeeds";
 
     return "run keymoot hsm check for this HSM";
 }

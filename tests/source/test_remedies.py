@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each command that a message names exists, and a test follows it if it changes anything."""
+
+import ast
+import functools
+import re
+import subprocess
+
+from fixture.environment import BUILD, SOURCE
+from fixture.remedy import COMMANDS, mentions
+
+READ_ONLY = re.compile(
+    r".* (check|checkpoint|diff|explain|history|list|search|show|status|verify)"
+    r"|alerts|console|decrypt|doctor|encrypt"
+)
+
+# Commands that need no call of fixture.remedy.advised(), and why.
+EXEMPT = {
+    "cluster upgrade": "its messages need an older release; see tests/system/cluster/upgrade",
+    "hsm orphans": "no test causes the failure that advises --remove; see test_orphans.py",
+    "hsm rotate": "messages name it as a cause",
+    "pki init": "it is advised only without a usable CA; see test_authorities.py",
+    "rewrap": "a message warns that it is not enough",
+    "token create": "only the console of a cluster without tokens names it",
+}
+
+# Words after "keymoot" in sentences, in labels and in the internal calls of keymootd.
+NOT_COMMANDS = {
+    *("cluster", "drill", "drill --help", "hsm", "hsm command", "identity", "key server"),
+    *("hsm grant", "hsm record", "hsm request", "key set", "token to", "--hsm"),
+}
+
+STRING = r'"(?:\\.|[^"\\\n])*"'
+TOKEN = re.compile(
+    rf"/\*.*?\*/|'(?:\\.|[^'\\])'|({STRING}(?:(?:[\s\\+]|\bPRI\w+)*{STRING})*)", re.DOTALL
+)
+HELP_TEXT = re.compile(r"struct cli_usage usage = \{.*?\};", re.DOTALL)
+
+
+def messages(with_help):
+    """Yields the path and the text of each string in the product."""
+    for directory in "cli", "common", "module", "server":
+        for path in (SOURCE / directory).rglob("*"):
+            if path.suffix in (".c", ".h", ".def", ".js"):
+                code = path.read_text() if with_help else HELP_TEXT.sub("", path.read_text())
+                for literal in filter(None, TOKEN.findall(code)):
+                    text = "".join(part[1:-1] for part in re.findall(STRING, literal))
+                    yield path, text.replace("\\n", "\n")
+
+    script = SOURCE / "contrib/systemd/scheduled-backup"
+    yield script, script.read_text()
+
+
+@functools.cache
+def options_of(command):
+    program = ["keymootd"] if command == "keymootd" else ["keymoot", *command.split()]
+    text = subprocess.check_output([BUILD / program[0], *program[1:], "--help"], text=True)
+    return {"--help", *re.findall(r"--[a-z-]+", text.partition("\n\n")[0])}
+
+
+def faults_in(text):
+    for command, arguments in mentions(text):
+        if command not in COMMANDS:
+            yield command
+        elif arguments:
+            yield from {word for word in arguments if word[:2] == "--"} - options_of(command)
+
+
+def followed_commands():
+    """The second arguments of the tests' calls of advised() and follow()."""
+    for path in SOURCE.glob("tests/system/**/test_*.py"):
+        if "fixture.remedy" not in (code := path.read_text()):
+            continue
+        for node in ast.walk(ast.parse(code)):
+            if isinstance(node, ast.Call) and ast.unparse(node.func) in ("advised", "self.follow"):
+                yield getattr(node.args[1], "value", None)
+
+
+def test_the_check_finds_mistakes():
+    text = "`keymoot erase`, or run keymoot hsm wipe; `key revoke --version %u --al`, keymootd --in"
+    assert list(faults_in(text)) == ["erase", "hsm wipe", "--al", "--in"]
+
+
+def test_commands_and_their_options_exist():
+    faults = {(path.name, fault) for path, text in messages(True) for fault in faults_in(text)}
+    assert {each for each in faults if each[1] not in NOT_COMMANDS} == set()
+
+
+def test_a_test_follows_each_command_that_changes_state():
+    named = {
+        command
+        for _, text in messages(False)
+        for command, arguments in mentions(text)
+        if command in COMMANDS and not READ_ONLY.fullmatch(command) and "--help" not in arguments
+    }
+    assert named - set(followed_commands()) == set(EXEMPT)
