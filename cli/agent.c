@@ -74,16 +74,18 @@ static void run_until(const sigset_t *signals, struct agent *agent, const struct
 {
     const struct timespec interval = {.tv_sec = CHECK_INTERVAL_S};
     struct km_error last_error = {0};
-    int64_t renewal_ms = 0;
+    int64_t checked_ms = 0;
 
     check_cluster(agent, &last_error);
     while (sigtimedwait(signals, NULL, &interval) < 0) {
         if (agent->is_cluster_unavailable || last_error.reason[0] != '\0')
             check_cluster(agent, &last_error);
 
-        if (km_boot_ms() >= renewal_ms) {
+        /* A certificate expires by the time of day, so a step of that clock also causes a check. */
+        int64_t now_ms = (int64_t)km_utc_ms();
+        if (llabs(now_ms - checked_ms) >= RENEWAL_INTERVAL_MS) {
             (void)identity_renew_if_due(settings->login.config, settings->login.timeout_s);
-            renewal_ms = km_boot_ms() + RENEWAL_INTERVAL_MS;
+            checked_ms = now_ms;
         }
     }
 }
