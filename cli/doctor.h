@@ -120,7 +120,7 @@ const Kmw__Server *doctor_find_member(const struct doctor_view *view, const char
 const struct doctor_probe *doctor_find_probe(const struct doctor_view *view, const char *name);
 
 /* True if the members are known, all servers have one history, and `probe` is not for one of them.
- */
+ * That includes a member's earlier address in server.conf, if nothing answers there. */
 bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe);
 
 /* --- this machine (doctor_local.c) --- */

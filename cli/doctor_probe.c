@@ -315,14 +315,24 @@ const struct doctor_probe *doctor_find_probe(const struct doctor_view *view, con
 
 bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe)
 {
-    return view->members && !view->dissenter && !doctor_find_member(view, probe->server.name);
+    const Kmw__Server *member = doctor_find_member(view, probe->server.name);
+
+    if (!view->members || view->dissenter)
+        return false;
+    if (!member)
+        return true;
+
+    /* Nothing updates [members] in server.conf when another server moves or is replaced. */
+    bool is_other_server = view->name && strcmp(view->name, member->name) != 0;
+    return is_other_server && !probe->list && strcmp(probe->server.address, member->address) != 0;
 }
 
 static void add_member(struct doctor_view *view, const Kmw__Server *member, bool with_peer_port)
 {
     struct km_client_server server = cluster_address_of(member);
+    const struct doctor_probe *known = doctor_find_probe(view, member->name);
 
-    if (!doctor_find_probe(view, member->name))
+    if (!known || doctor_is_former_member(view, known))
         add_probe(view, &server, with_peer_port ? member->peer_address : "",
                   false /* is_configured */);
 }
