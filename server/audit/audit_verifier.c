@@ -53,7 +53,7 @@ struct generation {
         uint64_t sequence; /* 0: all records are covered */
         uint64_t time_ms;
     } oldest_uncovered;
-    bool is_restored; /* its first record says so */
+    bool is_restored; /* it began with a restore, or reuses an id after one */
     uint64_t damaged; /* the latest record that was reported as changed */
     struct gap gaps[GAPS_MAX];
     size_t n_gaps;
@@ -72,6 +72,7 @@ struct km_verifier {
     struct km_verifier_conf conf;
     uint8_t *states; /* an enum anchor_state for each anchor */
     uint64_t newest_anchor_ms;
+    uint64_t restored_ms; /* the time of the latest "cluster.restore" record so far, or 0 */
     uint64_t n_lines;
     struct log *logs;
     struct log unknown; /* for lines that name no server */
@@ -517,13 +518,30 @@ static void check_anchors(struct km_verifier *verifier, struct log *log,
     }
 }
 
+/* True if the current generation began before the latest restore. A server that joins the restored
+ * cluster can get its id, and does not record the restore itself. */
+static bool predates_restore(const struct km_verifier *verifier, const struct log *log)
+{
+    if (log->now.highest != 0)
+        return log->now.first_ms < verifier->restored_ms;
+
+    for (size_t i = log->anchors_begin; i < log->anchors_end; i++)
+        if (anchor_at(verifier, i)->time_ms < verifier->restored_ms)
+            return true;
+    return false;
+}
+
 static void add_record(struct km_verifier *verifier, struct log *log,
                        const struct km_audit_link *link, const char *line, size_t len)
 {
     struct generation *now = &log->now;
+    bool is_new_log = link->self.sequence == 1 && link->time_ms > now->last_ms;
+    bool is_restore = is_new_log && km_audit_line_has_op(line, len, "cluster.restore");
 
-    if (link->self.sequence == 1 && link->time_ms > now->last_ms &&
-        km_audit_line_has_op(line, len, "cluster.restore")) {
+    if (is_restore)
+        verifier->restored_ms = link->time_ms;
+
+    if (is_restore || (is_new_log && predates_restore(verifier, log))) {
         end_generation(verifier, log, link->time_ms);
         now->is_restored = true;
     }

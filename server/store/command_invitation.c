@@ -145,6 +145,11 @@ static uint64_t next_id(const struct km_state *state)
         if (state->cluster->servers[i]->id > highest)
             highest = state->cluster->servers[i]->id;
 
+    /* A recovery clears the ids in those records, but keeps the former members' audit logs. */
+    for (size_t i = 0; i < state->n_audit_heads; i++)
+        if (state->audit_heads[i].server > highest)
+            highest = state->audit_heads[i].server;
+
     km_table_each(state, KM_TABLE_SERVER_INVITATIONS, note_id, &highest);
     return highest + 1;
 }
