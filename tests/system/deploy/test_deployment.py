@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from fixture.environment import SOURCE
-from fixture.guide import Result
+from fixture.guide import FINGERPRINT, HOST_STEP, Result
 
 GUIDE = (SOURCE / "docs/deployment.md").read_text()
 SERVERS = ["a", "b", "c"]
@@ -20,14 +20,6 @@ BOOTSTRAP_COMMANDS_MAX = 12
 
 # Only a failing test waits this long. An alert takes more than a minute.
 TIMEOUT_S = 300
-
-PROMPT = r"[a-z,]+# "
-STEP = re.compile(
-    rf"^(?P<prompt>{PROMPT})(?P<command>.*<<END\n(?:.*\n)*?END\n|(?:.*\\\n)*.*\n)"
-    rf"(?P<output>(?:(?!{PROMPT}|```).*\n)*)",
-    re.MULTILINE,
-)
-FINGERPRINT = re.compile(r"(\d{5}-){7}\d{5}")
 
 # These show a state that takes a moment to arrive.
 READS_ONLY = re.compile(r"promtool query|keymoot (hsm|cluster) status")
@@ -105,7 +97,7 @@ def run(host, command, stdin=""):
 
 
 def find_step(start):
-    return next(step for step in STEP.finditer(GUIDE) if step["command"].startswith(start))
+    return next(step for step in HOST_STEP.finditer(GUIDE) if step["command"].startswith(start))
 
 
 def hosts_of(step):
@@ -149,7 +141,7 @@ class Deployment(unittest.TestCase):
         section = re.search(r"^## To the first signature\n.*?^## ", GUIDE, re.M | re.S)[0]
         commands = [
             command.replace("\\\n", "").split()
-            for step in STEP.finditer(section)
+            for step in HOST_STEP.finditer(section)
             for command in re.split(r"\||&&|;", step["command"]) * len(hosts_of(step))
         ]
 
@@ -168,7 +160,7 @@ class Deployment(unittest.TestCase):
     @pytest.mark.program("debootstrap", "systemd-nspawn", "ssh-keygen")
     def test_the_commands_work_as_shown(self):
         self.boot_hosts()
-        for step in STEP.finditer(GUIDE):
+        for step in HOST_STEP.finditer(GUIDE):
             for host in hosts_of(step):
                 self.check(host, step["command"], step["output"])
 
@@ -231,7 +223,7 @@ class Deployment(unittest.TestCase):
         self.wait_for_servers(3)
 
     def check_that_repeated_commands_keep_the_hsm(self):
-        for step in STEP.finditer(GUIDE):
+        for step in HOST_STEP.finditer(GUIDE):
             if re.search("openssl rand|--init-token", step["command"]):
                 run("c", step["command"])
 

@@ -1,0 +1,227 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The applications of the site. Nobody edits their configurations."""
+
+import base64
+import json
+import re
+
+from fixture.environment import wait_until
+
+from .site import GUIDE, OFFICER
+
+ROTATION_DAYS = 365  # as for the class `tls` in production.yaml
+
+
+class Application:
+    """The constructor sets it up under the starter policy, and extends the production policy."""
+
+    def __init__(self, site, certificate_days):
+        self.site = site
+        self._certificate_days = certificate_days
+
+    def call(self):
+        """Uses a key once. Another thread repeats this throughout the test."""
+
+    def work(self):
+        """Does a day's work, after the timers have run."""
+
+    def after_restore(self):
+        """Does what docs/backup.md demands of such an application."""
+
+    def verify(self):
+        """Reads everything that it has ever stored."""
+
+    def invite(self, machine, name, options=""):
+        options += f" --days {self._certificate_days}"
+        command = "keymoot identity invite client/{} --config {}"
+        self.site.officer.follow(GUIDE, command, name, OFFICER, options=options)
+        self.site.officer.shell(f"scp -p {name}.invitation {machine.name}:")
+
+    def enroll(self, name, token):
+        """Returns a new machine with the identity client/NAME, which reads the PIN in TOKEN.pin."""
+        machine = self.site.machines.boot(name)
+        machine.variables["KEYMOOT_PIN_FILE"] = f"{token}.pin"
+        self.invite(machine, name)
+        machine.follow(GUIDE, "keymoot enroll {}", f"{name}.invitation")
+        return machine
+
+    def create_token(self, label, machine):
+        command = (
+            "keymoot token create {} --owner client/{} --generate "
+            "--so-pin-file {}.so-pin --user-pin-file {}.pin"
+        )
+        self.site.officer.follow("databases.md", command, label, machine.name, label, label)
+        self.site.officer.shell(f"scp -p {label}.pin {machine.name}:")
+
+
+class ScheduledKey:
+    """A key that the cluster rotates by itself."""
+
+    def __init__(self, site, token, label):
+        self.versions = [1]
+        self._site = site
+        self._options = f"--token {token} --label {label} --versions --json"
+        self._rotation_day = 0
+
+    def _new_versions(self):
+        listed = self._site.officer.follow("cli.md", "keymoot key list", options=self._options)
+        return set(map(int, re.findall(r'"version": (\d+)', listed.stdout))) - set(self.versions)
+
+    def await_rotation(self):
+        """Returns whether a rotation was due. If so, it has happened exactly once."""
+        if self._site.day < self._rotation_day + ROTATION_DAYS:
+            return False
+
+        (version,) = wait_until(self._new_versions, f"{self._options} shows a new version")
+        self.versions.append(version)
+        self._rotation_day = self._site.day
+        return True
+
+
+class Nginx(Application):
+    """The guide's web server, and the deployment job that certifies its new keys."""
+
+    def __init__(self, site, certificate_days):
+        super().__init__(site, certificate_days)
+        self.web = site.machines["web"]
+        if certificate_days != 30:
+            self.invite(self.web, "web-1", "--replace")
+            self.web.follow(GUIDE, "keymoot enroll {}", "web-1.invitation", options="--force")
+
+        # pkcs11-provider would load the module with RTLD_DEEPBIND, which bypasses libfaketime.
+        self.web.variables["LD_PRELOAD"] += ":/usr/lib/keymoot/keymoot-pkcs11.so"
+        site.follow_guide("nginx")
+        self.key = ScheduledKey(site, "web", "www")
+        self.job = self.enroll("deploy", "web")
+        self.job.shell("scp -p a:web.pin .")
+
+    def call(self):
+        # The trial CA lasts a month. The handshake's signature is verified regardless.
+        assert self.web.shell("curl -sS --insecure https://192.0.2.10") == "welcome\n"
+
+    def work(self):
+        if self.key.await_rotation():
+            self.switch(*self.key.versions[-2:])
+
+    def after_restore(self):
+        self.web.follow("backup.md", "systemctl restart nginx")
+
+    def switch(self, old, new):
+        recipe, key = "rotation.md", ("web", "www")
+        request = "keymoot key csr --token {} --label {} --version {} --san DNS:{} --out {}"
+        self.job.follow(recipe, request, *key, new, "www.example.com", "new.csr")
+        self.job.shell("scp new.csr web:www.csr")
+        self.web.follow(
+            GUIDE,
+            "openssl x509 -req -in www.csr -copy_extensions copy -CA trial.crt -CAkey trial.key "
+            "-out /etc/nginx/www.crt",
+        )
+
+        uri = "keymoot key uri --token {} --label {} --version {} --pem --out {}"
+        pin = "--pin-source /etc/keymoot/web.pin"
+        self.web.follow(recipe, uri, *key, new, "/etc/nginx/www.pem", options=pin)
+        old_workers = self.workers()
+        self.web.shell("OPENSSL_CONF=/usr/share/keymoot/openssl.cnf nginx -s reload")
+        wait_until(lambda: not old_workers & self.workers(), "the old workers have exited")
+
+        self.job.follow(recipe, "keymoot key promote --token {} --label {}", *key)
+        retire = "keymoot key retire --token {} --label {} --version {} --yes"
+        self.job.follow(recipe, retire, *key, old)
+
+    def workers(self):
+        return set(self.web.shell("pgrep --parent $(cat /run/nginx.pid)").split())
+
+
+class Agent(Application):
+    """A program that keeps secrets and encrypts values through keymoot-agent.service."""
+
+    def __init__(self, site, certificate_days):
+        super().__init__(site, certificate_days)
+        self.machine = site.machines.boot("db-1")
+        self.ciphertexts = {}
+        self.invite(self.machine, "db-1")
+        self.create_token("db", self.machine)
+        site.officer.follow("databases.md", "keymoot key create --token db --label sops")
+        self.key = ScheduledKey(site, "db", "sops")
+        site.extend_policy(
+            classes="sops: {token: db, label: sops, "
+            "rotation: {mode: transparent, every: 365d, backup_first: true}}",
+            rules="- {id: db, who: client/db-1, token: db, "
+            "allow: [export, create, rotate, encrypt, decrypt]}",
+        )
+
+        for command in (
+            "runuser -u keymoot-agent -- keymoot enroll --dir /etc/keymoot-agent <db-1.invitation",
+            "install -o keymoot-agent -m 600 db.pin /etc/keymoot-agent",
+            "systemctl enable --now keymoot-agent",
+        ):
+            self.machine.follow("install.md", command)
+        self.request("data/password", data={"data": "correct horse"})
+
+    def request(self, path, **body):
+        command = 'curl -sS --fail-with-body -H "X-Vault-Token: $(</etc/keymoot-agent/bearer)"'
+        if body:
+            command += " --json @-"
+        reply = self.machine.shell(f"{command} 127.0.0.1:820/v1/db/{path}", json.dumps(body))
+        return json.loads(reply)["data"]
+
+    def call(self):
+        assert self.request("data/password")["data"] == {"data": "correct horse"}
+
+    def is_renewed(self):
+        half_life_s = self._certificate_days * 12 * 3600
+        command = f"openssl x509 -in /etc/keymoot-agent/client.crt -checkend {half_life_s}"
+        return "will not expire" in self.machine.shell(command, check=False)
+
+    def work(self):
+        wait_until(self.is_renewed, "the agent has renewed its certificate")
+        self.key.await_rotation()
+
+        text = base64.b64encode(b"day %d" % self.site.day).decode()
+        self.ciphertexts[text] = self.request("encrypt/sops", plaintext=text)["ciphertext"]
+
+    def verify(self):
+        for text, ciphertext in self.ciphertexts.items():
+            assert self.request("decrypt/sops", ciphertext=ciphertext)["plaintext"] == text
+
+
+class Files(Application):
+    """An archive that gets an encrypted file on each day that the test visits."""
+
+    def __init__(self, site, certificate_days):
+        super().__init__(site, certificate_days)
+        self.machine = self.enroll("archive", "files")
+        self.contents = {}
+        self.create_token("files", self.machine)
+        self.follow("keymoot key create --token files --label backups --algorithm aes-256")
+        self.key = ScheduledKey(site, "files", "backups")
+        site.extend_policy(
+            classes="files: {token: files, "
+            "rotation: {mode: versioned, every: 365d, backup_first: true}}",
+            rules="- {id: archive, who: client/archive, class: files, allow: [encrypt, decrypt]}",
+        )
+        self.work()
+
+    def follow(self, *command, **options):
+        return self.machine.follow("encryption.md", *command, **options).stdout
+
+    def check(self, name):
+        assert self.follow("keymoot decrypt --token files {}", name) == self.contents[name], name
+
+    def call(self):
+        self.check("day-0.enc")
+
+    def work(self):
+        self.key.await_rotation()
+        name = f"day-{self.site.day}.enc"
+        self.contents[name] = text = f"the records of day {self.site.day}\n" * 100
+        self.follow("keymoot encrypt --token files --key backups >{}", name, stdin=text)
+
+    def rewrap(self):
+        """Moves every other file to the current version, so that old versions stay in use."""
+        names = " ".join(list(self.contents)[1::2])
+        assert "moved to version" in self.follow("keymoot rewrap --token files {}", names)
+
+    def verify(self):
+        for name in self.contents:
+            self.check(name)

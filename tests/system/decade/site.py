@@ -1,0 +1,319 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The deployment of docs/deployment.md under conf/policy/production.yaml, and its administration.
+
+The machines a, b and c are servers with SoftHSMv2, and a also has the operator's files and the
+backups. The CA's key is on the machine `safe`, which it leaves only for a server's invitation. Each
+person and each application has a machine of its own.
+"""
+
+import concurrent.futures
+import itertools
+import json
+import re
+
+from fixture.environment import SOURCE, wait_until
+from fixture.guide import FINGERPRINT, HOST_STEP
+
+from .machines import Machines, page
+
+GUIDE = "deployment.md"
+ADMIN = "/etc/keymoot/admin"
+OPERATOR = f"{ADMIN}/operator.conf"
+OFFICER = f"{ADMIN}/officer.conf"
+SERVER = "/etc/keymoot/server.conf"
+BACKUPS = "/var/backups/keymoot"
+TIMERS = sorted(path.stem for path in (SOURCE / "contrib/systemd").glob("*.timer"))
+DAY_S = 24 * 3600
+
+
+def guide_steps(section):
+    """Yields the machines' names and the command for each step in a section of the guide."""
+    text = re.search(rf"(?ms)^## {section}\n.*?^## ", page(GUIDE))[0]
+    for step in HOST_STEP.finditer(text):
+        if not step["command"].startswith("apt "):
+            yield step["prompt"].removesuffix("# ").split(","), step["command"]
+
+
+class Site:
+    def __init__(self, test):
+        self.machines = Machines(test)
+        self.addresses = {"a": "192.0.2.1", "b": "192.0.2.2", "c": "192.0.2.3"}
+        self.officers = []
+        self.custodians = []
+        self.removed_servers = []
+        self.policy = (SOURCE / "conf/policy/production.yaml").read_text()
+        self._free_addresses = (f"192.0.2.{n}" for n in itertools.count(101))
+        test.addCleanup(self._print_logs)
+
+    def _print_logs(self):
+        for machine in self.machines:
+            command = "tail -vn 30 /var/log/*.log /var/log/nginx/error.log"
+            if logs := machine.shell(command, check=False):
+                print(f"--- {machine.name} ---\n{logs}")
+
+    @property
+    def day(self):
+        return self.machines.day
+
+    @property
+    def a(self):
+        return self.machines["a"]
+
+    @property
+    def servers(self):
+        return [self.machines[name] for name in self.addresses]
+
+    @property
+    def officer(self):
+        return self.officers[0]
+
+    # --- the first day ---
+
+    def follow_guide(self, section):
+        fingerprints = {}
+        for names, command in guide_steps(section):
+            for name in names:
+                if variable := re.fullmatch(r"export (\w+)=(\S+)\n", command):
+                    self.machines[name].variables[variable[1]] = variable[2]
+
+                # The operator types the fingerprint that the requesting server has shown.
+                sponsored = re.search(r"hsm sponsor .* (\w+)\.request", command)
+                typed = fingerprints[sponsored[1]] if sponsored else ""
+                output = self.machines[name].follow(GUIDE, command, stdin=typed).stdout
+                if fingerprint := FINGERPRINT.search(output):
+                    fingerprints[name] = fingerprint[0]
+
+                if "hsm status" in command:
+                    self.wait_until_serving()
+
+    def deploy(self):
+        for name in (*self.addresses, "web"):
+            self.machines.boot(name)
+        self.follow_guide("To the first signature")
+        self.follow_guide("Keeping keys in an HSM")
+
+        self.safe = self.machines.boot("safe")
+        self.a.shell(f"scp -rp {ADMIN}/pki safe: && rm -r {ADMIN}/pki {ADMIN}/officer.*")
+        self.officers = [self.add_person("officer", name) for name in ("ana", "ben", "chi")]
+        self.custodians = [self.add_person("custodian", name) for name in ("alice", "bob", "carol")]
+        self.auditor = self.add_person("auditor", "eve")
+        self.configure_backups()
+
+    def add_person(self, role, name):
+        """Returns a new machine with ROLE.key, ROLE.crt, ca.crt and any ROLE.conf in ADMIN."""
+        machine = self.machines.boot(name)
+        self.safe.follow("cli.md", "keymoot pki issue --dir pki --role {} --name {}", role, name)
+        machine.shell(f"mkdir -m 700 {ADMIN} && scp safe:pki/ca.crt {ADMIN}")
+        for suffix in ("key", "crt"):
+            machine.shell(f"scp -p safe:pki/{name}.{suffix} {ADMIN}/{role}.{suffix}")
+
+        if role != "custodian":
+            config = machine.variables["KEYMOOT_CONF"] = f"{ADMIN}/{role}.conf"
+            machine.shell(f"ssh a cat {OPERATOR} | sed s/operator/{role}/ >{config}")
+        return machine
+
+    def configure_backups(self):
+        for custodian in self.custodians:
+            custodian.shell(f"scp {ADMIN}/custodian.crt a:{custodian.name}.crt")
+        self.a.follow("install.md", "cp alice.crt bob.crt carol.crt /etc/keymoot")
+        self.a.follow("install.md", "cp /usr/share/doc/keymoot/examples/backup.conf /etc/keymoot")
+        self.a.follow("install.md", f"mkdir -m 700 {BACKUPS}")
+
+    # --- the policy and its officers ---
+
+    def extend_policy(self, **entries):
+        """Adds an entry to each named section. It takes effect with apply_policy."""
+        for section, entry in entries.items():
+            self.policy = self.policy.replace(f"\n{section}:\n", f"\n{section}:\n  {entry}\n")
+
+    def apply_policy(self, needs_approval=True):
+        for role, people in (("officer", self.officers), ("custodian", self.custodians)):
+            for person in people:
+                shown = person.follow("cli.md", "keymoot pki show {}", f"{ADMIN}/{role}.crt")
+                key = re.search(r"(?m)^key +(\w+)", shown.stdout)[1]
+                self.policy = re.sub(rf"(?<={role}/{person.name}: sha256:)\w+", key, self.policy)
+
+        self.officer.shell("cat >policy.yaml", self.policy)
+        command = ("governance.md", "keymoot policy apply policy.yaml --yes")
+        if needs_approval:
+            self.with_approval(self.officer, *command)
+        else:
+            self.officer.follow(*command)
+
+    def with_approval(self, machine, *command, **options):
+        """Like machine.follow, for a command that must wait for two officers."""
+        refusal = machine.follow(*command, **options, check=False)
+        pending = re.search(r"(\w+) is pending", refusal.stderr)
+        assert pending, f"{command} asked for no approval:\n{refusal.stdout}{refusal.stderr}"
+
+        for officer in self.officers[:2]:
+            officer.follow("governance.md", "keymoot approval approve {} --yes", pending[1])
+        return machine.follow(*command, **options)
+
+    def replace_officer(self, old_name, new_name):
+        old = self.machines[old_name]
+        self.officers.remove(old)
+        self.officers.append(self.add_person("officer", new_name))
+        self.policy = self.policy.replace(f"officer/{old_name}", f"officer/{new_name}")
+        self.apply_policy()
+
+        # From now on, every approval has the new officer's vote.
+        self.officers.reverse()
+        revoke = ("cli.md", "keymoot identity revoke {}", f"officer/{old_name}")
+        self.with_approval(self.officer, *revoke, options="--yes")
+        assert "revoked" in old.follow("cli.md", "keymoot identity list", check=False).stderr
+        del self.machines.by_name[old_name]
+
+    # --- time ---
+
+    def status(self):
+        options = f"--json --config {OPERATOR}"
+        process = self.a.follow("cli.md", "keymoot cluster status", options=options, check=False)
+        return json.loads(process.stdout or "{}")
+
+    def wait_until_serving(self):
+        def all_serve():
+            servers = self.status().get("servers", [])
+            return [s["hsm"] for s in servers if s["serving"]] == ["up"] * len(self.addresses)
+
+        wait_until(all_serve, "all servers serve")
+
+    def advance(self, days):
+        """The servers go first, because each refuses requests until the others confirm its jump."""
+        self.machines.set_day(self.day + days, self.addresses)
+        wait_until(
+            lambda: self.status().get("last_backup", {}).get("age_s", 0) > DAY_S,
+            "the servers agree on the new time",
+        )
+        self.wait_until_serving()
+        self.machines.set_day(self.day, self.machines.by_name)
+
+    def run_timers(self):
+        command = f"systemctl start {' '.join(TIMERS)}"
+        online = set(self.machines) - {self.safe, *self.custodians}
+        with concurrent.futures.ThreadPoolExecutor(3) as executor:
+            list(executor.map(lambda machine: machine.shell(command), online))
+        self.export_audit_log()
+
+    def export_audit_log(self):
+        self.auditor.follow("audit.md", "keymoot audit checkpoint --out checkpoints.jsonl")
+        self.auditor.follow("audit.md", "keymoot audit export --out audit.jsonl --cursor cursor")
+
+    # --- backups ---
+
+    def take_backup(self):
+        self.a.follow(GUIDE, "systemctl start keymoot-backup")
+
+    def last_backup(self):
+        """Returns its path on server a, and the shares of two custodians."""
+        path = self.a.shell(f"ls {BACKUPS}/*.kmb | tail -n 1").strip()
+        command = "keymoot backup share --from monday.kmb --key {} --ca {}"
+        files = (f"{ADMIN}/custodian.key", f"{ADMIN}/ca.crt")
+
+        shares = ""
+        for custodian in self.custodians[:2]:
+            custodian.shell(f"scp a:{path} monday.kmb")
+            shares += custodian.follow("backup.md", command, *files).stdout
+        return path, shares
+
+    def verify_backup(self):
+        path, shares = self.last_backup()
+        command = "keymoot backup verify --from {} --config {}"
+        self.a.follow("backup.md", command, path, SERVER, stdin=shares)
+
+    def restore(self):
+        """Restores the last backup on the same machines."""
+        path, shares = self.last_backup()
+        history = self.status()["history"]
+        for server in self.servers:
+            server.follow("backup.md", "systemctl stop keymootd")
+
+        aside = '"$(mktemp -d /var/lib/keymoot.old.XXXX)"'
+        self.a.follow("backup.md", f"mv /var/lib/keymoot/* {aside}")
+        command = "keymoot restore --alone --from {} --config {} --master-key {}"
+        master_key = "/etc/keymoot/server/master.key"
+        self.a.follow("backup.md", command, path, SERVER, master_key, stdin=shares)
+        self.a.follow("backup.md", "systemctl start keymootd")
+
+        for server in self.servers[1:]:
+            files = f"/var/lib/keymoot/* /etc/keymoot/server {SERVER}"
+            server.follow("backup.md", f"mv {files} {aside}")
+            self.join(server, self.a, "/var/lib/keymoot.old.*/server/hsm.pin")
+        self.wait_until_serving()
+        assert self.status()["history"] != history
+        self.take_backup()
+
+    # --- the servers' keys ---
+
+    def rotate_master_key(self):
+        self.a.follow("master-key.md", "keymoot master-key rotate --generate --config {}", OPERATOR)
+        self.take_backup()
+        retire = "keymoot master-key retire --config {}"
+        self.a.follow("master-key.md", retire, OPERATOR, options="--yes")
+
+    def pass_key_sets(self, sponsor, server):
+        join = f"keymoot hsm join --config {SERVER}"
+        fingerprint = FINGERPRINT.search(server.follow(GUIDE, join).stdout)[0]
+        request, grant = f"{server.name}.request", f"{server.name}.grant"
+
+        sponsor.shell(f"scp {server.name}:{request} .")
+        command = f"keymoot hsm sponsor --config {SERVER} --so-pin file:hsm.so-pin {{}}"
+        sponsor.follow(GUIDE, command, request, stdin=fingerprint)
+        sponsor.shell(f"scp {grant} {server.name}:")
+        server.follow(GUIDE, join + " {}", grant)
+
+    def rotate_key_set(self):
+        so_pin = "--so-pin file:hsm.so-pin"
+        self.a.follow("hsm.md", "keymoot hsm rotate --config {}", SERVER, options=so_pin)
+        for server in self.servers[1:]:
+            self.pass_key_sets(self.a, server)
+
+        status = ("hsm.md", "keymoot hsm status --config {}", SERVER)
+        wait_until(lambda: " old, 0 keys" in self.a.follow(*status).stdout, "all keys have moved")
+        self.take_backup()
+        self.verify_backup()
+        retire = ("hsm.md", "keymoot hsm retire --config {}", OPERATOR)
+        self.with_approval(self.a, *retire, options="--yes")
+
+    # --- members ---
+
+    def join(self, server, inviter, pin_file):
+        name, address = server.name, self.addresses[server.name]
+        command = (
+            "keymoot cluster invite --name {} --zone {} --host {} --out - | "
+            "ssh {} keymoot cluster join - --metrics {}:7002 --hsm-preset softhsm "
+            "--hsm-library /usr/lib/softhsm/libsofthsm2.so --hsm-token keymoot "
+            "--hsm-pin-file {} --hsm-env SOFTHSM2_CONF=/etc/keymoot/softhsm2.conf"
+        )
+        pin_file = server.shell(f"ls {pin_file}").strip()
+
+        inviter.shell(f"scp -rp safe:pki {ADMIN}")
+        self.with_approval(inviter, GUIDE, command, name, name, address, name, address, pin_file)
+        inviter.shell(f"rm -r {ADMIN}/pki")
+
+    def replace_server(self, name):
+        """The new server has the same name, but another machine, address and HSM."""
+        old = self.machines[name]
+        member = next(server for server in self.status()["servers"] if server["name"] == name)
+        inviter = next(server for server in self.servers if server is not old)
+        if name == "a":
+            old.shell(f"scp -rp {ADMIN} {inviter.name}:/etc/keymoot")
+
+        old.follow(GUIDE, "systemctl stop keymootd")
+        remove = "keymoot cluster remove --id {} --config {} --yes"
+        self.with_approval(inviter, GUIDE, remove, member["id"], OPERATOR)
+        self.removed_servers.append(old)
+
+        new = self.machines.boot(name)
+        self.addresses[name] = next(self._free_addresses)
+        for _, command in guide_steps("Keeping keys in an HSM"):
+            if SERVER in command:
+                break
+            new.follow(GUIDE, command)
+        self.join(new, inviter, "/etc/keymoot/server/hsm.pin")
+        self.pass_key_sets(inviter, new)
+
+        if name == "a":
+            inviter.shell(f"scp -rp {ADMIN} a:/etc/keymoot && rm -r {ADMIN}")
+            self.configure_backups()
+        self.wait_until_serving()

@@ -1,0 +1,90 @@
+#!/usr/bin/python3 -IS
+# SPDX-License-Identifier: Apache-2.0
+"""Stands in for systemctl on the machines of machines.py.
+
+It takes a service's command, conditions, user and environment from the installed unit, and ignores
+the restrictions, which tests/system/deploy covers. It never restarts a service that has failed.
+"""
+
+import collections
+import glob
+import os
+import re
+import select
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+
+
+def read_settings(*paths):
+    settings = collections.defaultdict(list)
+    for path in paths:
+        with open(path) as file:
+            for name, value in re.findall(r"(?m)^(\w+)=(.*)", file.read().replace("\\\n", "")):
+                settings[name].append(value)
+    return settings
+
+
+def conditions_hold(unit):
+    patterns = unit["ConditionPathExists"] + unit["ConditionPathExistsGlob"]
+    required = [glob.glob(pattern) for pattern in patterns if pattern[0] != "|"]
+    alternatives = [glob.glob(pattern[1:]) for pattern in patterns if pattern[0] == "|"]
+    return all(required) and (not alternatives or any(alternatives))
+
+
+def command_of(unit):
+    """Also sets the unit's variables and directory in this process."""
+    os.environ.update(word.split("=", 1) for line in unit["Environment"] for word in line.split())
+    for name, values in read_settings(*unit["EnvironmentFile"]).items():
+        os.environ[name] = values[-1]
+    os.chdir(*unit["WorkingDirectory"] or ["/"])
+
+    command = shlex.split(os.path.expandvars(*unit["ExecStart"]))
+    for user in unit["User"]:
+        command = ["setpriv", "--reuid", user, "--regid", user, "--clear-groups", *command]
+    return command
+
+
+def start(name):
+    drop_ins = glob.glob(f"/etc/systemd/system/{name}.service.d/*.conf")
+    unit = read_settings(f"/usr/lib/systemd/system/{name}.service", *drop_ins)
+    if not conditions_hold(unit) or os.path.exists(f"/run/{name}.pid"):
+        return
+    if unit["Type"] == ["oneshot"]:
+        subprocess.check_call(command_of(unit))
+        return
+
+    ready = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    ready.bind("")
+    os.environ["NOTIFY_SOCKET"] = "@" + ready.getsockname()[1:].decode()
+    with open(f"/var/log/{name}.log", "a") as log:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+        process = subprocess.Popen(command_of(unit), **streams)
+    if unit["Type"] == ["forking"]:
+        sys.exit(process.wait())
+
+    if ready not in select.select([ready, os.pidfd_open(process.pid)], [], [])[0]:
+        sys.exit(f"{name} exited with status {process.wait()}")
+    with open(f"/run/{name}.pid", "w") as file:
+        print(process.pid, file=file)
+
+
+def stop(name):
+    if not os.path.exists(f"/run/{name}.pid"):
+        return
+    with open(f"/run/{name}.pid") as file:
+        process = os.pidfd_open(int(file.read()))
+
+    os.remove(file.name)
+    signal.pidfd_send_signal(process, signal.SIGTERM)
+    select.select([process], [], [])
+
+
+ACTIONS = {"start": [start], "enable": [start], "stop": [stop], "restart": [stop, start]}
+
+verb, *names = (word for word in sys.argv[1:] if not word.startswith("--"))
+for name in names:
+    for action in ACTIONS[verb]:
+        action(name.removesuffix(".service"))

@@ -1,0 +1,174 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A production site lives through ten years, to find features that fail in combination.
+
+To add a feature, give Site a method and put it in the schedule, or add an Application. Every
+keymoot command goes through Machine.follow, which refuses one that the documents do not show.
+"""
+
+import concurrent.futures
+import contextlib
+import re
+import threading
+import unittest
+from functools import partial
+
+import pytest
+
+from .applications import Agent, Files, Nginx
+from .site import ADMIN, OFFICER, SERVER, Site
+
+pytestmark = [
+    pytest.mark.namespaces,
+    pytest.mark.no_sanitizer,
+    pytest.mark.program("nginx", "curl", "softhsm2-util", "systemd-sysusers"),
+]
+
+# Ten years of 52 weeks end shortly before the CA does.
+YEAR_DAYS = 364
+CALL_INTERVAL_S = 2
+
+
+class Decade(unittest.TestCase):
+    def schedule(self):
+        """The events at the end of each year. The policy rotates the applications' keys."""
+        site = self.site
+        return {
+            1: [],
+            2: [partial(site.replace_server, "c")],
+            3: [site.rotate_key_set, self.files.rewrap],
+            4: [partial(site.replace_officer, "ana", "dee"), site.rotate_master_key],
+            5: [self.files.rewrap, self.restore],
+            6: [partial(site.replace_server, "a")],
+            7: [site.rotate_master_key],
+            8: [partial(site.replace_server, "b")],
+            9: [self.files.rewrap, self.check_that_nothing_expires_yet],
+            10: [site.verify_backup, self.check_the_warning_about_the_ca],
+        }
+
+    def test_ten_years_in_steps_of_a_year(self):
+        # The renewal must run within each certificate's lifetime, so this takes the longest one.
+        self.live(step_days=YEAR_DAYS, certificate_days=365)
+
+    @pytest.mark.minutes
+    def test_ten_years_in_steps_of_four_weeks(self):
+        self.live(step_days=28, certificate_days=30)
+
+    def live(self, step_days, certificate_days):
+        self.site = site = Site(self)
+        site.deploy()
+        self.applications = [kind(site, certificate_days) for kind in (Nginx, Agent, Files)]
+        self.nginx, self.agent, self.files = self.applications
+        site.apply_policy(needs_approval=False)
+        site.run_timers()
+
+        with self.continuous_calls():
+            for year, events in self.schedule().items():
+                while site.day < year * YEAR_DAYS:
+                    self.step(self.pass_time, step_days)
+                for event in events:
+                    self.step(event)
+
+        for application in self.applications:
+            application.verify()
+        self.check_the_audit_log()
+        self.check_that_applications_start()
+        self.check_that_applications_refuse_the_removed_servers()
+
+    def step(self, event, *arguments):
+        print(f"day {self.site.day}: {getattr(event, 'func', event).__name__}", flush=True)
+        event(*arguments)
+        self.call_applications()
+        if self.calls.done():
+            self.calls.result()
+
+    def pass_time(self, days):
+        # A real clock does not jump, so no call is in progress while this one does.
+        with self.pause:
+            self.site.advance(days)
+        self.site.run_timers()
+        for application in self.applications:
+            application.work()
+
+    def call_applications(self):
+        for application in self.applications:
+            application.call()
+
+    @contextlib.contextmanager
+    def continuous_calls(self):
+        """Calls the applications from a thread, unless self.pause is held. No call may fail."""
+        self.pause = threading.Lock()
+        is_over = threading.Event()
+
+        def repeat():
+            while not is_over.wait(CALL_INTERVAL_S):
+                with self.pause:
+                    self.call_applications()
+
+        with concurrent.futures.ThreadPoolExecutor() as executor:
+            self.calls = executor.submit(repeat)
+            try:
+                yield
+            finally:
+                is_over.set()
+        self.calls.result()
+
+    def restore(self):
+        with self.pause:
+            self.site.restore()
+            for application in self.applications:
+                application.after_restore()
+                application.verify()
+
+    def doctor(self, machine):
+        """Returns what it says about certificates that expire. It must find no error."""
+        output = machine.follow("deployment.md", "keymoot doctor", check=False).stdout
+        self.assertIn("errors: 0,", output, machine.name)
+        return "\n".join(re.findall(r"(?m)^warning +certificates .*", output))
+
+    def check_that_nothing_expires_yet(self):
+        self.assertEqual(self.site.status()["warnings"], [])
+        for machine in (*self.site.servers, self.nginx.web):
+            self.assertEqual(self.doctor(machine), "")
+
+    def check_the_warning_about_the_ca(self):
+        self.assertEqual([warning["topic"] for warning in self.site.status()["warnings"]], ["ca"])
+        for machine in (self.site.a, self.nginx.web):
+            self.assertRegex(self.doctor(machine), "a CA certificate .* expires")
+
+    def check_the_audit_log(self):
+        """The export covers all ten years; the servers have the records since the restore."""
+        self.site.export_audit_log()
+        auditor = self.site.auditor
+        verify = "keymoot audit verify --export audit.jsonl --checkpoints checkpoints.jsonl --ca {}"
+        report = auditor.follow("audit.md", verify, f"{ADMIN}/ca.crt").stdout
+
+        self.assertIn(" restored ", report)
+        self.assertNotIn("ABSENT", report)
+        auditor.follow("audit.md", "keymoot audit verify")
+
+    def check_that_applications_start(self):
+        self.assertEqual(sorted(old.name for old in self.site.removed_servers), ["a", "b", "c"])
+        self.nginx.web.shell("systemctl restart nginx")
+        self.agent.machine.shell("systemctl restart keymoot-agent")
+        self.call_applications()
+
+    def check_that_applications_refuse_the_removed_servers(self):
+        """Each takes its successor's address, and no member is left to tell of the removals."""
+        for server in self.site.servers:
+            server.shell("systemctl stop keymootd")
+
+        # With another peer port, the removed servers do not stop each other.
+        for old in self.site.removed_servers:
+            address = self.site.addresses[old.name]
+            edit = rf"1i listen_address = {address}:7000\npeer_listen_address = {address}:7003"
+            old.shell(f"sed -i '{edit}' {SERVER} && systemctl start keymootd")
+
+        for machine, config in (
+            (self.nginx.web, "/etc/keymoot/client.conf"),
+            (self.agent.machine, "/etc/keymoot-agent/client.conf"),
+            (self.site.officer, OFFICER),
+        ):
+            options = f"--config {config} --timeout 30"
+            report = machine.follow("cli.md", "keymoot doctor", options=options, check=False).stdout
+            for name, address in self.site.addresses.items():
+                self.assertRegex(report, f"server {name} at {address}:.* of a removed server")
