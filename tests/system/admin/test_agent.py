@@ -399,11 +399,11 @@ class Startup(AgentTest):
         wait_until(lambda: "Renewed client/machine" in agent.log(), "the agent has renewed it")
         self.assertNotEqual((directory / "client.crt").read_text(), certificate)
 
-        # The first certificate has expired by then, and later the second.
+        # The first certificate has expired by then. On day 80, so has one from day 40.
         for clock in clocks:
             clock.set_offset(40 * DAY)
         wait_until(lambda: agent.status("GET", "db/data/absent") == 404, "the agent is served")
 
         for clock in clocks:
-            clock.set_offset(60 * DAY)
+            clock.set_offset(80 * DAY)
         wait_until(lambda: agent.status("GET", "db/data/absent") is None, "it has expired")
