@@ -234,7 +234,13 @@ static enum km_err read_summary(struct job *job)
     ProtobufCBinaryData own = {0};
 
     if (first->n_inner_shares == 0) {
-        enum km_err err = km_contents_summarize(job->payload.snapshot, &own);
+        struct km_store *store = NULL;
+
+        enum km_err err = km_contents_load(job->payload.snapshot, &store);
+        if (!err)
+            err = km_contents_summarize(store, &own);
+
+        km_store_free(store);
         if (err)
             return err;
 
@@ -526,7 +532,7 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
         {"quorum", KM_OPT_NUMBER, &job.quorum, "M", .help = "number of shares needed to restore",
          .is_required = true, .min = 1, .max = KM_SHARES_MAX},
         {"custodians", KM_OPT_TEXT, &job.custodian_paths, "CRT,CRT...",
-         .help = "encrypt one share for each of these custodian certificates"},
+         .help = "encrypt one share for each of these custodian certificates; * is a wildcard"},
         {"shares", KM_OPT_NUMBER, &job.n_shares, "N",
          .help = "print N shares, instead of using --custodians", .min = 1, .max = KM_SHARES_MAX},
         {"master-key", KM_OPT_TEXT, &job.master_key_path, "FILE",

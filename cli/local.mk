@@ -139,6 +139,7 @@ keymoot_SOURCES = \
 	cli/key_list.c \
 	cli/key_request.c \
 	cli/key_request.h \
+	cli/key_restore.c \
 	cli/key_rotate.c \
 	cli/key_show.c \
 	cli/key_state.c \

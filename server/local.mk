@@ -398,6 +398,8 @@ server_libkmserver_la_SOURCES = \
 	server/policy/yaml_tree.h \
 	server/recovery/backup_file.c \
 	server/recovery/backup_file.h \
+	server/recovery/backup_object.c \
+	server/recovery/backup_object.h \
 	server/recovery/contents.c \
 	server/recovery/contents.h \
 	server/recovery/data_dir.c \
@@ -495,6 +497,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/identity_list.c \
 	server/service/ops/identity_revoke.c \
 	server/service/ops/key_list.c \
+	server/service/ops/key_restore.c \
 	server/service/ops/key_state.c \
 	server/service/ops/key_state.h \
 	server/service/ops/key_state_effects.c \

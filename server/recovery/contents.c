@@ -104,19 +104,12 @@ static enum km_err summarize(struct km_store *store, const Kml__ClusterState *cl
     return KM_OK;
 }
 
-enum km_err km_contents_summarize(ProtobufCBinaryData snapshot, ProtobufCBinaryData *ret)
+enum km_err km_contents_summarize(struct km_store *store, ProtobufCBinaryData *ret)
 {
-    struct km_store *store = NULL;
-
-    enum km_err err = km_contents_load(snapshot, &store);
-    if (err)
-        return err;
-
     Kml__ClusterState *cluster = km_store_cluster(store);
-    err = summarize(store, cluster, ret);
+    enum km_err err = summarize(store, cluster, ret);
 
     kml__cluster_state__free_unpacked(cluster, NULL);
-    km_store_free(store);
     return err;
 }
 

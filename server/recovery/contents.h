@@ -18,11 +18,10 @@
  * km_store_restore. */
 enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret) KM_CHECKED;
 
-/* Checks a snapshot, and returns a packed BackupHeader with the fields that follow from it. Its
- * content_id covers only the state. The caller frees `ret->data`. Errors: KM_ERR_NOT_FOUND if there
- * is no master key yet, and as km_contents_load. */
-enum km_err km_contents_summarize(ProtobufCBinaryData snapshot,
-                                  ProtobufCBinaryData *ret) KM_CHECKED;
+/* Returns a packed BackupHeader with the fields that follow from the state. Its content_id covers
+ * only the state. The caller frees `ret->data`. Errors: KM_ERR_NOT_FOUND if there is no master key
+ * yet, KM_ERR_NOMEM. */
+enum km_err km_contents_summarize(struct km_store *store, ProtobufCBinaryData *ret) KM_CHECKED;
 
 /* Writes one line with the numbers of tokens and objects and the last change. Errors: KM_ERR_NOMEM.
  */

@@ -209,6 +209,10 @@ static bool covers_creation(const struct km_call *call, const Kml__ObjectCreate 
     if (body->revocation && !covers_state_change(call, body->revocation))
         return false;
 
+    for (size_t i = 0; i < body->n_restorations; i++)
+        if (!covers_ids(call->effects, &body->restorations[i]->id, 1))
+            return false;
+
     return covers_drafts(call) ||
            (body->new_version && covers_series(call->effects, body->new_version->series.data));
 }

@@ -5,6 +5,7 @@
  */
 #include "server/store/store_state.h"
 
+#include <assert.h>
 #include <string.h>
 
 /* Returns the record's token if its instance is `instance`; else refuses and returns NULL. */
@@ -29,6 +30,7 @@ struct creation {
     struct km_record *records[KM_OBJECTS_PER_COMMAND];
     struct km_token_state *tokens[KM_OBJECTS_PER_COMMAND];
     size_t n;
+    bool is_restore;
 };
 
 static bool is_new(const struct km_state *state, const struct creation *creation,
@@ -60,7 +62,7 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
 
     creation->records[creation->n++] = record;
     km_record_set_created(record, state->index);
-    if (record->object.version != 1)
+    if (record->object.version != 1 && !creation->is_restore)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "a new object must have version 1");
     if (!is_new(state, creation, record))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object id is already in use");
@@ -140,6 +142,84 @@ static bool check_id(const struct km_state *state, const struct creation *creati
     return true;
 }
 
+/* --- objects from a backup --- */
+
+static bool check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
+                               const struct creation *creation, struct km_outcome *ret)
+{
+    if (body->n_restorations != creation->n || body->new_version)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command's restorations are malformed");
+    if (km_erasure_is_pending(state, &creation->tokens[0]->token))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the token's former objects are still being erased; try again");
+
+    /* Compare each object only with the stored ones, because versions share their names. */
+    for (size_t i = 0; i < creation->n; i++) {
+        const struct creation one = {{creation->records[i]}, {creation->tokens[i]}, .n = 1};
+
+        if (body->restorations[i]->needs_unused_label && is_name_used(state, &one, CKA_LABEL))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "another key has this label now, and its class requires unique "
+                             "labels; restore the key alone, with --new-label");
+        if (body->restorations[i]->needs_unused_id && is_name_used(state, &one, CKA_ID))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "another key has this CKA_ID now; to have both keys, first remove "
+                             "`unique` from the token's classes in the policy");
+    }
+
+    return km_series_check_restorations(state, body, creation->records, ret);
+}
+
+bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *body,
+                            struct km_error *error)
+{
+    struct creation creation = {.is_restore = true};
+    struct km_outcome outcome = {0};
+    bool is_valid = true;
+
+    assert(body->n_objects > 0 && body->n_objects <= KM_OBJECTS_PER_COMMAND);
+    pthread_rwlock_rdlock(&store->lock);
+    for (size_t i = 0; i < body->n_objects && is_valid; i++)
+        is_valid = create_prepare(store->state, body->objects[i], &creation, &outcome);
+    is_valid = is_valid && check_restorations(store->state, body, &creation, &outcome);
+    pthread_rwlock_unlock(&store->lock);
+
+    for (size_t i = 0; i < creation.n; i++)
+        km_object_unref(&creation.records[i]->object);
+
+    *error = outcome.error;
+    return is_valid;
+}
+
+/* Returns `other` if that is a later state, but never with more rights than `status`. */
+static Kml__KeyStatus tighten(Kml__KeyStatus status, Kml__KeyStatus other)
+{
+    if (other.state <= status.state)
+        return status;
+
+    other.may_process &= status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
+    return other;
+}
+
+/* Returns the state in which an object returns, and keeps it in a tombstone. The backup's state
+ * counts too, because a cluster that was itself restored may have lost a revocation. */
+static Kml__KeyStatus restore_status(struct km_state *state, struct km_token_state *token,
+                                     const struct km_record *record, const Kml__Restoration *from)
+{
+    const struct km_fingerprint name =
+        km_tombstone_name(record->object.id, record->object.fingerprint);
+    const Kml__KeyStatus known = km_fingerprint_status(token, name);
+    Kml__KeyStatus status = tighten(known, km_series_status(state, token, record, from));
+
+    if (from->status)
+        status = tighten(status, *from->status);
+    if (status.state != known.state)
+        km_tombstone_put(state, token, name, &status);
+    return status;
+}
+
+/* --- commands --- */
+
 bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *body,
                              struct km_outcome *ret)
 {
@@ -159,7 +239,7 @@ bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *b
 bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body,
                             struct km_outcome *ret)
 {
-    struct creation creation = {.n = 0};
+    struct creation creation = {.is_restore = body->n_restorations > 0};
     bool is_valid = true;
 
     if (body->n_objects == 0 || body->n_objects > KM_OBJECTS_PER_COMMAND)
@@ -177,6 +257,8 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         is_valid = create_prepare(state, body->objects[i], &creation, ret);
     if (is_valid && body->is_adoption)
         is_valid = check_adoption(state, &creation, ret);
+    if (is_valid && creation.is_restore)
+        is_valid = check_restorations(state, body, &creation, ret);
     if (is_valid && body->needs_unused_label)
         is_valid = check_label(state, &creation, ret);
     if (is_valid && (body->needs_unused_label || body->needs_unused_id))
@@ -200,14 +282,20 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     }
 
     for (size_t i = 0; i < creation.n; i++) {
-        Kml__KeyStatus status =
-            km_fingerprint_status(creation.tokens[i], creation.records[i]->object.fingerprint);
+        const struct km_object *object = &creation.records[i]->object;
+        Kml__KeyStatus status = km_fingerprint_status(creation.tokens[i], object->fingerprint);
+
+        if (creation.is_restore)
+            status = restore_status(state, creation.tokens[i], creation.records[i],
+                                    body->restorations[i]);
 
         /* Importing or unwrapping a revoked key does not reactivate it. */
         creation.records[i] = with_status(creation.records[i], status);
 
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
+        if (creation.is_restore)
+            km_series_restore(state, body->restorations[i]);
     }
 
     if (body->new_version)
@@ -321,12 +409,20 @@ static bool is_transition_allowed(Kml__KeyStatus__State now, Kml__KeyStatus__Sta
 /* A key's new state supersedes the tombstone for its fingerprint. This is how a key that was
  * destroyed while suspended is resumed. */
 static void supersede_tombstone(struct km_state *state, struct km_token_state *token,
-                                const struct km_object *key)
+                                const struct km_object *key, bool is_by_client)
 {
-    struct km_tombstone *tombstone = km_tombstone_find(token, key->fingerprint);
+    const struct km_fingerprint name = km_tombstone_name(key->id, key->fingerprint);
+    const Kml__KeyStatus status = km_object_status(key);
+    struct km_tombstone *tombstone = km_tombstone_find(token, name);
 
     if (tombstone && is_transition_allowed(tombstone->status.state, key->state))
         km_tombstone_drop(state, token, tombstone);
+
+    /* A secret has no fingerprint for the command to list. Record its state here, so that it does
+     * not return from a backup as active. A client's retirement leaves it readable anyway. */
+    if (key->class == CKO_DATA && key->state != KML__KEY_STATUS__STATE__ACTIVE && !is_by_client &&
+        state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
+        km_tombstone_put(state, token, name, &status);
 }
 
 /* Without the second rule, suspending or revoking could undo part of an earlier suspension. */
@@ -425,8 +521,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "invalid key state");
 
     if (body->series.len > 0) {
-        km_series_set_suspended(state, body->series,
-                                body->status->state == KML__KEY_STATUS__STATE__SUSPENDED);
+        km_series_set_status(state, token, body->series, body->status);
         return true;
     }
 
@@ -461,7 +556,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         Kml__KeyStatus before = km_object_status(&records[i]->object);
         Kml__KeyStatus status = next_status(state, before, *body->status);
         struct km_record *record = km_record_with_status(records[i], &status);
-        supersede_tombstone(state, token, &record->object);
+        supersede_tombstone(state, token, &record->object, body->is_by_client);
         km_record_drop(state, token, records[i]);
         km_record_add(state, token, record);
         object_changed(state, token, record->object.id, ret);

@@ -13,6 +13,7 @@
 #include <endian.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define NAME_HASH_LEN 2
 
@@ -35,11 +36,17 @@ static Kml__Series *copy_series(const Kml__Series *series)
     return copy;
 }
 
+static const Kml__Series *find_used_numbers(const struct km_state *state, const Kml__Series *series)
+{
+    ProtobufCBinaryData hash = series->name_hash;
+
+    return hash.len > 0 ? km_table_get(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len) : NULL;
+}
+
 static void remove_series(struct km_state *state, const Kml__Series *series)
 {
     ProtobufCBinaryData hash = series->name_hash;
-    const Kml__Series *used =
-        hash.len > 0 ? km_table_get(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len) : NULL;
+    const Kml__Series *used = find_used_numbers(state, series);
     Kml__Series numbers = KML__SERIES__INIT;
 
     numbers.newest = series->newest;
@@ -159,15 +166,52 @@ static bool is_well_formed(const Kml__NewVersion *version, struct km_record *con
     return is_in_token(records[n - 1], records[0]->object.token);
 }
 
-void km_series_set_suspended(struct km_state *state, ProtobufCBinaryData id, bool is_suspended)
+/* Returns the name of the tombstone for a whole series, of which `record` (or NULL) is a version. A
+ * secret goes by its own name, because the id of its series changes with that of the token. */
+static struct km_fingerprint tombstone_name(ProtobufCBinaryData id, const struct km_record *record)
+{
+    const uint64_t name[] = {record ? htobe64(record->label_hash) : 0, 0};
+
+    if (record && record->object.class == CKO_DATA)
+        id = (ProtobufCBinaryData){sizeof(name), (uint8_t *)(uintptr_t)name};
+    return km_fingerprint_from(id);
+}
+
+/* A revocation stays, whereas a suspension ends with the next change. */
+static void update_tombstone(struct km_state *state, struct km_token_state *token,
+                             struct km_fingerprint name, Kml__KeyStatus status)
+{
+    struct km_tombstone *old = km_tombstone_find(token, name);
+    bool was_revoked = old && old->status.state > KML__KEY_STATUS__STATE__SUSPENDED;
+
+    if (was_revoked && status.state <= KML__KEY_STATUS__STATE__SUSPENDED)
+        return;
+    if (was_revoked && km_status_is_stricter(&old->status, &status))
+        status = old->status;
+
+    status.since_ms = state->time_ms;
+    if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
+        km_tombstone_put(state, token, name, &status);
+    else if (old)
+        km_tombstone_drop(state, token, old);
+}
+
+void km_series_set_status(struct km_state *state, struct km_token_state *token,
+                          ProtobufCBinaryData id, const Kml__KeyStatus *status)
 {
     const Kml__Series *old = km_series_find(state, id.data, id.len);
+    const Kml__SeriesVersion *last = old ? km_series_last(old) : NULL;
+    const struct km_record *record =
+        last ? km_record_find(state, last->ids[0].data, last->ids[0].len) : NULL;
+
+    if (id.len == KM_ID_LEN && state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
+        update_tombstone(state, token, tombstone_name(id, record), *status);
     if (!old)
         return;
 
     Kml__Series *series = copy_series(old);
 
-    series->is_suspended = is_suspended;
+    series->is_suspended = status->state == KML__KEY_STATUS__STATE__SUSPENDED;
     put_series(state, series);
 }
 
@@ -235,35 +279,55 @@ static uint32_t next_number(const struct km_state *state, const Kml__Series *ser
     ProtobufCBinaryData history = state->cluster->history;
     uint64_t restored_index = state->cluster->restored_index;
     bool begins_key = series->newest == 0 && series->name_hash.len == 0;
+    bool is_restored_alone = series->newest > 0 && series->newest_index == 0;
+    bool is_restored =
+        is_restored_alone || (restored_index > 0 && series->newest_index <= restored_index);
 
-    if (begins_key || restored_index == 0 || series->newest_index > restored_index ||
-        history.len < 2)
+    if (begins_key || !is_restored || history.len < 2)
         return series->newest + 1;
 
-    uint32_t units = 2 + (history.data[0] * 256u + history.data[1]) % GAP_CHOICES;
-    return (series->newest / GAP_UNIT + units) * GAP_UNIT + 1;
+    /* One history can restore a single key many times, so vary that gap with the log index. A
+     * secret may have had higher numbers than its backup knows. */
+    const Kml__Series *used = find_used_numbers(state, series);
+    uint64_t choice = history.data[0] * 256u + history.data[1];
+    uint32_t newest = series->newest;
+
+    if (is_restored_alone)
+        choice += state->index;
+    if (is_restored_alone && used && used->newest < NUMBER_MAX)
+        newest = MAX(newest, used->newest);
+
+    return (newest / GAP_UNIT + 2 + (uint32_t)(choice % GAP_CHOICES)) * GAP_UNIT + 1;
 }
 
-/* Appends a version without objects. */
-static Kml__SeriesVersion *append_version(const struct km_state *state, Kml__Series *series,
-                                          const char *creator)
+/* Adds a version without objects, in the order of the numbers. */
+static Kml__SeriesVersion *insert_version(const struct km_state *state, Kml__Series *series,
+                                          uint32_t number, const char *creator)
 {
     Kml__SeriesVersion *version = km_xcalloc(sizeof(*version));
+    size_t at = series->n_versions++;
 
     kml__series_version__init(version);
-    version->number = next_number(state, series);
-    version->ids = km_xcalloc(KM_OBJECTS_PER_VERSION * sizeof(*version->ids));
+    version->number = number;
     version->created_ms = state->time_ms;
     version->created_index = state->index;
     version->creator = km_xstrdup(creator);
     version->is_prepared = true;
 
     series->versions =
-        km_xrealloc(series->versions, (series->n_versions + 1) * sizeof(*series->versions));
-    series->versions[series->n_versions++] = version;
-    series->newest = version->number;
-    series->newest_index = state->index;
+        km_xrealloc(series->versions, series->n_versions * sizeof(*series->versions));
+    for (; at > 0 && series->versions[at - 1]->number > number; at--)
+        series->versions[at] = series->versions[at - 1];
+    series->versions[at] = version;
     return version;
+}
+
+static Kml__SeriesVersion *append_version(const struct km_state *state, Kml__Series *series,
+                                          const char *creator)
+{
+    series->newest = next_number(state, series);
+    series->newest_index = state->index;
+    return insert_version(state, series, series->newest, creator);
 }
 
 static void link_object(struct km_state *state, const Kml__Series *series,
@@ -274,6 +338,7 @@ static void link_object(struct km_state *state, const Kml__Series *series,
     link.series = series->id;
     link.number = version->number;
     km_table_put(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN, &link.base);
+    version->ids = km_xrealloc(version->ids, (version->n_ids + 1) * sizeof(*version->ids));
     version->ids[version->n_ids++] = copy_bytes(id, KM_ID_LEN);
 }
 
@@ -291,23 +356,29 @@ static void continue_numbers(const struct km_state *state, Kml__Series *series,
     km_xsha256(input, sizeof(input), digest);
     series->name_hash = copy_bytes(digest, NAME_HASH_LEN);
 
-    const Kml__Series *used = km_table_get(state, KM_TABLE_USED_NUMBERS, digest, NAME_HASH_LEN);
+    const Kml__Series *used = find_used_numbers(state, series);
     if (used) {
         series->newest = used->newest;
         series->newest_index = used->newest_index;
     }
 }
 
-static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *body,
-                                 const struct km_record *record)
+static Kml__Series *new_series(ProtobufCBinaryData id, Kml__Series__Mode mode,
+                               const struct km_record *record)
 {
     Kml__Series empty = KML__SERIES__INIT;
 
-    empty.id = body->series;
+    empty.id = id;
     empty.token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(size_t)record->object.token};
-    empty.mode = body->mode;
+    empty.mode = mode;
+    return copy_series(&empty);
+}
 
-    Kml__Series *series = copy_series(&empty);
+static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *body,
+                                 const struct km_record *record)
+{
+    Kml__Series *series = new_series(body->series, body->mode, record);
+
     if (!body->first) {
         continue_numbers(state, series, record);
         return series;
@@ -321,7 +392,7 @@ static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *
         link_object(state, series, first, body->first->ids[i].data);
 
     make_current(series, first);
-    series->newest_index = first->created_index;
+    series->newest_index = body->is_first_restored ? 0 : first->created_index;
     return series;
 }
 
@@ -374,6 +445,192 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
     note_change(state, series);
     put_series(state, series);
     return true;
+}
+
+/* --- versions from a backup --- */
+
+/* True if version `number` has no object, or only the other half of the pair of `object`. */
+static bool has_room(const struct km_state *state, const Kml__Series *series, uint32_t number,
+                     const struct km_object *object)
+{
+    const Kml__SeriesVersion *version = km_series_version(series, number);
+
+    if (!version || version->n_ids == 0)
+        return true;
+
+    const struct km_record *other =
+        km_record_find(state, version->ids[0].data, version->ids[0].len);
+    return version->n_ids == 1 && other && other->object.class != object->class &&
+           memcmp(other->object.fingerprint.data, object->fingerprint.data, KM_FINGERPRINT_LEN) ==
+               0;
+}
+
+static bool is_valid_restoration(const Kml__Restoration *restoration)
+{
+    const Kml__VersionPlace *place = restoration->place;
+
+    return restoration->id.len == KM_ID_LEN && km_status_is_valid(restoration->status) && place &&
+           place->series.len == KM_ID_LEN && (unsigned)place->mode <= KML__SERIES__MODE__STAGED &&
+           MIN(place->number, place->current) > 0 &&
+           MAX(place->number, place->current) <= INT32_MAX;
+}
+
+static bool check_place(const struct km_state *state, const Kml__ObjectCreate *body,
+                        struct km_record *const *records, size_t at, struct km_outcome *ret)
+{
+    const Kml__VersionPlace *place = body->restorations[at]->place;
+    const Kml__Series *series = km_series_find(state, place->series.data, KM_ID_LEN);
+    bool is_rotated = place->mode != KML__SERIES__MODE__NONE;
+    bool needs_first = place->mode == KML__SERIES__MODE__TRANSPARENT &&
+                       !km_record_find(state, place->series.data, KM_ID_LEN);
+    size_t n_added = 0;
+
+    for (size_t i = 0; i < body->n_objects; i++) {
+        needs_first &= km_bytes_cmp(body->restorations[i]->id, place->series) != 0;
+        n_added += records[i]->object.class != CKO_PUBLIC_KEY &&
+                   km_bytes_cmp(body->restorations[i]->place->series, place->series) == 0;
+    }
+
+    if (!series && needs_first)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "version %u needs the key's first version; restore the whole key",
+                         place->number);
+    if (!series)
+        return true;
+
+    if (series->token.len != KM_ID_LEN || !is_in_token(records[at], series->token.data))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "another token has versions of the key");
+    if (is_rotated && (series->mode != place->mode ||
+                       !has_room(state, series, place->number, &records[at]->object)))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "version %u does not fit the versions that the key has now; to use it, "
+                         "restore the backup to a separate, isolated server",
+                         place->number);
+    if (km_series_count(series) + n_added > km_series_limit(series->mode))
+        return km_refuse(ret, CKR_DEVICE_MEMORY,
+                         "the key would have over %zu versions; select one with --version",
+                         km_series_limit(series->mode));
+    return true;
+}
+
+bool km_series_check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
+                                  struct km_record *const *records, struct km_outcome *ret)
+{
+    for (size_t i = 0; i < body->n_objects; i++)
+        if (!is_valid_restoration(body->restorations[i]) ||
+            !is_in_token(records[i], records[0]->object.token) ||
+            memcmp(records[i]->object.id, body->restorations[i]->id.data, KM_ID_LEN) != 0)
+            return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command's restorations are malformed");
+
+    for (size_t i = 0; i < body->n_objects; i++)
+        if (!check_place(state, body, records, i, ret))
+            return false;
+
+    return true;
+}
+
+Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_token_state *token,
+                                const struct km_record *record, const Kml__Restoration *restoration)
+{
+    const ProtobufCBinaryData id = restoration->place->series;
+    const Kml__Series *series = km_series_find(state, id.data, id.len);
+    const struct km_tombstone *tombstone = km_tombstone_find(token, tombstone_name(id, record));
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    /* Spare a version that was made after the change, unless a wrong clock has dated it. */
+    if (tombstone && (restoration->created_ms < tombstone->status.since_ms ||
+                      restoration->created_ms > state->time_ms))
+        return tombstone->status;
+
+    if (series && series->is_suspended) {
+        status.state = KML__KEY_STATUS__STATE__SUSPENDED;
+        status.since_ms = state->time_ms;
+    }
+
+    return status;
+}
+
+static bool is_linked(const struct km_state *state, const struct km_record *record)
+{
+    return km_table_get(state, KM_TABLE_VERSION_LINKS, record->object.id, KM_ID_LEN) != NULL;
+}
+
+/* Makes a key that an older backup has brought back without a series the first version. */
+static void link_first(struct km_state *state, Kml__Series *series, const struct km_record *key)
+{
+    const struct km_object *object = &key->object;
+    const struct km_record *public_key =
+        km_fingerprint_public_key(km_token_find(state, object->token, KM_ID_LEN), key);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(&km_xallocator, object->metadata_len, object->metadata);
+    Kml__SeriesVersion *version = insert_version(state, series, 1, "");
+
+    version->created_ms = metadata->created_ms;
+    version->is_prepared = false;
+    kml__metadata__free_unpacked(metadata, &km_xallocator);
+
+    if (public_key && public_key != key && !is_linked(state, public_key))
+        link_object(state, series, version, public_key->object.id);
+    link_object(state, series, version, object->id);
+}
+
+static Kml__Series *restore_series(struct km_state *state, const Kml__VersionPlace *place,
+                                   const struct km_record *record)
+{
+    Kml__Series *series = new_series(place->series, place->mode, record);
+
+    if (record->object.class == CKO_DATA)
+        continue_numbers(state, series, record);
+
+    const struct km_record *first = km_record_find(state, place->series.data, KM_ID_LEN);
+    if (first != record && is_in_token(first, record->object.token) && !is_linked(state, first))
+        link_first(state, series, first);
+
+    series->current = series->newest = place->current;
+    series->newest_index = 0;
+    return series;
+}
+
+void km_series_restore(struct km_state *state, const Kml__Restoration *restoration)
+{
+    const Kml__VersionPlace *place = restoration->place;
+    const uint8_t *id = restoration->id.data;
+    const struct km_record *record = km_record_find(state, id, KM_ID_LEN);
+    const Kml__Series *old = km_series_find(state, place->series.data, KM_ID_LEN);
+
+    /* A key that was first rotated after the backup has a series too, and joins it as version 1. */
+    if (!old && place->mode == KML__SERIES__MODE__NONE)
+        return;
+
+    /* A second public key of one version stays outside the series, as a copy does. */
+    Kml__Series *series = old ? copy_series(old) : restore_series(state, place, record);
+    if (is_linked(state, record) || !has_room(state, series, place->number, &record->object)) {
+        put_series(state, series);
+        return;
+    }
+
+    Kml__SeriesVersion *version = km_series_version(series, place->number);
+    if (!version) {
+        version = insert_version(state, series, place->number, restoration->creator);
+        version->created_ms = restoration->created_ms;
+        version->is_prepared = place->is_prepared && place->number != series->current;
+    }
+
+    if (place->number > series->newest) {
+        series->newest = place->number;
+        series->newest_index = 0;
+    }
+
+    version->awaits_backup = false;
+    link_object(state, series, version, id);
+    if (record->object.class == CKO_PUBLIC_KEY) { /* it is listed first */
+        const ProtobufCBinaryData first = version->ids[0];
+
+        version->ids[0] = version->ids[version->n_ids - 1];
+        version->ids[version->n_ids - 1] = first;
+    }
+
+    put_series(state, series);
 }
 
 /* --- backups --- */

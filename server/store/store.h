@@ -413,6 +413,16 @@ bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token[
 /* Returns the state of a stored key. */
 Kml__KeyStatus km_object_status(const struct km_object *object);
 
+/* True if the store would now accept `body`, which restores 1 to KM_OBJECTS_PER_COMMAND objects,
+ * apart from the quotas. Otherwise `error` has the CK_RV and the reason. */
+bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *body,
+                            struct km_error *error);
+
+/* Returns the name under which a tombstone keeps the state of the object `id`: its fingerprint or,
+ * if it has none, as for a secret, that id. */
+struct km_fingerprint km_tombstone_name(const uint8_t id[KM_ID_LEN],
+                                        struct km_fingerprint fingerprint);
+
 /* A token that contains a given key, or has suspended or revoked it. */
 struct km_key_location {
     struct km_token token; /* only the label, if the token has been deleted */

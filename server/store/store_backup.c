@@ -120,6 +120,8 @@ void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup
 {
     pthread_rwlock_wrlock(&store->lock);
     put_backup(store->state, *backup);
+    while (km_table_get(store->state, KM_TABLE_BACKUP_CURSOR, "", 0))
+        km_series_continue_activation(store->state);
     pthread_rwlock_unlock(&store->lock);
 }
 

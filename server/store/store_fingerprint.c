@@ -145,6 +145,21 @@ bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km
     return false;
 }
 
+const struct km_record *km_fingerprint_public_key(const struct km_token_state *token,
+                                                  const struct km_record *key)
+{
+    const struct km_record *other = NULL;
+
+    for (size_t i = 0; i < KM_OBJECTS_PER_COMMAND; i++) {
+        other = next_with_fingerprint(token, key->object.fingerprint, other);
+        if (!other ||
+            (other->object.class == CKO_PUBLIC_KEY && other->label_hash == key->label_hash))
+            return other;
+    }
+
+    return NULL;
+}
+
 bool km_store_has_copy(struct km_store *store, const struct km_object *key)
 {
     pthread_rwlock_rdlock(&store->lock);

@@ -331,6 +331,8 @@ static enum km_err restore_record(struct reader *r, uint64_t field, const uint8_
         return restore_cluster(r, data, len);
     case KM_SNAPSHOT_ENTRIES:
         return restore_table_entry(r, data, len);
+    case KM_SNAPSHOT_BACKUP_TAGS: /* they are no part of the state */
+        return KM_OK;
     default:
         return KM_ERR_CORRUPT;
     }
@@ -350,7 +352,7 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
             return KM_ERR_CORRUPT;
 
         uint64_t field = tag >> 3;
-        if (field > KM_SNAPSHOT_ENTRIES)
+        if (field > KM_SNAPSHOT_BACKUP_TAGS)
             return KM_ERR_VERSION;
 
         bool is_list = (field >= KM_SNAPSHOT_TOKENS && field <= KM_SNAPSHOT_AUDIT_HEADS) ||

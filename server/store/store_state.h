@@ -511,8 +511,22 @@ bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_L
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret);
 
-/* Sets Series.is_suspended, if the series `id` exists. */
-void km_series_set_suspended(struct km_state *state, ProtobufCBinaryData id, bool is_suspended);
+/* Records a change of a whole key's state: in is_suspended, and in a tombstone of `token`. */
+void km_series_set_status(struct km_state *state, struct km_token_state *token,
+                          ProtobufCBinaryData id, const Kml__KeyStatus *status);
+
+/* Checks that the new `records` of `body` fit into their series, which need not exist. */
+bool km_series_check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
+                                  struct km_record *const *records, struct km_outcome *ret);
+
+/* Returns the state that changes of the whole key would have given the version `record`, had it not
+ * been destroyed before them. */
+Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_token_state *token,
+                                const struct km_record *record,
+                                const Kml__Restoration *restoration);
+
+/* Puts an object that was just restored into its series, unless it needs none. */
+void km_series_restore(struct km_state *state, const Kml__Restoration *restoration);
 
 /* Adds the version that km_series_check_version has accepted. */
 void km_series_add_version(struct km_state *state, const Kml__NewVersion *version,
@@ -558,6 +572,11 @@ bool km_fingerprint_has_key(const struct km_token_state *token, struct km_finger
 
 /* As km_store_has_copy. */
 bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km_object *key);
+
+/* Returns a public key with the fingerprint and label of `key` (borrowed), or NULL. Looks only at
+ * the first KM_OBJECTS_PER_COMMAND copies. */
+const struct km_record *km_fingerprint_public_key(const struct km_token_state *token,
+                                                  const struct km_record *key);
 
 /* Returns the most restrictive state among the token's keys and tombstones with this
  * fingerprint, or active if there are none. */

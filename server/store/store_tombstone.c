@@ -55,6 +55,14 @@ static void update_digest(struct km_state *state, const struct km_token_state *t
     update(&state->sum, &term);
 }
 
+struct km_fingerprint km_tombstone_name(const uint8_t id[KM_ID_LEN],
+                                        struct km_fingerprint fingerprint)
+{
+    if (fingerprint.len > 0)
+        return fingerprint;
+    return km_fingerprint_from((ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)id});
+}
+
 struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
                                        struct km_fingerprint fingerprint)
 {

@@ -151,6 +151,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 #define CREATE "object_create { objects { metadata { id: "
 #define AS_KEY IN_TOKEN "version: 1 class: CKO_SECRET_KEY owner: " ALICE "} seal: 32 } "
 #define STAGED "new_version { series: " V1 "mode: STAGED "
+#define RESTORED(id) "restorations { id: " id "place { series: " V1 "mode: STAGED current: 3 "
 #define SECRET "'id of the secret' "
 /* The class is CKO_DATA, which is 0 and so must be left out. */
 #define AS_SECRET                                                        \
@@ -193,6 +194,10 @@ static const char *const commands[] = {
     CREATE S2 AS_SECRET "expect_newest: 1 awaits_backup: 1 } }",
     "backup_record { index: 26 }", /* the position of the previous command */
     "object_destroy { token: 16 ids: " S1 "}",
+    "object_destroy { token: 16 ids: " V1 "ids: " V2 "ids: " V3 "}",
+    CREATE V3 AS_KEY RESTORED(
+        V3) "number: 3 } needs_unused_label: 1 status { state: SUSPENDED } } }",
+    CREATE V1 AS_KEY RESTORED(V1) "number: 1 } } }",
     "pin_attempt { " ATTEMPT "}",
     "pin_attempt { " ATTEMPT "is_good: 1 }",
     "token_set { token: 16 expect_instance: 1 is_strict: 1 }",
@@ -236,7 +241,7 @@ static const char *const commands[] = {
     "server_notice { id: 1 notice: <0a01611220" SERVER_KEY "> }", /* its name and key */
     "key_set_add { set { number: 1 check_values: 80 } }",
     "key_set_add { set { number: 2 check_values: 80 } expect_current: 1 }",
-    "backup_record { index: 65 key_sets: 2 }", /* the position of the previous command */
+    "backup_record { index: 68 key_sets: 2 }", /* the position of the previous command */
     "key_set_retire { current: 2 }",
     "key_set_reset { }",
     "pin_mask { change { token: 16 verifier: 32 expect_instance: 1 expect_generation: 1 } }",

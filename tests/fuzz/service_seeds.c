@@ -776,6 +776,7 @@ static void seed_approval(struct sender sender, enum flags flags, const char *re
 static void seed_destruction(void)
 {
     send_request(user, CHANGE | LAST, "key_destroy { key { id: $id.ec } }");
+    send_request(officer, CHANGE | MAY_FAIL | LAST, "key_restore { objects: 'o' new_label: 'n' }");
 
     send_request(officer, CHANGE, "policy_apply { text: " WAIT_POLICY " }");
     send_request(user, CHANGE, "key_destroy { key { id: $id.aes version: 1 } }");
@@ -951,6 +952,7 @@ static bool can_succeed(const char *operation)
         "identity_renew",    /* likewise */
         "cluster_join",      /* likewise */
         "cluster_invite",    /* no seed has the master key's check value */
+        "key_restore",       /* no seed has the tag of a backup's object */
         "master_key_change", /* needs a file with a new master key */
         "cluster_assign",    /* needs a second server */
         "cluster_move",      /* likewise */

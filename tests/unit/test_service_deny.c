@@ -8,6 +8,7 @@
 
 #include "server/audit/audit_reader.h"
 #include "server/audit/audit_refusals.h"
+#include "server/recovery/backup_object.h"
 #include "server/service/service_private.h"
 #include "tests/unit/wait.h"
 
@@ -41,6 +42,35 @@ static void set_key_state(Kmw__KeyState state)
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
     EXPECT_RV(&officer, &request, true /* is_change */, CKR_OK);
+}
+
+/* Returns the key in `created` as a packed kml.BackupObject (static). */
+static ProtobufCBinaryData *key_from_backup(void)
+{
+    static uint8_t data[8192];
+    static ProtobufCBinaryData packed = {0, data};
+    const struct km_object *stored =
+        km_store_object(fixture_store, created->objects->objects[0]->id.data);
+    Kml__Object record = km_object_record(stored);
+    Kml__VersionPlace place = KML__VERSION_PLACE__INIT;
+    Kml__BackupObject object = KML__BACKUP_OBJECT__INIT;
+    struct km_token token;
+    uint8_t key[KM_BACKUP_TAG_KEY_LEN];
+    uint8_t tag[KM_BACKUP_TAG_LEN];
+
+    assert_true(km_store_token(fixture_store, app.token, &token));
+    place.series = created->objects->objects[0]->id;
+    object.record = &record;
+    object.token = token.label;
+    object.place = &place;
+    object.tag = (ProtobufCBinaryData){sizeof(tag), tag};
+
+    assert_int_equal(km_backup_tag_key(fixture_service->backend, key), KM_BE_OK);
+    assert_int_equal(km_backup_object_tag(&object, key, tag), KM_OK);
+    assert_true(kml__backup_object__get_packed_size(&object) <= sizeof(data));
+    packed.len = kml__backup_object__pack(&object, data);
+    km_object_unref(stored);
+    return &packed;
 }
 
 struct km_decision __real_km_policy_decide(const struct km_document *document,
@@ -217,6 +247,11 @@ static Kmw__Request *make_valid(Kmw__Request *request)
 
     case KMW__REQUEST__OP_KEY_DESTROY:
         request->key_destroy->key = &key;
+        return request;
+
+    case KMW__REQUEST__OP_KEY_RESTORE:
+        request->key_restore->objects = key_from_backup();
+        request->key_restore->n_objects = 1;
         return request;
 
     case KMW__REQUEST__OP_KEY_ROTATE:

@@ -9,6 +9,7 @@
  */
 #include "common/crypto/issuer.h"
 #include "common/util/clock.h"
+#include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/shares.h"
 #include "server/service/operations.h"
@@ -121,7 +122,7 @@ static enum km_err seal_share(struct km_call *call, unsigned i, const struct km_
     return err;
 }
 
-/* Encrypts `snapshot` under a new key, and puts that key's shares and a summary into `out`. */
+/* Encrypts `snapshot` under a new key, and puts that key's shares into `out`. */
 static enum km_err encrypt_for_custodians(struct km_call *call, ProtobufCBinaryData *snapshot,
                                           Kmw__BackupReply *out)
 {
@@ -129,16 +130,12 @@ static enum km_err encrypt_for_custodians(struct km_call *call, ProtobufCBinaryD
     struct km_secret key = KM_SECRET_EMPTY;
     struct km_secret shares = KM_SECRET_EMPTY;
 
-    enum km_err err = km_contents_summarize(*snapshot, &out->summary);
-    if (err)
-        return err;
-
     out->inner_shares = km_call_alloc(call, n, sizeof(*out->inner_shares));
     out->n_inner_shares = n;
-    if (!km_call_own(call, out->summary.data, out->summary.len) || !out->inner_shares)
+    if (!out->inner_shares)
         return KM_ERR_NOMEM;
 
-    err = km_shares_generate(n, call->in->backup->quorum, &key, &shares);
+    enum km_err err = km_shares_generate(n, call->in->backup->quorum, &key, &shares);
     for (unsigned i = 0; i < n && !err; i++)
         err = seal_share(call, i, &shares, &out->inner_shares[i]);
     if (!err)
@@ -181,15 +178,43 @@ static struct copy *find_copy(const char *identity)
     return oldest;
 }
 
+/* Adds the objects' tags to `snapshot`, and summarizes it unless `ret_summary` is NULL. */
+static enum km_err complete_snapshot(struct km_call *call, ProtobufCBinaryData *snapshot,
+                                     ProtobufCBinaryData *ret_summary)
+{
+    uint8_t key[KM_BACKUP_TAG_KEY_LEN];
+    struct km_store *store = NULL;
+
+    if (km_backup_tag_key(call->service->backend, key) != KM_BE_OK)
+        return KM_ERR_CLOSED;
+
+    enum km_err err = km_contents_load(*snapshot, &store);
+    if (!err && ret_summary)
+        err = km_contents_summarize(store, ret_summary);
+    if (!err && ret_summary && !km_call_own(call, ret_summary->data, ret_summary->len))
+        err = KM_ERR_NOMEM;
+    if (!err)
+        err = km_backup_add_tags(snapshot, store, key);
+
+    km_store_free(store);
+    km_wipe(key, sizeof(key));
+    return err;
+}
+
 static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__BackupReply *out)
 {
     ProtobufCBinaryData snapshot = {0};
 
+    /* A copy that needed no approval must be encrypted. Go by the effect that was authorized,
+     * because the policy may have changed since. */
+    bool is_encrypted = call->effects->items[0].is_routine;
+
     enum km_err err =
         km_store_snapshot_copy(call->service->store, &snapshot.data, &snapshot.len, &copy->index);
+    if (!err)
+        err = complete_snapshot(call, &snapshot, is_encrypted ? &out->summary : NULL);
 
-    /* Follow the effect that was authorized, because the policy may have changed since. */
-    if (!err && call->effects->items[0].is_routine) {
+    if (!err && is_encrypted) {
         err = encrypt_for_custodians(call, &snapshot, out);
 
         /* Two encrypted copies of one state differ. Name this one at random, so that a client

@@ -294,6 +294,7 @@ static enum km_flow build_first_version(struct km_call *call, struct plan *plan)
         first->creator = creator->who;
 
     plan->version.first = first;
+    plan->version.is_first_restored = key->is_restored;
     return KM_FLOW_CONTINUE;
 }
 

@@ -9,6 +9,7 @@ import re
 from fixture import GCM, READABLE, attribute, ck, is_ok, made, mechanism, outcome, reference
 from fixture import template, wait_until, wire
 from fixture.approval import ApprovalTest, entry
+from fixture.backup import backup_object
 from fixture.client import SO_PIN, require_ok
 from fixture.environment import SOURCE
 from fixture.rotation import GCM_ONLY
@@ -91,6 +92,11 @@ class Requests:
         waiting = self.key(LABEL=b"card-1")
         require_ok(self.user.destroy(waiting))
         yield "resume", "officer", "key_destroy", {"key": reference(waiting), "cancels": True}
+
+        erased = self.key()
+        saved = backup_object(self.user.cluster, erased).SerializeToString()
+        require_ok(self.user.destroy(erased))
+        yield "resume", "officer", "key_restore", {"objects": [saved]}
 
     def exports(self):
         key = reference(self.key(DERIVE=True, **READABLE))

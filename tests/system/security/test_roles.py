@@ -22,7 +22,7 @@ PERMITTED = {
         hsm_retire hsm_reset hsm_survey policy_get metrics
         alert_list identity_list approval_list approval_reject""",
     "officer": """token_list server_list client_register key_list key_show key_state token_set
-        token_create token_delete token_unlock pin_reset key_destroy
+        token_create token_delete token_unlock pin_reset key_destroy key_restore
         key_rotate key_promote key_retire progress
         key_generate key_pair_generate
         secret_put

@@ -1,0 +1,41 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The single objects of a backup, for `keymoot key restore`. The server that makes a backup gives
+ * each object a tag, by which the cluster later recognizes it. A seal is not enough for that:
+ * public keys have none, and it covers neither the token's label nor the object's state and version
+ * number. Any thread.
+ */
+#ifndef KM_RECOVERY_BACKUP_OBJECT_H
+#define KM_RECOVERY_BACKUP_OBJECT_H
+
+#include "server/backend/backend.h"
+#include "server/store/store.h"
+
+#define KM_BACKUP_TAG_LEN 16
+#define KM_BACKUP_TAG_KEY_LEN 32
+
+/* Derives the cluster's key for tags, which survives rotations and restores. The caller wipes it.
+ * Errors: those of the back end's `mac`. */
+enum km_backend_result km_backup_tag_key(struct km_backend *backend,
+                                         uint8_t ret[KM_BACKUP_TAG_KEY_LEN]);
+
+/* Computes a truncated HMAC-SHA-256 of `object`, which must have a record, without its tag and its
+ * seal. Errors: KM_ERR_NOMEM. */
+enum km_err km_backup_object_tag(const Kml__BackupObject *object,
+                                 const uint8_t key[KM_BACKUP_TAG_KEY_LEN],
+                                 uint8_t ret[KM_BACKUP_TAG_LEN]) KM_CHECKED;
+
+/* Appends the tags of all objects to the malloc'ed `snapshot`, in the order of km_store_walk. It
+ * may be moved, and stays the caller's. `store` is as for km_backup_each_object. Errors:
+ * KM_ERR_NOMEM. */
+enum km_err km_backup_add_tags(ProtobufCBinaryData *snapshot, struct km_store *store,
+                               const uint8_t key[KM_BACKUP_TAG_KEY_LEN]) KM_CHECKED;
+
+typedef enum km_err km_backup_visit_fn(void *arg, const Kml__BackupObject *object);
+
+/* Calls `visit` for each object (borrowed) of `store`, which is loaded from the backup's
+ * `snapshot`. Records that backup in `store`. Errors: the first of `visit`, KM_ERR_NOMEM. */
+enum km_err km_backup_each_object(ProtobufCBinaryData snapshot, struct km_store *store,
+                                  km_backup_visit_fn *visit, void *arg) KM_CHECKED;
+
+#endif

@@ -1,0 +1,335 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`keymoot key restore` brings single keys and secrets back into the running cluster."""
+
+import copy
+import re
+
+from fixture import SO_PIN, USER_PIN, attribute, ck, keyset, made, master_key
+from fixture.approval import ApprovalTest, entry, id_in
+from fixture.backup import backup_object, restore, take_backup
+from fixture.enrollment import succeeded
+from fixture.rotation import GCM_ONLY, RotationTest, new_version
+
+WWW = {"LABEL": b"www"}
+
+
+class Steps:
+    def try_restore(self, backup, *options, officer="officer/officer"):
+        arguments = ["--from", backup.path, "--token", "shared", "--timeout", "100", "--yes"]
+        config = self.cluster.config(officer)
+        command = ["key", "restore", *arguments, *options]
+        return self.cluster.keymoot(*command, config=config, stdin=backup.shares)
+
+    def restore(self, *arguments):
+        process = succeeded(self.try_restore(*arguments))
+        return process.stdout + process.stderr
+
+    def refusal(self, *arguments, **options):
+        process = self.try_restore(*arguments, **options)
+        self.assertEqual(process.returncode, 4, process.stdout + process.stderr)
+        return process.stderr
+
+    def recreate_token(self):
+        officer = self.cluster.officer()
+        deletion = {"token": self.user.token.id, "instance": self.user.token.instance}
+        self.assert_ok(officer.call(token_delete=deletion))
+
+        body = {"label": "shared", "owner": "client/app", "so_pin": SO_PIN, "user_pin": USER_PIN}
+        self.assert_ok(officer.call(token_create=body))
+        self.log_in()
+
+    def log_in(self):
+        tokens = self.cluster.officer().list_tokens().tokens
+        (token,) = [each for each in tokens if each.label == "shared"]
+        self.user = self.cluster.connect(token=token).login()
+        self.officer = self.cluster.officer(token)
+
+
+class RestoreTest(Steps, RotationTest):
+    def rotated(self, label, n_versions):
+        """Returns a transparent key, and a ciphertext of each version."""
+        key = self.user.generate_aes(LABEL=label, EXTRACTABLE=False, **GCM_ONLY)
+        ciphertexts = [self.encrypt(key)]
+        while len(ciphertexts) < n_versions:
+            self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
+            ciphertexts.append(self.encrypt(key))
+        return key, ciphertexts
+
+    def assert_decrypts(self, key, ciphertexts):
+        for ciphertext in ciphertexts:
+            self.assert_ok(self.decrypt(key, ciphertext))
+
+    def found(self, **attributes):
+        return {each.id for each in self.assert_ok(self.user.find(**attributes)).objects.objects}
+
+    def secret(self, name, version=0):
+        return attribute(made(self.user.get_secret(name, version)), "VALUE")
+
+
+class Versions(RestoreTest):
+    def test_a_key_returns_with_its_versions_and_nothing_else_changes(self):
+        self.start()
+        key, ciphertexts = self.rotated(b"data", 40)  # more than one request holds
+        unwanted = self.user.generate_aes(LABEL=b"unwanted")
+        backup = take_backup(self.cluster)
+
+        newer = self.user.generate_aes()
+        self.assert_ok(self.user.rotate(key))
+        for each in (key, unwanted):
+            self.assert_ok(self.user.destroy(each))
+
+        self.assertIn("unwanted", self.restore(backup, "--all", "--dry-run"))
+        self.assertIn("whole key", self.refusal(backup, "--label", "data", "--version", "2"))
+        self.assertEqual(self.found(), {newer.id})
+
+        self.assertIn("Restored 40 of 40", self.restore(backup, "--label", "data"))
+        self.assertIn("already", self.restore(backup, "--label", "data"))
+        self.cluster.restart()
+        self.log_in()
+        self.assertEqual(self.found(), {key.id, newer.id})
+        self.assertEqual(self.current(b"data"), 40)
+        self.assert_decrypts(key, ciphertexts)
+
+        # Version 41 is lost, and its number is not given again.
+        self.assert_ok(self.user.rotate(key))
+        self.assertGreater(self.current(b"data"), 1000)
+
+    def test_a_pair_joins_the_versions_that_were_made_after_the_backup(self):
+        self.start()
+        _, key = self.user.generate_ec(WWW, **WWW)
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.rotate(key, "STAGED"))
+        self.assert_ok(self.user.promote(key, 2))
+        current = self.found(**WWW)
+        self.assert_ok(self.user.destroy_key(key, version=1))
+
+        self.assertIn("Restored 2 of 2", self.restore(backup, "--label", "www", "--version", "1"))
+        self.assertEqual(self.found(**WWW), current)
+        self.assert_ok(self.user.sign(key))
+
+        self.assert_ok(self.user.destroy_key(key))
+        self.assertEqual(self.found(), set())
+
+    def test_a_cluster_that_was_restored_gets_versions_from_a_newer_backup(self):
+        self.start()
+        key, ciphertexts = self.rotated(b"data", 1)
+        older = take_backup(self.cluster)
+        self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
+        ciphertexts.append(self.encrypt(key))
+        revoked = self.user.generate_aes()
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", revoked))
+        newer = take_backup(self.cluster)
+
+        restore(self.cluster, older)
+        self.log_in()
+        self.restore(newer, "--all")
+        self.assert_decrypts(key, ciphertexts)
+        self.assert_refused(self.user.encrypt(revoked), "KEY_FUNCTION_NOT_PERMITTED", "revoked")
+
+    def test_a_rotation_leaves_room_for_the_versions_of_a_newer_backup(self):
+        self.start()
+        key, ciphertexts = self.rotated(b"data", 1)
+        older = take_backup(self.cluster)
+        self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
+        ciphertexts.append(self.encrypt(key))
+        newer = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy(key))
+
+        self.restore(older, "--all")
+        self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
+        ciphertexts.append(self.encrypt(key))
+        self.assertIn("version 2 of 'data' is not current", self.restore(newer, "--all"))
+        self.assert_decrypts(key, ciphertexts)
+
+    def test_the_version_that_the_backup_has_activated_is_current(self):
+        self.start("classes:\n  a: {label: a, rotation: {mode: transparent, backup_first: true}}\n")
+        key, _ = self.rotated(b"a", 2)
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy(key))
+
+        self.assertIn("until a current", self.restore(backup, "--label", "a", "--version", "1"))
+        self.restore(backup, "--label", "a")
+        self.assertEqual(self.current(b"a"), 2)
+
+    def test_a_secret_returns_below_the_value_that_has_replaced_it(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("db", b"old"))
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.call(key_destroy={"key": {"secret": "db"}}))
+        self.assert_ok(self.user.put_secret("db", b"new"))
+
+        self.restore(backup, "--secret", "db")
+        self.assertEqual((self.secret("db", 1), self.secret("db")), (b"old", b"new"))
+
+    def test_a_label_that_is_taken_is_reported(self):
+        self.start("classes:\n  cards: {label: card-*, require: {unique: true}}\n")
+        keys = [self.user.generate_aes(LABEL=label) for label in (b"card-1", b"plain")]
+        backup = take_backup(self.cluster)
+        for key in keys:
+            self.assert_ok(self.user.destroy(key))
+            self.user.generate_aes(LABEL=attribute(key, "LABEL"))
+
+        refusal = self.refusal(backup, "--label", "plain", "--new-label", "card-2")
+        self.assertIn("another class", refusal)
+        self.assertIn("--new-label", self.refusal(backup, "--label", "card-1", "--dry-run"))
+        self.assertRegex(self.refusal(backup, "--all"), "(?s)out 'card-1'.*'plain' shares its")
+
+        self.restore(backup, "--label", "card-1", "--new-label", "old")
+        self.assertEqual(self.versions(b"old")[1].key_class, "cards")
+        for key in keys:
+            self.assert_ok(self.user.encrypt(key))
+
+
+class States(RestoreTest):
+    def test_a_deleted_token_is_refilled_and_revocations_hold(self):
+        self.start()
+        key, ciphertexts = self.rotated(b"data", 2)
+        revoked = self.user.generate_aes()
+        self.user.generate_ec(WWW, **WWW)
+        for is_private in (False, True):
+            made(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, PRIVATE=is_private, VALUE=b"v"))
+        leaked = made(self.user.put_secret("db", b"leaked"))
+        self.assert_ok(self.user.put_secret("db", b"good"))
+        backup = take_backup(self.cluster)
+
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", revoked))
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", leaked, version=1))
+        before = self.found()
+        self.recreate_token()
+
+        self.assertIn("'db' is in the state compromised", self.restore(backup, "--all"))
+        self.assertEqual(self.found(), before)
+        self.assert_decrypts(key, ciphertexts)
+        self.assertEqual(self.secret("db"), b"good")
+        for reply in (self.user.encrypt(revoked), self.user.get_secret("db", 1)):
+            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "revoked")
+        self.assert_ok(self.user.put_secret("db", b"next"))
+
+    def test_a_revocation_reaches_the_versions_that_were_destroyed_before_it(self):
+        self.start()
+        _, first = self.user.generate_ec(WWW, **WWW)
+        self.assert_ok(self.user.put_secret("db", b"one"))
+        older = take_backup(self.cluster)
+
+        second = new_version(self.user.rotate(first, "STAGED"))
+        self.assert_ok(self.user.promote(first, 2))
+        secret = made(self.user.put_secret("db", b"two"))
+        for each in (second, secret):
+            self.assert_ok(self.user.destroy_key(each, version=1))
+            self.assert_ok(self.officer.set_state("KEY_COMPROMISED", each))
+
+        self.assert_ok(self.user.put_secret("db", b"after the revocation"))
+        newer = take_backup(self.cluster)
+        self.recreate_token()
+
+        self.restore(older, "--all")
+        self.restore(newer, "--all")
+        for reply in (self.user.sign(first), self.user.sign(second), self.user.get_secret("db", 1)):
+            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "revoked")
+        self.assertEqual(self.secret("db", 3), b"after the revocation")
+        self.assertEqual(len(self.found(**WWW)), 2)
+
+    def test_a_revocation_is_not_left_behind_in_a_renamed_token(self):
+        self.start()
+        key = self.user.generate_aes()
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
+        self.assert_ok(self.user.init_token("renamed", self.user.token.slot))
+        self.cluster.new_token("shared")
+
+        self.assertIn("revoked in another token", self.refusal(backup, "--all"))
+
+
+class ProtectingKeys(RestoreTest):
+    def test_the_master_key_was_rotated_and_then_retired(self):
+        self.start()
+        keys = {label: self.rotated(label, 1) for label in (b"one", b"two")}
+        path = master_key.key_file(self.cluster.servers[0])
+        backup = take_backup(self.cluster, "--master-key", path)
+        for key, _ in keys.values():
+            self.assert_ok(self.user.destroy(key))
+
+        master_key.rotate(self.cluster)
+        self.restore(backup, "--label", "one")
+        self.cluster.run("master-key", "retire", "--yes")
+        self.assertIn("--reseal", self.refusal(backup, "--label", "two"))
+        self.restore(backup, "--label", "two", "--reseal", path)
+
+        for key, ciphertexts in keys.values():
+            self.assert_decrypts(key, ciphertexts)
+
+    def test_the_key_set_was_rotated_and_then_retired(self):
+        self.start(hsm=True)
+        key, ciphertexts = self.rotated(b"one", 2)
+        lost, _ = self.rotated(b"two", 1)
+        backup = take_backup(self.cluster)
+        for each in (key, lost):
+            self.assert_ok(self.user.destroy(each))
+
+        keyset.rotate(self.cluster)
+        self.restore(backup, "--label", "one")
+        keyset.wait_until_moved(self.cluster, self.cluster.servers[0], 2)
+        take_backup(self.cluster)
+        keyset.retire(self.cluster)
+
+        self.assert_decrypts(key, ciphertexts)
+        self.assertIn("key set that is retired", self.refusal(backup, "--label", "two"))
+
+
+class HostileOfficer(Steps, ApprovalTest):
+    def test_an_approval_covers_the_objects_that_it_shows(self):
+        self.start(entry("resume"))
+        keys = [self.user.generate_aes(LABEL=label) for label in (b"card-1", b"card-2")]
+        backup = take_backup(self.cluster)
+        for key in keys:
+            self.assert_ok(self.user.destroy(key))
+
+        self.assertIn("role", self.refusal(backup, "--all", officer="operator/ops"))
+        approval = id_in(self.refusal(backup, "--label", "card-1"))
+        description = "\n".join(self.show(approval)["description"])
+        self.assertEqual(re.findall(r"'card-.*", description), ["'card-1', class cardholder"])
+
+        self.approve(approval)
+        for options in (["--all"], ["--label", "card-1", "--new-label", "x"]):
+            self.assertNotEqual(id_in(self.refusal(backup, *options)), approval)
+        self.restore(backup, "--label", "card-1")
+        self.assert_ok(self.user.encrypt(keys[0]))
+
+        self.assert_ok(self.user.destroy(keys[0]))
+        self.assertNotEqual(id_in(self.refusal(backup, "--label", "card-1")), approval)
+        self.assertIn(keys[0].id.hex(), str(self.cluster.final_audit_records("key.restore")))
+
+    def test_new_pins_need_their_approval(self):
+        self.start(entry("reset-pin"))
+        self.user.generate_aes()
+        backup = take_backup(self.cluster)
+        self.recreate_token()
+
+        shown = self.show(id_in(self.refusal(backup, "--all")))
+        self.assertIn("other PINs", shown["description"][-1])
+
+    def test_an_object_can_be_neither_altered_nor_moved(self):
+        self.start(entry("invite"))
+        other = self.cluster.new_token("other").token
+        pair = self.user.generate_ec(WWW, **WWW)
+        public, private = (backup_object(self.cluster, key) for key in pair)
+        self.assert_ok(self.user.destroy_key(pair[1]))
+
+        def send(original, to=self.user.token, **changes):
+            altered = copy.deepcopy(original)
+            altered.MergeFrom(type(original)(**changes))
+            body = {"objects": [altered.SerializeToString()]}
+            return self.cluster.officer(to).call(key_restore=body)
+
+        for reply in (
+            send(public, record={"metadata": public.record.metadata.replace(b"www", b"xxx")}),
+            send(private, place={"number": 2}),
+            send(private, other, token="other"),
+        ):
+            self.assert_refused(reply, "ARGUMENTS_BAD", "altered")
+
+        self.assert_refused(send(private, other), "ARGUMENTS_BAD", "the label that it had")
+        damaged = {"seal": private.record.seal[:-1]}
+        self.assert_refused(send(private, record=damaged), "ACTION_PROHIBITED")
+        self.assert_ok(send(private))
+        self.assert_ok(self.user.sign(pair[1]))
