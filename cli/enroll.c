@@ -49,6 +49,7 @@ struct enrollment {
     EVP_PKEY *key;
     bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
     X509 *cert;
+    uint64_t history;
 };
 
 /* --- access to the directory, in which the application's user may have placed links --- */
@@ -234,6 +235,9 @@ static enum cli_exit request_certificate(struct enrollment *job)
     else
         km_log(KM_LOG_ERROR, "%s", error.reason);
 
+    if (code == CLI_OK)
+        job->history = reply->history;
+
     /* After any other failure, the cluster may have enrolled the key. */
     if (code == CLI_REFUSED)
         unlink(job->pending);
@@ -283,6 +287,7 @@ static BIO *format_conf(const struct enrollment *job)
         .key = file_names[KEY],
         .ca = file_names[CA],
         .zone = job->zone,
+        .history = job->history,
         .servers = job->invitation->servers,
         .n_servers = job->invitation->n_servers,
     });

@@ -13,7 +13,9 @@
 #include "server/backend/keyring.h"
 #include "server/backend/seal.h"
 
+#include <byteswap.h>
 #include <errno.h>
+#include <inttypes.h>
 #include <openssl/pem.h>
 #include <stdlib.h>
 #include <string.h>
@@ -292,6 +294,9 @@ BIO *client_settings_format(const struct client_settings *settings)
                                  settings->comment, settings->cluster, settings->certificate,
                                  settings->key, settings->ca) > 0;
 
+    if (settings->history != 0)
+        is_written &=
+            BIO_printf(text, "history = %016" PRIx64 "\n", bswap_64(settings->history)) > 0;
     if (settings->zone)
         is_written &= BIO_printf(text, "zone = %s\n", settings->zone) > 0;
 

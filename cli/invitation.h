@@ -101,6 +101,7 @@ struct client_settings {
     const char *key;
     const char *ca;
     const char *zone; /* NULL: none */
+    uint64_t history; /* as in kmw.Reply; 0: none */
     Kmw__Server *const *servers;
     size_t n_servers;
 };

@@ -192,9 +192,9 @@ enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
     const struct cli_usage usage = {
         options,
         "keymoot-renew.timer runs this command. It renews the certificate in the second half of "
-        "its "
-        "lifetime, for the same key. It also updates [servers] and [revoked] in the configuration. "
-        "The files keep their owner and mode, and running applications need no restart.",
+        "its lifetime, for the same key. It also updates history, [servers] and [revoked] in the "
+        "configuration. The files keep their owner and mode, and running applications need no "
+        "restart.",
         "--config /etc/keymoot/client.conf",
     };
 

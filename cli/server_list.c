@@ -15,6 +15,8 @@
 #include "common/util/sanitize.h"
 #include "common/wire/revocation.h"
 
+#include <byteswap.h>
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -85,14 +87,15 @@ static bool begins_with_word(const char *text, const char *word)
     return strcspn(text, " \t=]") == strlen(word) && strncmp(text, word, strlen(word)) == 0;
 }
 
-/* Makes `line`, which may be empty, the line for `key` in `section`. */
-static void set_line(struct document *document, const char *section, const char *key,
-                     const char *line)
+/* Returns the line for `key` in `section` with its length or, if there is none, the end of the
+ * section's last setting and 0. Returns NULL if there is no such section. */
+static const char *find_line(const struct document *document, const char *section, const char *key,
+                             size_t *ret_len)
 {
-    const char *end = NULL; /* of the section's last setting */
-    bool is_in_section = false;
-    char with_heading[1024];
+    bool is_in_section = strcmp(section, "default") == 0;
+    const char *end = NULL;
 
+    *ret_len = 0;
     for (const char *at = document->text, *next; (next = strchr(at, '\n')); at = next) {
         const char *start = at + strspn(at, " \t");
 
@@ -104,14 +107,25 @@ static void set_line(struct document *document, const char *section, const char 
 
         end = next;
         if (begins_with_word(start, key)) {
-            replace_text(document, at, (size_t)(next - at), line);
-            return;
+            *ret_len = (size_t)(next - at);
+            return at;
         }
     }
 
+    return end;
+}
+
+/* Makes `line`, which may be empty, the line for `key` in `section`. */
+static void set_line(struct document *document, const char *section, const char *key,
+                     const char *line)
+{
+    char with_heading[1024];
+    size_t len;
+    const char *at = find_line(document, section, key, &len);
+
     snprintf(with_heading, sizeof(with_heading), "\n[%s]\n%s", section, line);
-    if (end)
-        replace_text(document, end, 0, line);
+    if (at)
+        replace_text(document, at, len, line);
     else if (line[0] != '\0')
         replace_text(document, strchr(document->text, '\0'), 0, with_heading);
 }
@@ -305,10 +319,29 @@ static bool has_left(const struct survey *survey, const char *name)
     return has_list;
 }
 
+/* Returns the history of more than half of the running servers if it serves, and otherwise 0. */
+static uint64_t prevailing_history(const struct survey *survey)
+{
+    const struct candidate *all = survey->candidates;
+
+    for (size_t i = 0; i < survey->n; i++) {
+        int lead = 0;
+
+        for (size_t j = 0; j < survey->n && is_serving(&all[i]); j++)
+            if (is_running(&all[j]))
+                lead += all[j].reply->history == all[i].reply->history ? 1 : -1;
+        if (lead > 0)
+            return all[i].reply->history;
+    }
+
+    return 0;
+}
+
 static void apply_survey(const struct survey *survey, struct document *document)
 {
     char line[KM_HEX_SIZE(KM_TLS_KEY_LEN) + KM_NAME_MAX + 8];
-    size_t n_lines = survey->n_configured; /* at most */
+    size_t n_lines = survey->n_configured; /* under [servers]; a replaced line counts twice */
+    size_t len;
     const char *key;
     json_t *name;
 
@@ -324,12 +357,17 @@ static void apply_survey(const struct survey *survey, struct document *document)
         }
     }
 
+    uint64_t history = prevailing_history(survey);
+    snprintf(line, sizeof(line), "history = %016" PRIx64 "\n", bswap_64(history));
+    if (history != 0)
+        set_line(document, "default", "history", line);
+
     json_object_foreach(survey->revoked, key, name)
     {
         snprintf(line, sizeof(line), "%s = %s\n", key, json_string_value(name));
 
         /* Keep an existing line. A revocation holds for one name, so another name would undo it. */
-        if (!strcasestr(document->text, key))
+        if (!find_line(document, "revoked", key, &len) || len == 0)
             set_line(document, "revoked", key, line);
     }
 }
@@ -359,7 +397,7 @@ enum cli_exit server_list_update(const char *config)
     if (err)
         code = KM_LOG_FAILURE(CLI_FAILED, "cannot update the list of servers: %s", error.reason);
     else if (document.is_changed)
-        printf("Updated [servers] and [revoked] in %s.\n", survey.path);
+        printf("Updated the list of servers in %s.\n", survey.path);
 
     close_document(&document);
     for (size_t i = 0; i < survey.n; i++)

@@ -26,6 +26,7 @@
 
 /* How long a server that replied RETRY_OTHER or BUSY is tried last. */
 #define RETRY_OTHER_AVOID_MS 50
+#define FOREIGN_AVOID_MS 10000 /* likewise, for a server of another history */
 
 /* Approximate server time per batch. One more batch may be in flight per BATCH_US of round-trip
  * time. */
@@ -199,6 +200,16 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
                                              Kmw__Reply *reply)
 {
     enum km_attempt_result outcome = KM_ATTEMPT_RETRY;
+
+    /* The index and the quorum of another history say nothing about the client's cluster. */
+    if (reply->verdict == KMW__REPLY__VERDICT__RETRY_OTHER && call->history != 0 &&
+        reply->history != 0 && reply->history != call->history) {
+        call->foreign |= 1u << server;
+        km_failures_add(&call->failures, server, KM_ERR_NO_LEASE, "it has another history");
+        km_pool_avoid(call->pool, server, FOREIGN_AVOID_MS);
+        kmw__reply__free_unpacked(reply, NULL);
+        return KM_ATTEMPT_RETRY;
+    }
 
     if (reply->resets_index)
         atomic_store(call->index, reply->index);

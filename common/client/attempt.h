@@ -13,6 +13,7 @@ enum km_attempt_result {
     KM_ATTEMPT_ANSWERED, /* a server has answered */
     KM_ATTEMPT_RETRY,    /* another server may be tried */
     KM_ATTEMPT_FAILED,   /* it may have been executed and must not be repeated */
+    KM_ATTEMPT_FOREIGN,  /* only servers of another history could answer */
 };
 
 struct km_outgoing_request {
@@ -21,6 +22,7 @@ struct km_outgoing_request {
     _Atomic uint64_t *index; /* the highest log index that the client has seen */
     uint8_t *bytes;          /* the packed request; client.c wipes it, since it may hold a PIN */
     size_t len;
+    uint64_t history;           /* Request.history */
     int64_t deadline;           /* of the whole call (km_now_ms) */
     unsigned attempt_ms;        /* the timeout of one attempt */
     unsigned kind;              /* groups requests of similar cost, for hedging and batching */
@@ -37,11 +39,12 @@ struct km_outgoing_request {
     bool may_have_executed; /* a server may have executed it without our seeing the result */
     bool accepts_refusal;   /* no other HSM is left, so an HSM's refusal is the answer */
 
-    /* Sets of servers, one bit each. A round tries every server once and resets the first five. */
+    /* Sets of servers, one bit each. A round tries every server once and resets the first six. */
     uint32_t tried;          /* it was sent to them */
     uint32_t replied;        /* they sent any reply */
     uint32_t without_quorum; /* they reported lacks_majority */
     uint32_t without_hsm;    /* they reported lacks_hsm */
+    uint32_t foreign;        /* they have another history */
     uint32_t refusing;       /* their HSM refuses the key */
     uint32_t without_key;    /* their HSM lacks the request's key; kept across rounds */
     uint32_t excluded;       /* the caller does not want their answer */

@@ -9,6 +9,7 @@
 #include "common/client/client_private.h"
 
 #include "common/client/batch.h"
+#include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
@@ -33,6 +34,10 @@
 /* The timeout for fetching the list of servers, which a later call can repeat. On a new connection
  * that takes four round trips. */
 #define SERVER_LIST_TIMEOUT_MS 1500
+
+/* The pauses between attempts to return to the configured history. */
+#define HISTORY_RETRY_FIRST_MS 2000
+#define HISTORY_RETRY_MAX_MS (10 * 60 * 1000)
 
 /* A conservative transfer rate, used to extend the timeout of long messages. */
 #define TRANSFER_BYTES_PER_MS 8192
@@ -75,6 +80,7 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previou
 
     /* The pool borrows this copy. The caller's is cleared only on success. */
     client->conf = *conf;
+    client->history.in_use = client->history.configured = km_client_conf_history(conf);
     client->membership.n_configured = conf->n_servers;
     client->membership.configured = (uint32_t)((1ull << conf->n_servers) - 1);
     client->membership.in_file = client->membership.configured;
@@ -152,6 +158,7 @@ static enum km_attempt_result try_each_server(struct km_outgoing_request *call, 
     call->replied = 0;
     call->without_quorum = 0;
     call->without_hsm = 0;
+    call->foreign = 0;
     call->refusing = 0;
 
     do {
@@ -216,6 +223,20 @@ static bool is_refused_by_hsms(const struct km_outgoing_request *call)
            (call->refusing | call->without_hsm) == (call->replied | call->tried);
 }
 
+/* True if the client's history may have ended, as after a restore: a server has another one, and
+ * none of its own replies. One without a quorum counts too, because its cluster may be restarting.
+ */
+static bool has_history_ended(const struct km_client *client, struct km_outgoing_request *call)
+{
+    const struct km_client_conf *conf = &client->conf;
+    int64_t elapsed_ms = km_now_ms() - (call->deadline - conf->timeout_ms);
+
+    if (call->foreign == 0 || call->replied != 0)
+        return false;
+    return !km_connector_is_pending(&call->connector) ||
+           elapsed_ms >= MIN(conf->connect_timeout_ms, conf->timeout_ms / 2);
+}
+
 /* Runs rounds until a server answers, the deadline passes or retrying is pointless. */
 static enum km_attempt_result send_with_retries(struct km_client *client,
                                                 struct km_outgoing_request *call,
@@ -225,6 +246,8 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
         enum km_attempt_result outcome = try_each_server(call, ret);
         if (outcome != KM_ATTEMPT_RETRY || km_now_ms() >= call->deadline)
             return outcome;
+        if (has_history_ended(client, call))
+            return KM_ATTEMPT_FOREIGN;
 
         call->accepts_refusal =
             is_refused_by_hsms(call) && !km_connector_is_pending(&call->connector);
@@ -232,7 +255,7 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
         bool is_pointless = call->is_optional || is_refused_by_all(client, call) ||
                             has_lost_quorum(call, request) || has_no_hsm_to_query(call, request) ||
                             (client->conf.is_pinned && call->tried == 0);
-        if (is_pointless && !km_connector_is_pending(&call->connector))
+        if (is_pointless && call->foreign == 0 && !km_connector_is_pending(&call->connector))
             return outcome;
 
         (void)km_connector_wait(&call->connector, MIN(km_now_ms() + pause_ms, call->deadline),
@@ -320,6 +343,7 @@ static enum km_err pack(struct km_client *client, struct km_outgoing_request *ca
     request->program = client->program;
     request->uid = (uint32_t)getuid();
     request->progress_id = call->progress_id;
+    request->history = call->history;
     arc4random_buf(&request->id, sizeof(request->id));
 
     /* The timeout depends on the length, so measure with its longest encoding. */
@@ -509,6 +533,57 @@ static enum km_attempt_result send_call(struct km_client *client, struct km_outg
     return outcome;
 }
 
+/* Sends the request again, to the servers of any history. */
+static enum km_attempt_result send_to_any_history(struct km_client *client,
+                                                  struct km_outgoing_request *call,
+                                                  Kmw__Request *request, Kmw__Reply **ret)
+{
+    for (unsigned i = 0; i < KM_SERVERS_MAX; i++)
+        if (call->foreign & (1u << i))
+            km_pool_note_success(call->pool, i);
+
+    /* The request becomes shorter without the history, so its buffer suffices. */
+    Kmw__Request copy = *request;
+    copy.history = call->history = 0;
+    copy.program = client->program;
+    copy.timeout_ms = call->attempt_ms;
+    km_wipe(call->bytes, call->len);
+    call->len = kmw__request__pack(&copy, call->bytes);
+
+    return send_with_retries(client, call, request, ret);
+}
+
+/* Returns the history for a call. The configured one may only have been unreachable, so one call
+ * tries it again whenever the time without it has doubled. */
+static uint64_t choose_history(struct km_client_history *history)
+{
+    int64_t retry_ms = history->retry_ms;
+
+    if (history->configured == 0 || history->configured == history->in_use ||
+        km_boot_ms() < retry_ms)
+        return history->in_use;
+
+    int64_t pause_ms = MIN(km_boot_ms() - history->adopted_ms, HISTORY_RETRY_MAX_MS);
+    if (!atomic_compare_exchange_strong(&history->retry_ms, &retry_ms, km_boot_ms() + pause_ms))
+        return history->in_use;
+    return history->configured;
+}
+
+/* An empty cluster that was founded by mistake refuses the client, and is therefore not adopted. */
+static void adopt_history(struct km_client_history *history, const Kmw__Reply *reply)
+{
+    if (reply->history == 0 || reply->history == history->in_use ||
+        reply->rv == CKR_FUNCTION_REJECTED)
+        return;
+
+    history->adopted_ms = km_boot_ms();
+    history->retry_ms = km_boot_ms() + HISTORY_RETRY_FIRST_MS;
+    if (atomic_exchange(&history->in_use, reply->history) != 0 &&
+        reply->history != history->configured)
+        km_log(KM_LOG_WARN, "only servers of another history answer; unless the cluster was "
+                            "restored or recovered, run `keymoot doctor`");
+}
+
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret)
 {
@@ -529,6 +604,8 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     Kmw__Reply *reply = NULL;
 
     attach(client, &call);
+    if (!client->conf.is_pinned)
+        call.history = choose_history(&client->history);
 
     /* Reads and numbered changes are safe to send twice. Other administrative requests, and
      * requests with their own timeout, are not hedged. */
@@ -549,6 +626,12 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     uint32_t without_key = km_key_routes_get(&client->routes, request);
     call.without_key = without_key;
     outcome = send_call(client, &call, request, &reply);
+    if (outcome == KM_ATTEMPT_FOREIGN)
+        outcome = send_to_any_history(client, &call, request, &reply);
+    if (outcome == KM_ATTEMPT_ANSWERED && !client->conf.is_pinned &&
+        (call.history == 0 || call.history == client->history.configured))
+        adopt_history(&client->history, reply);
+
     km_connector_fini(&call.connector, outcome == KM_ATTEMPT_RETRY /* has_timed_out */);
     if (call.without_key != without_key)
         km_key_routes_put(&client->routes, request, call.without_key);

@@ -37,6 +37,7 @@ struct km_client_server {
 /* The content of client.conf; conf/client.conf describes the keys. */
 struct km_client_conf {
     char *cluster;
+    char *history; /* the first 8 bytes of the history id in hexadecimal, or NULL */
     char *zone;
     char *certificate;
     char *key;

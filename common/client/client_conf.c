@@ -2,7 +2,7 @@
  *
  * The keys of client.conf and their defaults. Any thread.
  */
-#include "common/client/client.h"
+#include "common/client/client_private.h"
 
 #include "common/util/conf.h"
 #include "common/util/hex.h"
@@ -10,6 +10,7 @@
 #include "common/util/sanitize.h"
 #include "common/wire/revocation.h"
 
+#include <byteswap.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -63,6 +64,7 @@ static enum km_err each_revoked(void *target, const char *fingerprint, const cha
 
 static const struct km_conf_row rows[] = {
     {SETTING(cluster, KM_CONF_STRING), .is_required = true},
+    {SETTING(history, KM_CONF_STRING)},
     {SETTING(zone, KM_CONF_STRING)},
     {SETTING(certificate, KM_CONF_PATH), .is_required = true},
     {SETTING(key, KM_CONF_PATH), .is_required = true},
@@ -96,6 +98,11 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
 
     *ret = conf;
     return KM_OK;
+}
+
+uint64_t km_client_conf_history(const struct km_client_conf *conf)
+{
+    return conf->history ? bswap_64(strtoull(conf->history, NULL, 16)) : 0;
 }
 
 void km_client_conf_fini(struct km_client_conf *conf)

@@ -29,10 +29,22 @@ struct km_membership {
     unsigned next_reused;
 };
 
+/* The histories are as in kmw.Reply, or 0. The times are from km_boot_ms. */
+struct km_client_history {
+    _Atomic uint64_t configured;
+    _Atomic uint64_t in_use;
+    _Atomic int64_t adopted_ms; /* when `in_use` last changed */
+    _Atomic int64_t retry_ms;   /* when to try `configured` again */
+};
+
+/* Returns conf->history in the form of Reply.history, or 0. */
+uint64_t km_client_conf_history(const struct km_client_conf *conf);
+
 struct km_client {
     struct km_client_conf conf;
     struct km_pool *pool;
     _Atomic uint64_t index;
+    struct km_client_history history;
     _Atomic int64_t logged_ms;     /* when a failed call was last logged */
     _Atomic unsigned n_suppressed; /* failures since then that were not logged */
     struct km_membership membership;

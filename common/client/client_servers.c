@@ -183,6 +183,8 @@ static void apply_file(struct km_client *client, const struct km_client_conf *fi
     struct km_membership *known = &client->membership;
     const struct km_client_server *servers = file->servers;
 
+    client->history.configured = km_client_conf_history(file);
+
     /* The file takes precedence over a list, which may be hostile and may have filled the array. */
     known->listed = 0;
     known->in_file = 0;

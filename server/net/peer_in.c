@@ -192,11 +192,15 @@ static void report_refusal(struct peers *peers, const struct inbound *conn,
         return;
     }
 
+    uint64_t id = 0;
     for (size_t i = 0; i < peers->n_members; i++)
         if (peers->members[i].id == conn->hello.id &&
             strcmp(peers->members[i].name, conn->name) == 0)
-            (void)!km_peers_post(peers, EVENT_MISMATCH, conn->hello.id, (const uint8_t *)reason,
-                                 strlen(reason) + 1);
+            id = conn->hello.id;
+
+    if (id != 0 || verdict == KM_HELLO_OTHER_ORIGIN || verdict == KM_HELLO_OTHER_HISTORY)
+        (void)!km_peers_post(peers, EVENT_MISMATCH, id, (const uint8_t *)reason,
+                             strlen(reason) + 1);
 }
 
 /* Handles the first message of a connection. Requires peers->lock. */

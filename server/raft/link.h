@@ -61,7 +61,8 @@ struct km_link_events {
     void (*on_connect_error)(void *arg, uint64_t id, const char *reason);
     /* Like on_connect_error, for a mismatch of history or keys. `is_excluded` means that the
      * cluster of `id` will never admit this server's data directory. An empty `reason` withdraws
-     * the previous one. May be NULL. */
+     * the previous one. The id 0 stands for a server of another history that is no member. May be
+     * NULL. */
     void (*on_mismatch)(void *arg, uint64_t id, const char *reason, bool is_excluded);
     /* Member `id` has proved that `keymoot recover` made it the successor of this server's history.
      * May be NULL. */

@@ -234,6 +234,9 @@ uint64_t km_replica_members_version(const struct km_replica *replica);
  * Lock-free. */
 uint64_t km_replica_history_tag(const struct km_replica *replica);
 
+/* [any] True if a server of another history that is no member has just tried to connect. */
+bool km_replica_hears_other_history(const struct km_replica *replica);
+
 /* [any] Returns a copy of the cluster-wide record, allocated from `allocator`, or NULL if out of
  * memory. Unlike the store's record, it includes the history and the server records on disk even
  * before the log has been applied. */

@@ -6,6 +6,7 @@
  */
 #include "server/raft/replica_private.h"
 
+#include "common/util/clock.h"
 #include "common/util/identity.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -643,11 +644,24 @@ static bool is_excluded_by_majority(struct km_replica *replica)
     return n_excluding > n_voters / 2;
 }
 
+/* Refused servers try again every second. */
+#define OTHER_HISTORY_MS 5000
+
+bool km_replica_hears_other_history(const struct km_replica *replica)
+{
+    return km_boot_ms() < replica->keys.other_history_until_ms;
+}
+
 static void on_mismatch(void *arg, uint64_t id, const char *reason, bool is_excluded)
 {
     struct km_replica *replica = arg;
     struct km_replica_peer *peer = km_replica_peer(replica, id, false);
     char message[KM_LINK_REASON_MAX + 100];
+
+    if (id == 0) {
+        replica->keys.other_history_until_ms = km_boot_ms() + OTHER_HISTORY_MS;
+        return;
+    }
 
     /* An impostor must not affect the status of a connected member. */
     if (!peer || peer->is_up)

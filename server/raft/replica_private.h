@@ -270,6 +270,7 @@ struct km_replica {
         uint64_t version;       /* km_store_cluster_version of `cluster` */
         uint64_t next_check_us;
         _Atomic uint64_t history_tag;
+        _Atomic int64_t other_history_until_ms; /* of km_boot_ms */
         bool is_address_mismatch_logged;
     } keys;
 

@@ -125,10 +125,15 @@ static enum km_flow authenticate(struct km_call *call)
 {
     const struct km_identity *identity = call->identity;
     long long now_s = (long long)(km_replica_time_ms(call->service->replica) / 1000);
+    uint64_t history = km_replica_history_tag(call->service->replica);
 
     if (strcmp(identity->cluster, call->service->conf.cluster) != 0)
         return km_call_rv(call, CKR_DEVICE_ERROR,
                           "the client's certificate belongs to another cluster");
+    if (call->in->history != 0 && history != 0 && call->in->history != history)
+        return km_call_verdict(
+            call, KMW__REPLY__VERDICT__RETRY_OTHER,
+            "this server has another history than the one that the client knows");
     if (identity->not_after != 0 && now_s > identity->not_after)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the client's certificate has expired");
     if (identity->role == KM_ROLE_SERVER && !km_identity_is_system(identity) &&

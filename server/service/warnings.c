@@ -21,10 +21,10 @@
 
 static const struct km_warning topics[KM_WARNING_TOPICS] = {
     [KM_WARNING_CA] = {"ca", .remedy = "replace the CA as docs/certificates.md describes"},
-    [KM_WARNING_SERVER_CERTIFICATE] =
-        {"server-certificate",
-         .remedy =
-             "renew it with `keymoot pki renew` or your CA, and install it over the old file"},
+    [KM_WARNING_SERVER_CERTIFICATE] = {"server-certificate",
+                                       .remedy =
+                                           "renew it with `keymoot pki renew` or, through your CA, "
+                                           "with `keymoot pki request`, and install it"},
     [KM_WARNING_CLIENTS_EXPIRING] = {"clients-expiring",
                                      .remedy = "run `keymoot doctor` on its machine" IF_UNUSED},
     [KM_WARNING_CLIENTS_EXPIRED] =
@@ -40,6 +40,9 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
          "its destruction, with --version unless all versions are on hold"},
     [KM_WARNING_POLICY] = {"policy", .remedy = "an officer corrects the file until `keymoot policy "
                                                "check` has no warning, and applies it"},
+    [KM_WARNING_HISTORY] = {"history",
+                            .remedy =
+                                "its log names them; follow \"Two histories\" in docs/backup.md"},
 };
 
 /* --- certificates --- */
@@ -195,4 +198,10 @@ void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WA
     check_identities(service->store, (long long)(now_ms / 1000), ret);
     check_erasures(service->store, ret);
     check_policy(service, now_ms, &ret[KM_WARNING_POLICY].message);
+
+    if (km_replica_hears_other_history(service->replica))
+        km_error_set(
+            &ret[KM_WARNING_HISTORY].message,
+            "servers of another history connect to server %s, so there may be two clusters",
+            service->conf.server_name);
 }

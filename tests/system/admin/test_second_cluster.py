@@ -5,7 +5,8 @@ import json
 import shutil
 import subprocess
 
-from fixture import BUILD, wait_until
+from fixture import BUILD, SO_PIN, USER_PIN, wait_until
+from fixture.application import Application
 from fixture.backup import printed_shares, wipe
 from fixture.bootstrap import BootstrapTest
 from fixture.enrollment import succeeded
@@ -20,13 +21,22 @@ class LostFounder(BootstrapTest):
         for server in (self.b, self.c):
             self.join(server, self.invite(server))
         user = self.cluster.new_token()
+        succeeded(self.administer("officer", "identity", "invite", "client/web"))
+        succeeded(self.keymoot("enroll", "web.invitation", "--dir", ".", "--zone", "a"))
         self.shares = printed_shares(succeeded(self.administer("operator", *BACKUP, "old")).stdout)
+        for name, pin in (("so-pin", SO_PIN), ("pin", USER_PIN)):
+            (self.cluster.directory / name).touch(0o600)
+            (self.cluster.directory / name).write_bytes(pin)
+        pins = ["--so-pin-file", "so-pin", "--user-pin-file", "pin"]
+        creation = ["token", "create", "new", "--owner", "client/web", *pins]
+        succeeded(self.administer("officer", *creation))
         key = user.generate_aes()
         ciphertext = self.assert_ok(user.encrypt(key)).use.data
 
         wipe(self.a)
         self.check_refusals()
         self.check_that_a_forced_restore_is_reported()
+        self.check_that_applications_move_on()
 
         wipe(self.a)
         old = self.a.directory / "old"
@@ -67,6 +77,11 @@ class LostFounder(BootstrapTest):
             (self.cluster.directory / "new").unlink(missing_ok=True)
             return "two clusters" in self.administer("operator", *BACKUP, "new").stderr
 
+        def server_warns():
+            return "history" in [warning.topic for warning in self.cluster.status().warnings]
+
+        wait_until(server_warns, "server a reports the servers that connect to it")
+
         # The others serve only once they have elected a leader.
         wait_until(status_warns, "the status warns")
         wait_until(backup_refuses, "a backup of the wrong cluster is refused")
@@ -76,3 +91,30 @@ class LostFounder(BootstrapTest):
         messages = "\n".join(each["message"] for each in json.loads(doctor.stdout)["results"])
         self.assertIn("different histories", messages)
         self.assertNotIn("not a member", messages)
+
+    def check_that_applications_move_on(self):
+        """The application prefers the zone of server a, whose history lacks the token."""
+        options = ["--config", "client.conf", "--timeout"]
+        application = Application(self.cluster, settings="connect_timeout_ms = 30000")
+        self.addCleanup(application.close)
+
+        for server in (self.b, self.c):
+            self.cluster.connect(server=server).list_tokens()
+        application.run("login", "generate")
+
+        # A server without a quorum still shows that its cluster exists.
+        before = (self.cluster.directory / "client.conf").read_text()
+        self.b.stop()
+        wait_until(lambda: not self.cluster.status(self.c).lease_valid, "server c has no lease")
+        self.assertEqual(self.keymoot("token", "list", *options, "4").returncode, 3)
+        succeeded(self.keymoot("renew", *options, "100"))
+        self.assertEqual((self.cluster.directory / "client.conf").read_text(), before)
+
+        # Without it, the other cluster passes for a deliberate restore, until the first returns.
+        self.c.stop()
+        application.run("list")
+        self.assertIn("another history answer", application.log())
+
+        for server in (self.b, self.c):
+            server.start()
+        wait_until(lambda: application.succeeds("login"), "it finds its token again")
