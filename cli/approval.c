@@ -289,9 +289,8 @@ enum cli_exit cli_approval_list(const struct cli_command *self, int argc, char *
     const struct cli_usage usage = {
         options,
         "A command or PKCS#11 call that the policy makes subject to approval is refused and "
-        "appears "
-        "here. MISSING is the number of votes that it still needs. Once it is approved, the "
-        "requester repeats it.",
+        "appears here. MISSING is the number of votes that it still needs. Once it is approved, "
+        "the requester repeats it.",
         "--config officer.conf",
     };
 

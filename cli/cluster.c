@@ -466,6 +466,15 @@ static void improve_status(const char *config, const struct km_client_server *se
     kmw__reply__free_unpacked(reply, NULL);
 }
 
+const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE])
+{
+    bool has_brackets = address[0] == '[';
+    const char *host = address + has_brackets;
+
+    snprintf(ret, CLUSTER_HOST_SIZE, "%.*s", (int)strcspn(host, has_brackets ? "]" : ":"), host);
+    return ret;
+}
+
 struct km_client_server cluster_address_of(const Kmw__Server *server)
 {
     struct km_client_server entry = {0};

@@ -59,6 +59,11 @@ bool cluster_has_client_role(struct km_client *client);
 /* Returns the name, zone and address of `server` as a line of client.conf. */
 struct km_client_server cluster_address_of(const Kmw__Server *server);
 
+#define CLUSTER_HOST_SIZE 256
+
+/* Writes the host of the HOST:PORT `address`, without brackets, and returns `ret`. */
+const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE]);
+
 /* --- requests --- */
 
 /* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK. */

@@ -14,8 +14,6 @@
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
 
-#include <openssl/pem.h>
-#include <openssl/x509v3.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -24,6 +22,7 @@ struct invite {
     struct member_options member;
     const char *config;
     const char *pki;
+    const char *pair; /* PREFIX of --certified */
     const char *master_key_source;
     const char *server_config;
     const char *out;
@@ -74,72 +73,86 @@ static enum cli_exit read_master_key(struct invite *job)
     return CLI_OK;
 }
 
-/* True if the cluster, which trusts the file `trusted`, would accept `cert` from `ca`. */
-static bool is_trusted(const char *trusted, X509 *ca, X509 *cert)
+/* Issues the server's certificate. `*ret` gets it and that of its CA. */
+static enum cli_exit issue_certificate(struct invite *job, const char *dir, STACK_OF(X509) * *ret)
 {
-    X509_STORE *store = X509_STORE_new();
-    X509_STORE_CTX *context = X509_STORE_CTX_new();
-    STACK_OF(X509) *chain = sk_X509_new_null();
-
-    cli_check_allocation(store && context && chain && sk_X509_push(chain, ca) > 0);
-    bool is_valid = X509_STORE_load_file(store, trusted) == 1 &&
-                    X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN) == 1 &&
-                    X509_STORE_CTX_init(context, store, cert, chain) == 1 &&
-                    X509_verify_cert(context) == 1;
-
-    X509_STORE_CTX_free(context);
-    sk_X509_free(chain);
-    X509_STORE_free(store);
-    return is_valid;
-}
-
-static enum cli_exit certify_server(struct invite *job, const char *dir, const struct km_issuer *ca)
-{
-    const struct km_client_conf *conf = &job->draft.conf;
-    struct km_error error = {0};
-    X509 *cert = NULL;
-
-    enum km_err err =
-        pki_certify(ca, conf->cluster, "server", job->server.name, job->tls_key, &cert, &error);
-    if (!err && !is_trusted(conf->ca, ca->cert, cert))
-        err = km_fail(&error, KM_ERR_IDENTITY, "%s is not the CA of cluster %s; check --pki", dir,
-                      conf->cluster);
-    if (!err)
-        err = km_identity_of(cert, &job->identity);
-
-    if (!err) {
-        job->certificate = identity_certificate_pem(cert);
-        if (X509_self_signed(ca->cert, 0 /* verify_signature */) != 1)
-            cli_check_allocation(PEM_write_bio_X509(job->certificate, ca->cert) == 1);
-
-        job->draft.file.server_certificate = identity_bio_bytes(job->certificate);
-        job->server.first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, job->identity.tls_key};
-    }
-
-    X509_free(cert);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
-}
-
-static enum cli_exit issue_certificate(struct invite *job)
-{
-    struct setup_path usual = beside_config(job, "pki");
-    const char *dir = job->pki ? job->pki : usual.text;
     struct km_issuer ca = {0};
     struct km_error error = {0};
+    X509 *cert = NULL;
     enum cli_exit code;
 
     if (!km_file_exists(dir))
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s does not exist; name the CA's directory with --pki",
-                              dir);
+        code = KM_LOG_FAILURE(
+            CLI_FAILED, "%s does not exist; name the CA's directory with --pki, or use --certified",
+            dir);
     else if (pki_ca_read(dir, &ca, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     else
         code = invitation_draft_pending_key(&job->draft, &job->tls_key);
 
+    if (code == CLI_OK && pki_certify(&ca, job->draft.conf.cluster, "server", job->server.name,
+                                      job->tls_key, &cert, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     if (code == CLI_OK)
-        code = certify_server(job, dir, &ca);
+        cli_check_allocation((*ret = sk_X509_new_null()) && sk_X509_push(*ret, cert) > 0 &&
+                             X509_add_cert(*ret, ca.cert, X509_ADD_FLAG_UP_REF) == 1);
 
     km_issuer_fini(&ca);
+    return code;
+}
+
+static enum cli_exit read_pair(struct invite *job, STACK_OF(X509) * *ret)
+{
+    struct km_error error = {0};
+    struct pki_paths paths;
+
+    if (pki_paths_init(&paths, NULL, job->pair, &error) ||
+        pki_read_certs(paths.cert, ret, &error) || pki_read_key(paths.key, &job->tls_key, &error))
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; check --certified", error.reason);
+    return CLI_OK;
+}
+
+static enum cli_exit take_certificate(struct invite *job, const char *source,
+                                      STACK_OF(X509) * chain)
+{
+    const struct km_client_conf *conf = &job->draft.conf;
+    struct km_identity *id = &job->identity;
+    X509 *cert = sk_X509_value(chain, 0);
+    struct km_error error = {0};
+
+    if (km_identity_of(cert, id) != KM_OK || id->role != KM_ROLE_SERVER ||
+        strcmp(id->name, job->server.name) != 0 || strcmp(id->cluster, conf->cluster) != 0 ||
+        X509_check_private_key(cert, job->tls_key) != 1)
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s is not a certificate and key of server %s in cluster %s; check --certified", source,
+            job->server.name, conf->cluster);
+
+    enum km_err err = pki_build_chain(conf->ca, cert, chain, &job->certificate, &error);
+    if (err && job->pair)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cluster %s would refuse %s.crt: %s; ask the CA for another",
+                              conf->cluster, source, error.reason);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s is not the CA of cluster %s; check --pki", source,
+                              conf->cluster);
+
+    job->draft.file.server_certificate = identity_bio_bytes(job->certificate);
+    job->server.first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, id->tls_key};
+    return CLI_OK;
+}
+
+static enum cli_exit obtain_certificate(struct invite *job)
+{
+    struct setup_path usual = beside_config(job, "pki");
+    const char *dir = job->pki ? job->pki : usual.text;
+    STACK_OF(X509) *chain = NULL;
+
+    enum cli_exit code = job->pair ? read_pair(job, &chain) : issue_certificate(job, dir, &chain);
+    if (code == CLI_OK)
+        code = take_certificate(job, job->pair ? job->pair : dir, chain);
+
+    sk_X509_pop_free(chain, X509_free);
     return code;
 }
 
@@ -249,7 +262,7 @@ static enum cli_exit invite(struct invite *job)
     if (code == CLI_OK)
         code = read_master_key(job);
     if (code == CLI_OK)
-        code = issue_certificate(job);
+        code = obtain_certificate(job);
     if (code == CLI_OK)
         code = write_invitation(job);
 
@@ -318,6 +331,8 @@ enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char 
          .help = "withdraw the invitation for --name instead"},
         {"pki", KM_OPT_TEXT, &job.pki, "DIR",
          .help = "the CA's directory (default: pki, beside the configuration)"},
+        {"certified", KM_OPT_TEXT, &job.pair, "PREFIX",
+         .help = "give the server PREFIX.crt and PREFIX.key, instead of using the CA's key"},
         {"master-key", KM_OPT_TEXT, &job.master_key_source, "FILE",
          .help = "the master key (default: ../server/master.key, from the configuration)"},
         CLI_KEY_CONFIG_OPTION(&job.server_config),

@@ -12,7 +12,7 @@
 #include "common/util/log.h"
 #include "server/recovery/backup_file.h"
 
-#include <errno.h>
+#include <glob.h>
 #include <openssl/cms.h>
 #include <openssl/pem.h>
 #include <string.h>
@@ -31,22 +31,10 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
                                   struct custodian *ret)
 {
     struct km_error error = {0};
-    FILE *file = fopen(path, "re");
-    if (!file)
-        return KM_LOG_FAILURE(KM_ERR_CONF, "cannot read %s: %s", path, strerror(errno));
+    STACK_OF(X509) *chain = NULL;
 
-    STACK_OF(X509) *chain = sk_X509_new_null();
-    while (chain) {
-        X509 *next = PEM_read_X509(file, NULL, NULL, NULL);
-
-        if (!next)
-            break;
-        if (sk_X509_push(chain, next) <= 0)
-            X509_free(next);
-    }
-
-    fclose(file);
-    km_openssl_clear_errors();
+    if (pki_read_certs(path, &chain, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_CONF, "%s", error.reason);
 
     enum km_err err = km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN,
                                             &ret->identity, &error);
@@ -74,33 +62,44 @@ static bool is_same_custodian(const struct custodian *a, const struct custodian 
            memcmp(a->key_id, b->key_id, sizeof(a->key_id)) == 0;
 }
 
+static enum km_err add_custodian(const char *path, const struct km_client_conf *conf,
+                                 struct custodian list[KM_SHARES_MAX], unsigned n)
+{
+    if (n == KM_SHARES_MAX)
+        return KM_LOG_FAILURE(KM_ERR_CONF, "too many custodians: %d at most", KM_SHARES_MAX);
+
+    enum km_err err = read_custodian(path, conf, &list[n]);
+    for (unsigned i = 0; i < n && !err; i++)
+        if (is_same_custodian(&list[i], &list[n]))
+            err = KM_LOG_FAILURE(KM_ERR_CONF,
+                                 "%s repeats the name or key of %s; name each custodian once", path,
+                                 list[i].identity.uri);
+    return err;
+}
+
 enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
                             struct custodian ret[KM_SHARES_MAX], unsigned *ret_n)
 {
+    enum km_err err = KM_OK;
     unsigned n = 0;
 
-    for (; *paths != '\0'; n++) {
+    while (*paths != '\0' && !err) {
         size_t len = strcspn(paths, ",");
-        char path[PKI_PATH_MAX];
+        char pattern[PKI_PATH_MAX];
+        glob_t found = {0};
 
-        if (n == KM_SHARES_MAX)
-            return KM_LOG_FAILURE(KM_ERR_CONF, "too many custodians: %d at most", KM_SHARES_MAX);
-
-        snprintf(path, sizeof(path), "%.*s", (int)len, paths);
+        snprintf(pattern, sizeof(pattern), "%.*s", (int)len, paths);
         paths += len + (paths[len] == ',');
-        enum km_err err = read_custodian(path, conf, &ret[n]);
-        if (err)
-            return err;
 
-        for (unsigned i = 0; i < n; i++)
-            if (is_same_custodian(&ret[i], &ret[n]))
-                return KM_LOG_FAILURE(KM_ERR_CONF,
-                                      "%s repeats the name or key of %s; name each custodian once",
-                                      path, ret[i].identity.uri);
+        cli_check_allocation(glob(pattern, GLOB_NOCHECK, NULL, &found) != GLOB_NOSPACE);
+        for (size_t i = 0; i < found.gl_pathc && !err; i++)
+            err = add_custodian(found.gl_pathv[i], conf, ret, n++);
+        globfree(&found);
     }
 
-    *ret_n = n;
-    return KM_OK;
+    if (!err)
+        *ret_n = n;
+    return err;
 }
 
 /* Accepts only a well-formed share, so that a crafted file cannot have other messages decrypted. */

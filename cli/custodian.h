@@ -16,9 +16,9 @@ struct custodian {
     uint8_t key_id[SHA256_DIGEST_LENGTH];
 };
 
-/* Reads a comma-separated list of certificate files into the zeroed array `ret`. They must belong
- * to different custodians of the cluster of `conf`. The caller frees all certificates in the array,
- * also after a failure. Errors: KM_ERR_CONF. */
+/* Reads a comma-separated list of certificate files, or of glob(7) patterns, into the zeroed array
+ * `ret`. They must belong to different custodians of the cluster of `conf`. The caller frees all
+ * certificates in the array, also after a failure. Errors: KM_ERR_CONF. */
 enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
                             struct custodian ret[KM_SHARES_MAX], unsigned *ret_n) KM_CHECKED;
 

@@ -521,6 +521,15 @@ struct backup_settings {
     bool has_master_key;
 };
 
+static size_t count_matches(const char *pattern)
+{
+    glob_t found = {0};
+    size_t n = glob(pattern, 0, NULL, &found) == 0 ? found.gl_pathc : 0;
+
+    globfree(&found);
+    return n;
+}
+
 /* `line` is NAME=VALUE, and is modified. A value that names files is a list of absolute paths. */
 static void check_backup_setting(struct doctor *doctor, const char *conf, char *line,
                                  struct backup_settings *settings)
@@ -535,11 +544,13 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
         if (path[0] == '\0')
             continue;
 
-        settings->n_custodians += strcmp(name, "CUSTODIANS") == 0;
+        size_t n_files = count_matches(path);
+        if (strcmp(name, "CUSTODIANS") == 0)
+            settings->n_custodians += MAX(n_files, 1);
         settings->has_master_key |= strcmp(name, "MASTER_KEY") == 0;
         if (strcmp(name, "QUORUM") == 0)
             settings->quorum = strtoul(path, NULL, 10);
-        if (path[0] != '/' || access(path, F_OK) == 0 || errno != ENOENT)
+        if (path[0] != '/' || n_files > 0 || access(path, F_OK) == 0 || errno != ENOENT)
             continue;
 
         doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s does not exist", path);

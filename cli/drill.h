@@ -129,11 +129,6 @@ enum km_err drill_check_health(struct km_client *client, const char *config,
 
 /* --- commands on the targets (drill_command.c) --- */
 
-#define DRILL_HOST_SIZE 256
-
-/* Writes the host of the server's address, without the brackets of IPv6, and returns `ret`. */
-const char *drill_host_of(const Kmw__Server *server, char ret[DRILL_HOST_SIZE]);
-
 /* Issues an expired certificate for the first target. Errors: as pki_ca_read, KM_ERR_CRYPTO. */
 enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *error) KM_CHECKED;
 

@@ -112,15 +112,6 @@ static const char *port_of(const char *address)
     return colon ? colon + 1 : "";
 }
 
-const char *drill_host_of(const Kmw__Server *server, char ret[DRILL_HOST_SIZE])
-{
-    bool has_brackets = server->address[0] == '[';
-    const char *host = server->address + has_brackets;
-
-    snprintf(ret, DRILL_HOST_SIZE, "%.*s", (int)strcspn(host, has_brackets ? "]" : ":"), host);
-    return ret;
-}
-
 /* Appends `text` to `ret` with its {placeholders} replaced. A command that does not fit is
  * truncated, and run_shell refuses it. Names and addresses need no quoting, because
  * km_sanitize_message has validated them. A preview omits the PEM text. */
@@ -131,7 +122,7 @@ static void expand(char ret[COMMAND_MAX], const char *text, const struct drill_f
     const Kmw__ClusterStatusReply *status = fault->status;
     char seconds[16];
     char pid_by_port[128];
-    char host[DRILL_HOST_SIZE];
+    char host[CLUSTER_HOST_SIZE];
     char ports[1024] = "";
 
     snprintf(seconds, sizeof(seconds), "%u", options->seconds);
@@ -154,7 +145,7 @@ static void expand(char ret[COMMAND_MAX], const char *text, const struct drill_f
         {"{wait}", WAIT_FOR_EXIT},
         {"{ports}", ports},
         {"{server}", server->name},
-        {"{host}", drill_host_of(server, host)},
+        {"{host}", cluster_host_of(server->address, host)},
         {"{seconds}", seconds},
         {"{data}", options->data},
         {"{start}", options->start},

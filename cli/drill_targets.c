@@ -136,14 +136,15 @@ static bool is_this_machine(const char *host)
 static enum km_err check_isolation(const struct drill_fault *fault, const Kmw__Server *target,
                                    struct km_error *error)
 {
-    char host[DRILL_HOST_SIZE];
-    char other_host[DRILL_HOST_SIZE];
+    char host[CLUSTER_HOST_SIZE];
+    char other_host[CLUSTER_HOST_SIZE];
 
-    drill_host_of(target, host);
+    cluster_host_of(target->address, host);
     for (size_t i = 0; i < fault->status->n_servers; i++) {
         const Kmw__Server *other = fault->status->servers[i];
 
-        if (!drill_is_target(fault, other) && strcmp(host, drill_host_of(other, other_host)) == 0)
+        if (!drill_is_target(fault, other) &&
+            strcmp(host, cluster_host_of(other->address, other_host)) == 0)
             return km_fail(error, KM_ERR_DENIED,
                            "servers %s and %s share a machine, so both would be isolated",
                            target->name, other->name);

@@ -78,6 +78,8 @@ keymoot_SOURCES = \
 	cli/console_http.c \
 	cli/console_keys.c \
 	cli/console_sources.c \
+	cli/credentials.c \
+	cli/credentials.h \
 	cli/custodian.c \
 	cli/custodian.h \
 	cli/daemon.c \
@@ -165,8 +167,10 @@ keymoot_SOURCES = \
 	cli/pki.h \
 	cli/pki_csr.c \
 	cli/pki_init.c \
+	cli/pki_install.c \
 	cli/pki_issue.c \
 	cli/pki_master_key.c \
+	cli/pki_request.c \
 	cli/pki_show.c \
 	cli/policy_apply.c \
 	cli/policy_check.c \

@@ -5,6 +5,8 @@
  */
 #include "cli/pki.h"
 
+#include "cli/cli.h"
+
 #include <errno.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
@@ -52,9 +54,10 @@ static FILE *open_pem(const char *path, bool is_private, struct km_error *error)
 
     if (!file || fstat(fileno(file), &st) != 0)
         km_error_set(error, "cannot read %s: %s%s", path, strerror(errno),
-                     errno == ENOENT ? "; fetch the CA's files if they are offline; only a new "
-                                       "cluster needs `keymoot pki init`"
-                                     : "");
+                     errno == ENOENT && strstr(path, "/ca.")
+                         ? "; fetch the CA's files if they are offline; only a new "
+                           "cluster needs `keymoot pki init`"
+                         : "");
     else if (is_private && (st.st_mode & (S_IRWXG | S_IRWXO)) != 0)
         km_error_set(error, "cannot use %s: mode %04o is too open; run `chmod 600 %s`", path,
                      (unsigned)st.st_mode & 0777, path);
@@ -92,6 +95,85 @@ enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *erro
         return km_fail(error, KM_ERR_CRYPTO, "%s contains no unencrypted PEM private key: %s", path,
                        km_openssl_reason());
     return KM_OK;
+}
+
+STACK_OF(X509) * pki_parse_certs(BIO *pem)
+{
+    STACK_OF(X509) *certs = sk_X509_new_null();
+    X509 *cert;
+
+    cli_check_allocation(certs != NULL);
+    while (pem && (cert = PEM_read_bio_X509(pem, NULL, NULL, (char *)"")))
+        cli_check_allocation(sk_X509_push(certs, cert) > 0);
+
+    ERR_clear_error();
+    return certs;
+}
+
+enum km_err pki_read_certs(const char *path, STACK_OF(X509) * *ret, struct km_error *error)
+{
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
+
+    BIO *pem = BIO_new_fp(file, BIO_NOCLOSE);
+    STACK_OF(X509) *certs = pki_parse_certs(pem);
+
+    BIO_free(pem);
+    fclose(file);
+    if (sk_X509_num(certs) == 0) {
+        sk_X509_free(certs);
+        return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate", path);
+    }
+
+    *ret = certs;
+    return KM_OK;
+}
+
+/* Leaves the chain in `context`. */
+static bool verify(X509_STORE_CTX *context, X509_STORE *trusted, X509 *cert,
+                   STACK_OF(X509) * others, int purpose)
+{
+    X509_STORE_CTX_cleanup(context);
+    return X509_STORE_CTX_init(context, trusted, cert, others) == 1 &&
+           X509_STORE_CTX_set_purpose(context, purpose) == 1 && X509_verify_cert(context) == 1;
+}
+
+enum km_err pki_build_chain(const char *ca, X509 *cert, STACK_OF(X509) * others, BIO **ret,
+                            struct km_error *error)
+{
+    X509_STORE *trusted = X509_STORE_new();
+    X509_STORE_CTX *context = X509_STORE_CTX_new();
+    struct km_identity id;
+    enum km_err err = KM_OK;
+
+    cli_check_allocation(trusted && context &&
+                         X509_STORE_set_flags(trusted, X509_V_FLAG_PARTIAL_CHAIN) == 1);
+    if (km_identity_of(cert, &id) != KM_OK)
+        err = km_fail(error, KM_ERR_IDENTITY, "it has no spiffe:// URI");
+    else if (X509_STORE_load_file(trusted, ca) != 1)
+        err = km_fail(error, KM_ERR_IDENTITY, "cannot read a CA certificate from %s", ca);
+    else if (!verify(context, trusted, cert, others, X509_PURPOSE_SSL_CLIENT) ||
+             (id.role == KM_ROLE_SERVER &&
+              !verify(context, trusted, cert, others, X509_PURPOSE_SSL_SERVER)))
+        err = km_fail(error, KM_ERR_IDENTITY, "%s",
+                      X509_verify_cert_error_string(X509_STORE_CTX_get_error(context)));
+
+    if (!err) {
+        STACK_OF(X509) *chain = X509_STORE_CTX_get0_chain(context);
+
+        /* Keep an intermediate even if it is trusted here, because others may trust only its root.
+         */
+        cli_check_allocation((*ret = BIO_new(BIO_s_mem())) != NULL);
+        for (int i = 0; i < sk_X509_num(chain); i++)
+            if (i == 0 || X509_self_signed(sk_X509_value(chain, i), 0 /* verify_signature */) != 1)
+                cli_check_allocation(PEM_write_bio_X509(*ret, sk_X509_value(chain, i)) == 1);
+    }
+
+    X509_STORE_CTX_free(context);
+    X509_STORE_free(trusted);
+    ERR_clear_error();
+    return err;
 }
 
 void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1])

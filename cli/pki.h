@@ -33,6 +33,20 @@ void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1]);
  * KM_ERR_IO, KM_ERR_CRYPTO. */
 enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
 
+/* Returns the certificates in the PEM text `pem`, which may be NULL, up to the first damaged one.
+ * Exits the process if memory runs out. Free the list with sk_X509_pop_free. */
+STACK_OF(X509) * pki_parse_certs(BIO *pem);
+
+/* Like pki_parse_certs, for a file. Errors: KM_ERR_IO, KM_ERR_CRYPTO (there is none). */
+enum km_err pki_read_certs(const char *path, STACK_OF(X509) * *ret,
+                           struct km_error *error) KM_CHECKED;
+
+/* Checks that a process that trusts the CA file `ca` would now accept `cert` in its role. `others`
+ * may contain the intermediate CAs. Returns a memory BIO with the PEM text of `cert` and of those;
+ * free it with BIO_free. Errors: KM_ERR_IDENTITY, with only the cause as the reason. */
+enum km_err pki_build_chain(const char *ca, X509 *cert, STACK_OF(X509) * others, BIO **ret,
+                            struct km_error *error) KM_CHECKED;
+
 /* Reads DIR/ca.crt and DIR/ca.key into the zeroed `ret` and checks that they match. ret->cluster is
  * as for pki_ca_cluster. The caller calls km_issuer_fini, also after a failure. Errors: KM_ERR_ARG,
  * KM_ERR_IO, KM_ERR_CRYPTO. */
@@ -40,8 +54,9 @@ enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error 
 
 /* Returns the public key of the PEM certificate signing request in `path`, if the request's
  * signature is valid and the key is strong and usable with TLS 1.3. Free it with EVP_PKEY_free.
- * Errors: KM_ERR_IO, KM_ERR_CRYPTO. */
-enum km_err pki_csr_read_key(const char *path, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
+ * Logs a warning if it names another identity than `uri`. Errors: KM_ERR_IO, KM_ERR_CRYPTO. */
+enum km_err pki_csr_read_key(const char *path, const char *uri, EVP_PKEY **ret,
+                             struct km_error *error) KM_CHECKED;
 
 /* Writes a certificate and its key. An existing pair is replaced only if `is_forced`. The call can
  * be repeated after an interruption. Errors: KM_ERR_EXISTS, KM_ERR_IO, KM_ERR_CRYPTO. */

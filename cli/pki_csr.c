@@ -5,8 +5,11 @@
  */
 #include "cli/pki.h"
 
+#include "common/util/log.h"
+
 #include <errno.h>
 #include <openssl/pem.h>
+#include <openssl/x509v3.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -46,7 +49,29 @@ static enum km_err check_request(const char *path, X509_REQ *request, struct km_
     return KM_OK;
 }
 
-enum km_err pki_csr_read_key(const char *path, EVP_PKEY **ret, struct km_error *error)
+/* A role that is mistyped for one of many requests could give a server's key an officer's rights.
+ */
+static void warn_of_other_identity(const char *path, X509_REQ *request, const char *uri)
+{
+    STACK_OF(X509_EXTENSION) *extensions = X509_REQ_get_extensions(request);
+    GENERAL_NAMES *names = X509V3_get_d2i(extensions, NID_subject_alt_name, NULL, NULL);
+
+    for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
+        const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
+
+        if (name->type == GEN_URI &&
+            strcmp((const char *)ASN1_STRING_get0_data(name->d.ia5), uri) != 0)
+            km_log(KM_LOG_WARN,
+                   "%s asks for %.200s, not for %s; if that is a mistake, delete the certificate",
+                   path, ASN1_STRING_get0_data(name->d.ia5), uri);
+    }
+
+    GENERAL_NAMES_free(names);
+    sk_X509_EXTENSION_pop_free(extensions, X509_EXTENSION_free);
+}
+
+enum km_err pki_csr_read_key(const char *path, const char *uri, EVP_PKEY **ret,
+                             struct km_error *error)
 {
     FILE *file = fopen(path, "re");
     if (!file)
@@ -59,8 +84,10 @@ enum km_err pki_csr_read_key(const char *path, EVP_PKEY **ret, struct km_error *
                        km_openssl_reason());
 
     enum km_err err = check_request(path, request, error);
-    if (!err)
+    if (!err) {
+        warn_of_other_identity(path, request, uri);
         *ret = X509_REQ_get_pubkey(request);
+    }
 
     X509_REQ_free(request);
     return err;

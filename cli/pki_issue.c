@@ -157,7 +157,7 @@ static enum km_err get_key(const struct issue_options *opt, const struct km_iden
     }
 
     if (opt->csr)
-        return pki_csr_read_key(opt->csr, ret, error);
+        return pki_csr_read_key(opt->csr, id->uri, ret, error);
     if (is_custodian)
         return keep_custodian_key(id, paths->key, ret, error);
     return km_issuer_generate_key(ret, error);
@@ -204,6 +204,8 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
                pki_format_time(X509_get0_notAfter(cert), expiry), paths.cert);
     if (!err && !opt->csr)
         printf("  private key: %s (keep it secret)\n", paths.key);
+    if (!err && opt->csr)
+        printf("Send it and %s/ca.crt to its holder, for `keymoot pki install`.\n", opt->dir);
 
     X509_free(cert);
     EVP_PKEY_free(key);

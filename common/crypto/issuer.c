@@ -15,10 +15,6 @@
 #define BACKDATE_S 300 /* allows for clock skew between machines */
 #define SERIAL_BITS 127
 
-/* HTTPS clients such as Prometheus verify a DNS name, and cannot verify a URI. All servers share
- * this one, which never has to resolve; .internal is reserved for private use. */
-#define SERVER_DNS_NAME "keymoot.internal"
-
 const char *km_openssl_reason(void)
 {
     const char *reason = ERR_reason_error_string(ERR_peek_last_error());
@@ -178,7 +174,7 @@ enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_id
 {
     struct km_issuer for_cluster = {issuer->cert, issuer->key, ""};
     bool has_dns_name = id->role == KM_ROLE_SERVER && !restricts_dns_names(issuer->cert);
-    char alt_name[KM_IDENTITY_MAX + sizeof("URI:,DNS:" SERVER_DNS_NAME)];
+    char alt_name[KM_IDENTITY_MAX + sizeof("URI:,DNS:" KM_SERVER_DNS_NAME)];
     const struct km_cert_extension extensions[] = {
         {NID_basic_constraints, "critical,CA:FALSE"},
         {NID_key_usage, "critical,digitalSignature"},
@@ -190,7 +186,7 @@ enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_id
     };
 
     snprintf(alt_name, sizeof(alt_name), "URI:%s%s", id->uri,
-             has_dns_name ? ",DNS:" SERVER_DNS_NAME : "");
+             has_dns_name ? ",DNS:" KM_SERVER_DNS_NAME : "");
     snprintf(for_cluster.cluster, sizeof(for_cluster.cluster), "%s", id->cluster);
     return km_issuer_sign(&for_cluster, id->name, extensions, key, days, ret, error);
 }

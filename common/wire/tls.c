@@ -568,7 +568,7 @@ static void warn_of_expiry(struct km_tls *tls)
     else
         km_log(KM_LOG_WARN,
                "%s: the certificate in use expires within %lld h; renew it, or restart this "
-               "process if it cannot read the renewed files",
+               "process if it cannot read the renewed files; if its CA expires too, replace that",
                tls->cert.path, left_s / 3600 + 1);
 }
 

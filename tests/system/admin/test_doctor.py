@@ -379,7 +379,7 @@ class Servers(DoctorTest):
     def test_a_backup_timer_that_lacks_a_file(self):
         self.start()
         (self.directory / "backup.conf").write_text(
-            f'#CONFIG=/old\nDIRECTORY=/tmp \nCUSTODIANS="{self.pki}/ca.crt,{self.pki}/bob.crt"\n'
+            f'#CONFIG=/old\nDIRECTORY=/tmp \nCUSTODIANS="{self.pki}/c*.crt,{self.pki}/bob.crt"\n'
         )
         self.assertIn("CUSTODIANS", self.finds("warning", "backup", "bob.crt does not exist"))
 

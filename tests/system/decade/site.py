@@ -19,7 +19,7 @@ from .machines import Machines, page
 GUIDE = "deployment.md"
 ADMIN = "/etc/keymoot/admin"
 OPERATOR = f"{ADMIN}/operator.conf"
-OFFICER = f"{ADMIN}/officer.conf"
+OFFICER = "$KEYMOOT_CONF"
 SERVER = "/etc/keymoot/server.conf"
 BACKUPS = "/var/backups/keymoot"
 TIMERS = sorted(path.stem for path in (SOURCE / "contrib/systemd").glob("*.timer"))
@@ -100,22 +100,27 @@ class Site:
         self.configure_backups()
 
     def add_person(self, role, name):
-        """Returns a new machine with ROLE.key, ROLE.crt, ca.crt and any ROLE.conf in ADMIN."""
+        """Returns a new machine with NAME.key, NAME.crt, ca.crt and any NAME.conf in ADMIN."""
         machine = self.machines.boot(name)
-        self.safe.follow("cli.md", "keymoot pki issue --dir pki --role {} --name {}", role, name)
-        machine.shell(f"mkdir -m 700 {ADMIN} && scp safe:pki/ca.crt {ADMIN}")
-        for suffix in ("key", "crt"):
-            machine.shell(f"scp -p safe:pki/{name}.{suffix} {ADMIN}/{role}.{suffix}")
+        guide = "certificates.md"
+        request = "keymoot pki request {} --cluster prod --dir {}"
+        machine.follow(guide, request, f"{role}/{name}", ADMIN)
+        machine.shell(f"scp {ADMIN}/{name}.csr safe:")
 
-        if role != "custodian":
-            config = machine.variables["KEYMOOT_CONF"] = f"{ADMIN}/{role}.conf"
-            machine.shell(f"ssh a cat {OPERATOR} | sed s/operator/{role}/ >{config}")
+        issue = "keymoot pki issue --dir pki --role {} --name {} --csr {}.csr"
+        self.safe.follow(guide, issue, role, name, name)
+        machine.shell(f"scp safe:pki/{name}.crt safe:pki/ca.crt .")
+
+        install = "keymoot pki install {}.crt --dir {} --ca ca.crt --server a={}:7000"
+        machine.follow(guide, install, name, ADMIN, self.addresses["a"])
+        machine.variables["KEYMOOT_CONF"] = f"{ADMIN}/{name}.conf"
         return machine
 
     def configure_backups(self):
         for custodian in self.custodians:
-            custodian.shell(f"scp {ADMIN}/custodian.crt a:{custodian.name}.crt")
-        self.a.follow("install.md", "cp alice.crt bob.crt carol.crt /etc/keymoot")
+            custodian.shell(f"scp {custodian.name}.crt a:")
+        copy = "install -D -m 644 -t /etc/keymoot/custodians alice.crt bob.crt carol.crt"
+        self.a.follow("install.md", copy)
         self.a.follow("install.md", "cp /usr/share/doc/keymoot/examples/backup.conf /etc/keymoot")
         self.a.follow("install.md", f"mkdir -m 700 {BACKUPS}")
 
@@ -129,7 +134,7 @@ class Site:
     def apply_policy(self, needs_approval=True):
         for role, people in (("officer", self.officers), ("custodian", self.custodians)):
             for person in people:
-                shown = person.follow("cli.md", "keymoot pki show {}", f"{ADMIN}/{role}.crt")
+                shown = person.follow("cli.md", "keymoot pki show {}", f"{person.name}.crt")
                 key = re.search(r"(?m)^key +(\w+)", shown.stdout)[1]
                 self.policy = re.sub(rf"(?<={role}/{person.name}: sha256:)\w+", key, self.policy)
 
@@ -207,19 +212,30 @@ class Site:
     def last_backup(self):
         """Returns its path on server a, and the shares of two custodians."""
         path = self.a.shell(f"ls {BACKUPS}/*.kmb | tail -n 1").strip()
-        command = "keymoot backup share --from monday.kmb --key {} --ca {}"
-        files = (f"{ADMIN}/custodian.key", f"{ADMIN}/ca.crt")
+        command = "keymoot backup share --from monday.kmb --key {}.key --ca ca.crt"
 
         shares = ""
         for custodian in self.custodians[:2]:
             custodian.shell(f"scp a:{path} monday.kmb")
-            shares += custodian.follow("backup.md", command, *files).stdout
+            shares += custodian.follow("backup.md", command, f"{ADMIN}/{custodian.name}").stdout
         return path, shares
 
     def verify_backup(self):
         path, shares = self.last_backup()
         command = "keymoot backup verify --from {} --config {}"
         self.a.follow("backup.md", command, path, SERVER, stdin=shares)
+
+    def destroy_and_restore(self, token, label, version):
+        path, shares = self.last_backup()
+        options = f"--version {version} --yes"
+        destroy = "keymoot key destroy --token {} --label {}"
+        self.with_approval(self.officer, "keys.md", destroy, token, label, options=options)
+
+        self.officer.shell(f"scp a:{path} monday.kmb")
+        restore = "keymoot key restore --from monday.kmb --token {} --label {}"
+        command = (self.officer, "backup.md", restore, token, label)
+        done = self.with_approval(*command, options="--yes", stdin=shares)
+        assert "Restored 1 of 1" in done.stdout
 
     def restore(self):
         """Restores the last backup on the same machines."""

@@ -39,7 +39,7 @@ class Decade(unittest.TestCase):
             4: [partial(site.replace_officer, "ana", "dee"), site.rotate_master_key],
             5: [self.files.rewrap, self.restore],
             6: [partial(site.replace_server, "a")],
-            7: [site.rotate_master_key],
+            7: [site.rotate_master_key, partial(site.destroy_and_restore, "files", "backups", 2)],
             8: [partial(site.replace_server, "b")],
             9: [self.files.rewrap, self.check_that_nothing_expires_yet],
             10: [site.verify_backup, self.check_the_warning_about_the_ca],
