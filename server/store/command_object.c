@@ -191,14 +191,24 @@ bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *bod
     return is_valid;
 }
 
-/* Returns `other` if that is a later state, but never with more rights than `status`. */
-static Kml__KeyStatus tighten(Kml__KeyStatus status, Kml__KeyStatus other)
+/* Returns the later of two states, with only the rights that both give. */
+static Kml__KeyStatus tighten(Kml__KeyStatus a, Kml__KeyStatus b)
 {
-    if (other.state <= status.state)
-        return status;
+    Kml__KeyStatus later = b.state > a.state ? b : a;
+    const Kml__KeyStatus earlier = b.state > a.state ? a : b;
 
-    other.may_process &= status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
-    return other;
+    if (earlier.state == KML__KEY_STATUS__STATE__ACTIVE || earlier.may_process)
+        return later;
+
+    /* As for the versions that were there, resuming the key gives back what a suspension took. */
+    bool is_suspension =
+        earlier.is_processing_suspended ||
+        (earlier.state == KML__KEY_STATUS__STATE__SUSPENDED && later.state > earlier.state);
+
+    later.is_processing_suspended =
+        is_suspension && (later.may_process || later.is_processing_suspended);
+    later.may_process = false;
+    return later;
 }
 
 /* Returns the state in which an object returns, and keeps it in a tombstone. The backup's state
@@ -213,7 +223,7 @@ static Kml__KeyStatus restore_status(struct km_state *state, struct km_token_sta
 
     if (from->status)
         status = tighten(status, *from->status);
-    if (status.state != known.state)
+    if (km_status_is_stricter(&status, &known))
         km_tombstone_put(state, token, name, &status);
     return status;
 }
@@ -425,6 +435,25 @@ static void supersede_tombstone(struct km_state *state, struct km_token_state *t
         km_tombstone_put(state, token, name, &status);
 }
 
+/* True for a key without a series that is from a backup, and so may have versions in a newer one.
+ */
+static bool may_have_lost_versions(const struct km_state *state, const struct km_record *record)
+{
+    const struct km_object *key = &record->object;
+
+    if ((key->class != CKO_SECRET_KEY && key->class != CKO_PRIVATE_KEY) ||
+        km_table_get(state, KM_TABLE_VERSION_LINKS, key->id, KM_ID_LEN))
+        return false;
+
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(&km_xallocator, key->metadata_len, key->metadata);
+    bool is_restored =
+        metadata->is_restored || record->created_index <= state->cluster->restored_index;
+
+    kml__metadata__free_unpacked(metadata, &km_xallocator);
+    return is_restored;
+}
+
 /* Without the second rule, suspending or revoking could undo part of an earlier suspension. */
 static bool check_transition(Kml__KeyStatus now, const Kml__KeyState *body, struct km_outcome *ret)
 {
@@ -557,6 +586,9 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         Kml__KeyStatus status = next_status(state, before, *body->status);
         struct km_record *record = km_record_with_status(records[i], &status);
         supersede_tombstone(state, token, &record->object, body->is_by_client);
+        if (may_have_lost_versions(state, records[i]))
+            km_series_set_status(state, token, body->ids[i], &status);
+
         km_record_drop(state, token, records[i]);
         km_record_add(state, token, record);
         object_changed(state, token, record->object.id, ret);

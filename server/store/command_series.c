@@ -166,28 +166,50 @@ static bool is_well_formed(const Kml__NewVersion *version, struct km_record *con
     return is_in_token(records[n - 1], records[0]->object.token);
 }
 
-/* Returns the name of the tombstone for a whole series, of which `record` (or NULL) is a version. A
- * secret goes by its own name, because the id of its series changes with that of the token. */
-static struct km_fingerprint tombstone_name(ProtobufCBinaryData id, const struct km_record *record)
+/* The hash covers the token's label and not its id, so that it outlasts the token. */
+static void hash_secret_name(const char *token_label, const struct km_record *secret,
+                             uint8_t ret[KM_DIGEST_LEN])
 {
-    const uint64_t name[] = {record ? htobe64(record->label_hash) : 0, 0};
+    uint64_t name = htobe64(secret->label_hash);
+    uint8_t input[KM_DIGEST_LEN + sizeof(name)];
 
-    if (record && record->object.class == CKO_DATA)
-        id = (ProtobufCBinaryData){sizeof(name), (uint8_t *)(uintptr_t)name};
-    return km_fingerprint_from(id);
+    km_xsha256((const uint8_t *)token_label, km_token_label_len(token_label), input);
+    memcpy(input + KM_DIGEST_LEN, &name, sizeof(name));
+    km_xsha256(input, sizeof(input), ret);
 }
 
-/* A revocation stays, whereas a suspension ends with the next change. */
+/* Returns the name of the tombstone for a whole series, of which `record` (or NULL) is a version. A
+ * secret goes by its name and its token's label, because the id of its series changes with the
+ * token. */
+static struct km_fingerprint tombstone_name(const struct km_token_state *token,
+                                            ProtobufCBinaryData id, const struct km_record *record)
+{
+    uint8_t digest[KM_DIGEST_LEN];
+
+    if (!record || record->object.class != CKO_DATA)
+        return km_fingerprint_from(id);
+
+    hash_secret_name(token->token.label, record, digest);
+    return km_fingerprint_from((ProtobufCBinaryData){KM_FINGERPRINT_LEN, digest});
+}
+
+/* Only one that is as strict replaces a revocation, whereas a suspension ends with the next change.
+ */
 static void update_tombstone(struct km_state *state, struct km_token_state *token,
                              struct km_fingerprint name, Kml__KeyStatus status)
 {
     struct km_tombstone *old = km_tombstone_find(token, name);
-    bool was_revoked = old && old->status.state > KML__KEY_STATUS__STATE__SUSPENDED;
 
-    if (was_revoked && status.state <= KML__KEY_STATUS__STATE__SUSPENDED)
-        return;
-    if (was_revoked && km_status_is_stricter(&old->status, &status))
+    if (old && old->status.state > KML__KEY_STATUS__STATE__SUSPENDED &&
+        km_status_is_stricter(&old->status, &status)) {
+        /* The key may have lost the right to process meanwhile. */
+        bool may_process = status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
+
         status = old->status;
+        status.may_process &= may_process;
+        km_tombstone_put(state, token, name, &status);
+        return;
+    }
 
     status.since_ms = state->time_ms;
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
@@ -205,7 +227,7 @@ void km_series_set_status(struct km_state *state, struct km_token_state *token,
         last ? km_record_find(state, last->ids[0].data, last->ids[0].len) : NULL;
 
     if (id.len == KM_ID_LEN && state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
-        update_tombstone(state, token, tombstone_name(id, record), *status);
+        update_tombstone(state, token, tombstone_name(token, id, record), *status);
     if (!old)
         return;
 
@@ -342,18 +364,13 @@ static void link_object(struct km_state *state, const Kml__Series *series,
     version->ids[version->n_ids++] = copy_bytes(id, KM_ID_LEN);
 }
 
-/* The hash covers the token's label and not its id, so that it outlasts the token. */
 static void continue_numbers(const struct km_state *state, Kml__Series *series,
                              const struct km_record *secret)
 {
     const char *label = km_token_find(state, secret->object.token, KM_ID_LEN)->token.label;
-    uint64_t name = htobe64(secret->label_hash);
-    uint8_t input[KM_DIGEST_LEN + sizeof(name)];
     uint8_t digest[KM_DIGEST_LEN];
 
-    km_xsha256((const uint8_t *)label, km_token_label_len(label), input);
-    memcpy(input + KM_DIGEST_LEN, &name, sizeof(name));
-    km_xsha256(input, sizeof(input), digest);
+    hash_secret_name(label, secret, digest);
     series->name_hash = copy_bytes(digest, NAME_HASH_LEN);
 
     const Kml__Series *used = find_used_numbers(state, series);
@@ -532,17 +549,17 @@ bool km_series_check_restorations(const struct km_state *state, const Kml__Objec
 Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_token_state *token,
                                 const struct km_record *record, const Kml__Restoration *restoration)
 {
-    const ProtobufCBinaryData id = restoration->place->series;
-    const Kml__Series *series = km_series_find(state, id.data, id.len);
-    const struct km_tombstone *tombstone = km_tombstone_find(token, tombstone_name(id, record));
+    const struct km_fingerprint name = tombstone_name(token, restoration->place->series, record);
+    const struct km_tombstone *tombstone = km_tombstone_find(token, name);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+    struct km_key_location location;
 
-    /* Spare a version that was made after the change, unless a wrong clock has dated it. */
-    if (tombstone && (restoration->created_ms < tombstone->status.since_ms ||
-                      restoration->created_ms > state->time_ms))
+    if (tombstone && restoration->created_ms < tombstone->status.since_ms)
         return tombstone->status;
 
-    if (series && series->is_suspended) {
+    /* Leave the doubtful cases to an officer: a later date may be from a wrong clock, and a token
+     * keeps its tombstones when it is initialized with another label. */
+    if (km_state_locate_key(state, name, &location) && location.is_revoked) {
         status.state = KML__KEY_STATUS__STATE__SUSPENDED;
         status.since_ms = state->time_ms;
     }

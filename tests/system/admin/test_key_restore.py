@@ -4,7 +4,7 @@
 import copy
 import re
 
-from fixture import SO_PIN, USER_PIN, attribute, ck, keyset, made, master_key
+from fixture import SO_PIN, USER_PIN, attribute, ck, is_ok, keyset, made, master_key
 from fixture.approval import ApprovalTest, entry, id_in
 from fixture.backup import backup_object, restore, take_backup
 from fixture.enrollment import succeeded
@@ -226,18 +226,52 @@ class States(RestoreTest):
         self.restore(newer, "--all")
         for reply in (self.user.sign(first), self.user.sign(second), self.user.get_secret("db", 1)):
             self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "revoked")
+        self.assert_refused(self.user.get_secret("db", 3), "KEY_FUNCTION_NOT_PERMITTED", "suspend")
+        self.assert_ok(self.officer.set_state("KEY_ACTIVE", secret))
         self.assertEqual(self.secret("db", 3), b"after the revocation")
         self.assertEqual(len(self.found(**WWW)), 2)
+
+    def test_a_retired_version_shares_the_suspension_of_its_key(self):
+        self.start()
+        key, ciphertexts = self.rotated(b"data", 3)
+        self.assert_ok(self.user.retire(key, 2))
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy_key(key, version=2))
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key))
+
+        self.restore(backup, "--all")
+        self.assertFalse(is_ok(self.decrypt(key, ciphertexts[1])))
+        self.assert_ok(self.officer.set_state("KEY_ACTIVE", key))
+        self.assert_decrypts(key, ciphertexts)
+
+    def test_a_revocation_reaches_the_versions_that_only_a_newer_backup_has(self):
+        self.start()
+        _, first = self.user.generate_ec(WWW, **WWW)
+        older = take_backup(self.cluster)
+        second = new_version(self.user.rotate(first, "STAGED"))
+        newer = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy_key(first))
+
+        self.restore(older, "--all")
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", first))
+        self.restore(newer, "--all")
+        self.assert_refused(self.user.sign(second), "KEY_FUNCTION_NOT_PERMITTED", "revoked")
 
     def test_a_revocation_is_not_left_behind_in_a_renamed_token(self):
         self.start()
         key = self.user.generate_aes()
+        self.assert_ok(self.user.put_secret("db", b"one"))
         backup = take_backup(self.cluster)
-        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
+
+        secret = made(self.user.put_secret("db", b"two"))
+        self.assert_ok(self.user.destroy_key(secret, version=1))
+        for each in (key, secret):
+            self.assert_ok(self.officer.set_state("KEY_COMPROMISED", each))
         self.assert_ok(self.user.init_token("renamed", self.user.token.slot))
-        self.cluster.new_token("shared")
+        user = self.cluster.new_token("shared")
 
         self.assertIn("revoked in another token", self.refusal(backup, "--all"))
+        self.assert_refused(user.get_secret("db"), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
 
 
 class ProtectingKeys(RestoreTest):
