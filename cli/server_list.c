@@ -319,18 +319,18 @@ static bool has_left(const struct survey *survey, const char *name)
     return has_list;
 }
 
-/* Returns the history of more than half of the running servers if it serves, and otherwise 0. */
+/* Returns the history that more than half of the servers serve, or 0. The silent ones count too,
+ * because they may be the real cluster during an outage. */
 static uint64_t prevailing_history(const struct survey *survey)
 {
     const struct candidate *all = survey->candidates;
 
     for (size_t i = 0; i < survey->n; i++) {
-        int lead = 0;
+        size_t n = 0;
 
         for (size_t j = 0; j < survey->n && is_serving(&all[i]); j++)
-            if (is_running(&all[j]))
-                lead += all[j].reply->history == all[i].reply->history ? 1 : -1;
-        if (lead > 0)
+            n += is_serving(&all[j]) && all[j].reply->history == all[i].reply->history;
+        if (2 * n > survey->n)
             return all[i].reply->history;
     }
 

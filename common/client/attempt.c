@@ -205,7 +205,8 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
     if (reply->verdict == KMW__REPLY__VERDICT__RETRY_OTHER && call->history != 0 &&
         reply->history != 0 && reply->history != call->history) {
         call->foreign |= 1u << server;
-        km_failures_add(&call->failures, server, KM_ERR_NO_LEASE, "it has another history");
+        km_failures_add(&call->failures, server, KM_ERR_NO_LEASE,
+                        "it has another history; after a restore, stop the old servers");
         km_pool_avoid(call->pool, server, FOREIGN_AVOID_MS);
         kmw__reply__free_unpacked(reply, NULL);
         return KM_ATTEMPT_RETRY;

@@ -107,11 +107,11 @@ class LostFounder(BootstrapTest):
         self.b.stop()
         wait_until(lambda: not self.cluster.status(self.c).lease_valid, "server c has no lease")
         self.assertEqual(self.keymoot("token", "list", *options, "4").returncode, 3)
-        succeeded(self.keymoot("renew", *options, "100"))
-        self.assertEqual((self.cluster.directory / "client.conf").read_text(), before)
 
         # Without it, the other cluster passes for a deliberate restore, until the first returns.
         self.c.stop()
+        succeeded(self.keymoot("renew", *options, "100"))
+        self.assertEqual((self.cluster.directory / "client.conf").read_text(), before)
         application.run("list")
         self.assertIn("another history answer", application.log())
 
