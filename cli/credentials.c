@@ -10,6 +10,7 @@
 
 #include "cli/identity.h"
 
+#include "cli/server_list.h"
 #include "common/util/log.h"
 #include "server/config/conf.h"
 
@@ -63,6 +64,13 @@ static enum km_err add_client(struct credentials *list, const char *path, struct
     /* Skip the other kinds of files, such as backup.conf. */
     if (km_client_conf_read(path, &conf, NULL) != KM_OK)
         return KM_OK;
+
+    if (list->updates_servers) {
+        list->updates_servers = false;
+        km_client_conf_fini(&conf);
+        (void)server_list_update(path);
+        return add_client(list, path, error);
+    }
 
     enum km_err err = add(list, conf.certificate, conf.key, conf.ca, error);
     if (list->conf.cluster)

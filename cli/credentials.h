@@ -23,6 +23,7 @@ struct credentials {
     const char *dir;
     const char *run;
     const char *server_dir;
+    bool updates_servers; /* in the file of `conf`, if the cluster answers */
 
     struct credential *items;
     size_t n;

@@ -364,6 +364,8 @@ enum cli_exit cli_pki_request(const struct cli_command *self, int argc, char **a
     if (who)
         return request_new(cluster, who, list.dir);
 
+    /* A server that was just removed must not be asked, and one that has just joined must. */
+    list.updates_servers = list.run != NULL;
     code = credentials_read(&list);
     if (code == CLI_OK)
         code = request_existing(&list, out ? out : "requests");

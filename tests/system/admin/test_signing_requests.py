@@ -137,6 +137,11 @@ class CorporateCA(RequestTest):
         self.check_that_a_server_joins()
         self.assert_ok(user.clone().encrypt(key))
 
+        self.c.stop()
+        removal = ["cluster", "remove", "--id", "3", "--yes", "--timeout", "100"]
+        succeeded(self.administer("operator", *removal))
+        self.assertNotIn("server-c", self.everywhere("request").stdout)
+
     def check_that_faulty_answers_are_refused(self, request):
         before = contents(self.b.directory / "server")
 
