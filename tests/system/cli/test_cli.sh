@@ -244,7 +244,7 @@ configuration_errors_name_the_line_and_key() {
 
     write_conf 'zoom = a' "${servers[@]}"
     expect_conf_error \
-        "$conf:5: [default] zoom: found an unknown key, expected one of cluster, zone, certificate"
+        "$conf:5: [default] zoom: found an unknown key, expected one of cluster, history, zone"
     write_conf 'timeout_ms = soon' "${servers[@]}"
     expect_conf_error "$conf:5: [default] timeout_ms: found \"soon\", expected a number from"
     write_conf '[servers]' 'a = 127.0.0.1'
