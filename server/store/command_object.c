@@ -586,8 +586,13 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         Kml__KeyStatus status = next_status(state, before, *body->status);
         struct km_record *record = km_record_with_status(records[i], &status);
         supersede_tombstone(state, token, &record->object, body->is_by_client);
+
+        /* The request may mean the whole key or only this version, so merely suspend the others. */
+        Kml__KeyStatus of_others = KML__KEY_STATUS__INIT;
+        if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
+            of_others.state = KML__KEY_STATUS__STATE__SUSPENDED;
         if (may_have_lost_versions(state, records[i]))
-            km_series_set_status(state, token, body->ids[i], &status);
+            km_series_set_status(state, token, body->ids[i], &of_others);
 
         km_record_drop(state, token, records[i]);
         km_record_add(state, token, record);

@@ -554,6 +554,13 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
     struct km_key_location location;
 
+    /* A public key follows its private key, whose use it must not stop. */
+    const Kml__Series *series = km_series_find(state, restoration->place->series.data, KM_ID_LEN);
+    const Kml__SeriesVersion *version =
+        series ? km_series_version(series, restoration->place->number) : NULL;
+    if (version && version->n_ids > 0 && record->object.class == CKO_PUBLIC_KEY)
+        return status;
+
     if (tombstone && restoration->created_ms < tombstone->status.since_ms)
         return tombstone->status;
 

@@ -255,7 +255,21 @@ class States(RestoreTest):
         self.restore(older, "--all")
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", first))
         self.restore(newer, "--all")
-        self.assert_refused(self.user.sign(second), "KEY_FUNCTION_NOT_PERMITTED", "revoked")
+        self.assert_refused(self.user.sign(second), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
+        self.assert_ok(self.officer.set_state("KEY_ACTIVE", second, version=2))
+        self.assert_ok(self.user.sign(second))
+
+    def test_a_public_key_does_not_stop_its_private_key(self):
+        self.start()
+        _, first = self.user.generate_ec(WWW, **WWW)
+        self.assert_ok(self.user.rotate(first, "STAGED"))
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", first))
+        public, private = self.assert_ok(self.officer.rotate(first)).objects.objects
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy(public))
+
+        self.assertIn("Restored 1 of 1", self.restore(backup, "--all"))
+        self.assert_ok(self.user.sign(private))
 
     def test_a_revocation_is_not_left_behind_in_a_renamed_token(self):
         self.start()
