@@ -385,14 +385,25 @@ static enum km_err check_bypass(const struct km_document *document, const struct
 }
 
 const struct km_approval_rule *
-km_document_find_approval_without_spare(const struct km_document *document)
+km_document_find_approval_without_spare(const struct km_document *document,
+                                        km_is_revoked_fn *is_revoked, void *arg)
 {
     for (size_t i = 0; i < document->n_approvals; i++) {
         const struct km_approval_rule *entry = &document->approvals[i];
+        size_t n = 0;
 
         /* A new policy can repair the entries for all other actions. */
-        if ((entry->selector.permissions & BIT(POLICY)) &&
-            km_document_count_approvers(document, entry) <= entry->need)
+        if (!(entry->selector.permissions & BIT(POLICY)))
+            continue;
+
+        for (size_t j = 0; j < document->n_approvers; j++) {
+            const struct km_pinned_key *approver = &document->approvers[j];
+
+            n += km_patterns_match(&entry->by, approver->who) &&
+                 !(is_revoked && is_revoked(arg, approver->who, approver->key));
+        }
+
+        if (n <= entry->need)
             return entry;
     }
 
@@ -401,7 +412,8 @@ km_document_find_approval_without_spare(const struct km_document *document)
 
 static enum km_err check_spare_approver(const struct km_document *document, struct km_error *error)
 {
-    const struct km_approval_rule *entry = km_document_find_approval_without_spare(document);
+    const struct km_approval_rule *entry =
+        km_document_find_approval_without_spare(document, NULL /* is_revoked */, NULL);
 
     if (!entry)
         return KM_OK;
@@ -438,6 +450,18 @@ static bool can_any_back_up(const struct km_document *document, const struct km_
     return false;
 }
 
+/* keymoot-backup.timer runs between 02:00 and 03:00. Assume that the servers use UTC. */
+static bool covers_backup_timer(const struct km_selector *selector, uint64_t now_ms)
+{
+    const uint64_t hour_ms = 3600 * 1000;
+
+    for (uint64_t day = 0; day < 7; day++)
+        if (!km_hours_include(&selector->hours, (24 * day + 2) * hour_ms))
+            return false;
+
+    return selector->until_ms == 0 || now_ms < selector->until_ms;
+}
+
 bool km_document_allows_unattended_backups(const struct km_document *document, uint64_t now_ms)
 {
     for (size_t i = 0; i < document->n_rules; i++) {
@@ -445,7 +469,9 @@ bool km_document_allows_unattended_backups(const struct km_document *document, u
         const struct km_patterns *who =
             rule->forbids ? &rule->selector.except : &rule->selector.who;
 
-        if ((rule->selector.permissions & BIT(BACKUP)) && can_any_back_up(document, who, now_ms))
+        if ((rule->selector.permissions & BIT(BACKUP)) &&
+            (rule->forbids || covers_backup_timer(&rule->selector, now_ms)) &&
+            can_any_back_up(document, who, now_ms))
             return true;
     }
 

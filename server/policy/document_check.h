@@ -62,12 +62,14 @@ size_t km_document_report_errors(const struct km_document *document, uint64_t no
 size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
                                    km_finding_fn *report, void *context);
 
-/* True if some operator can take a backup without approval, at some address and hour. */
+/* True if some operator can take a backup without approval, at some address, daily at 02:00 UTC. */
 bool km_document_allows_unattended_backups(const struct km_document *document, uint64_t now_ms);
 
-/* Returns an entry for changes of the policy that needs all its approvers (borrowed), or NULL. */
+/* Returns an entry for changes of the policy that needs all its approvers (borrowed), or NULL.
+ * `is_revoked`, unless NULL, says which approvers do not count. */
 const struct km_approval_rule *
-km_document_find_approval_without_spare(const struct km_document *document);
+km_document_find_approval_without_spare(const struct km_document *document,
+                                        km_is_revoked_fn *is_revoked, void *arg);
 
 /* Returns the number of entries in `tests`. */
 size_t km_document_count_tests(const struct km_document *document);

@@ -38,8 +38,9 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
          .remedy = FIND_WAITING
          "to keep one, run `key destroy --cancel` or `secret delete --cancel`; to erase it, repeat "
          "its destruction, with --version unless all versions are on hold"},
-    [KM_WARNING_POLICY] = {"policy", .remedy = "an officer corrects the file until `keymoot policy "
-                                               "check` has no warning, and applies it"},
+    [KM_WARNING_POLICY] = {"policy",
+                           .remedy = "an officer replaces any revoked approvers, corrects the file "
+                                     "until `keymoot policy check` has no warning, and applies it"},
     [KM_WARNING_HISTORY] = {"history",
                             .remedy =
                                 "its log names them; follow \"Two histories\" in docs/backup.md"},
@@ -178,13 +179,19 @@ static void check_erasures(struct km_store *store, struct km_warning *ret)
                      erasures.n_on_hold);
 }
 
+static bool is_revoked(void *store, const char *who, const uint8_t *key)
+{
+    return km_store_is_revoked(store, who, key);
+}
+
 static void check_policy(struct km_service *service, uint64_t now_ms, struct km_error *ret)
 {
     const struct km_active_policy *policy = km_service_policy(service);
 
     if (policy && !km_document_allows_unattended_backups(policy->document, now_ms))
         km_error_set(ret, "the policy stops the backup timer");
-    else if (policy && km_document_find_approval_without_spare(policy->document))
+    else if (policy &&
+             km_document_find_approval_without_spare(policy->document, is_revoked, service->store))
         km_error_set(ret, "the policy has no spare approver, so one lost key locks it");
     km_active_policy_unref(policy);
 }

@@ -144,6 +144,10 @@ class Offline(ClusterTest):
         ):
             self.assertIn(warning, self.check(re.sub(removed, "", sample)).stderr)
 
+        for hours, stops in (("Mon-Sun 08-18", True), ("Mon-Sun 00-06", False)):
+            text = sample.replace("{id: operators,", f"{{id: operators, hours: {hours} UTC,")
+            self.assertEqual("stop the backup timer" in self.check(text).stderr, stops)
+
     def test_a_shadowed_class_is_refused(self):
         for classes, is_shadowed in [
             ("a: {token: pay}, z: {token: pay, label: card-*}", True),

@@ -65,6 +65,12 @@ class PinnedCustodians(ApprovalTest):
         user = self.cluster.connect(token=self.user.token).login()
         self.assertEqual(self.assert_ok(user.encrypt(key)).use.data, ciphertext)
 
+    def test_a_revoked_approver_is_no_spare(self):
+        self.start(entry("policy"))
+        self.assertNotIn("no spare approver", self.cluster.run("cluster", "status"))
+        self.assert_ok(self.cluster.officer().call(identity_revoke={"who": "officer/chi"}))
+        self.assertIn("no spare approver", self.cluster.run("cluster", "status"))
+
     def test_the_pieces_of_two_backups_are_not_mixed(self):
         self.start(entry("backup"))
         for _ in range(20):
