@@ -10,6 +10,7 @@
 #include "cli/daemon.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
+#include "cli/pki.h"
 
 #include <ctype.h>
 #include <errno.h>
@@ -450,27 +451,19 @@ static void report_personal_key(struct doctor *doctor, const char *path)
 {
     struct km_identity owner;
     char certificate[PATH_MAX];
-    uint8_t *text = NULL;
-    size_t len = 0;
+    STACK_OF(X509) *certs = NULL;
 
     snprintf(certificate, sizeof(certificate), "%.*scrt", (int)(strlen(path) - strlen("key")),
              path);
-    if (km_file_read(certificate, FILE_MAX, &text, &len, NULL) != KM_OK)
-        return;
-
-    BIO *pem = BIO_new_mem_buf(text, (int)len);
-    X509 *cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, (char[]){""}) : NULL;
-    if (cert && km_identity_of(cert, &owner) == KM_OK &&
+    if (pki_read_certs(certificate, &certs, NULL) == KM_OK &&
+        km_identity_of(sk_X509_value(certs, 0), &owner) == KM_OK &&
         (owner.role == KM_ROLE_OFFICER || owner.role == KM_ROLE_CUSTODIAN)) {
         doctor_add(doctor, DOCTOR_WARNING, "the private key of %s is on this machine: %s",
                    owner.who, path);
         doctor_remedy(doctor, "move it to that person's machine; it may be the only copy");
     }
 
-    X509_free(cert);
-    BIO_free(pem);
-    free(text);
-    ERR_clear_error();
+    sk_X509_pop_free(certs, X509_free);
 }
 
 static void report_so_pin(struct doctor *doctor, const char *path)

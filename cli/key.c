@@ -15,12 +15,11 @@
 #include "common/util/log.h"
 #include "common/util/secret.h"
 #include "common/wire/timers.h"
+#include "cli/pki.h"
 
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-
-#define PEM_FILE_MAX (1024 * 1024)
 
 static const struct cli_column columns[] = {
     {"TOKEN", "token"},
@@ -494,7 +493,7 @@ static enum km_err replace_pem(const char *path, ProtobufCBinaryData pem, const 
     uint8_t *old = NULL;
     size_t len = 0;
 
-    enum km_err err = km_file_edit_begin(&edit, path, PEM_FILE_MAX, &old, &len, error);
+    enum km_err err = km_file_edit_begin(&edit, path, PKI_PEM_FILE_MAX, &old, &len, error);
     if (!err && len > 0 && !is_one_pem_block((const char *)old, type))
         err = km_fail(error, KM_ERR_EXISTS, "%s exists and is not a %s; choose another --out", path,
                       type);

@@ -12,6 +12,7 @@
 
 #define PKI_CA_DAYS 3653 /* ten years, with their leap days */
 #define PKI_CLIENT_DAYS 365
+#define PKI_PEM_FILE_MAX (1024 * 1024)
 #define PKI_PATH_MAX 4096
 #define PKI_TIME_SIZE 32
 

@@ -12,14 +12,14 @@
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "cli/pki.h"
 
 #include <glob.h>
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
 #include <stdlib.h>
 #include <string.h>
-
-#define PEM_FILE_MAX (1024 * 1024)
+#include <assert.h>
 
 struct job {
     /* The options: */
@@ -50,6 +50,7 @@ static void read_answers(struct job *job)
     char pattern[PATH_MAX];
     glob_t paths = {0};
 
+    assert(job->source); /* the operand is required */
     snprintf(pattern, sizeof(pattern), "%s/*", job->source);
     cli_check_allocation((job->answers = sk_X509_new_null()) != NULL);
     if (strcmp(job->source, "-") == 0)
@@ -94,7 +95,7 @@ static enum km_err write_chain(const struct job *job, X509 *cert, const char *ca
                        error->reason, ca);
 
     ProtobufCBinaryData text = identity_bio_bytes(pem);
-    enum km_err err = km_file_edit_begin(&edit, path, PEM_FILE_MAX, &old, &len, error);
+    enum km_err err = km_file_edit_begin(&edit, path, PKI_PEM_FILE_MAX, &old, &len, error);
     if (err == KM_ERR_NOT_FOUND)
         err = km_file_edit_create(&edit, 0644, text.data, text.len, error);
     else if (!err && memmem(old, len, "PRIVATE KEY", strlen("PRIVATE KEY")))
@@ -134,7 +135,7 @@ static enum km_err copy_ca(const char *from, const char *to, struct km_error *er
     uint8_t *text = NULL;
     size_t len = 0;
 
-    enum km_err err = km_file_read(from, PEM_FILE_MAX, &text, &len, error);
+    enum km_err err = km_file_read(from, PKI_PEM_FILE_MAX, &text, &len, error);
     if (!err)
         err = km_file_write(to, 0644, text, len, KM_FILE_CREATE, error);
 

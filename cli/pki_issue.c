@@ -23,7 +23,6 @@
 
 #define DAYS_HELP "validity period (default: that of the CA; for a client, 365)"
 
-#define PEM_FILE_MAX (1024 * 1024)
 #define PEM_BEGIN "-----BEGIN CERTIFICATE-----"
 #define PEM_END "-----END CERTIFICATE-----"
 
@@ -279,7 +278,7 @@ struct cert_file {
 static enum km_err read_cert_file(const char *path, struct cert_file *ret, struct km_error *error)
 {
     enum km_err err =
-        km_file_edit_begin(&ret->edit, path, PEM_FILE_MAX, &ret->data, &ret->len, error);
+        km_file_edit_begin(&ret->edit, path, PKI_PEM_FILE_MAX, &ret->data, &ret->len, error);
     if (err)
         return err;
 

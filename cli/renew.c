@@ -17,8 +17,6 @@
 #include <string.h>
 #include <time.h>
 
-#define PEM_FILE_MAX (1024 * 1024)
-
 struct renewal {
     const char *config;
     unsigned timeout_s;
@@ -37,7 +35,7 @@ static enum cli_exit read_certificate(struct renewal *renewal)
     uint8_t *text = NULL;
     size_t len = 0;
 
-    if (km_file_edit_begin(&renewal->edit, renewal->path, PEM_FILE_MAX, &text, &len, &error))
+    if (km_file_edit_begin(&renewal->edit, renewal->path, PKI_PEM_FILE_MAX, &text, &len, &error))
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
 
     BIO *pem = BIO_new_mem_buf(text, (int)len);
