@@ -171,11 +171,17 @@ const uint8_t *km_document_pinned_key(const struct km_document *document, const 
 }
 
 unsigned km_document_count_approvers(const struct km_document *document,
-                                     const struct km_approval_rule *entry)
+                                     const struct km_approval_rule *entry,
+                                     km_is_revoked_fn *is_revoked, void *arg)
 {
     unsigned n = 0;
 
-    for (size_t i = 0; i < document->n_approvers; i++)
-        n += km_patterns_match(&entry->by, document->approvers[i].who);
+    for (size_t i = 0; i < document->n_approvers; i++) {
+        const struct km_pinned_key *approver = &document->approvers[i];
+
+        n += km_patterns_match(&entry->by, approver->who) &&
+             !(is_revoked && is_revoked(arg, approver->who, approver->key));
+    }
+
     return n;
 }

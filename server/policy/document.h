@@ -172,6 +172,7 @@ struct km_pinned_custodians {
     struct km_pinned_key *keys;
     size_t n;
     unsigned quorum;
+    struct km_position position;
 };
 
 /* An entry of `approvals`. */
@@ -319,9 +320,10 @@ const struct km_key_class *km_document_classify(const struct km_document *docume
                                                 const char *token, const void *label,
                                                 size_t label_len);
 
-/* Returns how many of the `approvers` can vote under `entry`. */
+/* Returns how many of the `approvers` can vote under `entry`. `is_revoked` may be NULL. */
 unsigned km_document_count_approvers(const struct km_document *document,
-                                     const struct km_approval_rule *entry);
+                                     const struct km_approval_rule *entry,
+                                     km_is_revoked_fn *is_revoked, void *arg);
 
 /* Returns the key that `approvers` pins for `who` (KM_TLS_KEY_LEN bytes, borrowed), or NULL. */
 const uint8_t *km_document_pinned_key(const struct km_document *document, const char *who);

@@ -390,20 +390,10 @@ km_document_find_approval_without_spare(const struct km_document *document,
 {
     for (size_t i = 0; i < document->n_approvals; i++) {
         const struct km_approval_rule *entry = &document->approvals[i];
-        size_t n = 0;
 
         /* A new policy can repair the entries for all other actions. */
-        if (!(entry->selector.permissions & BIT(POLICY)))
-            continue;
-
-        for (size_t j = 0; j < document->n_approvers; j++) {
-            const struct km_pinned_key *approver = &document->approvers[j];
-
-            n += km_patterns_match(&entry->by, approver->who) &&
-                 !(is_revoked && is_revoked(arg, approver->who, approver->key));
-        }
-
-        if (n <= entry->need)
+        if ((entry->selector.permissions & BIT(POLICY)) &&
+            km_document_count_approvers(document, entry, is_revoked, arg) <= entry->need)
             return entry;
     }
 
@@ -480,6 +470,15 @@ bool km_document_allows_unattended_backups(const struct km_document *document, u
             return true;
 
     return false;
+}
+
+static enum km_err check_spare_custodian(const struct km_document *document, struct km_error *error)
+{
+    if (document->custodians.n == 0 || document->custodians.n > document->custodians.quorum)
+        return KM_OK;
+    return km_fail_at(error, document->custodians.position,
+                      "warning: the quorum needs every custodian, so one lost key makes the "
+                      "backups useless; add a spare custodian");
 }
 
 static enum km_err check_backup_timer(const struct km_document *document, uint64_t now_ms,
@@ -589,6 +588,7 @@ size_t km_document_report_warnings(const struct km_document *document, uint64_t 
 
     report_if_failed(&all, check_policy_needs_approval(document, &all.last));
     report_if_failed(&all, check_spare_approver(document, &all.last));
+    report_if_failed(&all, check_spare_custodian(document, &all.last));
     report_if_failed(&all, check_backup_timer(document, now_ms, &all.last));
     return all.n;
 }

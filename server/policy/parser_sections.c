@@ -430,6 +430,7 @@ static bool read_custodian_keys(struct km_parser *parser, const struct km_node *
 {
     struct km_pinned_custodians *custodians = ret;
 
+    custodians->position = node->key->position;
     custodians->keys = read_pinned_keys(parser, node, KM_ROLE_CUSTODIAN,
                                         "one custodian, such as custodian/alice", &custodians->n);
     return custodians->keys != NULL;
@@ -479,7 +480,8 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
                               "with a rule",
                               km_permission_name(__builtin_ctzll(refused)));
 
-    unsigned n_approvers = km_document_count_approvers(document, approval);
+    unsigned n_approvers =
+        km_document_count_approvers(document, approval, NULL /* is_revoked */, NULL);
     if (n_approvers < approval->need)
         return km_parser_fail(parser, km_node_get(node, "need"),
                               "%s needs %u approvals, but only %u of those in \"by\" have a key in "

@@ -141,6 +141,7 @@ class Offline(ClusterTest):
             (r"custodians:\n(  .*\n)+", "two-officers stops the backup timer"),
             (r"  - {id: operators.*\n", "the rules stop the backup timer"),
             (r"  officer/chi: .*\n", "add a spare approver"),
+            (r"    custodian/carol: .*\n", "add a spare custodian"),
         ):
             self.assertIn(warning, self.check(re.sub(removed, "", sample)).stderr)
 
