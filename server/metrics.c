@@ -213,7 +213,7 @@ static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *valu
 {
     struct certificate_survey *survey = arg;
     const Kml__Identity *record = value;
-    uint64_t not_after_s = km_identity_expiry_s(record);
+    uint64_t not_after_s = (uint64_t)km_identity_validity(record, NULL /* pinned */).end_s;
 
     (void)key;
     if (not_after_s >= survey->now_s)

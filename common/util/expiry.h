@@ -11,9 +11,6 @@
 
 #define KM_EXPIRY_NOTICE_MAX_S (90 * 24 * 3600)
 
-/* For other identities' certificates, of which the cluster knows only the end. */
-#define KM_EXPIRY_NOTICE_OTHERS_S (7 * 24 * 3600)
-
 /* A certificate's period of validity, in Unix times. */
 struct km_validity {
     long long start_s;

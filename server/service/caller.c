@@ -74,7 +74,7 @@ enum km_flow km_caller_check(struct km_call *call)
     return km_caller_check_standing(call);
 }
 
-static bool is_revoked(void *store, const char *who, const uint8_t *key)
+bool km_caller_is_revoked(void *store, const char *who, const uint8_t *key)
 {
     return km_store_is_revoked(store, who, key);
 }
@@ -82,7 +82,7 @@ static bool is_revoked(void *store, const char *who, const uint8_t *key)
 bool km_call_is_changeable(const struct km_call *call, const struct km_document *document)
 {
     return km_document_is_changeable(document, km_replica_time_ms(call->service->replica),
-                                     is_revoked, call->service->store);
+                                     km_caller_is_revoked, call->service->store);
 }
 
 /* --- for the client listener --- */

@@ -21,6 +21,9 @@ enum km_flow km_caller_authenticate(struct km_call *call);
  * KM_ROW_NO_LEASE. With a lease, the store has every revocation that has returned. */
 enum km_flow km_caller_check(struct km_call *call);
 
+/* km_store_is_revoked as a km_is_revoked_fn. */
+bool km_caller_is_revoked(void *store, const char *who, const uint8_t *key);
+
 /* True if enough officers are not revoked to change the policy `document`. */
 bool km_call_is_changeable(const struct km_call *call, const struct km_document *document);
 

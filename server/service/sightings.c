@@ -11,6 +11,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define QUEUE_MAX 64
 #define PROPOSAL_TIMEOUT_MS 2000
@@ -44,6 +45,7 @@ Kml__Sighting km_sighting_of(const struct km_identity *identity, Kml__Credential
     *ret_credential = km_credential_of(identity);
     sighting.credential = ret_credential;
     sighting.serial = (char *)(uintptr_t)identity->serial;
+    sighting.not_before_s = (uint64_t)MAX(identity->not_before, 0);
     sighting.not_after_s = (uint64_t)identity->not_after;
     return sighting;
 }

@@ -10,6 +10,7 @@
 #include "server/service/service_private.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
+#include "server/service/caller.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -98,7 +99,9 @@ struct identities {
 };
 
 struct survey {
+    const struct km_document *document; /* may be NULL */
     long long now_s;
+    long long ca_end_s;
     struct identities expiring;
     struct identities expired;
 };
@@ -107,12 +110,19 @@ static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *valu
 {
     struct survey *survey = arg;
     const Kml__Identity *record = value;
-    long long end_s = (long long)km_identity_expiry_s(record);
+    const uint8_t *pinned =
+        survey->document ? km_document_pinned_key(survey->document, record->who) : NULL;
+    const struct km_validity validity = km_identity_validity(record, pinned);
+    long long end_s = validity.end_s;
     bool is_expired = end_s < survey->now_s;
     struct identities *group = is_expired ? &survey->expired : &survey->expiring;
 
     (void)key;
-    if (end_s == 0 || end_s >= survey->now_s + KM_EXPIRY_NOTICE_OTHERS_S)
+    if (end_s == 0 || !km_expiry_is_near(validity, survey->now_s))
+        return true;
+
+    /* The CA's own warning covers the certificates that end with it. */
+    if (survey->ca_end_s != 0 && end_s >= survey->ca_end_s)
         return true;
 
     bool is_closer = is_expired ? end_s > group->end_s : end_s < group->end_s;
@@ -136,11 +146,12 @@ static void describe_identities(const struct identities *group, const char *verb
         km_error_set(ret, "%s; `keymoot identity list` shows %zu more", ret->reason, group->n - 1);
 }
 
-static void check_identities(struct km_store *store, long long now_s, struct km_warning *ret)
+static void check_identities(const struct km_service *service, const struct km_document *document,
+                             long long now_s, struct km_warning *ret)
 {
-    struct survey survey = {.now_s = now_s};
+    struct survey survey = {.document = document, .now_s = now_s, .ca_end_s = service->ca_end_s};
 
-    km_store_table_each(store, KM_TABLE_IDENTITIES, survey_identity, &survey);
+    km_store_table_each(service->store, KM_TABLE_IDENTITIES, survey_identity, &survey);
     describe_identities(&survey.expiring, "expires", &ret[KM_WARNING_CLIENTS_EXPIRING].message);
     describe_identities(&survey.expired, "expired", &ret[KM_WARNING_CLIENTS_EXPIRED].message);
 }
@@ -179,32 +190,28 @@ static void check_erasures(struct km_store *store, struct km_warning *ret)
                      erasures.n_on_hold);
 }
 
-static bool is_revoked(void *store, const char *who, const uint8_t *key)
+static void check_policy(struct km_store *store, const struct km_document *document,
+                         uint64_t now_ms, struct km_error *ret)
 {
-    return km_store_is_revoked(store, who, key);
-}
-
-static void check_policy(struct km_service *service, uint64_t now_ms, struct km_error *ret)
-{
-    const struct km_active_policy *policy = km_service_policy(service);
-
-    if (policy && !km_document_allows_unattended_backups(policy->document, now_ms))
+    if (!km_document_allows_unattended_backups(document, now_ms))
         km_error_set(ret, "the policy stops the backup timer");
-    else if (policy &&
-             km_document_find_approval_without_spare(policy->document, is_revoked, service->store))
+    else if (km_document_find_approval_without_spare(document, km_caller_is_revoked, store))
         km_error_set(ret, "the policy has no spare approver, so one lost key locks it");
-    km_active_policy_unref(policy);
 }
 
 void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS])
 {
     uint64_t now_ms = km_replica_time_ms(service->replica);
+    const struct km_active_policy *policy = km_service_policy(service);
+    const struct km_document *document = policy ? policy->document : NULL;
 
     memcpy(ret, topics, sizeof(topics));
     check_own_certificates(service, (long long)(now_ms / 1000), ret);
-    check_identities(service->store, (long long)(now_ms / 1000), ret);
+    check_identities(service, document, (long long)(now_ms / 1000), ret);
     check_erasures(service->store, ret);
-    check_policy(service, now_ms, &ret[KM_WARNING_POLICY].message);
+    if (document)
+        check_policy(service->store, document, now_ms, &ret[KM_WARNING_POLICY].message);
+    km_active_policy_unref(policy);
 
     if (km_replica_hears_other_history(service->replica))
         km_error_set(

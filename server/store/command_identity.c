@@ -287,6 +287,7 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
 
     entry->is_enrolled = true;
     entry->serial = body->serial;
+    entry->not_before_s = body->not_before_s;
     entry->not_after_s = body->not_after_s;
     entry->invited_by = invitation.inviter->who;
     entry->days = invitation.days;
@@ -318,6 +319,7 @@ bool km_apply_identity_seen(struct km_state *state, const Kml__IdentitySeen *bod
             continue;
 
         entry->serial = sighting->serial;
+        entry->not_before_s = sighting->not_before_s;
         entry->not_after_s = sighting->not_after_s;
         draft_commit(state, &draft);
     }

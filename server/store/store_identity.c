@@ -138,9 +138,12 @@ bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighti
                (is_client ? KM_IDENTITIES_MAX : KM_IDENTITIES_ADMINISTRATORS_MAX);
     }
 
+    /* A certificate that was issued under a fast clock gives way to one that is valid now. */
+    const uint64_t now_s = state->time_ms / 1000;
     const Kml__IdentityKey *entry = km_identity_key(record, credential->key);
     if (entry)
-        return entry->not_after_s < sighting->not_after_s;
+        return entry->not_after_s < sighting->not_after_s ||
+               (sighting->not_before_s <= now_s && now_s < entry->not_before_s);
 
     int position = km_identity_free_position(record);
     return position >= 0 && ((size_t)position == record->n_keys ||
@@ -176,15 +179,25 @@ Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
     return copy;
 }
 
-uint64_t km_identity_expiry_s(const Kml__Identity *record)
+struct km_validity km_identity_validity(const Kml__Identity *record, const uint8_t *pinned)
 {
-    uint64_t not_after_s = 0;
+    const ProtobufCBinaryData key = {KM_TLS_KEY_LEN, (uint8_t *)(uintptr_t)pinned};
+    struct km_validity last = {0};
 
-    for (size_t i = 0; i < record->n_keys; i++)
-        if (!record->keys[i]->revocation && record->keys[i]->not_after_s > not_after_s)
-            not_after_s = record->keys[i]->not_after_s;
+    for (size_t i = 0; i < record->n_keys; i++) {
+        const Kml__IdentityKey *entry = record->keys[i];
+        const struct km_validity validity = {(long long)entry->not_before_s,
+                                             (long long)entry->not_after_s};
 
-    return not_after_s;
+        if (entry->revocation)
+            continue;
+        if (pinned && km_bytes_cmp(entry->key, key) == 0)
+            return validity;
+        if (validity.end_s > last.end_s)
+            last = validity;
+    }
+
+    return last;
 }
 
 bool km_store_is_revoked(struct km_store *store, const char *who, const uint8_t key[KM_TLS_KEY_LEN])

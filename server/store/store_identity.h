@@ -9,6 +9,7 @@
 
 #include "common/util/identity.h"
 #include "server/store/store.h"
+#include "common/util/expiry.h"
 
 /* Limits on the table's size. An entry with a revocation never expires, so it counts only against
  * the officer who revoked it. A listed identity can always be revoked. */
@@ -41,9 +42,10 @@ Kml__Credential km_credential_of(const struct km_identity *identity);
 /* Returns the standing of a certificate as of the last applied command. */
 enum km_standing km_store_standing(struct km_store *store, const Kml__Credential *credential);
 
-/* Returns the Unix time at which the identity's last certificate that is not revoked expires, or 0
- * if it has none. */
-uint64_t km_identity_expiry_s(const Kml__Identity *record);
+/* Returns the validity of the identity's certificate for the key with the fingerprint `pinned`
+ * (KM_TLS_KEY_LEN bytes, or NULL), or else of the one that expires last. Ignores revoked keys, and
+ * returns zeros if none is left. */
+struct km_validity km_identity_validity(const Kml__Identity *record, const uint8_t *pinned);
 
 /* True if the certificates of `who` (ROLE/NAME) for the key with the fingerprint `key` are revoked,
  * by name or by key. With a NULL `key`, true if the name is revoked. */

@@ -196,6 +196,7 @@ static enum km_flow execute_enroll(struct km_call *call)
 
     body.key = key_of(issued);
     body.serial = issued->identity.serial;
+    body.not_before_s = (uint64_t)issued->identity.not_before;
     body.not_after_s = (uint64_t)issued->identity.not_after;
     body.is_retry = in->is_retry;
     command.body_case = KML__COMMAND__BODY_IDENTITY_ENROLL;

@@ -16,7 +16,7 @@ from fixture import BUILD, TEST_POLICY, ClusterTest, wait_until
 from fixture.backup import take_backup
 from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
-from fixture.enrollment import enroll, revoke, succeeded
+from fixture.enrollment import connect_with, enroll, fingerprint, revoke, succeeded
 from fixture.enrollment import wait_until_seen
 from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
@@ -224,7 +224,7 @@ class Machines(DoctorTest):
         self.cluster.new_token(identity="client/other")
         self.apply(f"keymoot pki renew {self.pki}/a.crt --dir {self.pki} --days 365")
         clock = Clock(server)
-        clock.set_offset(360 * DAY)
+        clock.set_offset(340 * DAY)
         wait_until_seen(self.cluster, "client/other", self.pki / "other.crt")
         self.cluster.restart()
 
@@ -239,6 +239,25 @@ class Machines(DoctorTest):
         warnings = json.loads(self.cluster.run("cluster", "status", "--json"))["warnings"]
         self.assertEqual([each["topic"] for each in warnings], ["ca", "clients-expired"])
         self.assertRegex(self.cluster.run("cluster", "metrics"), r'warning +1\S* +{"topic":"ca"}')
+
+    def test_a_second_key_does_not_hide_the_expiry_of_an_approvers_key(self):
+        (server,) = self.start()
+        for name, days in (("pinned", 100), ("second", 1000)):
+            directory = self.cluster.directory / name
+            directory.mkdir(0o700)
+            for file in ("ca.crt", "ca.key"):
+                shutil.copy(self.pki / file, directory)
+
+            self.apply(f"keymoot pki issue --dir {directory} --role officer --name x --days {days}")
+            texts = [(directory / file).read_bytes() for file in ("x.crt", "x.key")]
+            connect_with(self.cluster, *texts).list_tokens()
+            wait_until_seen(self.cluster, "officer/x", directory / "x.crt")
+
+        pinned = fingerprint(self.cluster.directory / "pinned/x.crt")
+        self.cluster.apply_policy(f"{TEST_POLICY}approvers: {{officer/x: 'sha256:{pinned}'}}\n")
+        Clock(server).set_offset(95 * DAY)
+        self.cluster.restart()
+        self.assertIn("of officer/x expires", self.cluster.run("cluster", "status"))
 
     def test_a_wrong_key_a_wrong_ca_and_a_revoked_identity(self):
         self.start()

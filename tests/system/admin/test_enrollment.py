@@ -99,24 +99,42 @@ class Enrollment(EnrollmentTest):
         for thief in [*stolen, self.cluster.connect("client/app")]:
             self.assert_refused(thief.call(token_list={}), "FUNCTION_REJECTED", "revoked")
 
-    def test_renewal_begins_at_half_life(self):
+    def start_with_clocks(self):
+        """Enrolls a client for four days. Returns a function that runs `renew` on a given day."""
         self.start()
         directory = enroll(self.cluster, "client/app", "--days", "4")
         command = SimpleNamespace(directory=self.cluster.directory, environment=dict(os.environ))
         clocks = [Clock(process) for process in (command, *self.cluster.servers)]
 
-        def renew_on(day):
+        def renew_on(day, *flags):
             for clock in clocks:
                 clock.set_offset(day * DAY)
             self.cluster.restart()
 
-            arguments = [BUILD / "keymoot", "renew", "--config", directory / "client.conf"]
+            arguments = [BUILD / "keymoot", "renew", "--config", directory / "client.conf", *flags]
             options = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
             return subprocess.run(arguments, env=command.environment, **options)
 
+        self.certificate = directory / "client.crt"
+        return renew_on
+
+    def test_renewal_begins_at_half_life(self):
+        renew_on = self.start_with_clocks()
+
         self.assertEqual(succeeded(renew_on(1)).stdout, "")
+        self.assertNotIn("client/app expires", self.cluster.run("cluster", "status"))
         self.assertIn("Renewed client/app", succeeded(renew_on(3)).stdout)
         self.assert_fails(renew_on(8), "has expired; ask an officer")
+
+    def test_a_renewal_under_a_fast_clock_does_not_hide_the_expiry(self):
+        renew_on = self.start_with_clocks()
+        valid = self.certificate.read_bytes()
+        succeeded(renew_on(3))
+        self.certificate.write_bytes(valid)
+        succeeded(renew_on(0, "--force"))
+
+        self.assert_fails(renew_on(5), "has expired")
+        self.assertIn("client/app expired", self.cluster.run("cluster", "status"))
 
     def test_a_running_application_uses_the_renewed_certificate(self):
         self.start()
