@@ -139,13 +139,13 @@ enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_
     return cluster_open(config, timeout_s < CLUSTER_STEP_S ? timeout_s : CLUSTER_STEP_S, ret);
 }
 
-bool cluster_has_client_role(struct km_client *client)
+bool cluster_has_role(struct km_client *client, enum km_role role)
 {
     struct km_tls *tls = km_client_tls(client);
-    bool is_client = tls && km_tls_self(tls)->role == KM_ROLE_CLIENT;
+    bool has_role = tls && km_tls_self(tls)->role == role;
 
     km_tls_unref(tls);
-    return is_client;
+    return has_role;
 }
 
 static enum cli_exit describe_failure(enum km_err err, struct km_error *error)

@@ -53,8 +53,8 @@ enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_
 struct km_client *cluster_open_server(const char *config, const struct km_client_server *server,
                                       unsigned timeout_ms, bool is_pinned);
 
-/* True if the certificate of `client` has the role `client`. */
-bool cluster_has_client_role(struct km_client *client);
+/* True if the certificate of `client` has `role`. */
+bool cluster_has_role(struct km_client *client, enum km_role role);
 
 /* Returns the name, zone and address of `server` as a line of client.conf. */
 struct km_client_server cluster_address_of(const Kmw__Server *server);

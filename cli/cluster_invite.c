@@ -73,7 +73,7 @@ static enum cli_exit read_master_key(struct invite *job)
     return CLI_OK;
 }
 
-/* Issues the server's certificate. `*ret` gets it and that of its CA. */
+/* Issues the server's certificate with the CA in `dir`. `*ret` gets the chain, leaf first. */
 static enum cli_exit issue_certificate(struct invite *job, const char *dir, STACK_OF(X509) * *ret)
 {
     struct km_issuer ca = {0};

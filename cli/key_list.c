@@ -136,7 +136,7 @@ static enum cli_exit list_token(struct listing *listing, struct km_client *clien
 
     if (token->objects == 0)
         return CLI_OK;
-    if (cluster_has_client_role(client))
+    if (cluster_has_role(client, KM_ROLE_CLIENT))
         return list_with_login(listing, token->label);
 
     enum cli_exit code = key_find_in(client, token->id, &listing->selector, &list);
@@ -154,7 +154,8 @@ static enum cli_exit list_tokens(struct listing *listing, struct km_client *clie
     enum cli_exit result = CLI_OK;
 
     /* Trying one PIN on every token would lock this identity out of the others. */
-    if (tokens->n_tokens > 1 && cluster_has_client_role(client) && login_pin_file(&listing->login))
+    if (tokens->n_tokens > 1 && cluster_has_role(client, KM_ROLE_CLIENT) &&
+        login_pin_file(&listing->login))
         return KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens; use --token to name "
                                          "the one that the PIN file is for");
 

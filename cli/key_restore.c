@@ -475,18 +475,6 @@ static enum cli_exit restore_missing(struct job *job)
     return code != CLI_OK ? code : check;
 }
 
-static enum cli_exit check_role(struct km_client *client)
-{
-    struct km_tls *tls = km_client_tls(client);
-    bool is_officer = tls && km_tls_self(tls)->role == KM_ROLE_OFFICER;
-
-    km_tls_unref(tls);
-    if (!is_officer)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "restoring a key needs the role officer; check --config");
-    return CLI_OK;
-}
-
 static enum cli_exit run(struct job *job)
 {
     const struct key_selector *selector = &job->selector;
@@ -507,10 +495,11 @@ static enum cli_exit run(struct job *job)
     enum cli_exit code = cli_disable_core_dumps();
     if (code == CLI_OK)
         code = cluster_open_token(job->config, job->timeout_s, selector->token, &job->token);
-    if (code == CLI_OK)
-        code = check_role(job->token.client);
     if (code != CLI_OK)
         return code;
+    if (!cluster_has_role(job->token.client, KM_ROLE_OFFICER))
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "restoring a key needs the role officer; check --config");
     if (read_backup(job) != KM_OK)
         return CLI_FAILED;
 

@@ -300,7 +300,7 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
     if (code != CLI_OK)
         return code;
 
-    if (cluster_has_client_role(client)) {
+    if (cluster_has_role(client, KM_ROLE_CLIENT)) {
         km_client_free(client);
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "the role client may not change a key's state; use "

@@ -97,7 +97,7 @@ enum cli_exit login_open(const struct login_options *options, struct login **ret
     login->pin_file = login_pin_file(options);
 
     enum cli_exit code = cluster_open(options->config, options->timeout_s, &login->client);
-    login->is_client = code == CLI_OK && cluster_has_client_role(login->client);
+    login->is_client = code == CLI_OK && cluster_has_role(login->client, KM_ROLE_CLIENT);
 
     if (login->is_client && read_pin(login, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);

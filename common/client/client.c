@@ -223,9 +223,9 @@ static bool is_refused_by_hsms(const struct km_outgoing_request *call)
            (call->refusing | call->without_hsm) == (call->replied | call->tried);
 }
 
-/* True if the client's history may have ended, as after a restore: a server has another one, and
- * none of its own replies. One without a quorum counts too, because its cluster may be restarting.
- */
+/* True if the client's history may have ended, as after a restore: a server of another history has
+ * replied, and no server of the client's history has. Any reply from the latter disproves it, even
+ * "no quorum", because that cluster may be restarting. */
 static bool has_history_ended(const struct km_client *client, struct km_outgoing_request *call)
 {
     const struct km_client_conf *conf = &client->conf;

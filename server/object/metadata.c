@@ -146,6 +146,13 @@ bool km_attr_is(const Kml__Attr *attr, const ProtobufCBinaryData *value)
            (value->len == 0 || memcmp(attr->value.data, value->data, value->len) == 0);
 }
 
+bool km_metadata_same_value(const Kml__Metadata *a, const Kml__Metadata *b, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = km_metadata_value(a, type);
+
+    return value && km_attr_is(km_metadata_find(b, type), value);
+}
+
 bool km_metadata_bool(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, bool absent)
 {
     const Kml__Attr *attr = km_metadata_find(metadata, type);

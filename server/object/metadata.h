@@ -53,6 +53,9 @@ const ProtobufCBinaryData *km_metadata_value(const Kml__Metadata *metadata, CK_A
 /* True if `attr` is not NULL and has exactly this value. */
 bool km_attr_is(const Kml__Attr *attr, const ProtobufCBinaryData *value);
 
+/* True if both objects have the attribute, with the same value. */
+bool km_metadata_same_value(const Kml__Metadata *a, const Kml__Metadata *b, CK_ATTRIBUTE_TYPE type);
+
 /* Return the value of a CK_BBOOL or CK_ULONG attribute, or `absent` if it is missing or
  * malformed. */
 bool km_metadata_bool(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, bool absent);

@@ -12,6 +12,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* A client can make any number of copies, so the search for them is bounded. */
+#define COPIES_MAX 16
+
 enum km_backend_result km_backup_tag_key(struct km_backend *backend,
                                          uint8_t ret[KM_BACKUP_TAG_KEY_LEN])
 {
@@ -50,6 +53,31 @@ struct walk {
     enum km_err err;
 };
 
+struct copies {
+    struct km_version versions[COPIES_MAX];
+    ProtobufCBinaryData series[COPIES_MAX];
+    size_t n;
+};
+
+/* Finds the series of the other secret or private keys that have the value of `key`. */
+static void find_copies(struct km_store *store, const struct km_object *key, struct copies *ret)
+{
+    struct km_copy_cursor cursor = {.skips_public_keys = true};
+    const struct km_object *copy;
+
+    ret->n = 0;
+    while (key->class != CKO_PUBLIC_KEY && ret->n < COPIES_MAX &&
+           (copy = km_store_next_copy(store, key->token, key->fingerprint, &cursor))) {
+        if (copy != key) {
+            ret->versions[ret->n] = km_store_version_of(store, copy->id);
+            ret->series[ret->n] = (ProtobufCBinaryData){KM_ID_LEN, ret->versions[ret->n].series};
+            ret->n++;
+        }
+
+        km_object_unref(copy);
+    }
+}
+
 static bool describe(void *arg, const struct km_object *stored)
 {
     struct walk *walk = arg;
@@ -59,6 +87,7 @@ static bool describe(void *arg, const struct km_object *stored)
     Kml__Object record = km_object_record(stored);
     Kml__VersionPlace place = KML__VERSION_PLACE__INIT;
     Kml__BackupObject object = KML__BACKUP_OBJECT__INIT;
+    struct copies copies;
 
     km_store_token(walk->store, stored->token, &token);
     token.label[km_token_label_len(token.label)] = '\0';
@@ -70,6 +99,10 @@ static bool describe(void *arg, const struct km_object *stored)
     place.number = version.number;
     place.current = version.current;
     place.is_prepared = version.is_prepared;
+
+    find_copies(walk->store, stored, &copies);
+    place.series_of_copies = copies.series;
+    place.n_series_of_copies = copies.n;
 
     object.record = &record;
     object.token = token.label;

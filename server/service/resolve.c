@@ -357,13 +357,6 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
     return found ? km_resolve_stored(call, found, ret) : KM_FLOW_CONTINUE;
 }
 
-static bool has_same(const Kml__Metadata *a, const Kml__Metadata *b, CK_ATTRIBUTE_TYPE type)
-{
-    const ProtobufCBinaryData *value = km_metadata_value(a, type);
-
-    return value && km_attr_is(km_metadata_find(b, type), value);
-}
-
 enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolved_object *key,
                                     bool needs_same_name, struct km_resolved_object *ret)
 {
@@ -394,8 +387,8 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
 
         /* Any client can import the public key again, with other attributes. */
         const Kml__Metadata *public_key = copy.policy_object.metadata;
-        if (has_same(private_key, public_key, CKA_LABEL) &&
-            (is_label_unique || has_same(private_key, public_key, CKA_ID)) &&
+        if (km_metadata_same_value(private_key, public_key, CKA_LABEL) &&
+            (is_label_unique || km_metadata_same_value(private_key, public_key, CKA_ID)) &&
             (!ret->stored || public_key->created_ms < ret->policy_object.metadata->created_ms))
             *ret = copy;
     }

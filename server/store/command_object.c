@@ -191,7 +191,7 @@ bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *bod
     return is_valid;
 }
 
-/* Returns the later of two states, with only the rights that both give. */
+/* Returns the more restrictive of two states. It allows processing only if both do. */
 static Kml__KeyStatus tighten(Kml__KeyStatus a, Kml__KeyStatus b)
 {
     Kml__KeyStatus later = b.state > a.state ? b : a;
@@ -200,7 +200,7 @@ static Kml__KeyStatus tighten(Kml__KeyStatus a, Kml__KeyStatus b)
     if (earlier.state == KML__KEY_STATUS__STATE__ACTIVE || earlier.may_process)
         return later;
 
-    /* As for the versions that were there, resuming the key gives back what a suspension took. */
+    /* If only a suspension forbids processing, record that, so that resuming the key allows it. */
     bool is_suspension =
         earlier.is_processing_suspended ||
         (earlier.state == KML__KEY_STATUS__STATE__SUSPENDED && later.state > earlier.state);

@@ -193,8 +193,8 @@ static struct km_fingerprint tombstone_name(const struct km_token_state *token,
     return km_fingerprint_from((ProtobufCBinaryData){KM_FINGERPRINT_LEN, digest});
 }
 
-/* Only one that is as strict replaces a revocation, whereas a suspension ends with the next change.
- */
+/* Records the state of a whole key. A recorded revocation is never replaced by a less strict state,
+ * whereas a recorded suspension is replaced by any state. */
 static void update_tombstone(struct km_state *state, struct km_token_state *token,
                              struct km_fingerprint name, Kml__KeyStatus status)
 {
@@ -202,11 +202,15 @@ static void update_tombstone(struct km_state *state, struct km_token_state *toke
 
     if (old && old->status.state > KML__KEY_STATUS__STATE__SUSPENDED &&
         km_status_is_stricter(&old->status, &status)) {
-        /* The key may have lost the right to process meanwhile. */
+        /* Treat the right to process as for existing versions: a suspension withholds it until the
+         * key is resumed, and a revocation withdraws it. */
+        bool had_right = old->status.may_process || old->status.is_processing_suspended;
         bool may_process = status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
+        bool is_suspension = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
 
         status = old->status;
-        status.may_process &= may_process;
+        status.may_process = had_right && may_process;
+        status.is_processing_suspended = had_right && !may_process && is_suspension;
         km_tombstone_put(state, token, name, &status);
         return;
     }
@@ -546,13 +550,19 @@ bool km_series_check_restorations(const struct km_state *state, const Kml__Objec
     return true;
 }
 
+static bool has_tombstone_anywhere(const struct km_state *state, struct km_fingerprint name)
+{
+    struct km_key_location location;
+
+    return km_state_locate_key(state, name, &location) && location.is_revoked;
+}
+
 Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_token_state *token,
                                 const struct km_record *record, const Kml__Restoration *restoration)
 {
     const struct km_fingerprint name = tombstone_name(token, restoration->place->series, record);
     const struct km_tombstone *tombstone = km_tombstone_find(token, name);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-    struct km_key_location location;
 
     /* A public key follows its private key, whose use it must not stop. */
     const Kml__Series *series = km_series_find(state, restoration->place->series.data, KM_ID_LEN);
@@ -564,9 +574,15 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
     if (tombstone && restoration->created_ms < tombstone->status.since_ms)
         return tombstone->status;
 
-    /* Leave the doubtful cases to an officer: a later date may be from a wrong clock, and a token
-     * keeps its tombstones when it is initialized with another label. */
-    if (km_state_locate_key(state, name, &location) && location.is_revoked) {
+    /* Suspend the doubtful cases, so that an officer decides. A later date may be from a wrong
+     * clock, a token keeps its tombstones when it is initialized with another label, and the key
+     * may be the copy of a revoked key's destroyed version. */
+    bool is_doubtful = has_tombstone_anywhere(state, name);
+    for (size_t i = 0; i < restoration->place->n_series_of_copies && !is_doubtful; i++)
+        is_doubtful = has_tombstone_anywhere(
+            state, km_fingerprint_from(restoration->place->series_of_copies[i]));
+
+    if (is_doubtful) {
         status.state = KML__KEY_STATUS__STATE__SUSPENDED;
         status.since_ms = state->time_ms;
     }
@@ -622,7 +638,7 @@ void km_series_restore(struct km_state *state, const Kml__Restoration *restorati
     const struct km_record *record = km_record_find(state, id, KM_ID_LEN);
     const Kml__Series *old = km_series_find(state, place->series.data, KM_ID_LEN);
 
-    /* A key that was first rotated after the backup has a series too, and joins it as version 1. */
+    /* A key that had no versions in the backup joins a series only if it was rotated since. */
     if (!old && place->mode == KML__SERIES__MODE__NONE)
         return;
 

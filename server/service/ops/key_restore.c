@@ -14,10 +14,10 @@
 #include "server/recovery/backup_object.h"
 #include "server/service/operations.h"
 #include "server/service/secret_lookup.h"
+#include "common/util/clock.h"
 
 #include <openssl/crypto.h>
 #include <string.h>
-#include <time.h>
 
 #define NEW_LABEL_MAX 255
 
@@ -187,10 +187,13 @@ static enum km_flow draft(struct km_call *call, struct item *item)
     return KM_FLOW_CONTINUE;
 }
 
-/* If a pair was first rotated after the backup, its series has the id of the private key. */
+/* If a pair was first rotated after the backup, its series has the id of the private key. A public
+ * key with a label of its own stays outside, because joining would rename it. */
 static void join_pair(struct item *public_key, const struct item *private_key)
 {
-    if (public_key->is_missing && public_key->metadata->class_ == CKO_PUBLIC_KEY &&
+    if (public_key->is_missing &&
+        km_metadata_same_value(public_key->metadata, private_key->metadata, CKA_LABEL) &&
+        public_key->metadata->class_ == CKO_PUBLIC_KEY &&
         private_key->metadata->class_ == CKO_PRIVATE_KEY &&
         public_key->source->place->mode == KML__SERIES__MODE__NONE &&
         private_key->source->place->mode == KML__SERIES__MODE__NONE &&
@@ -377,15 +380,12 @@ static void describe_restore(struct km_subject *subject)
     static const Kmw__KeyRestore no_fields = KMW__KEY_RESTORE__INIT;
     const struct km_call *call = subject->call;
     const struct item *items = call->prepared;
-    const time_t seconds = (time_t)(items[0].source->time_ms / 1000);
     bool has_new_token = false;
-    char text[64] = "";
-    struct tm tm;
+    char date[KM_UTC_TEXT_MAX];
+    char text[64];
 
-    if (gmtime_r(&seconds, &tm))
-        strftime(text, sizeof(text), "%Y-%m-%dT%H:%M:%SZ", &tm);
     km_subject_say(subject, "restore objects to token '%s' from the backup of %s",
-                   call->token.label, text);
+                   call->token.label, km_utc_format(items[0].source->time_ms, date));
 
     /* Bind the tags instead of the request, whose seals differ in each run with --reseal. */
     subject->request = &no_fields.base;
@@ -397,8 +397,7 @@ static void describe_restore(struct km_subject *subject)
         if (!items[i].is_missing)
             continue;
 
-        /* Point out an extractable key, because its owner may have restricted it after the backup.
-         */
+        /* Point out an extractable key, because its owner may have restricted it since. */
         bool is_extractable = km_metadata_bool(items[i].metadata, CKA_EXTRACTABLE, false);
         snprintf(text, sizeof(text), "version %u of %s", items[i].source->place->number,
                  is_extractable ? "the extractable " : "");

@@ -123,7 +123,8 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
         version = number > 0 ? km_series_version(series, number) : km_series_last(series);
     if (!version || version->n_ids == 0)
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
-                          "the key has no such version; see `keymoot key show`");
+                          "the key has no such version; see `keymoot key show`, or name a "
+                          "destroyed version with --fingerprint");
 
     for (size_t i = 0; i < call->n_listed; i++)
         if (memcmp(call->listed[i].policy_object.version.series, series->id.data, KM_ID_LEN) != 0)

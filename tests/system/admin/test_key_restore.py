@@ -110,6 +110,15 @@ class Versions(RestoreTest):
         self.assert_ok(self.user.destroy_key(key))
         self.assertEqual(self.found(), set())
 
+    def test_a_public_key_keeps_its_own_label(self):
+        self.start()
+        public, _ = self.user.generate_ec({"LABEL": b"www.pub"}, **WWW)
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy(public))
+
+        self.restore(backup, "--all")
+        self.assertEqual(self.found(LABEL=b"www.pub"), {public.id})
+
     def test_a_cluster_that_was_restored_gets_versions_from_a_newer_backup(self):
         self.start()
         key, ciphertexts = self.rotated(b"data", 1)
@@ -230,6 +239,32 @@ class States(RestoreTest):
         self.assert_ok(self.officer.set_state("KEY_ACTIVE", secret))
         self.assertEqual(self.secret("db", 3), b"after the revocation")
         self.assertEqual(len(self.found(**WWW)), 2)
+
+    def test_a_revocation_reaches_the_copy_of_a_destroyed_version(self):
+        self.start()
+        _, first = self.user.generate_ec(WWW, **WWW)
+        duplicate = made(self.user.copy(first, LABEL=b"copy"))
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy(duplicate))
+        second = new_version(self.user.rotate(first, "STAGED"))
+        self.assert_ok(self.user.promote(first, 2))
+        self.assert_ok(self.user.destroy_key(second, version=1))
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", second))
+
+        self.restore(backup, "--label", "copy")
+        self.assert_refused(self.user.sign(duplicate), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
+
+    def test_a_past_suspension_does_not_stop_a_revoked_version_from_decrypting(self):
+        self.start()
+        key, ciphertexts = self.rotated(b"data", 3)
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy_key(key, version=2))
+        self.assert_ok(self.officer.set_state("KEY_DEACTIVATED", key, may_process=True))
+        for state in ("KEY_SUSPENDED", "KEY_ACTIVE"):
+            self.assert_ok(self.officer.set_state(state, key))
+
+        self.restore(backup, "--all")
+        self.assert_decrypts(key, ciphertexts)
 
     def test_a_retired_version_shares_the_suspension_of_its_key(self):
         self.start()
