@@ -38,7 +38,8 @@ void km_sightings_free(struct km_sightings *sightings)
     free(sightings);
 }
 
-Kml__Sighting km_sighting_of(const struct km_identity *identity, Kml__Credential *ret_credential)
+static Kml__Sighting sighting_of(const struct km_identity *identity,
+                                 Kml__Credential *ret_credential)
 {
     Kml__Sighting sighting = KML__SIGHTING__INIT;
 
@@ -53,7 +54,7 @@ Kml__Sighting km_sighting_of(const struct km_identity *identity, Kml__Credential
 static bool is_new(struct km_service *service, const struct km_identity *identity)
 {
     Kml__Credential credential;
-    Kml__Sighting sighting = km_sighting_of(identity, &credential);
+    Kml__Sighting sighting = sighting_of(identity, &credential);
 
     return km_store_is_sighting_new(service->store, &sighting);
 }
@@ -95,7 +96,7 @@ void km_service_record_sightings(struct km_service *service)
     pthread_mutex_unlock(&queued->lock);
 
     for (size_t i = 0; i < n; i++) {
-        sightings[i] = km_sighting_of(&identities[i], &credentials[i]);
+        sightings[i] = sighting_of(&identities[i], &credentials[i]);
         if (km_store_is_sighting_new(service->store, &sightings[i]))
             pointers[body.n_sightings++] = &sightings[i];
     }

@@ -20,7 +20,4 @@ void km_sightings_free(struct km_sightings *sightings);
  * does. Servers are left out; the membership lists them. */
 void km_sightings_note(struct km_service *service, const struct km_identity *identity);
 
-/* Returns the sighting of a certificate. It borrows from both arguments. */
-Kml__Sighting km_sighting_of(const struct km_identity *identity, Kml__Credential *ret_credential);
-
 #endif

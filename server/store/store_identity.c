@@ -10,6 +10,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 Kml__Credential km_credential_of(const struct km_identity *identity)
 {
@@ -138,12 +139,11 @@ bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighti
                (is_client ? KM_IDENTITIES_MAX : KM_IDENTITIES_ADMINISTRATORS_MAX);
     }
 
-    /* A certificate that was issued under a fast clock gives way to one that is valid now. */
-    const uint64_t now_s = state->time_ms / 1000;
+    /* A certificate that was issued under a fast clock gives way to an earlier one. */
     const Kml__IdentityKey *entry = km_identity_key(record, credential->key);
     if (entry)
         return entry->not_after_s < sighting->not_after_s ||
-               (sighting->not_before_s <= now_s && now_s < entry->not_before_s);
+               MAX(sighting->not_before_s, state->time_ms / 1000) < entry->not_before_s;
 
     int position = km_identity_free_position(record);
     return position >= 0 && ((size_t)position == record->n_keys ||

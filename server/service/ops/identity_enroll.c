@@ -6,7 +6,6 @@
 #include "common/util/hex.h"
 #include "server/auth/enrollment.h"
 #include "server/service/operations.h"
-#include "server/service/sightings.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
 
@@ -166,19 +165,10 @@ static struct lifetimes lifetimes_of(const struct km_call *call)
     return lifetimes;
 }
 
-static enum km_flow commit_and_reply(struct km_call *call, Kml__Command *command,
-                                     struct issued *issued)
+static void audit_certificate(struct km_call *call, const struct issued *issued)
 {
-    const Kml__Result *result = NULL;
-
     km_call_audit_text(call, "fingerprint", issued->fingerprint);
     km_call_audit_text(call, "new_serial", issued->identity.serial);
-    KM_STEP(km_change_propose(call, command, &result));
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
-
-    call->is_committed = true;
-    return reply_with(call, issued);
 }
 
 static enum km_flow execute_enroll(struct km_call *call)
@@ -187,6 +177,7 @@ static enum km_flow execute_enroll(struct km_call *call)
     Kml__IdentityEnroll body = KML__IDENTITY_ENROLL__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     struct issued *issued = NULL;
+    const Kml__Result *result = NULL;
     unsigned days = lifetimes_of(call).invited_days;
 
     if (days == 0)
@@ -201,16 +192,20 @@ static enum km_flow execute_enroll(struct km_call *call)
     body.is_retry = in->is_retry;
     command.body_case = KML__COMMAND__BODY_IDENTITY_ENROLL;
     command.identity_enroll = &body;
-    return commit_and_reply(call, &command, issued);
+
+    audit_certificate(call, issued);
+    KM_STEP(km_change_propose(call, &command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    return reply_with(call, issued);
 }
 
 KM_DEFINE_OP(km_op_identity_enroll, km_effects_of_action, .execute = execute_enroll);
 
 static enum km_flow execute_renew(struct km_call *call)
 {
-    Kml__IdentitySeen body = KML__IDENTITY_SEEN__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-    Kml__Credential credential;
     struct issued *issued = NULL;
     unsigned days = lifetimes_of(call).enrolled_days;
 
@@ -225,14 +220,9 @@ static enum km_flow execute_renew(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a renewal keeps the key; a new key needs a new invitation");
 
-    Kml__Sighting sighting = km_sighting_of(&issued->identity, &credential);
-    Kml__Sighting *sightings[] = {&sighting};
-
-    body.sightings = sightings;
-    body.n_sightings = 1;
-    command.body_case = KML__COMMAND__BODY_IDENTITY_SEEN;
-    command.identity_seen = &body;
-    return commit_and_reply(call, &command, issued);
+    /* The client may fail to save the certificate, so only its first use records its expiry. */
+    audit_certificate(call, issued);
+    return reply_with(call, issued);
 }
 
 KM_DEFINE_OP(km_op_identity_renew, km_effects_of_action, .execute = execute_renew);

@@ -106,12 +106,12 @@ class Enrollment(EnrollmentTest):
         command = SimpleNamespace(directory=self.cluster.directory, environment=dict(os.environ))
         clocks = [Clock(process) for process in (command, *self.cluster.servers)]
 
-        def renew_on(day, *flags):
+        def renew_on(day):
             for clock in clocks:
-                clock.set_offset(day * DAY)
+                clock.set_offset(int(day * DAY))
             self.cluster.restart()
 
-            arguments = [BUILD / "keymoot", "renew", "--config", directory / "client.conf", *flags]
+            arguments = [BUILD / "keymoot", "renew", "--config", directory / "client.conf"]
             options = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
             return subprocess.run(arguments, env=command.environment, **options)
 
@@ -130,8 +130,23 @@ class Enrollment(EnrollmentTest):
         renew_on = self.start_with_clocks()
         valid = self.certificate.read_bytes()
         succeeded(renew_on(3))
+        wait_until_seen(self.cluster, "client/app", self.certificate)
+
         self.certificate.write_bytes(valid)
-        succeeded(renew_on(0, "--force"))
+        succeeded(renew_on(0))
+        self.cluster.new_token(identity="client/other")  # the log gets the corrected time
+        connect_enrolled(self.cluster, self.certificate.parent).list_tokens()
+        wait_until_seen(self.cluster, "client/app", self.certificate)
+
+        self.assert_fails(renew_on(5), "has expired")
+        self.assertIn("client/app expired", self.cluster.run("cluster", "status"))
+
+    def test_a_renewal_that_is_not_saved_does_not_hide_the_expiry(self):
+        renew_on = self.start_with_clocks()
+        succeeded(renew_on(1.5))
+        directory = self.certificate.parent
+        body = {"public_key": public_key((directory / "client.key").read_bytes())}
+        self.assert_ok(connect_enrolled(self.cluster, directory).call(identity_renew=body))
 
         self.assert_fails(renew_on(5), "has expired")
         self.assertIn("client/app expired", self.cluster.run("cluster", "status"))
