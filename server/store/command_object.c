@@ -221,7 +221,9 @@ static Kml__KeyStatus restore_status(struct km_state *state, struct km_token_sta
     const Kml__KeyStatus known = km_fingerprint_status(token, name);
     Kml__KeyStatus status = tighten(known, km_series_status(state, token, record, from));
 
-    if (from->status)
+    /* If the token still has the key, that shows whether a suspension has ended since. */
+    if (from->status && (from->status->state > KML__KEY_STATUS__STATE__SUSPENDED ||
+                         !km_fingerprint_has_copy(token, &record->object)))
         status = tighten(status, *from->status);
     if (km_status_is_stricter(&status, &known))
         km_tombstone_put(state, token, name, &status);
@@ -550,7 +552,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "invalid key state");
 
     if (body->series.len > 0) {
-        km_series_set_status(state, token, body->series, body->status);
+        km_series_set_status(state, token, body->series, *body->status, state->time_ms);
         return true;
     }
 
@@ -588,11 +590,8 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         supersede_tombstone(state, token, &record->object, body->is_by_client);
 
         /* The request may mean the whole key or only this version, so merely suspend the others. */
-        Kml__KeyStatus of_others = KML__KEY_STATUS__INIT;
-        if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
-            of_others.state = KML__KEY_STATUS__STATE__SUSPENDED;
         if (may_have_lost_versions(state, records[i]))
-            km_series_set_status(state, token, body->ids[i], &of_others);
+            km_series_set_status(state, token, body->ids[i], status, 0 /* since_ms */);
 
         km_record_drop(state, token, records[i]);
         km_record_add(state, token, record);

@@ -215,7 +215,9 @@ static void update_tombstone(struct km_state *state, struct km_token_state *toke
         return;
     }
 
-    status.since_ms = state->time_ms;
+    if (old && old->status.state > KML__KEY_STATUS__STATE__SUSPENDED)
+        status.since_ms = MAX(status.since_ms, old->status.since_ms);
+
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
         km_tombstone_put(state, token, name, &status);
     else if (old)
@@ -223,21 +225,22 @@ static void update_tombstone(struct km_state *state, struct km_token_state *toke
 }
 
 void km_series_set_status(struct km_state *state, struct km_token_state *token,
-                          ProtobufCBinaryData id, const Kml__KeyStatus *status)
+                          ProtobufCBinaryData id, Kml__KeyStatus status, uint64_t since_ms)
 {
     const Kml__Series *old = km_series_find(state, id.data, id.len);
     const Kml__SeriesVersion *last = old ? km_series_last(old) : NULL;
     const struct km_record *record =
         last ? km_record_find(state, last->ids[0].data, last->ids[0].len) : NULL;
 
+    status.since_ms = since_ms;
     if (id.len == KM_ID_LEN && state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
-        update_tombstone(state, token, tombstone_name(token, id, record), *status);
+        update_tombstone(state, token, tombstone_name(token, id, record), status);
     if (!old)
         return;
 
     Kml__Series *series = copy_series(old);
 
-    series->is_suspended = status->state == KML__KEY_STATUS__STATE__SUSPENDED;
+    series->is_suspended = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
     put_series(state, series);
 }
 
@@ -564,15 +567,15 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
     const struct km_tombstone *tombstone = km_tombstone_find(token, name);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
-    /* A public key follows its private key, whose use it must not stop. */
-    const Kml__Series *series = km_series_find(state, restoration->place->series.data, KM_ID_LEN);
-    const Kml__SeriesVersion *version =
-        series ? km_series_version(series, restoration->place->number) : NULL;
-    if (version && version->n_ids > 0 && record->object.class == CKO_PUBLIC_KEY)
+    /* The result applies to all keys with this value, so neither a public key nor a mere doubt may
+     * stop one that the token has. */
+    bool has_copy = km_fingerprint_has_copy(token, &record->object);
+    if (has_copy && record->object.class == CKO_PUBLIC_KEY)
         return status;
-
     if (tombstone && restoration->created_ms < tombstone->status.since_ms)
         return tombstone->status;
+    if (has_copy)
+        return status;
 
     /* Suspend the doubtful cases, so that an officer decides. A later date may be from a wrong
      * clock, a token keeps its tombstones when it is initialized with another label, and the key
@@ -584,6 +587,7 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
 
     if (is_doubtful) {
         status.state = KML__KEY_STATUS__STATE__SUSPENDED;
+        status.may_process = tombstone && tombstone->status.may_process;
         status.since_ms = state->time_ms;
     }
 

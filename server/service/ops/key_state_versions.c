@@ -124,7 +124,7 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
     if (!version || version->n_ids == 0)
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
                           "the key has no such version; see `keymoot key show`, or name a "
-                          "destroyed version with --fingerprint");
+                          "destroyed version with the --fingerprint from the audit log");
 
     for (size_t i = 0; i < call->n_listed; i++)
         if (memcmp(call->listed[i].policy_object.version.series, series->id.data, KM_ID_LEN) != 0)

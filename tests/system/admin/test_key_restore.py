@@ -289,6 +289,10 @@ class States(RestoreTest):
 
         self.restore(older, "--all")
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", first))
+        self.assert_ok(self.officer.rotate(first, "STAGED"))
+        for state in ("KEY_SUSPENDED", "KEY_ACTIVE"):
+            self.assert_ok(self.officer.set_state(state, first))
+
         self.restore(newer, "--all")
         self.assert_refused(self.user.sign(second), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
         self.assert_ok(self.officer.set_state("KEY_ACTIVE", second, version=2))
@@ -305,6 +309,42 @@ class States(RestoreTest):
 
         self.assertIn("Restored 1 of 1", self.restore(backup, "--all"))
         self.assert_ok(self.user.sign(private))
+
+    def test_a_copy_does_not_stop_a_good_version(self):
+        self.start()
+        _, first = self.user.generate_ec(WWW, **WWW)
+        self.assert_ok(self.user.rotate(first, "STAGED"))
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", first))
+        good = new_version(self.officer.rotate(first))
+        duplicate = made(self.user.copy(good, LABEL=b"copy"))
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy(duplicate))
+
+        self.assertIn("Restored 1 of 1", self.restore(backup, "--all"))
+        self.assert_ok(self.user.sign(good))
+
+    def test_a_public_key_does_not_bring_back_a_suspension_that_has_ended(self):
+        self.start()
+        public, private = self.user.generate_ec(WWW, **WWW)
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", private))
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.officer.set_state("KEY_ACTIVE", private))
+        self.assert_ok(self.user.destroy(public))
+
+        self.assertIn("Restored 1 of 1", self.restore(backup, "--all"))
+        self.assert_ok(self.user.sign(private))
+
+    def test_a_restored_key_keeps_the_right_to_process(self):
+        self.start()
+        key, ciphertexts = self.rotated(b"data", 1)
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy(key))
+        self.restore(backup, "--all")
+
+        self.assert_ok(self.officer.set_state("KEY_DEACTIVATED", key, may_process=True))
+        self.assert_ok(self.user.destroy(key))
+        self.assertIn("deactivated", self.restore(backup, "--all"))
+        self.assert_decrypts(key, ciphertexts)
 
     def test_a_revocation_is_not_left_behind_in_a_renamed_token(self):
         self.start()
