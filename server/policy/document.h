@@ -258,7 +258,8 @@ struct km_query {
     /* The object is a key that the token lacks now, so it matches every class. `class` is "". */
     bool is_any_class;
 
-    bool is_anywhere_anytime; /* the conditions `from`, `hours` and `until` always hold */
+    bool is_anywhere; /* the condition `from` always holds */
+    bool is_anytime;  /* the conditions `hours` and `until` always hold */
 
     /* The request only amounts to this access. It needs no allow rule of its own, but forbid rules,
      * approvals, limits and alerts apply. */

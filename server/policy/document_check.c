@@ -413,18 +413,33 @@ static enum km_err check_spare_approver(const struct km_document *document, stru
                       entry->id);
 }
 
+/* keymoot-backup.timer runs between 02:00 and 03:00. Try the next seven nights, in UTC. */
+static bool can_back_up_nightly(const struct km_document *document, const char *who,
+                                uint64_t now_ms)
+{
+    const uint64_t hour_ms = 3600 * 1000;
+    const uint64_t today = now_ms / (24 * hour_ms);
+    struct km_query query = {
+        .who = who,
+        .permission = KM_PERMISSION_BACKUP,
+        .is_anywhere = true,
+        .is_routine = document->custodians.n > 0,
+    };
+
+    for (uint64_t day = today + 1; day <= today + 7; day++) {
+        query.now_ms = (24 * day + 2) * hour_ms;
+        if (km_document_evaluate(document, &query).outcome != KM_VERDICT_ALLOW)
+            return false;
+    }
+
+    return true;
+}
+
 /* Tries one operator for each pattern. */
 static bool can_any_back_up(const struct km_document *document, const struct km_patterns *patterns,
                             uint64_t now_ms)
 {
     char who[KM_INDEX_KEY_MAX];
-    const struct km_query query = {
-        .who = who,
-        .permission = KM_PERMISSION_BACKUP,
-        .now_ms = now_ms,
-        .is_anywhere_anytime = true,
-        .is_routine = document->custodians.n > 0,
-    };
 
     for (size_t i = 0; i < patterns->n; i++) {
         const char *pattern = patterns->items[i];
@@ -433,23 +448,11 @@ static bool can_any_back_up(const struct km_document *document, const struct km_
         for (char *star = who; (star = strchr(star, '*'));)
             *star = '0';
 
-        if (km_document_evaluate(document, &query).outcome == KM_VERDICT_ALLOW)
+        if (can_back_up_nightly(document, who, now_ms))
             return true;
     }
 
     return false;
-}
-
-/* keymoot-backup.timer runs between 02:00 and 03:00. Assume that the servers use UTC. */
-static bool covers_backup_timer(const struct km_selector *selector, uint64_t now_ms)
-{
-    const uint64_t hour_ms = 3600 * 1000;
-
-    for (uint64_t day = 0; day < 7; day++)
-        if (!km_hours_include(&selector->hours, (24 * day + 2) * hour_ms))
-            return false;
-
-    return selector->until_ms == 0 || now_ms < selector->until_ms;
 }
 
 bool km_document_allows_unattended_backups(const struct km_document *document, uint64_t now_ms)
@@ -459,9 +462,7 @@ bool km_document_allows_unattended_backups(const struct km_document *document, u
         const struct km_patterns *who =
             rule->forbids ? &rule->selector.except : &rule->selector.who;
 
-        if ((rule->selector.permissions & BIT(BACKUP)) &&
-            (rule->forbids || covers_backup_timer(&rule->selector, now_ms)) &&
-            can_any_back_up(document, who, now_ms))
+        if ((rule->selector.permissions & BIT(BACKUP)) && can_any_back_up(document, who, now_ms))
             return true;
     }
 

@@ -128,7 +128,7 @@ static struct km_decision check_visible(const struct km_document *document,
         denial = KM_POLICY_DENY(CKR_ACTION_PROHIBITED, name_of(rule),
                                 "the policy allows this identity no action on the object", NULL);
 
-    query.is_anywhere_anytime = true;
+    query.is_anywhere = query.is_anytime = true;
     denial.has_allow_rule = km_document_decide_visibility(document, &query) != NULL;
     return denial;
 }

@@ -86,8 +86,7 @@ bool km_condition_holds(enum km_condition condition, const struct km_selector *s
     case KM_CONDITION_OWNER:
         return !selector->is_owner_only || query->is_owner;
     case KM_CONDITION_UNTIL:
-        return query->is_anywhere_anytime || selector->until_ms == 0 ||
-               query->now_ms < selector->until_ms;
+        return query->is_anytime || selector->until_ms == 0 || query->now_ms < selector->until_ms;
     case KM_CONDITION_TOKEN:
         return selector->tokens.n == 0 || km_patterns_match(&selector->tokens, query->token);
     case KM_CONDITION_CLASS:
@@ -99,10 +98,10 @@ bool km_condition_holds(enum km_condition condition, const struct km_selector *s
     case KM_CONDITION_EXCEPT:
         return !km_patterns_match(&selector->except, query->who);
     case KM_CONDITION_FROM:
-        return query->is_anywhere_anytime || selector->n_networks == 0 ||
+        return query->is_anywhere || selector->n_networks == 0 ||
                km_selector_find_network(selector, query->address);
     case KM_CONDITION_HOURS:
-        return query->is_anywhere_anytime || km_hours_include(&selector->hours, query->now_ms);
+        return query->is_anytime || km_hours_include(&selector->hours, query->now_ms);
     default:
         return false;
     }

@@ -149,6 +149,10 @@ class Offline(ClusterTest):
             text = sample.replace("{id: operators,", f"{{id: operators, hours: {hours} UTC,")
             self.assertEqual("stop the backup timer" in self.check(text).stderr, stops)
 
+            rule = f"  - {{id: n, who: operator/*, forbid: [backup], hours: {hours} UTC}}\n"
+            text = sample.replace("\nrules:\n", "\nrules:\n" + rule)
+            self.assertEqual("stop the backup timer" in self.check(text).stderr, not stops)
+
     def test_a_shadowed_class_is_refused(self):
         for classes, is_shadowed in [
             ("a: {token: pay}, z: {token: pay, label: card-*}", True),
