@@ -118,6 +118,14 @@ class Enrollment(EnrollmentTest):
         self.certificate = directory / "client.crt"
         return renew_on
 
+    def wait_until_recorded(self):
+        text = openssl("x509", "-in", self.certificate, "-noout", "-serial")
+        serial = int(text.partition(b"=")[2], 16)
+        wait_until(
+            lambda: int(entries(self.cluster, "client/app")[0]["serial"], 16) == serial,
+            "the cluster lists the certificate",
+        )
+
     def test_renewal_begins_at_half_life(self):
         renew_on = self.start_with_clocks()
 
@@ -130,13 +138,13 @@ class Enrollment(EnrollmentTest):
         renew_on = self.start_with_clocks()
         valid = self.certificate.read_bytes()
         succeeded(renew_on(3))
-        wait_until_seen(self.cluster, "client/app", self.certificate)
+        self.wait_until_recorded()
 
         self.certificate.write_bytes(valid)
         succeeded(renew_on(0))
         self.cluster.new_token(identity="client/other")  # the log gets the corrected time
         connect_enrolled(self.cluster, self.certificate.parent).list_tokens()
-        wait_until_seen(self.cluster, "client/app", self.certificate)
+        self.wait_until_recorded()
 
         self.assert_fails(renew_on(5), "has expired")
         self.assertIn("client/app expired", self.cluster.run("cluster", "status"))
