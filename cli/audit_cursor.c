@@ -48,12 +48,18 @@ static bool has_begun_again(const struct audit_stream *stream, const struct km_a
     uint64_t sequence = position->self.sequence;
     const struct audit_source *owner = audit_log_owner(stream->cluster, stream->log);
 
-    if (sequence == 0 || !owner)
+    if (sequence == 0)
         return false;
 
-    const Kmw__AuditPosition *head = audit_source_head(owner, stream->log);
-    if (memcmp(head->hash.data, position->self.hash, KM_AUDIT_HASH_LEN) == 0)
-        return false;
+    /* If the log's server is down or was removed, the copies show the restore. */
+    for (size_t i = 0; i < stream->cluster->n_sources; i++) {
+        const struct audit_source *source = &stream->cluster->sources[i];
+        const Kmw__AuditPosition *head = audit_source_head(source, stream->log);
+
+        if (head && (!owner || source == owner) &&
+            memcmp(head->hash.data, position->self.hash, KM_AUDIT_HASH_LEN) == 0)
+            return false;
+    }
 
     struct km_audit_link stored = peek(stream, sequence, sequence);
     return !km_audit_chain_equal(&stored.self, &position->self) &&

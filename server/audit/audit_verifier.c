@@ -7,6 +7,10 @@
  * A restore starts a server's log again at record 1. The log before it is an earlier generation,
  * and an anchor belongs to the generation in which its time lies. Anchors and gaps are therefore
  * judged when their generation ends.
+ *
+ * A server that joins a restored cluster can get an id that was used before, and does not record
+ * the restore itself. Clocks differ, so the "cluster.restore" record that explains its new log can
+ * come before or after the start of that log.
  */
 #include "server/audit/audit_verifier.h"
 
@@ -27,7 +31,8 @@
 #define GAPS_MAX 32      /* in one generation that are explained; further ones simply fail */
 #define TEXT_MAX 512
 #define DELAY_MAX_MS 60000           /* from a record's time until it is in the log */
-#define CLOCK_ERROR_MS (3600 * 1000) /* between the clocks that decide on and date a drop */
+#define CLOCK_SKEW_MS 60000          /* between servers that are in service */
+#define CLOCK_ERROR_MS (3600 * 1000) /* between two clocks that date a drop or a restore */
 
 enum anchor_state { ANCHOR_UNSEEN, ANCHOR_MATCHES, ANCHOR_DIFFERS, ANCHOR_JUDGED };
 
@@ -53,8 +58,9 @@ struct generation {
         uint64_t sequence; /* 0: all records are covered */
         uint64_t time_ms;
     } oldest_uncovered;
-    bool is_restored; /* it began with a restore, or reuses an id after one */
-    uint64_t damaged; /* the latest record that was reported as changed */
+    bool is_restart;      /* it follows an earlier generation, which only a restore explains */
+    uint64_t restored_ms; /* the time of that restore; 0: none is known */
+    uint64_t damaged;     /* the latest record that was reported as changed */
     struct gap gaps[GAPS_MAX];
     size_t n_gaps;
 };
@@ -276,6 +282,24 @@ static bool is_news(const struct km_verifier *verifier, const struct log *log, s
             !km_audit_chain_equal(&anchor->head, &anchor_at(verifier, i - 1)->head));
 }
 
+/* True if an anchor that does not match may belong to the generation that begins at `end_ms`. If it
+ * does not, it fails there. */
+static bool is_of_next_generation(const struct km_verifier *verifier, const struct log *log,
+                                  size_t i, uint64_t end_ms)
+{
+    const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+    bool is_contradicted =
+        verifier->states[i] == ANCHOR_DIFFERS ||
+        (anchor->head.sequence > log->now.highest && anchor->time_ms >= verifier->conf.since_ms);
+
+    if (anchor->time_ms >= end_ms)
+        return true;
+
+    /* A witness with a slow clock dates its first checkpoint of the new log before the restore. */
+    return is_contradicted && end_ms != UINT64_MAX && anchor->witness != log->server &&
+           end_ms - anchor->time_ms <= CLOCK_SKEW_MS;
+}
+
 /* Judges the anchors from before `end_ms`, and keeps the others for the next generation. An anchor
  * in a gap needs no finding of its own. */
 static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
@@ -293,7 +317,7 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
 
         if (state == ANCHOR_JUDGED)
             continue;
-        if (state != ANCHOR_MATCHES && anchor->time_ms >= end_ms) {
+        if (state != ANCHOR_MATCHES && is_of_next_generation(verifier, log, i, end_ms)) {
             verifier->states[i] = ANCHOR_UNSEEN;
             continue;
         }
@@ -366,7 +390,7 @@ static void report_verified(struct km_verifier *verifier, struct log *log)
 
     if (log->anchors_begin == log->anchors_end)
         doubt = "this server may not exist";
-    else if (now->is_restored && now->covered == 0)
+    else if (now->is_restart && now->covered == 0)
         doubt = "the restore that the first one claims may not have happened";
 
     if (now->covered != 0)
@@ -381,7 +405,11 @@ static void end_generation(struct km_verifier *verifier, struct log *log, uint64
     const struct generation *now = &log->now;
     char time[KM_UTC_TEXT_MAX];
 
-    if (now->is_restored && now->covered != 0)
+    if (now->is_restart && now->restored_ms == 0)
+        report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
+               "the log begins again at %s, but no server recorded a restore",
+               km_utc_format(now->first_ms, time));
+    else if (now->is_restart && now->covered != 0)
         report(verifier, log, KM_FINDING_RESTORED, 1, 1, "a restore began a new log at %s",
                km_utc_format(now->first_ms, time));
 
@@ -518,33 +546,71 @@ static void check_anchors(struct km_verifier *verifier, struct log *log,
     }
 }
 
-/* True if the current generation began before the latest restore. A server that joins the restored
- * cluster can get its id, and does not record the restore itself. */
-static bool predates_restore(const struct km_verifier *verifier, const struct log *log)
+/* True if an anchor from before `time_ms` shows records that the input has not had. */
+static bool has_absent_generation(const struct km_verifier *verifier, const struct log *log,
+                                  uint64_t time_ms)
 {
-    if (log->now.highest != 0)
-        return log->now.first_ms < verifier->restored_ms;
-
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++)
-        if (anchor_at(verifier, i)->time_ms < verifier->restored_ms)
+        if (verifier->states[i] != ANCHOR_MATCHES && anchor_at(verifier, i)->head.sequence != 0 &&
+            anchor_at(verifier, i)->time_ms < time_ms)
             return true;
     return false;
+}
+
+/* Lets a restore explain the new logs that came just before its record. */
+static void note_restore(struct km_verifier *verifier, uint64_t time_ms)
+{
+    verifier->restored_ms = time_ms;
+
+    for (struct log *log = verifier->logs; log; log = log->hh.next) {
+        struct generation now = log->now;
+
+        if (now.first != 1 || now.restored_ms != 0 || now.first_ms + CLOCK_ERROR_MS < time_ms)
+            continue;
+
+        /* The input begins with the new log, so judge the earlier one as empty. */
+        if (!now.is_restart && has_absent_generation(verifier, log, MIN(now.first_ms, time_ms))) {
+            log->now = (struct generation){0};
+            judge_anchors(verifier, log, now.first_ms);
+            now.is_restart = true;
+        }
+
+        if (now.is_restart)
+            now.restored_ms = time_ms;
+        log->now = now;
+    }
+}
+
+/* Handles a record 1 that is newer than the log's other records. */
+static void begin_generation(struct km_verifier *verifier, struct log *log, uint64_t time_ms,
+                             bool is_restore)
+{
+    struct generation *now = &log->now;
+
+    /* A restore explains only one new generation of each log. */
+    bool is_explained = is_restore || MAX(now->first_ms, now->restored_ms) < verifier->restored_ms;
+
+    if (!is_restore && now->highest == 0 &&
+        !has_absent_generation(verifier, log, verifier->restored_ms))
+        return;
+
+    end_generation(verifier, log, time_ms);
+    if (is_restore)
+        note_restore(verifier, time_ms);
+
+    now->is_restart = true;
+    if (is_explained)
+        now->restored_ms = verifier->restored_ms;
 }
 
 static void add_record(struct km_verifier *verifier, struct log *log,
                        const struct km_audit_link *link, const char *line, size_t len)
 {
     struct generation *now = &log->now;
-    bool is_new_log = link->self.sequence == 1 && link->time_ms > now->last_ms;
-    bool is_restore = is_new_log && km_audit_line_has_op(line, len, "cluster.restore");
 
-    if (is_restore)
-        verifier->restored_ms = link->time_ms;
-
-    if (is_restore || (is_new_log && predates_restore(verifier, log))) {
-        end_generation(verifier, log, link->time_ms);
-        now->is_restored = true;
-    }
+    if (link->self.sequence == 1 && link->time_ms > now->last_ms)
+        begin_generation(verifier, log, link->time_ms,
+                         km_audit_line_has_op(line, len, "cluster.restore"));
 
     check_link(verifier, log, link, line, len);
     if (now->highest == 0) {

@@ -260,6 +260,26 @@ class Offline(AuditTest):
             self.assertEqual({row[1] for row in found}, {1, 2, 3})
         self.auditor.verify_online()
 
+    def test_the_export_notices_a_restore_in_the_copies_of_a_server_that_is_down(self):
+        self.start()
+        backup = take_backup(self.cluster)
+        self.auditor.checkpoint()
+        self.auditor.export()
+
+        restore(self.cluster, backup)
+        self.user = self.user.without_login().login()
+        down = self.cluster.servers[2]
+        self.use_key(down, times=40)
+        self.auditor.wait_for_record(down, "use.encrypt", 40)
+        self.auditor.wait_for_copies()
+        down.stop()
+        for server in self.cluster.servers[:2]:
+            self.use_key(server)
+
+        self.auditor.attempt("checkpoint", "--out", self.auditor.checkpoint_file)
+        self.assertIn("server 3 has begun again", self.auditor.export().stderr)
+        self.auditor.verify_offline()
+
 
 class Searching(AuditTest):
     def test_a_search_shows_who_used_a_key_and_what_else_they_touched(self):

@@ -1,12 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """The audit log verifies when servers join a cluster that was restored or recovered."""
 
-import json
 import shutil
+import time
 
 from fixture import backup, wait_until
+from fixture.audit import encode, parse, rechain
 from fixture.bootstrap import BootstrapTest
+from fixture.clock import DAY, HOUR, Clock
 from fixture.enrollment import succeeded
+
+
+def log_of(server, records):
+    return [record for record in records if record["server"] == server]
 
 
 class NewHistory(BootstrapTest):
@@ -14,41 +20,93 @@ class NewHistory(BootstrapTest):
         super().setUp()
         self.export = self.cluster.directory / "audit.jsonl"
         self.create()
-        self.add_b()
+        self.add(self.b)
 
     def audit(self, *arguments):
         return self.administer("auditor", "audit", *arguments)
 
-    def verify(self):
-        return self.audit("verify", "--export", self.export, "--checkpoints", "checkpoints")
+    def verify(self, records=None, *options):
+        """Verifies the export, or else `records`."""
+        path = self.export
+        if records:
+            path = path.with_name("edited.jsonl")
+            path.write_text("".join(map(encode, records)))
+        return self.audit("verify", "--export", path, "--checkpoints", "checkpoints", *options)
 
-    def add_b(self):
-        self.join(self.b, self.invite(self.b))
+    def records(self):
+        return parse(self.export.read_text())
+
+    def add(self, server):
+        self.join(server, self.invite(server))
         succeeded(self.audit("tail"))  # each server records this
         succeeded(self.audit("checkpoint", "--out", "checkpoints"))
         succeeded(self.audit("export", "--out", self.export, "--cursor", "cursor"))
 
-    def begin_history(self, *command, stdin=""):
-        shutil.rmtree(self.b.directory)
+    def begin_history(self, joiner, *command, stdin=""):
         succeeded(self.keymoot(*command, "--config", self.a.config, stdin=stdin))
         self.start(self.a)
         self.cluster.operator().list_tokens()
-        self.add_b()
+        self.add(joiner)
 
-    def test_a_server_reuses_an_id_after_a_restore(self):
-        options = ["--out", "a.kmb", "--quorum", "1", "--shares", "1"]
+    def restore(self, joiner, minutes, lag_s=0):
+        """Restores a, `minutes` from now, and adds `joiner`. Returns the new records."""
+        options = ["--out", f"{minutes}.kmb", "--quorum", "1", "--shares", "1"]
         shares = backup.printed_shares(self.administer("operator", "backup", *options).stdout)
         self.cluster.stop()
         shutil.rmtree(self.a.directory / "data")
-        n_old = len(self.export.read_text().splitlines())
-        self.begin_history("restore", "--alone", "--from", "a.kmb", stdin=shares)
-        self.assertEqual(succeeded(self.verify()).stdout.count(" restored "), 2)
+        shutil.rmtree(joiner.directory, ignore_errors=True)
 
-        # The new log does not excuse the absence of the old one.
-        lines = self.export.read_text().splitlines(keepends=True)
-        lines[:n_old] = [line for line in lines[:n_old] if json.loads(line)["server"] != 2]
-        self.export.write_text("".join(lines))
-        self.assertRegex(self.verify().stdout, "2 export .* before the restore is absent")
+        joiner.directory.mkdir()
+        Clock(self.a).set_offset(minutes * 60)
+        Clock(joiner).set_offset(minutes * 60 - lag_s)
+
+        n_old = len(self.records())
+        self.begin_history(joiner, "restore", "--alone", "--from", f"{minutes}.kmb", stdin=shares)
+        return self.records()[n_old:]
+
+    def test_a_server_reuses_an_id_after_a_restore(self):
+        old = self.records()
+        since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 1))
+        new = self.restore(self.b, minutes=5)
+        a, b = log_of(1, new), log_of(2, new)
+
+        for new in (a + b, b + a):
+            self.assertEqual(succeeded(self.verify(old + new)).stdout.count(" restored "), 2)
+            succeeded(self.verify(new, "--since", since))
+
+            # The new log does not excuse the absence of the old one.
+            report = self.verify(log_of(1, old) + new).stdout
+            self.assertRegex(report, "2 export .* before the restore is absent")
+            report = self.verify(log_of(1, old)[:1] + log_of(2, old) + new).stdout
+            self.assertRegex(report, "1 export .* before the restore is truncated")
+
+        forged = parse("".join(rechain([b[0] | {"identity": "client/other"}, *b[1:]])))
+        self.assertRegex(self.verify(old + forged + a).stdout, "2 export .* changed ")
+
+    def test_servers_with_slow_clocks_join_after_two_restores(self):
+        self.restore(self.b, minutes=5, lag_s=40)
+        self.restore(self.c, minutes=10, lag_s=40)
+        self.assertEqual(succeeded(self.verify()).stdout.count(" restored "), 4)
+
+    def test_a_log_begins_again_only_with_a_restore(self):
+        old = self.records()
+
+        def first(server, after_s, op="audit.read"):
+            record = log_of(server, old)[0]
+            return record | {"time_ms": record["time_ms"] + (DAY + after_s) * 1000, "op": op}
+
+        restore = first(1, 0, "cluster.restore")
+        succeeded(self.verify([*old, first(2, -1), restore]))
+
+        for added in (
+            [first(2, 1)],
+            [first(2, -1), first(1, 0, "cluster.recover")],
+            [first(2, -2 * HOUR), restore],
+            [first(2, -2), first(2, -1), restore],
+            [first(2, -1), restore, first(2, 1)],
+            [restore, first(2, -1), first(2, 1)],
+        ):
+            self.assertRegex(self.verify(old + added).stdout, "2 export .* misplaced ")
 
     def test_a_server_gets_a_new_id_after_a_recovery(self):
         def is_committed():
@@ -57,6 +115,7 @@ class NewHistory(BootstrapTest):
 
         wait_until(is_committed, "the head of b's log is committed")
         self.cluster.stop()
-        self.begin_history("recover", "--yes")
+        shutil.rmtree(self.b.directory)
+        self.begin_history(self.b, "recover", "--yes")
         succeeded(self.verify())
         self.assertEqual(self.members()["b"], (3, "voter"))
