@@ -130,7 +130,7 @@ static bool has_key(const struct pki_paths *paths, X509 *cert)
     return is_match;
 }
 
-static enum km_err copy_ca(const char *from, const char *to, struct km_error *error)
+static enum km_err copy_file(const char *from, const char *to, struct km_error *error)
 {
     uint8_t *text = NULL;
     size_t len = 0;
@@ -144,8 +144,7 @@ static enum km_err copy_ca(const char *from, const char *to, struct km_error *er
 }
 
 static enum km_err write_conf(const char *path, const struct km_identity *id,
-                              Kmw__Server *const *servers, size_t n, enum km_file_policy policy,
-                              struct km_error *error)
+                              Kmw__Server *const *servers, size_t n, struct km_error *error)
 {
     struct pki_paths names;
 
@@ -164,7 +163,7 @@ static enum km_err write_conf(const char *path, const struct km_identity *id,
     });
     ProtobufCBinaryData bytes = identity_bio_bytes(text);
 
-    err = km_file_write(path, 0644, bytes.data, bytes.len, policy, error);
+    err = km_file_write(path, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, error);
     BIO_free(text);
     return err;
 }
@@ -191,8 +190,7 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
     request.op_case = KMW__REQUEST__OP_SERVER_LIST;
     request.server_list = &body;
 
-    enum km_err err =
-        write_conf(pending, id, (Kmw__Server *[]){&server}, 1, KM_FILE_REPLACE, error);
+    enum km_err err = write_conf(pending, id, (Kmw__Server *[]){&server}, 1, error);
     if (!err && (cluster_open(pending, 0 /* timeout_s */, &client) != CLI_OK ||
                  cluster_call(client, &request, ret) != CLI_OK ||
                  (*ret)->result_case != KMW__REPLY__RESULT_SERVER_LIST ||
@@ -202,7 +200,6 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
                       name);
 
     km_client_free(client);
-    remove(pending);
     return err;
 }
 
@@ -218,12 +215,19 @@ static enum km_err configure(const struct job *job, const struct km_identity *id
 
     enum km_err err = fetch_members(job, id, pending, &reply, error);
     if (!err)
-        err = write_conf(path, id, reply->server_list->servers, reply->server_list->n_servers,
-                         KM_FILE_CREATE, error);
+        err = write_conf(pending, id, reply->server_list->servers, reply->server_list->n_servers,
+                         error);
     kmw__reply__free_unpacked(reply, NULL);
 
-    /* This adds the keys of removed servers. */
-    if (!err && server_list_update(path) == CLI_OK)
+    /* This adds the keys of removed servers. It comes before `path` exists, because a repeated
+     * command leaves that file alone. */
+    if (!err && server_list_update(pending) != CLI_OK)
+        err = km_fail(error, KM_ERR_IO, "%s was not written; repeat this command", path);
+    if (!err)
+        err = copy_file(pending, path, error);
+    remove(pending);
+
+    if (!err)
         printf("To act as %s:\n  export KEYMOOT_CONF=%s\n", id->who, path);
     return err;
 }
@@ -241,7 +245,7 @@ static enum km_err set_up(const struct job *job, X509 *cert, const struct km_ide
 
     enum km_err err = write_chain(job, cert, has_ca ? ca : job->ca, paths->cert, error);
     if (!err && !has_ca)
-        err = copy_ca(job->ca, ca, error);
+        err = copy_file(job->ca, ca, error);
     if (!err && id->role != KM_ROLE_SERVER && id->role != KM_ROLE_CUSTODIAN)
         err = configure(job, id, error);
     return err;

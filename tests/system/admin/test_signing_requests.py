@@ -4,9 +4,10 @@
 import re
 import shutil
 
-from fixture import BUILD, wait_until
+from fixture import BUILD, keyset, wait_until
 from fixture.bootstrap import BootstrapTest, contents
 from fixture.enrollment import fingerprint, succeeded
+from fixture.interrupt import interruptions
 from fixture.remedy import advised
 
 from .test_authorities import AuthorityTest, openssl
@@ -75,6 +76,53 @@ class People(RequestTest):
 
             with self.assertRaises(OSError):
                 self.cluster.connect(f"{role}/{role}").list_tokens()
+
+
+class Interrupted(RequestTest):
+    def repeat(self, *arguments):
+        """Interrupts a command at each write to the directory dora. Yields after repeating it."""
+        directory = self.path("dora")
+        command = ["pki", *arguments, "--dir", directory]
+        roll_back = keyset.snapshot(self.cluster, f"before-{len(self.commands)}", directory)
+
+        for run in interruptions():
+            roll_back()
+            run([BUILD / "keymoot", *command])
+            keys = {path: path.read_text() for path in directory.glob("*.key")}
+            succeeded(self.keymoot(*command))
+            self.assertEqual({path: path.read_text() for path in keys}, keys, str(run))
+            yield str(run)
+
+    def issue(self, request):
+        names = ["--role", "officer", "--name", "dora", "--out", "answer", "--force"]
+        succeeded(self.pki("issue", "--dir", "pki", "--csr", request, *names))
+        return self.path("answer.crt")
+
+    def assert_has_the_key(self, request):
+        public = openssl("pkey", "-in", self.path("dora/dora.key"), "-pubout")
+        self.assertEqual(openssl("req", "-in", request, "-pubkey", "-noout"), public)
+
+    def test_a_new_identity_and_its_renewal(self):
+        self.create()
+        self.path("dora").mkdir()
+        request, config = self.path("dora/dora.csr"), self.path("dora/dora.conf")
+        for _ in self.repeat("request", "officer/dora", "--cluster", "prod"):
+            self.assert_has_the_key(request)
+
+        options = ["--ca", self.admin / "ca.crt", "--server", "a=%s:%d" % self.a.address]
+        for point in self.repeat("install", self.issue(request), *options):
+            # The keys of removed servers are written together with the history.
+            self.assertIn("history = ", config.read_text(), point)
+            succeeded(self.keymoot("token", "list", "--config", config))
+
+        for _ in self.repeat("request", "--out", self.path("dora/requests")):
+            (request,) = self.path("dora/requests").glob("*.csr")
+            self.assert_has_the_key(request)
+
+        answer = self.issue(request)
+        for point in self.repeat("install", answer):
+            self.assertEqual(self.path("dora/dora.crt").read_text(), answer.read_text(), point)
+        succeeded(self.keymoot("token", "list", "--config", config))
 
 
 class CorporateCA(RequestTest):
