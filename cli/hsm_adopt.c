@@ -90,8 +90,9 @@ static void report(struct cli_table *table, const Kmw__HsmAdopt *body,
     if (reply->n_holders == 0 && reply->fingerprint.len > 0)
         hsm_object_log(KM_LOG_WARN, body->object,
                        "no HSM has this key with the label, id and usage attributes that it was "
-                       "adopted with; remove its record with `keymoot key destroy`, which leaves "
-                       "the key in the HSMs, and adopt it again");
+                       "adopted with; set them back with the vendor's tools, or remove its record "
+                       "with `keymoot key destroy --version 1`, which leaves the key in the HSMs, "
+                       "and adopt it again after any waiting period");
     if (reply->shares_label)
         hsm_object_log(KM_LOG_WARN, body->object,
                        "the token has another object with this label; rename one, or select by id "

@@ -13,6 +13,8 @@ from fixture.client import P256_OID
 from fixture.environment import LEAKING_HSM
 from fixture.hsm_objects import Hsm, adopt, adopt_new_key, remove_orphans, try_adopt
 from fixture.keyset import retire, rotate
+from fixture.remedy import advised
+from fixture.rotation import new_version
 
 ED25519 = {"KEY_TYPE": ck.CKK_EC_EDWARDS, "EC_PARAMS": bytes.fromhex("06032b6570")}
 RSA = {"MODULUS_BITS": 2048, "PUBLIC_EXPONENT": b"\x01\x00\x01"}
@@ -212,6 +214,42 @@ class Adopt(ClusterTest):
         cluster.restart()
         assert_both_refused("revoked", "shared")
         assert_both_refused("revoked", "other")
+
+    def test_adopting_again_as_advised_loses_no_key(self):
+        cluster, user, hsm = self.start()
+        officer = {"config": cluster.config("officer/officer")}
+        server = {"config": cluster.servers[0].config}
+        hsm.create_ec(value(1), ID=b"1", LABEL=b"rotated")
+        hsm.create_ec(value(2), ID=b"2", LABEL=b"single")
+        adopt(cluster, "--all")
+        backup = take_backup(cluster)
+
+        self.assert_ok(user.destroy_key(private_key(user, b"single")))
+        names = ["--token", "shared", "--label", "single"]
+        command = ["key", "restore", "--from", backup.path, "--yes", *names]
+        message = cluster.keymoot(*command, stdin=backup.shares, **officer).stderr
+        cluster.run(*advised(message, "hsm adopt"), *names, **server)
+        self.assert_signs(user, private_key(user, b"single"))
+
+        # The second version exists only in the cluster.
+        second = new_version(user.rotate(private_key(user, b"rotated"), "STAGED"))
+        self.assert_ok(user.promote(second, 2))
+
+        cluster.stop()
+        for label in b"rotated", b"single":
+            hsm.copy({"LABEL": label}, ID=label, LABEL=label.upper())
+            hsm.destroy(LABEL=label)
+        cluster.start()
+        user = user.clone()
+        self.assert_ok(user.sign(second))  # waits for the HSM
+
+        for label in "rotated", "single":
+            message = try_adopt(cluster, "--label", label.upper()).stderr
+            names = ["--token", "shared", "--label", label]
+            cluster.run(*advised(message, "key destroy"), *names, "--yes", **officer)
+            adopt(cluster, "--label", label.upper())
+            self.assert_signs(user, private_key(user, label.upper().encode()))
+        self.assert_signs(user, second)
 
     def test_only_servers_with_the_same_key_use_it(self):
         cluster, user, hsm = self.start(3)
