@@ -413,7 +413,10 @@ void doctor_check_hsms(struct doctor *doctor)
             continue;
 
         check_hsm(doctor, probe->server.name, hsm);
-        n_working += doctor_is_hsm_working(hsm);
+        if (!doctor_is_hsm_working(hsm))
+            continue;
+
+        n_working++;
         min_hsms = MAX(min_hsms, hsm->min_hsms);
     }
 
@@ -423,7 +426,10 @@ void doctor_check_hsms(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_ERROR,
                    "no key can be created in an HSM: min_hsms is %u, and working HSMs: %u",
                    min_hsms, n_working);
-        doctor_remedy(doctor, "repair or add HSMs, or lower min_hsms in every server.conf");
+
+        /* A server whose HSM encrypts the master key cannot start without it. */
+        doctor_remedy(doctor, "repair or add HSMs, or lower min_hsms in every server.conf and "
+                              "restart only the servers whose HSMs work, one at a time");
     } else if (doctor->worst == DOCTOR_OK && n_working == 0) {
         doctor_add(doctor, DOCTOR_OK, "no server that answers has an HSM");
     } else if (doctor->worst == DOCTOR_OK) {

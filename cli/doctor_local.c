@@ -596,7 +596,8 @@ static void check_free_space(struct doctor *doctor, const char *server, uint64_t
     doctor_add(doctor, free_bytes < DISK_ERROR_BYTES ? DOCTOR_ERROR : DOCTOR_WARNING,
                "server %s has %llu MiB free", server, (unsigned long long)(free_bytes / MIB));
     doctor_remedy(doctor, "enlarge the file system of its data_dir, or export the audit log and "
-                          "lower audit.quota in the policy; delete nothing in data_dir");
+                          "lower audit.quota in the policy, with `when_full: drop-oldest`; "
+                          "delete nothing in data_dir");
 }
 
 static void check_reported_disk(struct doctor *doctor, const char *server,

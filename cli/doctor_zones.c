@@ -33,8 +33,11 @@ static struct survivors count_survivors(const struct cluster_report *report, con
         survivors.n_voters += is_voter;
         survivors.n_voters_up += is_voter && survives;
         survivors.n_hsms += survives && doctor_is_hsm_working(hsm);
+
+        /* A server without a working HSM creates no key, so its own setting has no effect. */
         if (hsm)
-            survivors.min_hsms = MAX(survivors.min_hsms, hsm->min_hsms);
+            survivors.min_hsms =
+                MAX(survivors.min_hsms, doctor_is_hsm_working(hsm) ? hsm->min_hsms : 1);
     }
 
     return survivors;
@@ -69,7 +72,9 @@ static void check_zone(struct doctor *doctor, const char *zone, bool are_voters_
                    "without zone %s no key could be created in an HSM: min_hsms is %u, and "
                    "remaining HSMs: %u",
                    zone, left.min_hsms, left.n_hsms);
-        doctor_remedy(doctor, "repair or add an HSM in another zone, or lower min_hsms");
+        doctor_remedy(doctor,
+                      "repair or add an HSM in another zone, or lower min_hsms in every "
+                      "server.conf and restart only the servers whose HSMs work, one at a time");
     }
 }
 

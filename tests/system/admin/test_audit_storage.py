@@ -188,6 +188,10 @@ class Shares(AuditTest):
         self.assert_refused(refusal, "FUNCTION_FAILED", "share of the audit log")
         self.assert_ok(self.other.encrypt(self.other_key))
 
+        self.assertIn("raise `audit.quota`", refusal.reason)
+        self.set_limits("quota: 10MiB, when_full: stop")
+        wait_until(lambda: is_ok(self.try_key()), "the larger quota applies")
+
 
 class Damage(AuditTest):
     def test_a_deleted_log_is_reported_and_service_continues(self):
@@ -266,9 +270,28 @@ class Space(AuditTest):
         self.suspend_key()
         self.set_limits("quota: 10MiB, when_full: stop")
         self.assert_refused(self.user.encrypt(self.key), "KEY_FUNCTION_NOT_PERMITTED")
+        self.assert_ok(self.cluster.officer(self.user.token).set_state("KEY_ACTIVE", self.key))
+        self.assert_ok(self.user.encrypt(self.key))
 
         self.assertTrue(self.cluster.final_audit_records("key.suspend"))
         self.assertEqual(self.server.audit_records()[0]["seq"], 1)
+
+    def test_lowering_the_quota_as_doctor_advises_stops_no_key(self):
+        self.start(tmpfs_mib=64)
+        self.set_limits("quota: 4MiB, protect: none, when_full: stop")
+        wait_until(lambda: self.metric("audit_limit_bytes") == 4 * MIB, "the quota applies")
+        while sum(path.stat().st_size for path in self.data.glob("audit/*.zst")) < 1.1 * MIB:
+            for _ in range(200):
+                self.assert_ok(self.user.submit(self.key_use()))
+
+        report = self.cluster.keymoot("doctor", "--dir", self.server.directory).stdout
+        remedy = re.search("lower audit.quota.*", report)[0]
+        mode = "drop-oldest" if "`when_full: drop-oldest`" in remedy else "stop"
+        self.set_limits(f"quota: 1MiB, protect: none, when_full: {mode}")
+        wait_until(lambda: self.metric("audit_limit_bytes") < 4 * MIB, "the lower quota applies")
+
+        self.assertNotIn("has filled", self.page("/health"))
+        self.assert_ok(self.user.encrypt(self.key))
 
     def test_a_policy_can_be_approved_on_a_nearly_full_disk(self):
         self.start(tmpfs_mib=32)

@@ -16,11 +16,13 @@ from fixture import BUILD, TEST_POLICY, ClusterTest, wait_until
 from fixture.backup import take_backup
 from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
+from fixture.cluster import Cluster
 from fixture.enrollment import connect_with, enroll, fingerprint, revoke, succeeded
 from fixture.enrollment import wait_until_seen
 from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
 from fixture.impostor import Impostor
+from fixture.keyset import Keys
 from fixture.network import Network
 from fixture.remedy import advised
 
@@ -41,8 +43,11 @@ def peer_address(server):
 
 class DoctorTest(ClusterTest):
     def start(self, size=1, **options):
-        """Starts a cluster. `directory` decides what this machine is; at first an application."""
-        self.cluster = self.start_cluster(size, **options)
+        return self.use(self.start_cluster(size, **options))
+
+    def use(self, cluster):
+        """`directory` decides what this machine is; at first an application."""
+        self.cluster = cluster
         self.pki = self.cluster.directory / "pki"
         self.admin = ["--config", self.cluster.directory / "operator.conf"]
         self.directory = self.cluster.directory
@@ -391,9 +396,23 @@ class Servers(DoctorTest):
 
         impostor.answer = answer
         self.finds("warning", "versions", re.escape("release x?[2J????y"))
-        remedy = self.finds("warning", "versions", "feature level 9", *self.admin)
-        self.assertEqual(remedy, f"keymoot cluster upgrade --config {self.admin[1]}")
+        self.finds("warning", "versions", "feature level 9", *self.admin)
         self.assertRegex(self.doctor(*self.admin).stdout, r"\A[ -~\n]+\Z")
+
+    def test_a_cluster_that_the_previous_release_has_created(self):
+        cluster = self.enterContext(contextlib.closing(Cluster(1)))
+        cluster.configure(False, {}, "")
+        self.use(cluster)
+        self.apply(f"{BUILD}/tests/system/cluster/poison_log {cluster.servers[0].config} 3")
+        cluster.start()
+        keys = Keys(cluster)
+
+        remedy = self.finds("warning", "versions", "but 3 is in use", *self.admin)
+        cluster.run_offline(*advised(remedy, "cluster upgrade"), "--yes")
+        self.finds("ok", "versions", "", *self.admin)
+        keys.check()
+        cluster.restart()
+        keys.check()
 
     def test_a_backup_timer_that_lacks_a_file(self):
         self.start()
@@ -439,22 +458,35 @@ class Zones(DoctorTest):
     def test_hsms_that_fail_one_by_one(self):
         a, b, c = self.start(3, hsm=True, hsm_settings="min_hsms = 2")
         self.finds("ok", "zones", "enough HSMs", *self.admin)
+        keys = Keys(self.cluster)
+        pins = {server: (server.directory / "hsm/pin").read_text() for server in (a, b, c)}
 
-        def break_hsm(server):
+        def restart(server, pin):
             server.stop()
-            (server.directory / "hsm/pin").write_text("wrong-pin\n")
+            (server.directory / "hsm/pin").write_text(pin)
             server.start()
             self.cluster.operator(server=server).list_tokens()
 
-        break_hsm(c)
+        restart(c, "wrong-pin")
         self.assertIn("PIN", self.finds("error", "hsm", "server c is stopped", *self.admin))
         self.finds("warning", "zones", "zone a no key could be created", *self.admin)
 
-        break_hsm(b)
+        restart(b, "wrong-pin")
         self.finds("warning", "zones", "zone a no HSM works", *self.admin)
 
         self.directory = a.directory
-        self.finds("error", "hsm", "min_hsms is 2, and working HSMs: 1")
+        remedy = self.finds("error", "hsm", "min_hsms is 2, and working HSMs: 1")
+
+        for server in a, b, c:
+            replace_in(server.config, "min_hsms = 2", "min_hsms = 1")
+        restart(a, pins[a])
+        keys.pairs.append(keys.login(a).generate_ec())
+        self.assertNotIn("no key can be created", self.doctor(*self.admin).stdout)
+        self.assertIn("restart only the servers whose HSMs work", remedy)
+
+        for server in b, c:
+            restart(server, pins[server])
+        keys.check()
 
     def test_a_client_that_lists_one_zone_and_a_former_member(self):
         _, b, c = self.start(3)

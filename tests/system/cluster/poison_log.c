@@ -2,9 +2,10 @@
  *
  * Appends three entries to the log of a stopped server: an object with an unknown field, a
  * malformed command, and a valid command that creates the token "later" in slot 2. Prints the
- * index of the first entry.
+ * index of the first entry. With LEVEL, it appends only the entry with which a release of that
+ * feature level begins a new cluster's log.
  *
- * Usage: poison_log SERVER.CONF
+ * Usage: poison_log SERVER.CONF [LEVEL]
  */
 #include "server/config/conf.h"
 #include "server/disk/disk_sqlite.h"
@@ -55,17 +56,29 @@ static size_t pack_new_token(uint8_t ret[COMMAND_MAX])
     return kml__command__pack(&command, ret);
 }
 
+static size_t pack_level(uint32_t level, uint8_t ret[COMMAND_MAX])
+{
+    Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.level = level;
+    command.version = KM_LOG_VERSION;
+    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
+    command.feature_level = &body;
+    return kml__command__pack(&command, ret);
+}
+
 static void on_done(void *arg)
 {
     *(bool *)arg = true;
 }
 
-static void append_and_close(struct km_disk *disk, raft_index first, raft_term term)
+static void append_and_close(struct km_disk *disk, raft_index first, raft_term term, uint32_t level)
 {
     uint8_t object[COMMAND_MAX];
     uint8_t garbage[] = {0xff, 0xff, 0xff};
     uint8_t token[COMMAND_MAX];
-    const struct raft_entry entries[] = {
+    struct raft_entry entries[] = {
         {.term = term, .type = RAFT_COMMAND, .buf = {object, pack_bad_object(object)}},
         {.term = term, .type = RAFT_COMMAND, .buf = {garbage, sizeof(garbage)}},
         {.term = term, .type = RAFT_COMMAND, .buf = {token, pack_new_token(token)}},
@@ -73,7 +86,10 @@ static void append_and_close(struct km_disk *disk, raft_index first, raft_term t
     bool is_written = false;
     bool is_closed = false;
 
-    disk->ops->append(disk, first, entries, 3, on_done, &is_written);
+    if (level > 0)
+        entries[0].buf.len = pack_level(level, entries[0].buf.base);
+
+    disk->ops->append(disk, first, entries, level > 0 ? 1 : 3, on_done, &is_written);
     disk->ops->close(disk, on_done, &is_closed);
 
     while (!is_written || !is_closed)
@@ -85,10 +101,10 @@ int main(int argc, char **argv)
     static struct km_server_conf conf;
     static struct km_disk_state state;
     struct km_disk *disk = NULL;
-    struct km_error error = {.reason = "usage: poison_log SERVER.CONF"};
+    struct km_error error = {.reason = "usage: poison_log SERVER.CONF [LEVEL]"};
     char dir[4096];
 
-    if (argc != 2 || km_server_conf_read(argv[1], &conf, &error))
+    if (argc < 2 || km_server_conf_read(argv[1], &conf, &error))
         goto fail;
 
     snprintf(dir, sizeof(dir), "%s/raft", conf.data_dir);
@@ -99,7 +115,7 @@ int main(int argc, char **argv)
         goto fail;
 
     raft_index first = state.start_index + state.n_entries;
-    append_and_close(disk, first, state.term);
+    append_and_close(disk, first, state.term, argc > 2 ? (uint32_t)atoi(argv[2]) : 0);
     printf("%llu\n", first);
     return EXIT_SUCCESS;
 
