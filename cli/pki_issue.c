@@ -105,7 +105,8 @@ static enum km_err choose_days(const struct km_issuer *ca, enum km_role role, un
                        "the CA expires on %s; use --days %d or fewer, or create a new CA", expiry,
                        days_left);
     return km_fail(error, KM_ERR_CONF,
-                   "the CA is valid only until %s; create a new one with `keymoot pki init`",
+                   "the CA is valid only until %s; create a new one with `keymoot pki init --dir "
+                   "NEW_DIR --cluster NAME`, and install it as docs/certificates.md describes",
                    expiry);
 }
 

@@ -9,6 +9,7 @@ import subprocess
 from fixture import BUILD, ClusterTest, backup, members, wait_until
 from fixture.application import Application
 from fixture.environment import TIMEOUT_S
+from fixture.remedy import advised
 
 # A server also logs the reloads of its clients for the other servers, which may come first.
 RELOADED = re.compile(r"reloaded the certificates( of \S+/client/\S+)?\n")
@@ -242,7 +243,19 @@ class NewAuthority(AuthorityTest):
         self.issue(self.new, "operator/ops")
         members.wait_until_bound(self.cluster)
 
+    def create_ca_as_advised(self):
+        expired = shutil.copytree(self.old, self.pki.with_name("expired"))
+        files = ["-in", self.old / "ca.crt", "-key", self.old / "ca.key"]
+        openssl("x509", *files, "-days", "0", "-out", expired / "ca.crt")
+        message = self.try_issue(expired, "client/app").stderr
+
+        self.new = self.pki.with_name("advised")
+        remedy = advised(message, "pki init", NEW_DIR=self.new, NAME="quickstart")
+        self.cluster.run_offline(*remedy)
+
     def test_no_call_fails_and_the_old_ca_is_refused_afterwards(self):
+        self.app.run("generate-pair")
+        self.create_ca_as_advised()
         servers = self.cluster.servers
         self.issue(self.old, "operator/stolen")
         thieves = [self.cluster.connect("operator/stolen", server=server) for server in servers]
@@ -254,7 +267,7 @@ class NewAuthority(AuthorityTest):
 
         self.trust(self.new)
         for server, thief in zip(servers, thieves):
-            self.app.run("generate")
+            self.app.run("generate", "sign")
             self.assertRaises(OSError, thief.list_tokens)
             self.assert_not_served("operator/stolen", server)
             self.assert_served("client/app", server)
