@@ -7,6 +7,7 @@
  *     INTERRUPT_AT       N, from 1
  *     INTERRUPT_ERRNO    the error of that call; 0 kills the process and its session leader instead
  *     INTERRUPT_NO_TMPFILE  if set, O_TMPFILE is not supported, as on NFS
+ *     INTERRUPT_SENDS    if set, each message to a server counts as a call too
  *
  * SoftHSMv2's token directory stands for the inside of a device, so calls on it are not counted.
  * Nor are those on gcov's counter files. Writes through stdio do not pass through these functions.
@@ -22,6 +23,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -105,6 +107,8 @@ WRAP(int, renameat, (int a, const char *from, int b, const char *to), (a, from, 
      fails_on_path(to))
 WRAP(int, renameat2, (int a, const char *from, int b, const char *to, unsigned flags),
      (a, from, b, to, flags), fails_on_path(to))
+WRAP(ssize_t, sendmsg, (int fd, const struct msghdr *message, int flags), (fd, message, flags),
+     getenv("INTERRUPT_SENDS") && fails_on_path("socket"))
 
 static int open_file(int dir, const char *path, int flags, va_list rest)
 {

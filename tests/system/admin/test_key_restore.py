@@ -2,12 +2,15 @@
 """`keymoot key restore` brings single keys and secrets back into the running cluster."""
 
 import copy
+import os
 import re
+from unittest import mock
 
-from fixture import SO_PIN, USER_PIN, attribute, ck, is_ok, keyset, made, master_key
+from fixture import BUILD, SO_PIN, USER_PIN, attribute, ck, is_ok, keyset, made, master_key
 from fixture.approval import ApprovalTest, entry, id_in
 from fixture.backup import backup_object, restore, take_backup
 from fixture.enrollment import succeeded
+from fixture.interrupt import interruptions
 from fixture.rotation import GCM_ONLY, RotationTest, new_version
 
 WWW = {"LABEL": b"www"}
@@ -456,3 +459,33 @@ class HostileOfficer(Steps, ApprovalTest):
         self.assert_refused(send(private, record=damaged), "ACTION_PROHIBITED")
         self.assert_ok(send(private))
         self.assert_ok(self.user.sign(pair[1]))
+
+
+class Interrupted(RestoreTest):
+    @mock.patch.dict(os.environ, INTERRUPT_SENDS="1")
+    def test_the_command_is_killed_before_each_request_and_repeated(self):
+        self.start()
+        key, ciphertexts = self.rotated(b"data", 40)  # more than one request holds
+        _, private = self.user.generate_ec(WWW, **WWW)
+        secret = made(self.user.put_secret("db", b"value"))
+        backup = take_backup(self.cluster)
+        before = self.found()
+
+        command = [BUILD / "keymoot", "key", "restore", "--from", backup.path, "--token", "shared"]
+        command += ["--all", "--yes", "--timeout", "100"]
+        command += ["--config", self.cluster.config("officer/officer")]
+        remainders = set()
+
+        for run in interruptions("kill"):
+            for each in (key, private, secret):
+                self.assert_ok(self.user.destroy_key(each))
+
+            run(command, backup.shares)
+            remainders.update(re.findall(r"Restored \d+", self.restore(backup, "--all")))
+
+            self.assertEqual((self.found(), self.current(b"data")), (before, 40), str(run))
+            self.assert_decrypts(key, ciphertexts)
+            self.assert_ok(self.user.sign(private))
+            self.assertEqual(self.secret("db"), b"value")
+
+        self.assertGreater(len(remainders), 1, "no run has restored only a part")
