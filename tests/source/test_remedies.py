@@ -14,14 +14,10 @@ READ_ONLY = re.compile(
     r"|alerts|console|decrypt|doctor|encrypt"
 )
 
-# Commands that need no call of fixture.remedy.advised(), and why.
+# Commands that messages name without advising them.
 EXEMPT = {
-    "cluster upgrade": "its messages need an older release; see tests/system/cluster/upgrade",
-    "hsm orphans": "no test causes the failure that advises --remove; see test_orphans.py",
     "hsm rotate": "messages name it as a cause",
-    "pki init": "it is advised only without a usable CA; see test_authorities.py",
     "rewrap": "a message warns that it is not enough",
-    "token create": "only the console of a cluster without tokens names it",
 }
 
 # Words after "keymoot" in sentences, in labels and in the internal calls of keymootd.
@@ -33,6 +29,10 @@ NOT_COMMANDS = {
 STRING = r'"(?:\\.|[^"\\\n])*"'
 TOKEN = re.compile(
     rf"/\*.*?\*/|'(?:\\.|[^'\\])'|({STRING}(?:(?:[\s\\+]|\bPRI\w+)*{STRING})*)", re.DOTALL
+)
+UNIT = re.compile(
+    r"(?:(?:systemctl|journalctl) ([a-z-]+) (?:--now )?|(?=keymoot[a-z-]*\.(?:service|timer)))"
+    r"([a-z-]+(?:\.[a-z]+)?)"
 )
 HELP_TEXT = re.compile(r"struct cli_usage usage = \{.*?\};", re.DOTALL)
 
@@ -52,10 +52,14 @@ def messages(with_help):
 
 
 @functools.cache
-def options_of(command):
+def synopsis_of(command):
     program = ["keymootd"] if command == "keymootd" else ["keymoot", *command.split()]
     text = subprocess.check_output([BUILD / program[0], *program[1:], "--help"], text=True)
-    return {"--help", *re.findall(r"--[a-z-]+", text.partition("\n\n")[0])}
+    return text.partition("\n\n")[0]
+
+
+def options_of(command):
+    return {"--help", *re.findall(r"--[a-z-]+", synopsis_of(command))}
 
 
 def faults_in(text):
@@ -84,6 +88,25 @@ def test_the_check_finds_mistakes():
 def test_commands_and_their_options_exist():
     faults = {(path.name, fault) for path, text in messages(True) for fault in faults_in(text)}
     assert {each for each in faults if each[1] not in NOT_COMMANDS} == set()
+
+
+def test_commands_for_a_server_need_no_config_option():
+    for command in COMMANDS:
+        if command.startswith(("hsm ", "master-key ")):
+            assert "[--config FILE]" in synopsis_of(command), command
+
+
+def test_systemd_units_are_installed_and_support_their_commands():
+    installed = (SOURCE / "contrib/local.mk").read_text().split()
+    named = {each for _, text in messages(True) for each in UNIT.findall(text)}
+    assert {("enable", "keymoot-renew.timer"), ("-u", "keymootd")} < named
+
+    for verb, unit in named:
+        path = f"contrib/systemd/{unit}" + ("" if "." in unit else ".service")
+        assert path in installed
+
+        text = (SOURCE / path.replace(".service", ".service.in")).read_text()
+        assert {"enable": "[Install]", "reload": "ExecReload="}.get(verb, "") in text
 
 
 def test_a_test_follows_each_command_that_changes_state():

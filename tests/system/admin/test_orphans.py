@@ -7,6 +7,7 @@ from fixture import ClusterTest, attribute, ck, fake_hsm, made, mechanism, templ
 from fixture import wait_until
 from fixture.backup import restore, take_backup
 from fixture.client import P256_OID
+from fixture.clock import HOUR, Clock
 from fixture.hsm_objects import Hsm, adopt, remove_orphans, try_adopt
 from fixture.remedy import advised
 
@@ -116,6 +117,33 @@ class Orphans(ClusterTest):
         self.assertIn("Orphans destroyed: 2", remove_orphans(self.cluster, self.server))
         self.assertEqual(set(self.hsm.read("ID")), ids - {orphan})
         self.assertIn(orphan.hex(), str(self.cluster.final_audit_records("hsm.remove")))
+
+    def test_a_key_that_the_hsm_failed_to_destroy_is_removed_as_advised(self):
+        fake_hsm.install(self.server)
+        clock = Clock(self.server)
+        self.cluster.restart()
+        user = self.user.clone()
+        kept, unwanted = user.generate_aes(), user.generate_aes()
+        _, pair = user.generate_ec()
+
+        # The first call fails and ends the process, so there is no retry. Each setting counts it.
+        with (
+            fake_hsm.setting(self.server, "kill", "C_DestroyObject 1"),
+            fake_hsm.setting(self.server, "error", "C_DestroyObject 2"),
+        ):
+            self.assert_ok(user.destroy(unwanted))
+            wait_until(lambda: "unused key" in self.server.log(), "the failure is logged")
+
+        remedy = [*advised(self.server.log(), "hsm orphans"), "--yes"]
+        self.assert_ok(user.encrypt(kept))  # waits for the HSM
+        self.assertIn("see --min-age", self.cluster.run(*remedy, config=self.server.config))
+
+        clock.set_offset(2 * HOUR)
+        user = user.without_login().login()
+        newer = user.generate_aes()
+        self.assertIn("destroyed: 1", self.cluster.run(*remedy, config=self.server.config))
+        for reply in user.encrypt(kept), user.encrypt(newer), user.sign(pair):
+            self.assert_ok(reply)
 
     def test_a_key_that_a_removal_may_have_hit_gets_no_record(self):
         script = "touch started; while [ -e hold ]; do sleep 0.05; done"

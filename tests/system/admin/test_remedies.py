@@ -16,6 +16,7 @@ from fixture.approval import OFFICERS
 from fixture.bootstrap import BootstrapTest, place
 from fixture.enrollment import fingerprint, succeeded
 from fixture.environment import SOURCE, TIMEOUT_S
+from fixture.needs import can_create_namespaces
 from fixture.remedy import advised
 
 APP, OFFICER, OPERATOR = "client/app", OFFICERS[0], "operator/ops"
@@ -98,8 +99,22 @@ class RemedyTest(BootstrapTest):
 
     # --- Running commands ---
 
+    def machine_of(self, server):
+        """A launcher that shows the server's directory as /etc/keymoot, the default of --config."""
+        layer = self.directory / f"etc-{server.name}"
+        if not layer.exists():
+            layer.mkdir()
+            (layer / "keymoot").symlink_to(server.directory)
+
+        script = 'mount -t overlay -o "lowerdir=$0:/etc" none /etc && exec "$@"'
+        return ["unshare", "--mount", "sh", "-c", script, layer]
+
     def attempt(self, who, *arguments, stdin=""):
         """`who` is an identity, a server or None. Two officers vote if the policy demands that."""
+        is_local = who in self.cluster.servers and arguments[0] in ("hsm", "master-key")
+        if is_local and can_create_namespaces():
+            return self.keymoot(*arguments, stdin=stdin, launcher=self.machine_of(who))
+
         if who and "--config" not in arguments:
             config = self.cluster.config(who) if isinstance(who, str) else who.config
             arguments = (*arguments, "--config", config)
@@ -167,7 +182,7 @@ class RemedyTest(BootstrapTest):
         typed = ["--fingerprint", re.search(r"\d{5}(-\d{5}){7}", message)[0]]
         operands = [f"{server.name}.request", *typed, *keyset.so_pin(self.a)]
         self.follow(message, "hsm sponsor", *operands, **{"SERVER.CONF": self.a.config})
-        self.follow(message, "hsm join", f"{server.name}.grant")
+        self.follow(message, "hsm join", f"{server.name}.grant", who=server)
 
     def back_up(self, name):
         """Follows doctor, without any vote. Returns the shares of two custodians."""

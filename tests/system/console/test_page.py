@@ -20,6 +20,7 @@ from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
 from fixture.enrollment import wait_until_seen
 from fixture.environment import TIMEOUT_S
+from fixture.remedy import advised
 
 PIN_TRIES = 10
 ROWS_MAX = 200
@@ -146,10 +147,17 @@ class Page(ClusterTest):
 
         page.wait_for("All is well")
         page.open("keys", "There are no keys", "There are no tokens")
+        remedy = advised(page.text(), "token create")
         page.open("policy", "No key violates the policy", "starter policy")
         page.open("approvals", "No approval is pending")
         page.open("alerts", "No alert is open")
         self.check_all_views("empty")
+
+        operands = ["first", "--owner", "client/app", "--generate"]
+        for name in "so-pin", "user-pin":
+            operands += [f"--{name}-file", self.cluster.directory / name]
+        self.cluster.run(*remedy, *operands, config=self.cluster.config("officer/officer"))
+        self.assertIn("first", self.cluster.run("token", "list"))
 
         # The tab key reaches the first view, and a reload keeps the token.
         page.driver.refresh()
