@@ -13,6 +13,7 @@
 #include "common/util/duration.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "server/store/store.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -291,14 +292,16 @@ static void report_loss(const struct drill_options *options, const struct rehear
                         struct drill_result *result)
 {
     const uint64_t age_ms = km_utc_ms() - MIN(km_utc_ms(), (uint64_t)rehearsal->time_ms);
+    const bool is_future = (uint64_t)rehearsal->time_ms > km_utc_ms() + KM_CLOCK_TOLERANCE_MS;
     char limit[KM_DURATION_TEXT_MAX];
     char age[32];
 
     format_age(age_ms, age);
     if (options->max_age_ms != 0)
         drill_add_objective(result, "max_age", "Age of the backup (RPO)",
-                            age_ms <= options->max_age_ms,
-                            km_duration_text(options->max_age_ms, limit), "%s", age);
+                            !is_future && age_ms <= options->max_age_ms,
+                            km_duration_text(options->max_age_ms, limit), "%s",
+                            is_future ? "unknown: dated in the future" : age);
 
     json_int_t n_newer = -1;
     if (!options->is_offline)

@@ -286,6 +286,8 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
     if (may_leave_secrets(command))
         state->obsolete_index = index;
     set_time(state, command->time_ms);
+    if (command->time_ms != 0)
+        km_backup_limit_time(state);
     km_client_expire(state);
     if (command->origin && answer_without_executing(state, command->origin, ret))
         return;

@@ -116,6 +116,19 @@ bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *bod
     return true;
 }
 
+void km_backup_limit_time(struct km_state *state)
+{
+    if (!state->cluster->last_backup || state->cluster->last_backup->time_ms <= state->time_ms)
+        return;
+
+    Kml__ClusterState cluster = *state->cluster;
+    Kml__BackupRecord backup = *cluster.last_backup;
+
+    backup.time_ms = state->time_ms;
+    cluster.last_backup = &backup;
+    km_cluster_put(state, &cluster);
+}
+
 void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup)
 {
     pthread_rwlock_wrlock(&store->lock);

@@ -499,6 +499,9 @@ void km_backup_count(struct km_state *state, const struct km_record *record, int
 /* Recomputes state->keys_since_backup. Visits every object. */
 void km_backup_recount(struct km_state *state);
 
+/* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
+void km_backup_limit_time(struct km_state *state);
+
 /* --- store_series.c, command_series.c --- */
 
 /* Returns the series with this id (borrowed until it changes), or NULL. */

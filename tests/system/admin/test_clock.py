@@ -3,6 +3,7 @@
 
 import contextlib
 import http.client
+import json
 import time
 
 from fixture import ClusterTest, outcome, wait_until
@@ -155,6 +156,24 @@ class TimeRanAhead(ClockTest):
             self.assert_ok(self.user.encrypt(self.key))
             self.assert_ok(self.user.encrypt(session_key))
             self.assertEqual(self.log_time_offset(), days * 24)
+
+    def test_a_backup_from_the_future_ages_once_the_clock_is_corrected(self):
+        def last_backup():
+            return json.loads(self.cluster.run("cluster", "status", "--json"))["last_backup"]
+
+        self.start(1, 30 * DAY)
+        take_backup(self.cluster)
+        self.clocks[self.user.server].set_offset(0)
+        self.cluster.restart()
+        self.user.clone().generate_aes()
+
+        corrected = last_backup()
+        self.assertAlmostEqual(corrected["time_ms"] / 1000, time.time(), delta=HOUR)
+        self.user.clone().generate_aes()
+        self.assertEqual(last_backup()["time_ms"], corrected["time_ms"])
+
+        take_backup(self.cluster)
+        self.assertGreater(last_backup()["time_ms"], corrected["time_ms"])
 
     def test_logins_and_session_keys_end_with_their_history(self):
         self.start(1, 30 * DAY)

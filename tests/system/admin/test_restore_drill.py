@@ -5,10 +5,13 @@ import json
 import os
 import signal
 import subprocess
+import types
 from pathlib import Path
+from unittest import mock
 
 from fixture import BUILD, ClusterTest, master_key, wait_until
 from fixture.backup import take_backup
+from fixture.clock import DAY, Clock
 from fixture.environment import TIMEOUT_S
 
 
@@ -58,6 +61,17 @@ class RestoreDrill(ClusterTest):
         report = self.rehearse(*with_hsm, status=1, shares=take_backup(self.cluster).shares)
         self.assertEqual(report["failed_objectives"], ["restore"])
         self.assertIn("shares", report["reason"])
+
+    def test_a_backup_from_the_future_does_not_count_as_recent(self):
+        self.start()
+        machine = types.SimpleNamespace(directory=self.cluster.directory, environment={})
+        Clock(machine).set_offset(DAY)
+        with mock.patch.dict(os.environ, machine.environment):
+            key_file = master_key.key_file(self.server)
+            self.backup = take_backup(self.cluster, "--master-key", key_file)
+
+        report = self.rehearse("--json", "--max-age", "26h", status=1)
+        self.assertEqual(report["failed_objectives"], ["max_age"])
 
     def start_rehearsal(self, directory):
         config = self.cluster.directory / "operator.conf"
