@@ -240,7 +240,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
                                      records[0].metadata.len);
     if (fingerprint->len == 0)
         return km_call_rv(call, CKR_FUNCTION_FAILED,
-                          "the key has no fingerprint; run `keymoot cluster upgrade`");
+                          "the HSM gave no fingerprint for the key, so it cannot be adopted");
 
     out->fingerprint = (ProtobufCBinaryData){fingerprint->len, fingerprint->data};
     km_hex_encode(fingerprint->data, fingerprint->len, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));

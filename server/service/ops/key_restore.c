@@ -283,9 +283,10 @@ static enum km_flow make_record(struct km_call *call, struct item *item)
         return km_call_encode(call, &item->metadata->base, &record->metadata);
 
     if (km_hsm_is_native(&old) || km_hsm_is_adopted(&old))
-        return refuse(call, item,
-                      "is a native or adopted HSM key, which no backup holds; if an HSM still has "
-                      "it, use `keymoot hsm adopt`");
+        return refuse(
+            call, item,
+            "is a native or adopted HSM key, which no backup holds; if it was adopted, or "
+            "lost in a restore of the cluster, use `keymoot hsm adopt`");
     if (!km_store_has_keyset_of(call->service->store, &old.seal))
         return refuse(call, item, "needs an HSM key set that is retired; use a newer backup");
 
