@@ -59,6 +59,7 @@ struct generation {
         uint64_t time_ms;
     } oldest_uncovered;
     bool is_restart;      /* it follows an earlier generation, which only a restore explains */
+    bool is_restore;      /* its first record is that restore's */
     uint64_t restored_ms; /* the time of that restore; 0: none is known */
     uint64_t damaged;     /* the latest record that was reported as changed */
     struct gap gaps[GAPS_MAX];
@@ -78,7 +79,8 @@ struct km_verifier {
     struct km_verifier_conf conf;
     uint8_t *states; /* an enum anchor_state for each anchor */
     uint64_t newest_anchor_ms;
-    uint64_t restored_ms; /* the time of the latest "cluster.restore" record so far, or 0 */
+    uint64_t restored_ms;        /* the time of the latest "cluster.restore" record so far, or 0 */
+    uint64_t covered_restore_ms; /* likewise, of one that an anchor covers */
     uint64_t n_lines;
     struct log *logs;
     struct log unknown; /* for lines that name no server */
@@ -409,6 +411,10 @@ static void end_generation(struct km_verifier *verifier, struct log *log, uint64
         report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
                "the log begins again at %s, but no server recorded a restore",
                km_utc_format(now->first_ms, time));
+    else if (now->covered != 0 && now->restored_ms > verifier->covered_restore_ms)
+        report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
+               "the log begins again at %s, but no checkpoint covers the restore",
+               km_utc_format(now->first_ms, time));
     else if (now->is_restart && now->covered != 0)
         report(verifier, log, KM_FINDING_RESTORED, 1, 1, "a restore began a new log at %s",
                km_utc_format(now->first_ms, time));
@@ -599,7 +605,8 @@ static void begin_generation(struct km_verifier *verifier, struct log *log, uint
         note_restore(verifier, time_ms);
 
     now->is_restart = true;
-    if (is_explained)
+    now->is_restore = is_restore;
+    if (is_explained && verifier->restored_ms <= time_ms + CLOCK_ERROR_MS)
         now->restored_ms = verifier->restored_ms;
 }
 
@@ -629,6 +636,9 @@ static void add_record(struct km_verifier *verifier, struct log *log,
 
     check_content(verifier, log, link, line, len);
     check_anchors(verifier, log, &link->self);
+
+    if (now->is_restore && now->covered != 0)
+        verifier->covered_restore_ms = MAX(verifier->covered_restore_ms, now->restored_ms);
 }
 
 /* A changed line usually still shows which record it was. */

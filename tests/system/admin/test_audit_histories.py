@@ -108,6 +108,12 @@ class NewHistory(BootstrapTest):
         ):
             self.assertRegex(self.verify(old + added).stdout, "2 export .* misplaced ")
 
+        # An invented restore must not make room for records before the real log.
+        backdated = [first(2, -2 * DAY), *log_of(1, old)]
+        soon = restore | {"time_ms": old[-1]["time_ms"] + 60000}
+        for rest in ([restore, *log_of(2, old)], [soon, *log_of(2, old)], [*log_of(2, old), soon]):
+            self.assertRegex(self.verify(backdated + rest).stdout, "2 export .* misplaced ")
+
     def test_a_server_gets_a_new_id_after_a_recovery(self):
         def is_committed():
             heads = self.cluster.connect("auditor/auditor").call(audit_heads={}).audit_heads
