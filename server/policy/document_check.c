@@ -413,16 +413,16 @@ static enum km_err check_spare_approver(const struct km_document *document, stru
                       entry->id);
 }
 
-/* keymoot-backup.timer runs between 02:00 and 03:00. Try the next seven nights, in UTC. */
+/* keymoot-backup.timer runs between 02:00 and 03:00 UTC. Try the next seven nights. */
 static bool can_back_up_nightly(const struct km_document *document, const char *who,
-                                uint64_t now_ms)
+                                bool is_anywhere, uint64_t now_ms)
 {
     const uint64_t hour_ms = 3600 * 1000;
     const uint64_t today = now_ms / (24 * hour_ms);
     struct km_query query = {
         .who = who,
         .permission = KM_PERMISSION_BACKUP,
-        .is_anywhere = true,
+        .is_anywhere = is_anywhere,
         .is_routine = document->custodians.n > 0,
     };
 
@@ -448,7 +448,9 @@ static bool can_any_back_up(const struct km_document *document, const struct km_
         for (char *star = who; (star = strchr(star, '*'));)
             *star = '0';
 
-        if (can_back_up_nightly(document, who, now_ms))
+        /* The timer's address is unknown, so try it both inside and outside all networks. */
+        if (can_back_up_nightly(document, who, true /* is_anywhere */, now_ms) ||
+            can_back_up_nightly(document, who, false /* is_anywhere */, now_ms))
             return true;
     }
 

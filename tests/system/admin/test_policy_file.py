@@ -153,6 +153,10 @@ class Offline(ClusterTest):
             text = sample.replace("\nrules:\n", "\nrules:\n" + rule)
             self.assertEqual("stop the backup timer" in self.check(text).stderr, not stops)
 
+        rule = "  - {id: n, who: operator/*, forbid: [backup], from: [192.0.2.0/24]}\n"
+        text = sample.replace("\nrules:\n", "\nrules:\n" + rule)
+        self.assertIn("0 warnings", self.check(text).stdout)
+
     def test_a_shadowed_class_is_refused(self):
         for classes, is_shadowed in [
             ("a: {token: pay}, z: {token: pay, label: card-*}", True),
