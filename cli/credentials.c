@@ -68,7 +68,7 @@ static enum km_err add_client(struct credentials *list, const char *path, struct
     if (list->updates_servers) {
         list->updates_servers = false;
         km_client_conf_fini(&conf);
-        (void)server_list_update(path);
+        (void)server_list_update(path, false /* is_new */);
         return add_client(list, path, error);
     }
 

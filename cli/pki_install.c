@@ -221,7 +221,7 @@ static enum km_err configure(const struct job *job, const struct km_identity *id
 
     /* This adds the keys of removed servers. It comes before `path` exists, because a repeated
      * command leaves that file alone. */
-    if (!err && server_list_update(pending) != CLI_OK)
+    if (!err && server_list_update(pending, true /* is_new */) != CLI_OK)
         err = km_fail(error, KM_ERR_IO, "%s was not written; repeat this command", path);
     if (!err)
         err = copy_file(pending, path, error);

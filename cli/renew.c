@@ -137,7 +137,7 @@ static enum cli_exit renew(struct renewal *renewal)
     km_file_edit_end(&renewal->edit);
     km_client_conf_fini(&conf);
 
-    enum cli_exit list_code = server_list_update(renewal->config);
+    enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);
     return code != CLI_OK ? code : list_code;
 }
 

@@ -291,15 +291,13 @@ static void ask_all(struct survey *survey, const struct km_client_conf *conf)
 
 /* --- the result --- */
 
-static void warn_if_unanswered(const struct survey *survey)
+static bool is_answered(const struct survey *survey)
 {
     for (size_t i = 0; i < survey->n; i++)
         if (is_running(&survey->candidates[i]))
-            return;
+            return true;
 
-    km_log(KM_LOG_WARN,
-           "cannot update the list of servers in %s: none answers; run `keymoot doctor`",
-           survey->path);
+    return false;
 }
 
 /* True if some server lists the members, and none lists `name`. */
@@ -372,7 +370,7 @@ static void apply_survey(const struct survey *survey, struct document *document)
     }
 }
 
-enum cli_exit server_list_update(const char *config)
+enum cli_exit server_list_update(const char *config, bool is_new)
 {
     struct survey survey = {.path = cluster_find_config(config)};
     struct km_error error = {0};
@@ -385,7 +383,13 @@ enum cli_exit server_list_update(const char *config)
 
     survey.revoked = json_object();
     ask_all(&survey, &conf);
-    warn_if_unanswered(&survey);
+    if (!is_answered(&survey)) {
+        km_log(KM_LOG_WARN,
+               "cannot update the list of servers in %s: none answers; run `keymoot doctor`",
+               survey.path);
+        if (is_new)
+            code = CLI_UNREACHABLE;
+    }
 
     /* Read the file again, because asking can take long enough for someone to edit it. */
     enum km_err err = open_document(survey.path, &document, &error);
@@ -396,7 +400,7 @@ enum cli_exit server_list_update(const char *config)
 
     if (err)
         code = KM_LOG_FAILURE(CLI_FAILED, "cannot update the list of servers: %s", error.reason);
-    else if (document.is_changed)
+    else if (document.is_changed && !is_new)
         printf("Updated the list of servers in %s.\n", survey.path);
 
     close_document(&document);

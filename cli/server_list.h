@@ -13,7 +13,8 @@
 void server_list_set(const char *path, const char *name, const struct km_client_server *server);
 
 /* Asks the servers, and brings the file `config` (as for cluster_open) up to date. It stays as it
- * is if none answers, which is only a warning. Logs errors. Returns CLI_OK or the exit status. */
-enum cli_exit server_list_update(const char *config);
+ * is if none answers, which is only a warning. Logs errors. Returns CLI_OK or the exit status. If
+ * the file `is_new`, it prints nothing on success, and fails if no server answers. */
+enum cli_exit server_list_update(const char *config, bool is_new);
 
 #endif
