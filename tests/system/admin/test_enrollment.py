@@ -121,10 +121,13 @@ class Enrollment(EnrollmentTest):
     def wait_until_recorded(self):
         text = openssl("x509", "-in", self.certificate, "-noout", "-serial")
         serial = int(text.partition(b"=")[2], 16)
-        wait_until(
-            lambda: int(entries(self.cluster, "client/app")[0]["serial"], 16) == serial,
-            "the cluster lists the certificate",
-        )
+        client = connect_enrolled(self.cluster, self.certificate.parent)
+
+        def is_listed():
+            client.list_tokens()
+            return int(entries(self.cluster, "client/app")[0]["serial"], 16) == serial
+
+        wait_until(is_listed, "the cluster lists the certificate")
 
     def test_renewal_begins_at_half_life(self):
         renew_on = self.start_with_clocks()
@@ -143,7 +146,6 @@ class Enrollment(EnrollmentTest):
         self.certificate.write_bytes(valid)
         succeeded(renew_on(0))
         self.cluster.new_token(identity="client/other")  # the log gets the corrected time
-        connect_enrolled(self.cluster, self.certificate.parent).list_tokens()
         self.wait_until_recorded()
 
         self.assert_fails(renew_on(5), "has expired")
