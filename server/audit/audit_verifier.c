@@ -291,7 +291,7 @@ static bool is_of_next_generation(const struct km_verifier *verifier, const stru
 {
     const struct km_audit_anchor *anchor = anchor_at(verifier, i);
     bool is_contradicted =
-        verifier->states[i] == ANCHOR_DIFFERS ||
+        (verifier->states[i] == ANCHOR_DIFFERS && log->now.highest != 0) ||
         (anchor->head.sequence > log->now.highest && anchor->time_ms >= verifier->conf.since_ms);
 
     if (anchor->time_ms >= end_ms)
@@ -309,7 +309,8 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
     const struct km_audit_anchor *beyond = NULL;
     uint64_t matched = 0;
     bool is_reported = false;
-    bool is_omitted = log->now.highest == 0 && verifier->conf.since_ms != 0;
+    bool is_absent = log->now.highest == 0;
+    bool is_omitted = is_absent && verifier->conf.since_ms != 0;
     char text[TEXT_MAX];
 
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
@@ -317,10 +318,13 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
         enum anchor_state state = verifier->states[i];
         uint64_t sequence = anchor->head.sequence;
 
-        if (state == ANCHOR_JUDGED)
+        /* If this generation is absent, any comparison was with the next one, so keep it for that.
+         */
+        if (state == ANCHOR_JUDGED || (is_absent && state == ANCHOR_MATCHES))
             continue;
         if (state != ANCHOR_MATCHES && is_of_next_generation(verifier, log, i, end_ms)) {
-            verifier->states[i] = ANCHOR_UNSEEN;
+            if (!is_absent)
+                verifier->states[i] = ANCHOR_UNSEEN;
             continue;
         }
 
@@ -328,7 +332,7 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
         if (state == ANCHOR_MATCHES) {
             matched = sequence;
             is_reported = false;
-        } else if (state == ANCHOR_DIFFERS && !is_reported) {
+        } else if (state == ANCHOR_DIFFERS && !is_absent && !is_reported) {
             report(verifier, log, KM_FINDING_CHANGED, MIN(matched + 1, sequence), sequence,
                    "the chain differs from %s: it was recomputed after a change",
                    describe(anchor, text));
@@ -344,7 +348,7 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
     else if (beyond && !verifier->conf.is_copy)
         report(verifier, log, KM_FINDING_MISSING, log->now.highest + 1, beyond->head.sequence,
                "the log%s %s, but %s has them", end_ms == UINT64_MAX ? "" : " before the restore",
-               log->now.highest == 0 ? "is absent" : "is truncated", describe(beyond, text));
+               is_absent ? "is absent" : "is truncated", describe(beyond, text));
 }
 
 /* Returns the time of the last checkpoint before `end_ms` that the log's own server signed, or 0.

@@ -82,6 +82,7 @@ class NewHistory(BootstrapTest):
 
         forged = parse("".join(rechain([b[0] | {"identity": "client/other"}, *b[1:]])))
         self.assertRegex(self.verify(old + forged + a).stdout, "2 export .* changed ")
+        self.assertRegex(self.verify(forged + a, "--since", since).stdout, "2 export .* changed ")
 
     def test_servers_with_slow_clocks_join_after_two_restores(self):
         self.restore(self.b, minutes=5, lag_s=40)
