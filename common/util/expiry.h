@@ -9,6 +9,7 @@
 #include <stdbool.h>
 #include <sys/param.h>
 
+#define KM_EXPIRY_NOTICE_MIN_S (7 * 24 * 3600)
 #define KM_EXPIRY_NOTICE_MAX_S (90 * 24 * 3600)
 
 /* A certificate's period of validity, in Unix times. */
@@ -17,12 +18,15 @@ struct km_validity {
     long long end_s;
 };
 
-/* True from the last tenth of the period on, but at most KM_EXPIRY_NOTICE_MAX_S before its end. */
+/* True from the last tenth of the period on, within the limits above. The notice never exceeds a
+ * quarter of the period, so that a short certificate is renewed before it causes a warning. */
 static inline bool km_expiry_is_near(struct km_validity validity, long long now_s)
 {
     long long lifetime_s = MAX(validity.end_s - validity.start_s, 0);
+    long long notice_s = MAX(lifetime_s / 10, KM_EXPIRY_NOTICE_MIN_S);
+    long long limit_s = MIN(lifetime_s / 4, KM_EXPIRY_NOTICE_MAX_S);
 
-    return validity.end_s - now_s < MIN(lifetime_s / 10, KM_EXPIRY_NOTICE_MAX_S);
+    return validity.end_s - now_s < MIN(notice_s, limit_s);
 }
 
 #endif

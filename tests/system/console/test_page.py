@@ -282,7 +282,7 @@ alerts: [{{id: leak, when: export}}]
         self.cluster.restart()
         pki = self.cluster.directory / "pki"
 
-        for name, days in ("late", 1), ("soon", 9), ("distant", 15):
+        for name, days in ("late", 1), ("soon", 6), ("distant", 15):
             options = ["--dir", pki, "--role", "client", "--name", name, "--days", str(days)]
             self.cluster.run_offline("pki", "issue", *options)
             self.cluster.connect(f"client/{name}").list_tokens()

@@ -14,6 +14,8 @@ from functools import partial
 
 import pytest
 
+from fixture import wait_until
+
 from .applications import Agent, Files, Nginx
 from .site import ADMIN, OFFICER, SERVER, Site
 
@@ -125,13 +127,20 @@ class Decade(unittest.TestCase):
         self.assertIn("errors: 0,", output, machine.name)
         return "\n".join(re.findall(r"(?m)^warning +certificates .*", output))
 
+    def wait_for_warnings(self, topics):
+        """The cluster records a renewed certificate shortly after its first use."""
+        wait_until(
+            lambda: [warning["topic"] for warning in self.site.status()["warnings"]] == topics,
+            f"the warnings are {topics}",
+        )
+
     def check_that_nothing_expires_yet(self):
-        self.assertEqual(self.site.status()["warnings"], [])
+        self.wait_for_warnings([])
         for machine in (*self.site.servers, self.nginx.web):
             self.assertEqual(self.doctor(machine), "")
 
     def check_the_warning_about_the_ca(self):
-        self.assertEqual([warning["topic"] for warning in self.site.status()["warnings"]], ["ca"])
+        self.wait_for_warnings(["ca"])
         for machine in (self.site.a, self.nginx.web):
             self.assertRegex(self.doctor(machine), "a CA certificate .* expires")
 
