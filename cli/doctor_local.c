@@ -8,9 +8,9 @@
 #include "cli/doctor.h"
 
 #include "cli/daemon.h"
+#include "cli/pki.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
-#include "cli/pki.h"
 
 #include <ctype.h>
 #include <errno.h>

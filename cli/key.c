@@ -7,6 +7,7 @@
 
 #include "cli/key_request.h"
 #include "cli/key_template.h"
+#include "cli/pki.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/secret_object.h"
@@ -15,7 +16,6 @@
 #include "common/util/log.h"
 #include "common/util/secret.h"
 #include "common/wire/timers.h"
-#include "cli/pki.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -10,16 +10,16 @@
 #include "cli/invitation.h"
 #include "cli/server_list.h"
 
+#include "cli/pki.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "cli/pki.h"
 
+#include <assert.h>
 #include <glob.h>
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
 #include <stdlib.h>
 #include <string.h>
-#include <assert.h>
 
 struct job {
     /* The options: */

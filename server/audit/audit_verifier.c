@@ -318,8 +318,7 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
         enum anchor_state state = verifier->states[i];
         uint64_t sequence = anchor->head.sequence;
 
-        /* If this generation is absent, any comparison was with the next one, so keep it for that.
-         */
+        /* If this generation is absent, keep the results of comparisons with the next one. */
         if (state == ANCHOR_JUDGED || (is_absent && state == ANCHOR_MATCHES))
             continue;
         if (state != ANCHOR_MATCHES && is_of_next_generation(verifier, log, i, end_ms)) {

@@ -6,11 +6,11 @@
 #include "server/service/warnings.h"
 
 #include "server/policy/document_check.h"
+#include "server/service/caller.h"
 #include "server/service/policy_cache.h"
 #include "server/service/service_private.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
-#include "server/service/caller.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -7,9 +7,9 @@
 #ifndef KM_STORE_STORE_IDENTITY_H
 #define KM_STORE_STORE_IDENTITY_H
 
+#include "common/util/expiry.h"
 #include "common/util/identity.h"
 #include "server/store/store.h"
-#include "common/util/expiry.h"
 
 /* Limits on the table's size. An entry with a revocation never expires, so it counts only against
  * the officer who revoked it. A listed identity can always be revoked. */

@@ -6,6 +6,7 @@
  * block.
  */
 #include "common/pkcs11/secret_object.h"
+#include "common/util/clock.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
@@ -14,7 +15,6 @@
 #include "server/recovery/backup_object.h"
 #include "server/service/operations.h"
 #include "server/service/secret_lookup.h"
-#include "common/util/clock.h"
 
 #include <openssl/crypto.h>
 #include <string.h>
