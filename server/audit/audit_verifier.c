@@ -29,6 +29,7 @@
 #define LOGS_MAX 1024
 #define FAILURES_MAX 100 /* reported for one log */
 #define GAPS_MAX 32      /* in one generation that are explained; further ones simply fail */
+#define RESTORES_MAX 256 /* the most recent ones that are remembered */
 #define TEXT_MAX 512
 #define DELAY_MAX_MS 60000           /* from a record's time until it is in the log */
 #define CLOCK_SKEW_MS 60000          /* between servers that are in service */
@@ -48,7 +49,8 @@ struct gap {
 
 /* What is known about the current generation of a log. */
 struct generation {
-    struct km_audit_chain last; /* of the current run; zeros before the first record */
+    struct km_audit_chain last;         /* of the current run; zeros before the first record */
+    struct km_audit_chain before_first; /* what the first record names as its predecessor */
     uint64_t first;
     uint64_t first_ms;
     uint64_t last_ms;
@@ -79,8 +81,9 @@ struct km_verifier {
     struct km_verifier_conf conf;
     uint8_t *states; /* an enum anchor_state for each anchor */
     uint64_t newest_anchor_ms;
-    uint64_t restored_ms;        /* the time of the latest "cluster.restore" record so far, or 0 */
-    uint64_t covered_restore_ms; /* likewise, of one that an anchor covers */
+    uint64_t restored_ms; /* the time of the latest "cluster.restore" record so far, or 0 */
+    uint64_t covered_restores_ms[RESTORES_MAX]; /* the times of those that anchors cover */
+    size_t n_covered_restores;
     uint64_t n_lines;
     struct log *logs;
     struct log unknown; /* for lines that name no server */
@@ -205,17 +208,30 @@ static const struct km_audit_anchor *find_before_drop(const struct km_verifier *
     return NULL;
 }
 
-/* Returns a time by which all records of `gap`, at the start of the log, had been written. */
+/* Returns a time by which all records of `gap`, at the start of the log, had been written. An
+ * anchor that was not compared with a record may be from another generation, so it can only delay
+ * that. */
 static uint64_t written_by_ms(const struct km_verifier *verifier, const struct log *log,
-                              const struct gap *gap)
+                              const struct gap *gap, uint64_t end_ms)
 {
-    uint64_t time_ms = log->now.covered != 0 ? log->now.first_ms : UINT64_MAX;
+    uint64_t complete_ms = log->now.covered != 0 ? log->now.first_ms : UINT64_MAX;
+    uint64_t incomplete_ms = DELAY_MAX_MS;
 
-    for (size_t i = log->anchors_begin; i < log->anchors_end; i++)
-        if (verifier->states[i] != ANCHOR_JUDGED &&
-            anchor_at(verifier, i)->head.sequence >= gap->last)
-            time_ms = MIN(time_ms, anchor_at(verifier, i)->time_ms);
-    return time_ms;
+    for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
+        const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+
+        if (verifier->states[i] == ANCHOR_JUDGED)
+            continue;
+
+        if (verifier->states[i] == ANCHOR_MATCHES ||
+            km_audit_chain_equal(&anchor->head, &log->now.before_first))
+            complete_ms = MIN(complete_ms, anchor->time_ms);
+        else if (anchor->witness == log->server && anchor->head.sequence <= gap->last &&
+                 anchor->time_ms < end_ms)
+            incomplete_ms = MAX(incomplete_ms, anchor->time_ms);
+    }
+
+    return MAX(complete_ms, incomplete_ms - DELAY_MAX_MS);
 }
 
 /* A server lets records expire only if the one after them is old too, which can be verified. */
@@ -246,7 +262,7 @@ static void judge_gap(struct km_verifier *verifier, struct log *log, const struc
                "removed: record %" PRIu64 " claims that they had expired by %s, but the next "
                "record was less than 7 days old",
                gap->drop, time);
-    else if (is_start && written_by_ms(verifier, log, gap) < verifier->conf.since_ms)
+    else if (is_start && written_by_ms(verifier, log, gap, end_ms) < verifier->conf.since_ms)
         report(verifier, log, KM_FINDING_OMITTED, gap->first, gap->last, "older than --since");
     else if (earlier)
         report(verifier, log, KM_FINDING_MISSING, gap->first, gap->last,
@@ -302,6 +318,15 @@ static bool is_of_next_generation(const struct km_verifier *verifier, const stru
            end_ms - anchor->time_ms <= CLOCK_SKEW_MS;
 }
 
+/* True if an anchor is older than both the verified period and the log's first record. A restore
+ * may lie between them, so it need not match. */
+static bool precedes_input(const struct km_verifier *verifier, const struct log *log,
+                           const struct km_audit_anchor *anchor)
+{
+    return log->now.covered != 0 &&
+           anchor->time_ms < MIN(verifier->conf.since_ms, log->now.first_ms);
+}
+
 /* Judges the anchors from before `end_ms`, and keeps the others for the next generation. An anchor
  * in a gap needs no finding of its own. */
 static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
@@ -331,6 +356,8 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
         if (state == ANCHOR_MATCHES) {
             matched = sequence;
             is_reported = false;
+        } else if (precedes_input(verifier, log, anchor)) {
+            continue;
         } else if (state == ANCHOR_DIFFERS && !is_absent && !is_reported) {
             report(verifier, log, KM_FINDING_CHANGED, MIN(matched + 1, sequence), sequence,
                    "the chain differs from %s: it was recomputed after a change",
@@ -405,6 +432,14 @@ static void report_verified(struct km_verifier *verifier, struct log *log)
                "no checkpoint covers them, so %s", doubt);
 }
 
+static bool is_covered_restore(const struct km_verifier *verifier, uint64_t time_ms)
+{
+    for (size_t i = 0; i < MIN(verifier->n_covered_restores, RESTORES_MAX); i++)
+        if (verifier->covered_restores_ms[i] == time_ms)
+            return true;
+    return false;
+}
+
 static void end_generation(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
 {
     const struct generation *now = &log->now;
@@ -414,7 +449,8 @@ static void end_generation(struct km_verifier *verifier, struct log *log, uint64
         report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
                "the log begins again at %s, but no server recorded a restore",
                km_utc_format(now->first_ms, time));
-    else if (now->covered != 0 && now->restored_ms > verifier->covered_restore_ms)
+    else if (now->is_restart && now->covered != 0 &&
+             !is_covered_restore(verifier, now->restored_ms))
         report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
                "the log begins again at %s, but no checkpoint covers the restore",
                km_utc_format(now->first_ms, time));
@@ -544,6 +580,10 @@ static void check_anchors(struct km_verifier *verifier, struct log *log,
     if (covered_ms == UINT64_MAX)
         return;
 
+    if (log->now.is_restore && log->now.covered == 0)
+        verifier->covered_restores_ms[verifier->n_covered_restores++ % RESTORES_MAX] =
+            log->now.restored_ms;
+
     log->now.covered = record->sequence;
     log->now.oldest_uncovered.sequence = 0;
 
@@ -624,6 +664,7 @@ static void add_record(struct km_verifier *verifier, struct log *log,
 
     check_link(verifier, log, link, line, len);
     if (now->highest == 0) {
+        now->before_first = link->previous;
         now->first = link->self.sequence;
         now->first_ms = link->time_ms;
     }
@@ -639,9 +680,6 @@ static void add_record(struct km_verifier *verifier, struct log *log,
 
     check_content(verifier, log, link, line, len);
     check_anchors(verifier, log, &link->self);
-
-    if (now->is_restore && now->covered != 0)
-        verifier->covered_restore_ms = MAX(verifier->covered_restore_ms, now->restored_ms);
 }
 
 /* A changed line usually still shows which record it was. */

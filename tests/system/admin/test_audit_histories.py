@@ -15,6 +15,10 @@ def log_of(server, records):
     return [record for record in records if record["server"] == server]
 
 
+def second_after(time_s):
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time_s + 1))
+
+
 class NewHistory(BootstrapTest):
     def setUp(self):
         super().setUp()
@@ -38,6 +42,9 @@ class NewHistory(BootstrapTest):
 
     def add(self, server):
         self.join(server, self.invite(server))
+        self.extend_export()
+
+    def extend_export(self):
         succeeded(self.audit("tail"))  # each server records this
         succeeded(self.audit("checkpoint", "--out", "checkpoints"))
         succeeded(self.audit("export", "--out", self.export, "--cursor", "cursor"))
@@ -66,7 +73,7 @@ class NewHistory(BootstrapTest):
 
     def test_a_server_reuses_an_id_after_a_restore(self):
         old = self.records()
-        since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 1))
+        since = second_after(time.time())
         new = self.restore(self.b, minutes=5)
         a, b = log_of(1, new), log_of(2, new)
 
@@ -83,6 +90,26 @@ class NewHistory(BootstrapTest):
         forged = parse("".join(rechain([b[0] | {"identity": "client/other"}, *b[1:]])))
         self.assertRegex(self.verify(old + forged + a).stdout, "2 export .* changed ")
         self.assertRegex(self.verify(forged + a, "--since", since).stdout, "2 export .* changed ")
+
+    def test_old_checkpoints_neither_excuse_nor_contradict_the_new_logs(self):
+        old = self.records()
+        since = second_after(time.time())
+        self.restore(self.b, minutes=5)
+        for _ in log_of(2, old):  # the new log must be the longer one
+            self.extend_export()
+
+        new = self.records()[len(old) :]
+        a, b, old_b = log_of(1, new), log_of(2, new), log_of(2, old)
+
+        for rest in [b[n:] for n in range(1, len(old_b) + 1)] + [old_b[-1:]]:
+            self.assertIn("FAILED", self.verify(a + rest, "--since", since).stdout)
+        succeeded(self.verify(a[1:] + b, "--since", second_after(a[1]["time_ms"] / 1000)))
+
+        # A real restore does not vouch for an invented one.
+        backdated = old_b[0] | {"time_ms": old_b[0]["time_ms"] - DAY * 1000}
+        invented = a[0] | {"time_ms": old[-1]["time_ms"] + 60000}
+        report = self.verify([backdated, *log_of(1, old), invented, *old_b, *new]).stdout
+        self.assertRegex(report, "2 export .* misplaced ")
 
     def test_servers_with_slow_clocks_join_after_two_restores(self):
         self.restore(self.b, minutes=5, lag_s=40)
