@@ -208,30 +208,46 @@ static const struct km_audit_anchor *find_before_drop(const struct km_verifier *
     return NULL;
 }
 
-/* Returns a time by which all records of `gap`, at the start of the log, had been written. An
- * anchor that was not compared with a record may be from another generation, so it can only delay
- * that. */
+static bool has_covered_restore(const struct km_verifier *verifier, uint64_t from_ms,
+                                uint64_t to_ms)
+{
+    for (size_t i = 0; i < MIN(verifier->n_covered_restores, RESTORES_MAX); i++)
+        if (verifier->covered_restores_ms[i] >= from_ms &&
+            verifier->covered_restores_ms[i] <= to_ms)
+            return true;
+    return false;
+}
+
+/* Returns a time by which all records of `gap`, at the start of the log, had been written, or
+ * UINT64_MAX. Only anchors that match show that, because others may be of another generation. */
 static uint64_t written_by_ms(const struct km_verifier *verifier, const struct log *log,
                               const struct gap *gap, uint64_t end_ms)
 {
-    uint64_t complete_ms = log->now.covered != 0 ? log->now.first_ms : UINT64_MAX;
-    uint64_t incomplete_ms = DELAY_MAX_MS;
+    uint64_t time_ms = log->now.covered != 0 ? log->now.first_ms : UINT64_MAX;
+    uint64_t inside_ms = 0;         /* of the latest anchor in the gap */
+    uint64_t own_ms = DELAY_MAX_MS; /* likewise, of one that the log's server signed */
 
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
         const struct km_audit_anchor *anchor = anchor_at(verifier, i);
 
-        if (verifier->states[i] == ANCHOR_JUDGED)
+        if (verifier->states[i] == ANCHOR_JUDGED || anchor->head.sequence == 0)
             continue;
 
         if (verifier->states[i] == ANCHOR_MATCHES ||
-            km_audit_chain_equal(&anchor->head, &log->now.before_first))
-            complete_ms = MIN(complete_ms, anchor->time_ms);
-        else if (anchor->witness == log->server && anchor->head.sequence <= gap->last &&
-                 anchor->time_ms < end_ms)
-            incomplete_ms = MAX(incomplete_ms, anchor->time_ms);
+            km_audit_chain_equal(&anchor->head, &log->now.before_first)) {
+            time_ms = MIN(time_ms, anchor->time_ms);
+        } else if (anchor->head.sequence <= gap->last && anchor->time_ms < end_ms) {
+            if (anchor->witness == log->server)
+                own_ms = MAX(own_ms, anchor->time_ms);
+            if (anchor->witness == log->server || end_ms - anchor->time_ms > CLOCK_SKEW_MS)
+                inside_ms = MAX(inside_ms, anchor->time_ms);
+        }
     }
 
-    return MAX(complete_ms, incomplete_ms - DELAY_MAX_MS);
+    /* A later anchor in the gap belongs to a new log, which the gap must not hide. */
+    if (has_covered_restore(verifier, time_ms, inside_ms))
+        return UINT64_MAX;
+    return MAX(time_ms, own_ms - DELAY_MAX_MS);
 }
 
 /* A server lets records expire only if the one after them is old too, which can be verified. */
@@ -432,14 +448,6 @@ static void report_verified(struct km_verifier *verifier, struct log *log)
                "no checkpoint covers them, so %s", doubt);
 }
 
-static bool is_covered_restore(const struct km_verifier *verifier, uint64_t time_ms)
-{
-    for (size_t i = 0; i < MIN(verifier->n_covered_restores, RESTORES_MAX); i++)
-        if (verifier->covered_restores_ms[i] == time_ms)
-            return true;
-    return false;
-}
-
 static void end_generation(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
 {
     const struct generation *now = &log->now;
@@ -450,7 +458,7 @@ static void end_generation(struct km_verifier *verifier, struct log *log, uint64
                "the log begins again at %s, but no server recorded a restore",
                km_utc_format(now->first_ms, time));
     else if (now->is_restart && now->covered != 0 &&
-             !is_covered_restore(verifier, now->restored_ms))
+             !has_covered_restore(verifier, now->restored_ms, now->restored_ms))
         report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
                "the log begins again at %s, but no checkpoint covers the restore",
                km_utc_format(now->first_ms, time));

@@ -111,6 +111,18 @@ class NewHistory(BootstrapTest):
         report = self.verify([backdated, *log_of(1, old), invented, *old_b, *new]).stdout
         self.assertRegex(report, "2 export .* misplaced ")
 
+    def test_the_end_of_a_longer_old_log_does_not_hide_the_new_one(self):
+        for _ in range(5):
+            self.extend_export()
+        old = self.records()
+        new = self.restore(self.b, minutes=5)
+        since = second_after(new[0]["time_ms"] / 1000 - 2)
+
+        start = log_of(1, old) + log_of(2, old)[-1:]
+        succeeded(self.verify(start + new, "--since", since))
+        report = self.verify(start + log_of(1, new), "--since", since).stdout
+        self.assertRegex(report, "2 export .* missing ")
+
     def test_servers_with_slow_clocks_join_after_two_restores(self):
         self.restore(self.b, minutes=5, lag_s=40)
         self.restore(self.c, minutes=10, lag_s=40)
