@@ -349,6 +349,13 @@ static void guess(struct worker *w, CK_SESSION_HANDLE session)
 
 /* --- threads --- */
 
+/* A thread looks up its objects while others already load the cluster, with a timeout that may be
+ * short. It therefore waits for an answer until the load is stopped. */
+static bool is_cluster_busy(CK_RV rv)
+{
+    return rv == CKR_DEVICE_ERROR && !atomic_load(&shared->stop);
+}
+
 static void open_session(struct worker *w)
 {
     CK_RV rv =
@@ -361,7 +368,9 @@ static void open_session(struct worker *w)
         char label[32];
         CK_ULONG n = 0;
         snprintf(label, sizeof(label), "data-%u", i);
-        rv = load_find(p11, w->session, label, &w->data[i], &n);
+        do
+            rv = load_find(p11, w->session, label, &w->data[i], &n);
+        while (is_cluster_busy(rv));
         if (rv != CKR_OK || n != 1)
             die("finding the data objects", rv);
     }
@@ -376,11 +385,14 @@ static void *sign_thread(void *arg)
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
                         {CKA_LABEL, STABLE_KEY, strlen(STABLE_KEY)}};
     CK_ULONG n = 0;
-    CK_RV rv = p11->C_FindObjectsInit(w->session, t, 2);
+    CK_RV rv;
 
-    if (rv == CKR_OK)
-        rv = p11->C_FindObjects(w->session, found, 2, &n);
-    p11->C_FindObjectsFinal(w->session);
+    do {
+        rv = p11->C_FindObjectsInit(w->session, t, 2);
+        if (rv == CKR_OK)
+            rv = p11->C_FindObjects(w->session, found, 2, &n);
+        p11->C_FindObjectsFinal(w->session);
+    } while (is_cluster_busy(rv));
     if (rv != CKR_OK || n != 1)
         die("finding " STABLE_KEY, rv);
 
