@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 from fixture import wait_until
+from fixture.environment import TIMEOUT_S
 
 VIEWS = ["overview", "cluster", "keys", "policy", "approvals", "alerts", "audit"]
 WIDE, NARROW = 1280, 390
@@ -47,6 +48,7 @@ class Browser:
         test.addCleanup(self._quit)
         test.addCleanup(lambda: test.assertEqual(self.take_errors(), []))
 
+        self.driver.set_script_timeout(TIMEOUT_S)
         self.resize(WIDE)
         self.driver.get(url)
 
