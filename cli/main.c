@@ -6,7 +6,7 @@
  */
 #include "config.h"
 
-#include "cli/cli.h"
+#include "cli/core/cli.h"
 
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -19,7 +19,7 @@
 
 static const struct cli_command commands[] = {
 #define COMMAND(group, name, run, summary) {group, name, run, summary},
-#include "cli/commands.def"
+#include "cli/core/commands.def"
 #undef COMMAND
 };
 #define N_COMMANDS (sizeof(commands) / sizeof(commands[0]))

@@ -16,13 +16,80 @@ CLEANFILES += common/pkcs11/rv.inc
 common/pkcs11/rv.inc: common/pkcs11/cryptoki_const.h
 	$(AM_V_GEN)mkdir -p $(@D) && sed -n 's/^#define \(CKR_[A-Z0-9_]*\) .*/NAME(\1)/p' $< >$@
 
+# km_starter_policy is the text of starter.yaml as a C string.
+EXTRA_DIST += conf/policy
+CLEANFILES += common/policy/starter.c
+common/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && { \
+	    echo '#include "common/policy/document.h"'; \
+	    echo 'const char km_starter_policy[] ='; \
+	    sed -e 's/[\\"?]/\\&/g' -e 's/.*/    "&\\n"/' $(srcdir)/conf/policy/starter.yaml; \
+	    echo ';'; \
+	} > $@.tmp && mv $@.tmp $@
+
 # Code for keymoot and keymootd only. It is a separate library to keep it out of the module.
 noinst_LTLIBRARIES += common/libkmtools.la
+common_libkmtools_la_LIBADD = $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) $(GFSHARE_LIBS)
+nodist_common_libkmtools_la_SOURCES = common/policy/starter.c
 common_libkmtools_la_SOURCES = \
+	common/audit/anchor.c \
+	common/audit/anchor.h \
+	common/audit/checkpoint.c \
+	common/audit/checkpoint.h \
+	common/audit/fields.c \
+	common/audit/fields.h \
+	common/audit/line.c \
+	common/audit/line.h \
+	common/audit/page.c \
+	common/audit/page.h \
+	common/audit/reader.c \
+	common/audit/reader.h \
+	common/audit/segment.c \
+	common/audit/segment.h \
+	common/audit/verifier.c \
+	common/audit/verifier.h \
+	common/backup/file.c \
+	common/backup/file.h \
+	common/backup/shares.c \
+	common/backup/shares.h \
 	common/crypto/invitation.c \
 	common/crypto/invitation.h \
 	common/crypto/issuer.c \
 	common/crypto/issuer.h \
+	common/policy/actions.def \
+	common/policy/algorithm.def \
+	common/policy/algorithm_table.c \
+	common/policy/algorithm_table.h \
+	common/policy/document.c \
+	common/policy/document.h \
+	common/policy/document_check.c \
+	common/policy/document_check.h \
+	common/policy/document_lockout.c \
+	common/policy/document_overlap.c \
+	common/policy/document_overlap.h \
+	common/policy/document_private.h \
+	common/policy/parser.c \
+	common/policy/parser.h \
+	common/policy/parser_sections.c \
+	common/policy/parser_selector.c \
+	common/policy/parser_tests.c \
+	common/policy/permission.c \
+	common/policy/permission.h \
+	common/policy/permissions.def \
+	common/policy/rule_index.c \
+	common/policy/rule_index.h \
+	common/policy/selector.c \
+	common/policy/selector.h \
+	common/policy/separation_mode.h \
+	common/policy/syntax.c \
+	common/policy/syntax.h \
+	common/policy/yaml_tree.c \
+	common/policy/yaml_tree.h \
+	common/util/arena.c \
+	common/util/arena.h \
+	common/util/bytes.h \
+	common/util/log_limiter.c \
+	common/util/log_limiter.h \
 	common/util/options.c \
 	common/util/options.h
 

@@ -8,17 +8,17 @@ keymootd_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.l
 EXTRA_DIST += conf/server.conf
 
 keymootd_SOURCES = \
-	server/check.c \
-	server/check.h \
 	server/main.c \
 	server/metrics.c \
 	server/metrics.h \
-	server/ports.c \
-	server/ports.h \
-	server/preflight.c \
-	server/preflight.h \
-	server/preflight_access.c \
-	server/preflight_data.c \
+	server/preflight/access.c \
+	server/preflight/check.c \
+	server/preflight/check.h \
+	server/preflight/data.c \
+	server/preflight/ports.c \
+	server/preflight/ports.h \
+	server/preflight/preflight.c \
+	server/preflight/preflight.h \
 	server/server.c \
 	server/server.h \
 	server/tools/ceremony.c \
@@ -46,20 +46,8 @@ CLEANFILES += $(server_generated)
 EXTRA_DIST += $(server_protos)
 
 noinst_LTLIBRARIES += server/libkmserver.la
-server_libkmserver_la_LIBADD = $(SECCOMP_LIBS) $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) \
-	$(GFSHARE_LIBS)
-nodist_server_libkmserver_la_SOURCES = $(server_generated) server/policy/starter.c
-
-# km_starter_policy is the text of starter.yaml as a C string.
-EXTRA_DIST += conf/policy
-CLEANFILES += server/policy/starter.c
-server/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
-	$(AM_V_GEN)$(MKDIR_P) $(@D) && { \
-	    echo '#include "server/policy/document.h"'; \
-	    echo 'const char km_starter_policy[] ='; \
-	    sed -e 's/[\\"?]/\\&/g' -e 's/.*/    "&\\n"/' $(srcdir)/conf/policy/starter.yaml; \
-	    echo ';'; \
-	} > $@.tmp && mv $@.tmp $@
+server_libkmserver_la_LIBADD = $(SECCOMP_LIBS) $(JANSSON_LIBS) $(ZSTD_LIBS)
+nodist_server_libkmserver_la_SOURCES = $(server_generated)
 
 # The simulator compiles these a second time.
 server_raft_sources = \
@@ -102,36 +90,20 @@ server_libkmserver_la_SOURCES = \
 	$(server_raft_sources) \
 	server/audit/audit.c \
 	server/audit/audit.h \
-	server/audit/audit_anchor.c \
-	server/audit/audit_anchor.h \
-	server/audit/audit_checkpoint.c \
-	server/audit/audit_checkpoint.h \
-	server/audit/audit_compress.c \
-	server/audit/audit_copy.c \
-	server/audit/audit_copy.h \
-	server/audit/audit_damage.c \
-	server/audit/audit_event.c \
-	server/audit/audit_event.h \
-	server/audit/audit_fields.c \
-	server/audit/audit_fields.h \
-	server/audit/audit_line.c \
-	server/audit/audit_line.h \
-	server/audit/audit_log.c \
-	server/audit/audit_log.h \
-	server/audit/audit_page.c \
-	server/audit/audit_page.h \
 	server/audit/audit_private.h \
-	server/audit/audit_reader.c \
-	server/audit/audit_reader.h \
-	server/audit/audit_refusals.c \
-	server/audit/audit_refusals.h \
-	server/audit/audit_segment.c \
-	server/audit/audit_segment.h \
-	server/audit/audit_share.c \
-	server/audit/audit_space.c \
-	server/audit/audit_uptime.c \
-	server/audit/audit_verifier.c \
-	server/audit/audit_verifier.h \
+	server/audit/compress.c \
+	server/audit/copy.c \
+	server/audit/copy.h \
+	server/audit/damage.c \
+	server/audit/event.c \
+	server/audit/event.h \
+	server/audit/log.c \
+	server/audit/log.h \
+	server/audit/refusals.c \
+	server/audit/refusals.h \
+	server/audit/share.c \
+	server/audit/space.c \
+	server/audit/uptime.c \
 	server/auth/enrollment.c \
 	server/auth/enrollment.h \
 	server/auth/login.c \
@@ -346,19 +318,9 @@ server_libkmserver_la_SOURCES = \
 	server/object/metadata_cache.h \
 	server/object/pubkey.c \
 	server/object/pubkey.h \
-	server/policy/actions.def \
 	server/policy/algorithm.c \
-	server/policy/algorithm.def \
 	server/policy/algorithm.h \
 	server/policy/attributes.h \
-	server/policy/document.c \
-	server/policy/document.h \
-	server/policy/document_check.c \
-	server/policy/document_check.h \
-	server/policy/document_lockout.c \
-	server/policy/document_overlap.c \
-	server/policy/document_overlap.h \
-	server/policy/document_private.h \
 	server/policy/effect.c \
 	server/policy/effect.h \
 	server/policy/key_class.c \
@@ -368,36 +330,17 @@ server_libkmserver_la_SOURCES = \
 	server/policy/mech_effects.c \
 	server/policy/mech_effects.def \
 	server/policy/mech_effects.h \
-	server/policy/parser.c \
-	server/policy/parser.h \
-	server/policy/parser_sections.c \
-	server/policy/parser_selector.c \
-	server/policy/parser_tests.c \
-	server/policy/permission.c \
-	server/policy/permission.h \
-	server/policy/permissions.def \
 	server/policy/policy.c \
 	server/policy/policy.h \
 	server/policy/query.c \
 	server/policy/requirements.c \
 	server/policy/rotation.c \
 	server/policy/rotation.h \
-	server/policy/rule_index.c \
-	server/policy/rule_index.h \
 	server/policy/rules.h \
-	server/policy/selector.c \
-	server/policy/selector.h \
 	server/policy/separation.c \
 	server/policy/separation.h \
-	server/policy/separation_mode.h \
-	server/policy/syntax.c \
-	server/policy/syntax.h \
 	server/policy/transparent.c \
 	server/policy/transparent.h \
-	server/policy/yaml_tree.c \
-	server/policy/yaml_tree.h \
-	server/recovery/backup_file.c \
-	server/recovery/backup_file.h \
 	server/recovery/backup_object.c \
 	server/recovery/backup_object.h \
 	server/recovery/contents.c \
@@ -412,150 +355,152 @@ server_libkmserver_la_SOURCES = \
 	server/recovery/recovery.c \
 	server/recovery/recovery.h \
 	server/recovery/restore.c \
-	server/recovery/shares.c \
-	server/recovery/shares.h \
-	server/service/alert_queue.c \
-	server/service/alert_queue.h \
-	server/service/alert_rules.c \
-	server/service/alert_rules.h \
-	server/service/approval.c \
-	server/service/approval.h \
-	server/service/approval_quorum.c \
-	server/service/approval_quorum.h \
-	server/service/approval_subject.c \
-	server/service/approval_subject.h \
-	server/service/approval_subject_object.c \
-	server/service/authorize.c \
-	server/service/authorize.h \
-	server/service/call.c \
-	server/service/call.h \
-	server/service/call_audit.c \
-	server/service/call_audit.h \
-	server/service/call_memory.c \
-	server/service/call_memory.h \
-	server/service/call_result.c \
-	server/service/call_result.h \
-	server/service/call_sync.c \
-	server/service/call_sync.h \
-	server/service/caller.c \
-	server/service/caller.h \
-	server/service/change.c \
-	server/service/change.h \
-	server/service/dispatch.def \
-	server/service/draft.c \
-	server/service/draft.h \
-	server/service/draft_version.c \
-	server/service/draft_version.h \
-	server/service/effects.c \
-	server/service/effects.h \
-	server/service/executor.c \
-	server/service/executor.h \
-	server/service/flow.h \
-	server/service/generated_iv.c \
-	server/service/generated_iv.h \
-	server/service/health.c \
-	server/service/health.h \
-	server/service/hsm_keys.c \
-	server/service/hsm_keys.h \
-	server/service/hsm_objects.h \
-	server/service/key_info.c \
-	server/service/key_info.h \
-	server/service/keygen_queue.c \
-	server/service/keygen_queue.h \
-	server/service/keyset_status.c \
-	server/service/keyset_status.h \
-	server/service/last_use.c \
-	server/service/last_use.h \
-	server/service/local_use.c \
-	server/service/local_use.h \
-	server/service/master_keys.c \
-	server/service/master_keys.h \
-	server/service/omission.c \
-	server/service/omission.h \
-	server/service/op_table.h \
-	server/service/operations.h \
-	server/service/ops/admin.c \
-	server/service/ops/admin.h \
-	server/service/ops/alerts.c \
-	server/service/ops/approval.c \
-	server/service/ops/audit.c \
-	server/service/ops/backup.c \
-	server/service/ops/batch.c \
-	server/service/ops/batch.h \
-	server/service/ops/cluster_invite.c \
-	server/service/ops/crypto.c \
-	server/service/ops/derive.c \
-	server/service/ops/destroy.c \
-	server/service/ops/encapsulate.c \
-	server/service/ops/generate.c \
-	server/service/ops/generate.h \
-	server/service/ops/hsm.c \
-	server/service/ops/hsm.h \
-	server/service/ops/hsm_adopt.c \
-	server/service/ops/hsm_objects.c \
-	server/service/ops/identity_enroll.c \
-	server/service/ops/identity_list.c \
-	server/service/ops/identity_revoke.c \
-	server/service/ops/key_list.c \
-	server/service/ops/key_restore.c \
-	server/service/ops/key_state.c \
-	server/service/ops/key_state.h \
-	server/service/ops/key_state_effects.c \
-	server/service/ops/key_state_versions.c \
-	server/service/ops/keyset.c \
-	server/service/ops/login.c \
-	server/service/ops/login.h \
-	server/service/ops/master_key.c \
-	server/service/ops/metrics.c \
-	server/service/ops/object.c \
-	server/service/ops/policy.c \
-	server/service/ops/rotate.c \
-	server/service/ops/secret.c \
-	server/service/ops/token.c \
-	server/service/ops/token.h \
-	server/service/ops/token_admin.c \
-	server/service/ops/wrap.c \
-	server/service/peer_hsm_check.c \
-	server/service/peer_hsm_check.h \
+	server/service/batch.c \
+	server/service/batch.h \
+	server/service/call/audit.c \
+	server/service/call/audit.h \
+	server/service/call/call.c \
+	server/service/call/call.h \
+	server/service/call/caller.c \
+	server/service/call/caller.h \
+	server/service/call/dispatch.def \
+	server/service/call/executor.c \
+	server/service/call/executor.h \
+	server/service/call/flow.h \
+	server/service/call/memory.c \
+	server/service/call/memory.h \
+	server/service/call/op_table.h \
+	server/service/call/progress.c \
+	server/service/call/progress.h \
+	server/service/call/result.c \
+	server/service/call/result.h \
+	server/service/call/statistics.c \
+	server/service/call/statistics.h \
+	server/service/call/sync.c \
+	server/service/call/sync.h \
+	server/service/governance/alert_rules.c \
+	server/service/governance/alert_rules.h \
+	server/service/governance/approval.c \
+	server/service/governance/approval.h \
+	server/service/governance/approval_quorum.c \
+	server/service/governance/approval_quorum.h \
+	server/service/governance/approval_subject.c \
+	server/service/governance/approval_subject.h \
+	server/service/governance/approval_subject_object.c \
+	server/service/governance/rate_limit.c \
+	server/service/governance/rate_limit.h \
+	server/service/objects/authorize.c \
+	server/service/objects/authorize.h \
+	server/service/objects/change.c \
+	server/service/objects/change.h \
+	server/service/objects/draft.c \
+	server/service/objects/draft.h \
+	server/service/objects/draft_version.c \
+	server/service/objects/draft_version.h \
+	server/service/objects/effects.c \
+	server/service/objects/effects.h \
+	server/service/objects/generated_iv.c \
+	server/service/objects/generated_iv.h \
+	server/service/objects/hsm_keys.c \
+	server/service/objects/hsm_keys.h \
+	server/service/objects/key_info.c \
+	server/service/objects/key_info.h \
+	server/service/objects/keygen_queue.c \
+	server/service/objects/keygen_queue.h \
+	server/service/objects/local_use.c \
+	server/service/objects/local_use.h \
+	server/service/objects/omission.c \
+	server/service/objects/omission.h \
+	server/service/objects/recheck.c \
+	server/service/objects/recheck.h \
+	server/service/objects/reply.c \
+	server/service/objects/reply.h \
+	server/service/objects/resolve.c \
+	server/service/objects/resolve.h \
+	server/service/objects/rotation_plan.c \
+	server/service/objects/rotation_plan.h \
+	server/service/objects/search.c \
+	server/service/objects/search.h \
+	server/service/objects/secret_generate.c \
+	server/service/objects/secret_generate.h \
+	server/service/objects/secret_lookup.c \
+	server/service/objects/secret_lookup.h \
+	server/service/objects/template.c \
+	server/service/objects/template.h \
+	server/service/objects/template_change.c \
+	server/service/objects/template_rules.h \
+	server/service/objects/version_select.c \
+	server/service/objects/version_select.h \
+	server/service/ops/cluster/admin.c \
+	server/service/ops/cluster/admin.h \
+	server/service/ops/cluster/backup.c \
+	server/service/ops/cluster/hsm.c \
+	server/service/ops/cluster/hsm.h \
+	server/service/ops/cluster/hsm_adopt.c \
+	server/service/ops/cluster/hsm_objects.c \
+	server/service/ops/cluster/hsm_objects.h \
+	server/service/ops/cluster/invite.c \
+	server/service/ops/cluster/keyset.c \
+	server/service/ops/cluster/master_key.c \
+	server/service/ops/cluster/metrics.c \
+	server/service/ops/governance/alerts.c \
+	server/service/ops/governance/approval.c \
+	server/service/ops/governance/audit.c \
+	server/service/ops/governance/identity_enroll.c \
+	server/service/ops/governance/identity_list.c \
+	server/service/ops/governance/identity_revoke.c \
+	server/service/ops/governance/policy.c \
+	server/service/ops/keys/destroy.c \
+	server/service/ops/keys/key_list.c \
+	server/service/ops/keys/key_restore.c \
+	server/service/ops/keys/key_state.c \
+	server/service/ops/keys/key_state.h \
+	server/service/ops/keys/key_state_effects.c \
+	server/service/ops/keys/key_state_versions.c \
+	server/service/ops/keys/rotate.c \
+	server/service/ops/keys/secret.c \
+	server/service/ops/keys/token_admin.c \
+	server/service/ops/operations.h \
+	server/service/ops/pkcs11/crypto.c \
+	server/service/ops/pkcs11/crypto.h \
+	server/service/ops/pkcs11/derive.c \
+	server/service/ops/pkcs11/encapsulate.c \
+	server/service/ops/pkcs11/generate.c \
+	server/service/ops/pkcs11/generate.h \
+	server/service/ops/pkcs11/login.c \
+	server/service/ops/pkcs11/login.h \
+	server/service/ops/pkcs11/object.c \
+	server/service/ops/pkcs11/token.c \
+	server/service/ops/pkcs11/token.h \
+	server/service/ops/pkcs11/wrap.c \
 	server/service/pipeline.c \
 	server/service/pipeline.h \
-	server/service/policy_cache.c \
-	server/service/policy_cache.h \
-	server/service/progress.c \
-	server/service/progress.h \
-	server/service/rate_limit.c \
-	server/service/rate_limit.h \
-	server/service/recent_reads.c \
-	server/service/recent_reads.h \
-	server/service/reply.c \
-	server/service/reply.h \
-	server/service/resolve.c \
-	server/service/resolve.h \
-	server/service/rotation_plan.c \
-	server/service/rotation_plan.h \
-	server/service/search.c \
-	server/service/search.h \
-	server/service/secret_generate.c \
-	server/service/secret_generate.h \
-	server/service/secret_lookup.c \
-	server/service/secret_lookup.h \
 	server/service/service.c \
 	server/service/service.h \
 	server/service/service_private.h \
-	server/service/sightings.c \
-	server/service/sightings.h \
-	server/service/statistics.c \
-	server/service/statistics.h \
-	server/service/template.c \
-	server/service/template.h \
-	server/service/template_change.c \
-	server/service/template_rules.h \
-	server/service/thread_pool.c \
-	server/service/thread_pool.h \
-	server/service/version_select.c \
-	server/service/version_select.h \
-	server/service/warnings.c \
-	server/service/warnings.h \
+	server/service/state/alert_queue.c \
+	server/service/state/alert_queue.h \
+	server/service/state/health.c \
+	server/service/state/health.h \
+	server/service/state/keyset_status.c \
+	server/service/state/keyset_status.h \
+	server/service/state/last_use.c \
+	server/service/state/last_use.h \
+	server/service/state/master_keys.c \
+	server/service/state/master_keys.h \
+	server/service/state/peer_hsm_check.c \
+	server/service/state/peer_hsm_check.h \
+	server/service/state/policy_cache.c \
+	server/service/state/policy_cache.h \
+	server/service/state/recent_reads.c \
+	server/service/state/recent_reads.h \
+	server/service/state/sightings.c \
+	server/service/state/sightings.h \
+	server/service/state/state.c \
+	server/service/state/state.h \
+	server/service/state/state_private.h \
+	server/service/state/warnings.c \
+	server/service/state/warnings.h \
 	server/store/command.c \
 	server/store/command.def \
 	server/store/command_identity.c \
@@ -606,13 +551,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_tree.h \
 	server/store/store_walk.c \
 	server/store/tables.def \
-	server/util/arena.c \
-	server/util/arena.h \
-	server/util/bytes.h \
 	server/util/fair_share.c \
 	server/util/fair_share.h \
-	server/util/log_limiter.c \
-	server/util/log_limiter.h \
 	server/util/named_counters.c \
 	server/util/named_counters.h \
 	server/util/rate_counters.c \
@@ -620,4 +560,6 @@ server_libkmserver_la_SOURCES = \
 	server/util/samples.c \
 	server/util/samples.h \
 	server/util/thread.c \
-	server/util/thread.h
+	server/util/thread.h \
+	server/util/thread_pool.c \
+	server/util/thread_pool.h

@@ -5,18 +5,18 @@
  * as one line with a remedy.
  */
 #include "server/backend/builtin/key_child.h"
+#include "server/backend/pkcs11/child/child.h"
 #include "server/backend/process/channel.h"
-#include "server/check.h"
-#include "server/tools/ceremony.h"
 #include "server/config/conf.h"
 #include "server/config/service_user.h"
 #include "server/disk/disk_full.h"
-#include "server/tools/dev.h"
-#include "server/backend/pkcs11/child/child.h"
+#include "server/preflight/check.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/known_servers.h"
 #include "server/recovery/recovery.h"
 #include "server/server.h"
+#include "server/tools/ceremony.h"
+#include "server/tools/dev.h"
 
 #include "common/pkcs11/mech.h"
 #include "common/util/file.h"

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The metrics that describe a server's state; server/service/statistics.c has those of requests.
- * Names follow the Prometheus conventions. Reads only state that any thread may read.
+ * The metrics that describe a server's state; server/service/call/statistics.c has those of
+ * requests. Names follow the Prometheus conventions. Reads only state that any thread may read.
  */
 #include "server/metrics.h"
 
@@ -11,9 +11,10 @@
 #include "server/audit/audit.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
-#include "server/service/alert_queue.h"
-#include "server/service/health.h"
-#include "server/service/warnings.h"
+#include "server/service/call/statistics.h"
+#include "server/service/state/alert_queue.h"
+#include "server/service/state/health.h"
+#include "server/service/state/warnings.h"
 #include "server/store/store_alerts.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"

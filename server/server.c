@@ -22,11 +22,12 @@
 #include "server/metrics.h"
 #include "server/net/hello.h"
 #include "server/net/peers.h"
-#include "server/ports.h"
-#include "server/preflight.h"
+#include "server/preflight/ports.h"
+#include "server/preflight/preflight.h"
 #include "server/raft/platform_uv.h"
 #include "server/recovery/data_dir.h"
-#include "server/service/warnings.h"
+#include "server/service/call/caller.h"
+#include "server/service/state/warnings.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -7,8 +7,8 @@
  */
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/audit/audit_event.h"
 #include "server/audit/audit_private.h"
+#include "server/audit/event.h"
 #include "server/util/thread.h"
 
 #include <errno.h>

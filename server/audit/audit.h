@@ -10,9 +10,9 @@
 #ifndef KM_AUDIT_AUDIT_H
 #define KM_AUDIT_AUDIT_H
 
+#include "common/audit/line.h"
 #include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/audit/audit_line.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -20,9 +20,6 @@
 
 /* The log is out of service while a record has waited this long to become durable. */
 #define KM_AUDIT_STUCK_MS 1500
-
-/* No change of the settings makes a server delete younger records. */
-#define KM_AUDIT_FRESH_MS (UINT64_C(7) * 24 * 3600 * 1000)
 
 /* Refusals of one kind that are logged individually each second. Further ones are only counted. */
 #define KM_AUDIT_DENIALS_PER_S 10
@@ -139,7 +136,7 @@ bool km_audit_is_over_share(struct km_audit *audit, const char *identity, bool m
 
 /* Queues one record, and waits until it is durable if event->wait requires that. A refusal is an
  * event whose rv is not CKR_OK or whose outcome is not "answer". An event that has a budget is only
- * counted if it exceeds that or the log is full; see audit_refusals.h. Errors: KM_ERR_IO (the log
+ * counted if it exceeds that or the log is full; see refusals.h. Errors: KM_ERR_IO (the log
  * is unwritable, or the rest of the disk is Raft's), KM_ERR_BUSY (the queue is full). An emergency
  * never fails: if its record is not durable, it is written to the server's log. */
 enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event) KM_CHECKED;

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The state that the files of server/audit share: audit.c writes the records, audit_damage.c looks
- * for damage, audit_space.c applies the limits, and audit_copy.c keeps other servers' records.
+ * The state that the files of server/audit share: audit.c writes the records, damage.c looks
+ * for damage, space.c applies the limits, and copy.c keeps other servers' records.
  */
 #ifndef KM_AUDIT_AUDIT_PRIVATE_H
 #define KM_AUDIT_AUDIT_PRIVATE_H
 
-#include "server/audit/audit_copy.h"
-#include "server/audit/audit_log.h"
-#include "server/audit/audit_refusals.h"
+#include "server/audit/copy.h"
+#include "server/audit/log.h"
+#include "server/audit/refusals.h"
 
 #define KM_AUDIT_DIR_LEN_MAX 3800
 #define KM_AUDIT_RECENT_RECORDS 1024
@@ -45,7 +45,7 @@ struct km_audit_verifier {
     uint64_t unexplained; /* the records up to this one are absent, without an "audit.drop" yet */
 };
 
-/* The recent records, by which audit_share.c estimates how well a new one compresses, and the last
+/* The recent records, by which share.c estimates how well a new one compresses, and the last
  * identity that neared the end of its share. The buckets are in km_audit_refusals.budgets. */
 struct km_audit_shares {
     uint64_t recent[KM_AUDIT_RECENT_RECORDS]; /* hashes of records */
@@ -130,7 +130,7 @@ struct km_audit {
 /* Lets km_audit_head return the head, if it is known to be true. The caller holds the lock. */
 void km_audit_publish_head(struct km_audit *audit);
 
-/* --- audit_damage.c --- */
+/* --- damage.c --- */
 
 /* Finds the newest damage record in a log that has just been opened. */
 void km_audit_load_damage(struct km_audit *audit);
@@ -146,7 +146,7 @@ bool km_audit_write_damage(struct km_audit *audit);
 /* Checks the files for changes, and continues the verification of the whole log. Maintenance. */
 void km_audit_look_for_damage(struct km_audit *audit);
 
-/* --- audit_share.c --- */
+/* --- share.c --- */
 
 /* Returns false if the event must only be counted in a summary. The caller holds the lock. */
 bool km_audit_share_allows(struct km_audit *audit, const struct km_audit_event *event,
@@ -162,7 +162,7 @@ void km_audit_share_measure(struct km_audit *audit, uint64_t protect_ms);
 /* Returns true, with a warning, if shares apply or soon will. Takes the lock. */
 bool km_audit_share_warn(struct km_audit *audit, struct km_error *ret);
 
-/* --- audit_space.c --- */
+/* --- space.c --- */
 
 /* Updates the disk's size and free space. */
 void km_audit_measure_disk(struct km_audit *audit);
@@ -171,7 +171,7 @@ void km_audit_measure_disk(struct km_audit *audit);
 bool km_audit_has_space(const struct km_audit *audit, enum km_audit_priority priority,
                         struct km_error *error);
 
-/* --- audit_copy.c --- */
+/* --- copy.c --- */
 
 /* Opens the copies that exist. One that cannot be opened is logged and left out. */
 void km_audit_copies_open(struct km_audit *audit);
@@ -187,7 +187,7 @@ void km_audit_copies_close(struct km_audit *audit);
 enum km_err km_audit_make_copy(struct km_audit *audit, uint64_t server,
                                struct km_error *error) KM_CHECKED;
 
-/* --- audit_uptime.c --- */
+/* --- uptime.c --- */
 
 /* Fills the zeroed `uptime` from the file in `dir`, if it is readable. The caller frees `hours`. */
 void km_audit_uptime_load(struct km_audit_uptime *uptime, const char *dir);

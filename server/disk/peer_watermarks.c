@@ -6,8 +6,8 @@
  */
 #include "server/disk/peer_watermarks.h"
 
+#include "common/util/bytes.h"
 #include "server/disk/crc32c.h"
-#include "server/util/bytes.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -8,7 +8,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/service/change.h"
+#include "server/service/objects/change.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -6,7 +6,7 @@
 #define KM_JOBS_ALERT_COMMIT_H
 
 #include "server/jobs/environment.h"
-#include "server/service/alert_queue.h"
+#include "server/service/state/alert_queue.h"
 #include "server/store/store_alerts.h"
 
 /* Only `env` must be set. The rest is the working memory of one round. */

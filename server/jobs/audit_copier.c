@@ -9,12 +9,12 @@
 
 #include "server/jobs/audit_copier.h"
 
+#include "common/audit/page.h"
 #include "common/client/client.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/audit/audit_copy.h"
-#include "server/audit/audit_page.h"
-#include "server/service/policy_cache.h"
+#include "server/audit/copy.h"
+#include "server/service/state/policy_cache.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

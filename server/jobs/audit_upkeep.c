@@ -6,8 +6,8 @@
 #include "server/jobs/audit_upkeep.h"
 
 #include "server/disk/directory.h"
-#include "server/service/change.h"
-#include "server/service/policy_cache.h"
+#include "server/service/objects/change.h"
+#include "server/service/state/policy_cache.h"
 
 #include <limits.h>
 #include <stdio.h>

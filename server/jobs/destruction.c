@@ -7,8 +7,8 @@
 #include "server/jobs/destruction.h"
 
 #include "server/object/metadata.h"
-#include "server/service/call_audit.h"
-#include "server/service/change.h"
+#include "server/service/call/audit.h"
+#include "server/service/objects/change.h"
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
 

@@ -7,10 +7,11 @@
 
 #include "common/util/clock.h"
 #include "server/disk/old_log.h"
-#include "server/service/change.h"
-#include "server/service/health.h"
-#include "server/service/hsm_keys.h"
-#include "server/service/last_use.h"
+#include "server/service/objects/change.h"
+#include "server/service/objects/hsm_keys.h"
+#include "server/service/state/health.h"
+#include "server/service/state/last_use.h"
+#include "server/service/state/sightings.h"
 
 #include <limits.h>
 

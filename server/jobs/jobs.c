@@ -16,7 +16,7 @@
 #include "server/jobs/master_key_rotation.h"
 #include "server/jobs/scheduler.h"
 #include "server/jobs/voter_promotion.h"
-#include "server/service/keyset_status.h"
+#include "server/service/state/keyset_status.h"
 
 #include <stdlib.h>
 

@@ -11,14 +11,14 @@
 
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
+#include "common/util/log_limiter.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rotation.h"
-#include "server/service/health.h"
-#include "server/service/key_info.h"
-#include "server/service/statistics.h"
+#include "server/service/call/statistics.h"
+#include "server/service/objects/key_info.h"
+#include "server/service/state/health.h"
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
-#include "server/util/log_limiter.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -8,7 +8,7 @@
 #define KM_JOBS_KEYSET_ROTATION_H
 
 #include "server/jobs/environment.h"
-#include "server/service/keyset_status.h"
+#include "server/service/state/keyset_status.h"
 
 #include <stdatomic.h>
 

@@ -10,8 +10,8 @@
 #include "common/client/client.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/service/call_audit.h"
-#include "server/service/health.h"
+#include "server/service/call/audit.h"
+#include "server/service/state/health.h"
 #include "server/store/store_settings.h"
 
 #include <raft.h>

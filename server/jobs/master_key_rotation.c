@@ -10,14 +10,14 @@
 
 #include "common/util/clock.h"
 #include "common/util/hex.h"
+#include "common/util/log_limiter.h"
 #include "server/auth/login.h"
 #include "server/jobs/rewrap.h"
 #include "server/object/metadata.h"
-#include "server/service/call_audit.h"
-#include "server/service/change.h"
-#include "server/service/health.h"
-#include "server/service/master_keys.h"
-#include "server/util/log_limiter.h"
+#include "server/service/call/audit.h"
+#include "server/service/objects/change.h"
+#include "server/service/state/health.h"
+#include "server/service/state/master_keys.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -6,8 +6,8 @@
  */
 #include "server/jobs/rewrap.h"
 
-#include "server/service/call_audit.h"
-#include "server/service/change.h"
+#include "server/service/call/audit.h"
+#include "server/service/objects/change.h"
 
 #include <errno.h>
 #include <semaphore.h>

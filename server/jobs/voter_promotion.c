@@ -9,7 +9,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/service/call_audit.h"
+#include "server/service/call/audit.h"
 
 #include <inttypes.h>
 #include <raft.h>

@@ -11,11 +11,11 @@
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
+#include "common/util/log_limiter.h"
 #include "common/util/secret.h"
 #include "common/wire/sp.h"
 #include "server/net/admission.h"
 #include "server/util/fair_share.h"
-#include "server/util/log_limiter.h"
 
 #include <assert.h>
 #include <stdatomic.h>

@@ -5,9 +5,9 @@
  */
 #include "server/net/hello.h"
 
+#include "common/util/bytes.h"
 #include "common/util/file.h"
 #include "common/util/secret.h"
-#include "server/util/bytes.h"
 
 #include <limits.h>
 #include <openssl/err.h>

@@ -6,10 +6,10 @@
 #include "server/net/http.h"
 
 #include "common/util/broker.h"
+#include "common/util/log_limiter.h"
 #include "common/wire/sp.h"
 #include "server/net/http_tls.h"
 #include "server/net/remote_address.h"
-#include "server/util/log_limiter.h"
 #include "server/util/thread.h"
 
 #include <errno.h>

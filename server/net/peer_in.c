@@ -8,9 +8,9 @@
  */
 #include "server/net/peers_private.h"
 
+#include "common/util/bytes.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/util/bytes.h"
 
 #include <stdio.h>
 #include <stdlib.h>

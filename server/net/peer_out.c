@@ -11,12 +11,12 @@
  */
 #include "server/net/peers_private.h"
 
+#include "common/util/bytes.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/wire/sp.h"
 #include "server/net/dialer.h"
 #include "server/net/lookup.h"
-#include "server/util/bytes.h"
 
 #include <stdio.h>
 #include <stdlib.h>

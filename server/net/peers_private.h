@@ -8,10 +8,10 @@
 
 #include "server/net/peers.h"
 
+#include "common/util/log_limiter.h"
 #include "server/net/hello.h"
 #include "server/net/listener.h"
 #include "server/net/remote_address.h"
-#include "server/util/log_limiter.h"
 
 #include <pthread.h>
 

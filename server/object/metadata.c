@@ -8,6 +8,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
+#include "common/util/secret.h"
 
 #include <openssl/rand.h>
 
@@ -263,4 +264,15 @@ void km_metadata_remove(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 bool km_bytes_are_equal(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b)
 {
     return a->len == b->len && (a->len == 0 || memcmp(a->data, b->data, a->len) == 0);
+}
+
+void km_secret_attrs_free(Kml__Attr **secrets, size_t n)
+{
+    for (size_t i = 0; i < n; i++) {
+        if (secrets[i]->value.len > 0)
+            km_wipe(secrets[i]->value.data, secrets[i]->value.len);
+        kml__attr__free_unpacked(secrets[i], NULL);
+    }
+
+    free(secrets);
 }

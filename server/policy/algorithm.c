@@ -4,6 +4,7 @@
  */
 #include "server/policy/algorithm.h"
 
+#include "common/policy/algorithm_table.h"
 #include "server/object/pubkey.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rules.h"
@@ -12,27 +13,9 @@
 #include <sys/param.h>
 #include <time.h>
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
-
 #define RSA_LEGACY_BITS 1024
 #define RSA_MODERN_BITS 2048
 #define DATE_SIZE 16
-
-struct algorithm {
-    const char *name;
-    CK_KEY_TYPE key_type;
-    size_t bits_min;
-    const char *param_set;
-    bool is_legacy;
-};
-
-static const struct algorithm key_algorithms[] = {
-#define KM_ALGORITHM(...) {__VA_ARGS__},
-#include "server/policy/algorithm.def"
-#undef KM_ALGORITHM
-};
-
-static const struct algorithm sha1_signatures = {.name = "sha1-signatures", .is_legacy = true};
 
 /* What a request does with an algorithm. A retiring algorithm loses these in this order. */
 enum purpose {
@@ -41,50 +24,7 @@ enum purpose {
     PROCESS, /* verify, decrypt, unwrap */
 };
 
-/* --- names --- */
-
-static bool is_named_by(const struct algorithm *algorithm, const char *pattern)
-{
-    const struct km_patterns patterns = {&pattern, 1};
-
-    if (algorithm->is_legacy)
-        return strcmp(pattern, algorithm->name) == 0;
-
-    return strcmp(pattern, "default") == 0 || km_patterns_match(&patterns, algorithm->name);
-}
-
-static bool is_listed(const struct algorithm *algorithm, const struct km_patterns *list)
-{
-    for (size_t i = 0; i < list->n; i++)
-        if (is_named_by(algorithm, list->items[i]))
-            return true;
-
-    return false;
-}
-
-bool km_algorithm_pattern_is_valid(const char *pattern)
-{
-    for (size_t i = 0; i < COUNT(key_algorithms); i++)
-        if (is_named_by(&key_algorithms[i], pattern))
-            return true;
-
-    return is_named_by(&sha1_signatures, pattern);
-}
-
 /* --- keys --- */
-
-static const struct algorithm *find(CK_KEY_TYPE key_type, size_t bits, const char *param_set)
-{
-    for (size_t i = 0; i < COUNT(key_algorithms); i++) {
-        const struct algorithm *row = &key_algorithms[i];
-
-        if (row->key_type == key_type && bits >= row->bits_min &&
-            (!row->param_set || strcmp(row->param_set, param_set) == 0))
-            return row;
-    }
-
-    return NULL;
-}
 
 static size_t modulus_bits(const Kml__Metadata *key)
 {
@@ -104,36 +44,36 @@ static size_t modulus_bits(const Kml__Metadata *key)
 
 /* Returns NULL for an object that is not a key, and for a draft whose size only the back end will
  * know. */
-static const struct algorithm *algorithm_of(const Kml__Metadata *key)
+static const struct km_algorithm *algorithm_of(const Kml__Metadata *key)
 {
     CK_KEY_TYPE type = key->key_type;
 
     if (key->class_ == CKO_SECRET_KEY) {
         bool is_cipher = type == CKK_AES || type == CKK_AES_XTS || type == CKK_CHACHA20;
 
-        return find(is_cipher ? type : CKK_GENERIC_SECRET,
-                    8 * km_metadata_ulong(key, CKA_VALUE_LEN, 0), "");
+        return km_algorithm_find(is_cipher ? type : CKK_GENERIC_SECRET,
+                                 8 * km_metadata_ulong(key, CKA_VALUE_LEN, 0), "");
     }
 
     if (key->class_ != CKO_PRIVATE_KEY && key->class_ != CKO_PUBLIC_KEY)
         return NULL;
     if (type == CKK_RSA)
-        return find(type, modulus_bits(key), "");
+        return km_algorithm_find(type, modulus_bits(key), "");
 
     const struct km_param_set *param_set = km_metadata_param_set(key);
-    return param_set ? find(type, 0, param_set->name) : NULL;
+    return param_set ? km_algorithm_find(type, 0, param_set->name) : NULL;
 }
 
 const char *km_algorithm_name_of(const Kml__Metadata *key)
 {
-    const struct algorithm *algorithm = algorithm_of(key);
+    const struct km_algorithm *algorithm = algorithm_of(key);
 
     return algorithm ? algorithm->name : "";
 }
 
 /* --- decisions --- */
 
-static struct km_decision deny(const struct algorithm *algorithm, CK_RV rv, const char *rule,
+static struct km_decision deny(const struct km_algorithm *algorithm, CK_RV rv, const char *rule,
                                const char *reason)
 {
     return KM_POLICY_DENY(rv, rule, reason, algorithm->name);
@@ -141,14 +81,14 @@ static struct km_decision deny(const struct algorithm *algorithm, CK_RV rv, cons
 
 /* Returns the `retiring` entry with the earliest date that names the algorithm, or NULL. */
 static const struct km_retiring_algorithm *find_retiring(const struct km_document *document,
-                                                         const struct algorithm *algorithm)
+                                                         const struct km_algorithm *algorithm)
 {
     const struct km_retiring_algorithm *earliest = NULL;
 
     for (size_t i = 0; i < document->n_retiring; i++) {
         const struct km_retiring_algorithm *entry = &document->retiring[i];
 
-        if (is_named_by(algorithm, entry->pattern) &&
+        if (km_algorithm_matches(algorithm, entry->pattern) &&
             (!earliest || entry->until_ms < earliest->until_ms))
             earliest = entry;
     }
@@ -156,13 +96,14 @@ static const struct km_retiring_algorithm *find_retiring(const struct km_documen
     return earliest;
 }
 
-static bool class_allows(const struct km_key_class *class, const struct algorithm *algorithm)
+static bool class_allows(const struct km_key_class *class, const struct km_algorithm *algorithm)
 {
-    return !class || class->algorithms.n == 0 || is_listed(algorithm, &class->algorithms);
+    return !class || class->algorithms.n == 0 ||
+           km_algorithm_is_listed(algorithm, &class->algorithms);
 }
 
 static struct km_decision check(const struct km_document *document,
-                                const struct algorithm *algorithm, enum purpose purpose,
+                                const struct km_algorithm *algorithm, enum purpose purpose,
                                 uint64_t now_ms, CK_RV rv)
 {
     const struct km_retiring_algorithm *retiring = find_retiring(document, algorithm);
@@ -173,7 +114,7 @@ static struct km_decision check(const struct km_document *document,
     if (retiring && purpose == PROTECT && now_ms >= retiring->until_ms)
         return deny(algorithm, rv, "algorithms.retiring",
                     "the policy allows only old data to be processed with the algorithm");
-    if (!retiring && !is_listed(algorithm, &document->algorithms))
+    if (!retiring && !km_algorithm_is_listed(algorithm, &document->algorithms))
         return deny(algorithm, rv, "algorithms.allow", "the policy does not allow the algorithm");
 
     return KM_ALLOW;
@@ -181,8 +122,8 @@ static struct km_decision check(const struct km_document *document,
 
 static struct km_decision check_class(const struct km_document *document,
                                       const struct km_policy_request *request,
-                                      const Kml__Metadata *key, const struct algorithm *algorithm,
-                                      CK_RV rv)
+                                      const Kml__Metadata *key,
+                                      const struct km_algorithm *algorithm, CK_RV rv)
 {
     /* A class of EC keys need not list the session keys that ECDH derives from them. */
     if (key->is_session && !algorithm->is_legacy)
@@ -202,7 +143,7 @@ static struct km_decision check_key(const struct km_document *document,
                                     const struct km_policy_request *request,
                                     const Kml__Metadata *key, enum purpose purpose, uint64_t now_ms)
 {
-    const struct algorithm *algorithm = algorithm_of(key);
+    const struct km_algorithm *algorithm = algorithm_of(key);
     CK_RV rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     if (!algorithm)
@@ -237,8 +178,8 @@ struct km_decision km_algorithm_decide_use(const struct km_document *document,
         CK_RV rv = request->mech->digest == CKM_SHA_1 ? CKR_MECHANISM_INVALID
                                                       : CKR_MECHANISM_PARAM_INVALID;
 
-        KM_REQUIRE(check(document, &sha1_signatures, PROTECT, now_ms, rv));
-        KM_REQUIRE(check_class(document, request, request->key->metadata, &sha1_signatures, rv));
+        KM_REQUIRE(check(document, &km_sha1_signatures, PROTECT, now_ms, rv));
+        KM_REQUIRE(check_class(document, request, request->key->metadata, &km_sha1_signatures, rv));
     }
 
     if (request->other)
@@ -272,11 +213,11 @@ struct km_decision km_algorithm_decide_drafts(const struct km_document *document
 void km_algorithm_limit_mechanism(const struct km_document *document, const struct km_mech *mech,
                                   uint64_t now_ms, CK_MECHANISM_INFO *info)
 {
-    const struct algorithm *small_rsa = find(CKK_RSA, RSA_LEGACY_BITS, "");
+    const struct km_algorithm *small_rsa = km_algorithm_find(CKK_RSA, RSA_LEGACY_BITS, "");
     enum purpose purpose = (mech->flags & CKF_GENERATE_KEY_PAIR) ? NEW_KEY : PROTECT;
 
     if (mech->digest == CKM_SHA_1 &&
-        check(document, &sha1_signatures, PROTECT, now_ms, CKR_MECHANISM_INVALID).rv != CKR_OK)
+        check(document, &km_sha1_signatures, PROTECT, now_ms, CKR_MECHANISM_INVALID).rv != CKR_OK)
         info->flags &= ~CKF_SIGN;
 
     if (mech->key_type == CKK_RSA &&
@@ -300,7 +241,7 @@ static const char *last_day(const struct km_retiring_algorithm *retiring, char r
 bool km_algorithm_complies(const struct km_document *document, const struct km_key_class *class,
                            const Kml__Metadata *key, uint64_t now_ms, struct km_error *error)
 {
-    const struct algorithm *algorithm = algorithm_of(key);
+    const struct km_algorithm *algorithm = algorithm_of(key);
     char day[DATE_SIZE];
 
     if (!algorithm)
@@ -314,7 +255,7 @@ bool km_algorithm_complies(const struct km_document *document, const struct km_k
         km_error_set(error, "%s %s on %s", algorithm->name,
                      now_ms < retiring->until_ms ? "retires" : "was retired",
                      last_day(retiring, day));
-    else if (!is_listed(algorithm, &document->algorithms))
+    else if (!km_algorithm_is_listed(algorithm, &document->algorithms))
         km_error_set(error, "the policy does not allow %s", algorithm->name);
     else
         return true;

@@ -7,11 +7,8 @@
 #define KM_POLICY_ALGORITHM_H
 
 #include "common/pkcs11/mech.h"
+#include "common/policy/document.h"
 #include "server/object/object.pb-c.h"
-#include "server/policy/document.h"
-
-/* True if `pattern` is "default", an algorithm's name, or matches a name that is not legacy. */
-bool km_algorithm_pattern_is_valid(const char *pattern);
 
 /* Returns the name of the key's algorithm (static), or "" if the object has none. */
 const char *km_algorithm_name_of(const Kml__Metadata *key);

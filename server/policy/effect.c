@@ -5,9 +5,9 @@
  */
 #include "server/policy/effect.h"
 
+#include "common/policy/permission.h"
 #include "server/policy/lineage.h"
 #include "server/policy/mech_effects.h"
-#include "server/policy/permission.h"
 
 #include <assert.h>
 #include <string.h>
@@ -117,19 +117,4 @@ void km_effects_add_drafts(struct km_effects *effects)
             km_effects_add(effects, (struct km_effect){.permission = km_draft_permission(
                                                            request, request->drafts[i]),
                                                        .metadata = request->drafts[i]});
-}
-
-const char *km_effect_skips_wait(const struct km_effect *effect, enum km_role role)
-{
-    if (effect->permission == KM_PERMISSION_DELETE_TOKEN)
-        return "the token has keys or secrets with a waiting period; destroy them first, and "
-               "repeat this once they are erased";
-    if (effect->permission == KM_PERMISSION_REVOKE && role == KM_ROLE_CLIENT)
-        return "retiring cannot be undone, and the key's class has a waiting period for "
-               "destruction; ask an officer";
-    if (effect->permission == KM_PERMISSION_DESTROY && effect->is_implied)
-        return "the change cannot be undone, and the object's class has a waiting period for "
-               "destruction; change a copy instead";
-
-    return NULL;
 }

@@ -67,10 +67,6 @@ enum km_permission km_draft_permission(const struct km_policy_request *request,
 /* Adds the creation or import of the request's new token objects. */
 void km_effects_add_drafts(struct km_effects *effects);
 
-/* If the effect, caused by an identity with `role`, makes its object useless at once, returns why a
- * waiting period for destruction rules that out (static). Otherwise returns NULL. */
-const char *km_effect_skips_wait(const struct km_effect *effect, enum km_role role);
-
 /* Writes the queries that `document` must decide for one effect of `request`, and returns their
  * number. There are none for servers and for temporary keys. The queries borrow from `document`
  * and from the request's identity, token and label. */

@@ -4,7 +4,7 @@
  */
 #include "server/policy/key_class.h"
 
-#include "server/policy/document_private.h"
+#include "common/policy/document_private.h"
 
 #include <string.h>
 

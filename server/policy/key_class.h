@@ -8,8 +8,8 @@
 #ifndef KM_POLICY_KEY_CLASS_H
 #define KM_POLICY_KEY_CLASS_H
 
+#include "common/policy/document.h"
 #include "server/object/metadata.h"
-#include "server/policy/document.h"
 #include "server/store/store.h"
 
 /* Returns the class (borrowed) of an object in `token`, or NULL if it has none. */

@@ -7,9 +7,9 @@
 #define KM_POLICY_LINEAGE_H
 
 #include "common/pkcs11/mech.h"
+#include "common/policy/separation_mode.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/object/metadata.h"
-#include "server/policy/separation_mode.h"
 
 /* Bits of Lineage.usages. */
 enum km_key_usage {

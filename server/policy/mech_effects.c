@@ -9,8 +9,8 @@
 
 #include "common/crypto/symmetric.h"
 #include "common/pkcs11/attr.h"
+#include "common/policy/permission.h"
 #include "server/policy/lineage.h"
-#include "server/policy/permission.h"
 
 #define BIT(name) KM_PERMISSION_BIT(KM_PERMISSION_##name)
 

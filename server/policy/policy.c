@@ -8,10 +8,10 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
+#include "common/policy/permission.h"
 #include "server/policy/attributes.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
-#include "server/policy/permission.h"
 
 #include <assert.h>
 #include <string.h>
@@ -37,7 +37,7 @@ static const struct {
 } actions[] = {
 #define KM_ACTION(id, name, roles, permission, function) \
     {name, roles, KM_PERMISSION_##permission, function},
-#include "server/policy/actions.def"
+#include "common/policy/actions.def"
 #undef KM_ACTION
 };
 
@@ -446,7 +446,8 @@ static struct km_decision check_destruction(const struct km_document *document,
 
     for (size_t i = 0; i < request->effects->n; i++) {
         const struct km_effect *effect = &request->effects->items[i];
-        const char *reason = km_effect_skips_wait(effect, request->identity->role);
+        const char *reason = km_permission_skips_wait(effect->permission, effect->is_implied,
+                                                      request->identity->role);
 
         if (reason && effect->object &&
             (is_waiting(effect->object) ||

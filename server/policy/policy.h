@@ -7,14 +7,14 @@
 #define KM_POLICY_POLICY_H
 
 #include "common/pkcs11/mech.h"
+#include "common/policy/document.h"
 #include "common/util/identity.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/policy/document.h"
 #include "server/store/store_series.h"
 
 enum km_action {
 #define KM_ACTION(id, ...) KM_ACTION_##id,
-#include "server/policy/actions.def"
+#include "common/policy/actions.def"
 #undef KM_ACTION
 };
 

@@ -4,8 +4,8 @@
  */
 #include "server/policy/rules.h"
 
+#include "common/policy/permission.h"
 #include "server/policy/key_class.h"
-#include "server/policy/permission.h"
 
 #include <string.h>
 

@@ -6,8 +6,8 @@
 #ifndef KM_POLICY_ROTATION_H
 #define KM_POLICY_ROTATION_H
 
+#include "common/policy/document.h"
 #include "server/object/object.pb-c.h"
-#include "server/policy/document.h"
 
 /* Returns the reason why `key` cannot be rotated transparently (static), or NULL if it can. The
  * caller must also check that the token has no copy of the key. */

@@ -8,7 +8,7 @@
  */
 #include "server/raft/codec.h"
 
-#include "server/util/bytes.h"
+#include "common/util/bytes.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
  */
 #include "server/raft/peer.h"
 
-#include "server/util/bytes.h"
+#include "common/util/bytes.h"
 
 #include <assert.h>
 #include <stdlib.h>

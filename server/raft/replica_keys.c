@@ -9,10 +9,10 @@
  */
 #include "server/raft/replica_private.h"
 
+#include "common/util/bytes.h"
 #include "common/util/log.h"
 #include "common/wire/revocation.h"
 #include "server/raft/io_private.h"
-#include "server/util/bytes.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -19,9 +19,9 @@
  */
 #include "server/raft/replica_private.h"
 
+#include "common/util/bytes.h"
 #include "common/util/log.h"
 #include "server/disk/disk_full.h"
-#include "server/util/bytes.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -7,7 +7,7 @@
 #ifndef KM_RECOVERY_CONTENTS_H
 #define KM_RECOVERY_CONTENTS_H
 
-#include "server/recovery/backup_file.h"
+#include "common/backup/file.h"
 
 #include "server/object/keyset_list.h"
 #include "server/store/store.h"

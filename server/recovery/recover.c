@@ -11,12 +11,12 @@
 #include "server/recovery/key_check.h"
 #include "server/recovery/known_servers.h"
 
+#include "common/policy/document.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/old_log.h"
-#include "server/policy/document.h"
 #include "server/store/store_policy.h"
 
 #include <inttypes.h>

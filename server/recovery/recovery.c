@@ -17,7 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { EXIT_USAGE = 2, EXIT_CONF = 5 }; /* as in cli/cli.h */
+enum { EXIT_USAGE = 2, EXIT_CONF = 5 }; /* as in cli/core/cli.h */
 
 struct arguments {
     const char *config;

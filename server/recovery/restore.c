@@ -6,12 +6,12 @@
  */
 #include "server/recovery/recovery.h"
 
+#include "common/backup/shares.h"
 #include "server/backend/master_key_file.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/key_check.h"
 #include "server/recovery/known_servers.h"
-#include "server/recovery/shares.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"

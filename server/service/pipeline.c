@@ -24,19 +24,21 @@
 #include "common/client/client.h"
 #include "common/crypto/mech_param.h"
 #include "common/util/clock.h"
+#include "common/util/log_limiter.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
-#include "server/service/alert_rules.h"
-#include "server/service/approval.h"
-#include "server/service/authorize.h"
-#include "server/service/caller.h"
-#include "server/service/health.h"
-#include "server/service/last_use.h"
-#include "server/service/operations.h"
-#include "server/service/ops/login.h"
-#include "server/service/progress.h"
-#include "server/service/rate_limit.h"
-#include "server/util/log_limiter.h"
+#include "server/service/call/caller.h"
+#include "server/service/call/progress.h"
+#include "server/service/call/statistics.h"
+#include "server/service/governance/alert_rules.h"
+#include "server/service/governance/approval.h"
+#include "server/service/governance/rate_limit.h"
+#include "server/service/objects/authorize.h"
+#include "server/service/objects/recheck.h"
+#include "server/service/ops/operations.h"
+#include "server/service/ops/pkcs11/login.h"
+#include "server/service/state/health.h"
+#include "server/service/state/last_use.h"
 
 #include <inttypes.h>
 #include <string.h>
@@ -58,7 +60,7 @@ static const struct km_op_row rows[] = {
 #define KM_OP(op, name, action, kind, flags, functions)                                  \
     {KMW__REQUEST__OP_##op, name, KM_ACTION_##action, KM_KIND_##kind, flags, &functions, \
      &functions##_effects},
-#include "server/service/dispatch.def"
+#include "server/service/call/dispatch.def"
 #undef KM_OP
 };
 
@@ -418,40 +420,6 @@ enum km_flow km_pipeline_run(struct km_call *call)
 
 /* --- recheck --- */
 
-/* The client repeats the request, which the new policy then decides. What an operation of kind
- * BLOCKING has proposed is not deduplicated, so it stands. */
-static enum km_flow recheck_policy(struct km_call *call)
-{
-    if (km_policy_cache_is_current(call->service->policy_cache, call->policy) ||
-        (call->row->kind == KM_KIND_BLOCKING && call->is_proposed))
-        return KM_FLOW_CONTINUE;
-
-    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                           "the policy changed during the request");
-}
-
-/* The lease is read first, because it guarantees only that later reads of the store are current. */
-static enum km_flow recheck_locally(struct km_call *call)
-{
-    bool has_lease = km_replica_has_lease(call->service->replica);
-
-    if (call->has_token)
-        KM_STEP(km_recheck_login(call));
-    if (!has_lease)
-        return km_call_no_lease(call);
-
-    KM_STEP(km_caller_check(call));
-    KM_STEP(recheck_policy(call));
-    return km_call_uses_secrets(call) ? km_recheck_keys(call) : KM_FLOW_CONTINUE;
-}
-
-enum km_flow km_pipeline_recheck(struct km_call *call)
-{
-    if (call->row->kind == KM_KIND_USE || km_call_uses_secrets(call))
-        KM_STEP(km_call_confirm(call));
-    return recheck_locally(call);
-}
-
 /* An error such as CKR_SIGNATURE_INVALID also reveals something about the key. A committed
  * change cannot be withheld. */
 static bool needs_recheck(const struct km_call *call)
@@ -518,13 +486,13 @@ static void log_failure(const struct km_call *call)
 void km_pipeline_finish(struct km_call *call)
 {
     struct km_service *service = call->service;
-    bool is_withheld = needs_recheck(call) && km_pipeline_recheck(call) != KM_FLOW_CONTINUE;
+    bool is_withheld = needs_recheck(call) && km_recheck(call) != KM_FLOW_CONTINUE;
 
     audit(call, is_withheld);
 
     /* If the record waited for the disk, check again. A second record then corrects the first. */
     if (!is_withheld && km_audit_is_synchronous(service->audit) && needs_recheck(call) &&
-        recheck_locally(call) != KM_FLOW_CONTINUE)
+        km_recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
 
     if (km_call_was_deferred(call) || call->is_pending)

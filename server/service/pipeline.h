@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_PIPELINE_H
 #define KM_SERVICE_PIPELINE_H
 
-#include "server/service/call.h"
+#include "server/service/call/call.h"
 
 /* Decodes the `len` bytes of a request into the call's memory. False: call->out has the error. */
 bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len);
@@ -14,10 +14,6 @@ bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len);
 /* Runs the stages up to and including execution. Never returns KM_FLOW_CONTINUE. After
  * KM_FLOW_NEEDS_WORKER or KM_FLOW_NEEDS_BLOCKING, call it again on a suitable thread. */
 enum km_flow km_pipeline_run(struct km_call *call);
-
-/* Checks that the lease, login and keys that authorized the call are still valid. Blocks for strict
- * tokens. Runs before a change is proposed and before any other result is released. */
-enum km_flow km_pipeline_recheck(struct km_call *call);
 
 /* Rechecks and audits the result in call->out. Either step may replace it with an error. */
 void km_pipeline_finish(struct km_call *call);

@@ -10,20 +10,22 @@
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/net/listener.h"
-#include "server/service/alert_queue.h"
-#include "server/service/call.h"
-#include "server/service/call_memory.h"
-#include "server/service/call_result.h"
-#include "server/service/change.h"
-#include "server/service/keygen_queue.h"
-#include "server/service/keyset_status.h"
-#include "server/service/last_use.h"
-#include "server/service/ops/batch.h"
+#include "server/service/batch.h"
+#include "server/service/call/call.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/progress.h"
+#include "server/service/call/result.h"
+#include "server/service/call/statistics.h"
+#include "server/service/objects/change.h"
+#include "server/service/objects/keygen_queue.h"
 #include "server/service/pipeline.h"
-#include "server/service/progress.h"
-#include "server/service/recent_reads.h"
 #include "server/service/service_private.h"
-#include "server/service/sightings.h"
+#include "server/service/state/alert_queue.h"
+#include "server/service/state/keyset_status.h"
+#include "server/service/state/last_use.h"
+#include "server/service/state/recent_reads.h"
+#include "server/service/state/sightings.h"
+#include "server/service/state/state_private.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>
@@ -282,24 +284,7 @@ void km_service_free(struct km_service *service)
     free(service);
 }
 
-void km_service_collect_metrics(struct km_service *service, struct km_samples *samples)
-{
-    if (service->conf.collect_metrics)
-        service->conf.collect_metrics(service->conf.collect_metrics_arg, samples);
-    km_statistics_collect(service->statistics, samples);
-}
-
-uint64_t km_service_rate_limited(const struct km_service *service)
-{
-    return service->n_rate_limited;
-}
-
 /* --- for background jobs --- */
-
-const struct km_active_policy *km_service_policy(const struct km_service *service)
-{
-    return km_policy_cache_get(service->policy_cache, NULL);
-}
 
 Kmw__Reply *km_service_call_as(struct km_service *service, const struct km_identity *identity,
                                Kmw__Request *request)
@@ -329,36 +314,4 @@ Kmw__Reply *km_service_call_as_system(struct km_service *service, Kmw__Request *
 
     snprintf(identity.cluster, sizeof(identity.cluster), "%s", service->conf.cluster);
     return km_service_call_as(service, &identity, request);
-}
-
-struct km_master_keys *km_service_master_keys(const struct km_service *service)
-{
-    return service->master_keys;
-}
-
-struct km_peer_checker *km_service_peer_checker(const struct km_service *service)
-{
-    return service->peer_checker;
-}
-
-struct km_keyset_status *km_service_keyset_status(const struct km_service *service)
-{
-    return service->keyset_status;
-}
-
-struct km_alert_queue *km_service_alert_queue(const struct km_service *service)
-{
-    return service->alert_queue;
-}
-
-struct km_statistics *km_service_statistics(const struct km_service *service)
-{
-    return service->statistics;
-}
-
-void km_service_evict_key(struct km_service *service, const struct km_object *object)
-{
-    Kml__Object record = km_object_record(object);
-
-    service->backend->ops->evict(service->backend, &record);
 }

@@ -12,11 +12,11 @@
 #include "server/tools/hsm_check.h"
 
 #include "common/client/client.h"
-#include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
-#include "server/service/peer_hsm_check.h"
+#include "server/backend/pkcs11/ceremony/ceremony.h"
+#include "server/service/state/peer_hsm_check.h"
 
 #include <ctype.h>
 #include <errno.h>

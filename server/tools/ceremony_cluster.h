@@ -7,7 +7,7 @@
 
 #include "common/util/confirm.h"
 #include "server/config/conf.h"
-#include "server/service/peer_hsm_check.h"
+#include "server/service/state/peer_hsm_check.h"
 
 struct km_cluster_keysets {
     struct km_keyset_list listed;             /* the log's sets, with their records counted */

@@ -7,8 +7,8 @@
 #ifndef KM_UTIL_NAMED_COUNTERS_H
 #define KM_UTIL_NAMED_COUNTERS_H
 
+#include "common/util/arena.h"
 #include "common/util/identity.h"
-#include "server/util/arena.h"
 
 #define KM_OTHER_NAME "other"
 #define KM_COUNTERS_PER_NAME 32

@@ -6,8 +6,8 @@
 #ifndef KM_UTIL_SAMPLES_H
 #define KM_UTIL_SAMPLES_H
 
+#include "common/util/arena.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/util/arena.h"
 
 #include <stdio.h>
 

@@ -5,7 +5,7 @@
  *
  * Usage: bare-stream encrypt|decrypt
  */
-#include "cli/envelope_format.h"
+#include "cli/envelope/format.h"
 
 #include "common/util/file.h"
 

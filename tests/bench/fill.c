@@ -10,14 +10,14 @@
  * because the time of the last use takes memory too.
  */
 #include "common/pkcs11/attr.h"
-#include "server/config/conf.h"
 #include "server/backend/backend.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/secret_source.h"
-#include "server/object/metadata.h"
+#include "server/config/conf.h"
 #include "server/disk/disk_sqlite.h"
+#include "server/object/metadata.h"
+#include "server/service/objects/template.h"
 #include "server/store/store.h"
-#include "server/service/template.h"
 
 #include <pthread.h>
 #include <stdio.h>

@@ -7,7 +7,7 @@
 
 #include "tests/fuzz/fuzz.h"
 
-#include "cli/agent_request.h"
+#include "cli/agent/request.h"
 #include "common/util/sanitize.h"
 
 #include <stdlib.h>

@@ -9,8 +9,8 @@
  */
 #include "tests/fuzz/fuzz.h"
 
-#include "server/audit/audit_checkpoint.h"
-#include "server/audit/audit_verifier.h"
+#include "common/audit/checkpoint.h"
+#include "common/audit/verifier.h"
 #include "tests/unit/pki.h"
 
 #include <stdio.h>

@@ -7,9 +7,9 @@
 #define _GNU_SOURCE /* memfd_create */
 #include "tests/fuzz/fuzz.h"
 
+#include "common/backup/file.h"
+#include "common/backup/shares.h"
 #include "common/util/log.h"
-#include "server/recovery/backup_file.h"
-#include "server/recovery/shares.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -7,7 +7,7 @@
 #define _GNU_SOURCE /* memfd_create */
 #include "tests/fuzz/fuzz.h"
 
-#include "cli/envelope_format.h"
+#include "cli/envelope/format.h"
 #include "common/util/sanitize.h"
 
 #include <string.h>

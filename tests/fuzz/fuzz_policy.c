@@ -5,8 +5,8 @@
  */
 #include "tests/fuzz/fuzz.h"
 
+#include "common/policy/document_check.h"
 #include "common/util/sanitize.h"
-#include "server/policy/document_check.h"
 
 #include <stdio.h>
 #include <string.h>

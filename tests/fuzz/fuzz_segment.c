@@ -8,7 +8,7 @@
 
 #include "tests/fuzz/fuzz.h"
 
-#include "server/audit/audit_segment.h"
+#include "common/audit/segment.h"
 
 #include <stdio.h>
 #include <string.h>

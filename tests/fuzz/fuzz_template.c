@@ -7,7 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
-#include "server/service/template.h"
+#include "server/service/objects/template.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -235,7 +235,7 @@ static bool one_round(void)
 
     for (int i = 0; i < 4; i++)
         change(metadata, i % 2);
-    km_template_secrets_free(secrets, n);
+    km_secret_attrs_free(secrets, n);
     kml__metadata__free_unpacked(metadata, NULL);
     return true;
 }

@@ -6,12 +6,12 @@
 #define OPENSSL_SUPPRESS_DEPRECATED /* the alternative to RAND_METHOD is a whole provider */
 #include "tests/fuzz/service_server.h"
 
+#include "common/policy/document.h"
 #include "common/util/clock.h"
 #include "server/audit/audit.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/jobs/master_key_rotation.h"
-#include "server/policy/document.h"
-#include "server/service/health.h"
+#include "server/service/state/health.h"
 #include "server/util/thread.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/fuzz/service_replica.h"

@@ -88,7 +88,7 @@ CK_RV import(Kmw__Template *t, Kml__Object *ret)
     result = backend->ops->import(backend, metadata, secrets, n, ret, &error);
     rv = error.rv;
     assert_true(result == (rv == CKR_OK ? KM_BE_OK : KM_BE_ARG));
-    km_template_secrets_free(secrets, n);
+    km_secret_attrs_free(secrets, n);
     kml__metadata__free_unpacked(metadata, NULL);
     return rv;
 }

@@ -35,7 +35,8 @@ TESTS += $(unit_programs)
 endif
 
 common_libs = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(CMOCKA_LIBS)
-store_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
+store_libs = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
+	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(CMOCKA_LIBS) -lpthread
 module_libs = module/libkmmodule.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(CMOCKA_LIBS) -lpthread

@@ -7,7 +7,7 @@
 #include "tests/unit/net_fixture.h"
 
 #include "common/util/clock.h"
-#include "server/util/log_limiter.h"
+#include "common/util/log_limiter.h"
 
 #include <stdio.h>
 #include <string.h>

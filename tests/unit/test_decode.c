@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Strict decoding (common/wire/message.c) and the memory limit of a request (server/util/arena.c).
+ * Strict decoding (common/wire/message.c) and the memory limit of a request (common/util/arena.c).
  */
 #include "tests/unit/unit.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/arena.h"
 #include "common/wire/message.h"
 #include "server/store/store.h"
-#include "server/util/arena.h"
 
 #include <string.h>
 

@@ -4,8 +4,8 @@
  */
 #include "tests/unit/unit.h"
 
-#include "server/policy/document_check.h"
-#include "server/policy/syntax.h"
+#include "common/policy/document_check.h"
+#include "common/policy/syntax.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,7 +5,7 @@
 #include "tests/unit/unit.h"
 
 #include "common/pkcs11/attr.h"
-#include "server/service/executor.h"
+#include "server/service/call/executor.h"
 
 #include <semaphore.h>
 #include <stdio.h>

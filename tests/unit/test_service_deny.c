@@ -6,10 +6,11 @@
  */
 #include "tests/unit/server_fixture.h"
 
-#include "server/audit/audit_reader.h"
-#include "server/audit/audit_refusals.h"
+#include "common/audit/reader.h"
+#include "server/audit/refusals.h"
+#include "server/policy/policy.h"
 #include "server/recovery/backup_object.h"
-#include "server/service/service_private.h"
+#include "server/service/state/state_private.h"
 #include "tests/unit/wait.h"
 
 #include <stdlib.h>

@@ -3,8 +3,8 @@
  * Key states through the service: which roles may change them, and which operations each state
  * forbids.
  */
+#include "server/service/objects/change.h"
 #include "tests/unit/server_fixture.h"
-#include "server/service/change.h"
 #include "tests/unit/wait.h"
 
 #include <pthread.h>

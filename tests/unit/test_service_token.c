@@ -4,7 +4,7 @@
  */
 #include "tests/unit/server_fixture.h"
 
-#include "server/service/service_private.h"
+#include "server/service/state/state_private.h"
 
 #include <time.h>
 

@@ -5,8 +5,8 @@
  */
 #include "tests/unit/server_fixture.h"
 
-#include "server/service/last_use.h"
-#include "server/service/service_private.h"
+#include "server/service/state/last_use.h"
+#include "server/service/state/state_private.h"
 #include "server/store/store_last_use.h"
 #include "server/store/store_policy.h"
 #include "server/store/store_tree.h"

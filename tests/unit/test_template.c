@@ -179,7 +179,7 @@ static void an_imported_key_was_never_always_sensitive(void **state)
                 !is_true(metadata, CKA_NEVER_EXTRACTABLE) && !is_true(metadata, CKA_LOCAL));
     assert_true(km_metadata_ulong(metadata, CKA_KEY_GEN_MECHANISM, 0) ==
                 CK_UNAVAILABLE_INFORMATION);
-    km_template_secrets_free(secrets, n);
+    km_secret_attrs_free(secrets, n);
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
@@ -264,12 +264,12 @@ static void private_data_values_are_sealed(void **state)
     assert_memory_equal(secrets[0]->value.data, "secret", 6);
     assert_null(km_metadata_find(metadata, CKA_VALUE));
     assert_true(is_readable(metadata));
-    km_template_secrets_free(secrets, n);
+    km_secret_attrs_free(secrets, n);
     assert_int_equal(set(metadata, TMPL(A_STR(CKA_VALUE, "another")), false, &changed), CKR_OK);
     assert_int_equal(km_template_take_secrets(changed, &secrets, &n), CKR_OK);
     assert_int_equal(n, 1);
     assert_null(km_metadata_find(changed, CKA_VALUE));
-    km_template_secrets_free(secrets, n);
+    km_secret_attrs_free(secrets, n);
     kml__metadata__free_unpacked(changed, NULL);
     assert_int_equal(set(metadata, TMPL(A_STR(CKA_LABEL, "l")), false, &changed), CKR_OK);
     assert_int_equal(km_template_take_secrets(changed, &secrets, &n), CKR_OK);
@@ -280,7 +280,7 @@ static void private_data_values_are_sealed(void **state)
     assert_int_equal(copy(metadata, TMPL(A_BOOL(CKA_PRIVATE, 1)), &changed), CKR_OK);
     assert_int_equal(km_template_take_secrets(changed, &secrets, &n), CKR_OK);
     assert_int_equal(n, 1);
-    km_template_secrets_free(secrets, n);
+    km_secret_attrs_free(secrets, n);
     kml__metadata__free_unpacked(changed, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
 }

@@ -7,7 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
-#include "server/service/template.h"
+#include "server/service/objects/template.h"
 
 #include <stdarg.h>
 #include <setjmp.h>
@@ -67,7 +67,7 @@ static inline CK_RV new_metadata(Kmw__Template *t, enum km_template_phase phase,
         *ret_secrets = secrets;
         *ret_n = n;
     } else {
-        km_template_secrets_free(secrets, n);
+        km_secret_attrs_free(secrets, n);
     }
     if (ret_metadata != NULL)
         *ret_metadata = metadata;

@@ -7,10 +7,10 @@
 #include "server/backend/builtin/key_process.h"
 
 #include "common/util/clock.h"
+#include "common/util/log_limiter.h"
 #include "server/backend/process/child_spawn.h"
 #include "server/backend/process/messages.h"
 #include "server/object/metadata.h"
-#include "server/util/log_limiter.h"
 
 #include <poll.h>
 #include <pthread.h>

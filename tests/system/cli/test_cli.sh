@@ -43,7 +43,7 @@ every_command_has_help() {
     keymoot=$bin/keymootd expect 0 "Usage: keymootd" --help
     fits_a_terminal keymootd
 
-    sed -n 's/^COMMAND("\([^"]*\)", "\([^"]*\)".*/\1 \2/p' "$src/cli/commands.def" \
+    sed -n 's/^COMMAND("\([^"]*\)", "\([^"]*\)".*/\1 \2/p' "$src/cli/core/commands.def" \
         >"$scratch/commands"
     [ "$(wc -l <"$scratch/commands")" -ge 9 ]
 
@@ -70,7 +70,7 @@ every_command_has_help() {
 
 the_manual_page_has_every_command() {
     [ "$(grep -c '^\.SS ' "$build/docs/man/keymoot.1")" -eq \
-        "$(grep -c '^COMMAND(' "$src/cli/commands.def")" ]
+        "$(grep -c '^COMMAND(' "$src/cli/core/commands.def")" ]
     grep -qF 'if\-enrolled' "$build/docs/man/keymoot.1"
 }
 

@@ -6,7 +6,7 @@
  * printed as a line of JSON. After SIGTERM, a final pass reads every object, so that lost or
  * duplicated changes appear in the history.
  */
-#include "cli/load.h"
+#include "cli/drill/load.h"
 #include "tests/system/cluster/history.h"
 
 #include <getopt.h>

@@ -21,7 +21,7 @@ tests_system_cluster_check_history_SOURCES = tests/system/cluster/check_history.
 tests_system_cluster_last_use_LDADD = -lpthread -ldl
 
 tests_system_cluster_load_SOURCES = tests/system/cluster/load.c \
-	tests/system/cluster/history.h cli/load.c cli/load.h
+	tests/system/cluster/history.h cli/drill/load.c cli/drill/load.h
 tests_system_cluster_load_LDADD = -lpthread -ldl
 
 tests_system_cluster_lost_reply_LDADD = -ldl

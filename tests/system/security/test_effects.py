@@ -207,7 +207,7 @@ class AllOperations(ApprovalTest):
             self.send(*request)
 
         self.cluster.stop()
-        table = (SOURCE / "server/policy/actions.def").read_text()
+        table = (SOURCE / "common/policy/actions.def").read_text()
         own = set(re.findall(r'"(.*)", .*, (.*), .*\)', table.lower().replace("_", "-")))
         cases = {
             (record["identity"].split("/", 3)[3], action, other)

@@ -7,9 +7,9 @@
 
 #include "common/util/secret.h"
 
-#include "server/backend/process/sandbox.h"
+#include "common/util/arena.h"
 #include "server/backend/process/hsm.pb-c.h"
-#include "server/util/arena.h"
+#include "server/backend/process/sandbox.h"
 
 /* Returns NULL if allocation fails. The template points into `from` and `arena`. */
 static CK_ATTRIBUTE *decode_template(struct km_arena *arena, Kmh__ProxyAttribute **from, size_t n)

@@ -1,0 +1,165 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot agent: serves a token's secrets and keys to local programs that speak Vault's API. While
+ * other threads serve requests, the main thread renews the certificate and, during an outage,
+ * checks whether the cluster is back.
+ */
+#include "cli/agent/agent.h"
+#include "cli/core/pin.h"
+#include "cli/pki/identity.h"
+
+#include "common/util/clock.h"
+#include "common/util/log.h"
+
+#include <malloc.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <systemd/sd-daemon.h>
+
+#define DEFAULT_ADDRESS "127.0.0.1:8200"
+#define DEFAULT_TIMEOUT_S 5 /* MariaDB waits 15 s */
+#define BEARER_TOKEN_MIN 16
+#define CHECK_INTERVAL_S 1
+#define RENEWAL_INTERVAL_MS (10 * 60 * 1000)
+
+struct settings {
+    struct login_options login;
+    const char *address;
+    const char *bearer_file;
+    bool generates;
+};
+
+static void wipe_and_free(void *memory)
+{
+    km_wipe(memory, malloc_usable_size(memory));
+    free(memory);
+}
+
+static enum cli_exit read_bearer_token(const struct settings *settings, struct km_secret *ret)
+{
+    enum cli_exit code =
+        pin_obtain("bearer token", settings->bearer_file, settings->generates, ret);
+    if (code != CLI_OK)
+        return code;
+
+    bool is_valid = ret->len >= BEARER_TOKEN_MIN;
+    for (size_t i = 0; i < ret->len; i++)
+        is_valid = is_valid && ret->data[i] > ' ' && ret->data[i] <= '~';
+
+    if (!is_valid)
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s: a bearer token needs at least %d ASCII characters and no "
+                              "spaces; remove the file and add --generate",
+                              settings->bearer_file, BEARER_TOKEN_MIN);
+    return CLI_OK;
+}
+
+/* Logs only changes. `last` is the error of the previous call. */
+static void check_cluster(struct agent *agent, struct km_error *last)
+{
+    struct km_error error = {0};
+
+    if (agent_check_cluster(agent, &error) == KM_OK) {
+        if (last->reason[0] != '\0')
+            printf("Token '%s' is available again.\n", agent->mount);
+        *last = (struct km_error){0};
+    } else if (!cluster_is_same_error(&error, last)) {
+        km_log(KM_LOG_WARN, "token '%s' is unavailable: %s", agent->mount, error.reason);
+        *last = error;
+    }
+}
+
+static void run_until(const sigset_t *signals, struct agent *agent, const struct settings *settings)
+{
+    const struct timespec interval = {.tv_sec = CHECK_INTERVAL_S};
+    struct km_error last_error = {0};
+    int64_t checked_ms = 0;
+
+    check_cluster(agent, &last_error);
+    while (sigtimedwait(signals, NULL, &interval) < 0) {
+        if (agent->is_cluster_unavailable || last_error.reason[0] != '\0')
+            check_cluster(agent, &last_error);
+
+        /* A certificate expires by the time of day, so a step of that clock also causes a check. */
+        int64_t now_ms = (int64_t)km_utc_ms();
+        if (llabs(now_ms - checked_ms) >= RENEWAL_INTERVAL_MS) {
+            (void)identity_renew_if_due(settings->login.config, settings->login.timeout_s);
+            checked_ms = now_ms;
+        }
+    }
+}
+
+static enum cli_exit serve(struct agent *agent, const struct settings *settings)
+{
+    struct km_error error = {0};
+    struct agent_http *http = NULL;
+    sigset_t signals;
+
+    signal(SIGPIPE, SIG_IGN);
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGINT);
+    sigaddset(&signals, SIGTERM);
+    sigprocmask(SIG_BLOCK, &signals, NULL);
+
+    if (agent_http_open(agent, settings->address, &http, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s", error.reason);
+
+    printf("Serving token '%s' at http://%s/v1/%s.\n", agent->mount, settings->address,
+           agent->mount);
+    sd_notify(0, "READY=1");
+
+    run_until(&signals, agent, settings);
+
+    sd_notify(0, "STOPPING=1");
+    agent_http_close(http);
+    return CLI_OK;
+}
+
+enum cli_exit cli_agent(const struct cli_command *self, int argc, char **argv)
+{
+    struct settings settings = {.address = DEFAULT_ADDRESS, .login.timeout_s = DEFAULT_TIMEOUT_S};
+    const struct km_option options[] = {
+        LOGIN_TOKEN_OPTION(&settings.login),
+        {"bearer-file", KM_OPT_TEXT, &settings.bearer_file, "FILE",
+         .help = "the bearer token that programs must send as X-Vault-Token", .is_required = true},
+        {"generate", KM_OPT_FLAG, &settings.generates, NULL,
+         .help = "if that file does not exist, create it with a random token and mode 0600"},
+        {"listen", KM_OPT_TEXT, &settings.address, "HOST:PORT",
+         .help = "a loopback address (default: " DEFAULT_ADDRESS ")"},
+        LOGIN_OPTIONS(&settings.login),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Serves the token's secrets through Vault's KV API, version 2, and its AES keys through "
+        "the transit API. The mount is the token's label. It needs a client certificate, and "
+        "renews it if it was enrolled.\n"
+        "If the cluster does not answer within --timeout, here 5 seconds by default, the agent "
+        "closes the connection without a status. It runs until SIGTERM or SIGINT.",
+        "--token db --pin-file db.pin --bearer-file db.bearer --generate",
+    };
+    struct agent agent = {0};
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    /* Secrets pass through JSON values and the HTTP library's buffers. */
+    json_set_alloc_funcs(malloc, wipe_and_free);
+    setvbuf(stdout, NULL, _IOLBF, 0);
+
+    agent.mount = settings.login.token;
+    code = login_open(&settings.login, &agent.login);
+    if (code == CLI_OK && !login_is_client(agent.login))
+        code =
+            KM_LOG_FAILURE(CLI_REFUSED, "the agent needs a client's certificate; check --config");
+    if (code == CLI_OK)
+        code = read_bearer_token(&settings, &agent.bearer_token);
+    if (code == CLI_OK)
+        code = serve(&agent, &settings);
+
+    km_secret_free(&agent.bearer_token);
+    login_close(agent.login);
+    return code;
+}

@@ -1,0 +1,175 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The agent's HTTP requests, each on its connection's thread. The bearer token is checked before a
+ * body is read.
+ */
+#include "cli/agent/agent.h"
+#include "cli/core/local_http.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define BODY_MAX ((size_t)128 * 1024)
+
+struct agent_http {
+    struct agent *agent;
+    struct local_http server;
+};
+
+/* The body of an authenticated request. */
+struct upload {
+    char *data;
+    size_t len;
+    bool is_too_large;
+};
+
+/* --- requests --- */
+
+static enum km_err authenticate(struct agent_http *http, struct MHD_Connection *connection,
+                                struct km_error *error)
+{
+    const char *token = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "X-Vault-Token");
+
+    if (MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Origin"))
+        return km_fail(error, KM_ERR_IDENTITY, "web pages may not use the agent");
+    if (!local_http_authenticate(&http->server, connection, token))
+        return km_fail(error, KM_ERR_IDENTITY, "X-Vault-Token is not the agent's bearer token");
+
+    return KM_OK;
+}
+
+static void free_text(void *text)
+{
+    km_wipe(text, strlen(text));
+    free(text);
+}
+
+/* Takes the response's body. MHD_NO makes the library close the connection without writing. */
+static enum MHD_Result respond(struct MHD_Connection *connection, struct agent_response answer)
+{
+    char *text = answer.body ? json_dumps(answer.body, JSON_COMPACT) : strdup("");
+    struct MHD_Response *response = NULL;
+
+    json_decref(answer.body);
+    if (!text)
+        return MHD_NO;
+
+    if (answer.status != AGENT_NO_STATUS)
+        response =
+            MHD_create_response_from_buffer_with_free_callback(strlen(text), text, free_text);
+    if (!response) {
+        free_text(text);
+        return MHD_NO;
+    }
+
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, "application/json");
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
+
+    enum MHD_Result result = MHD_queue_response(connection, answer.status, response);
+    MHD_destroy_response(response);
+    return result;
+}
+
+static enum MHD_Result begin_request(struct agent_http *http, struct MHD_Connection *connection,
+                                     const struct agent_input *input, void **ret_upload)
+{
+    struct km_error error = {0};
+
+    enum km_err err = authenticate(http, connection, &error);
+    if (err)
+        return respond(connection, agent_refuse(input, err, error.reason));
+
+    *ret_upload = calloc(1, sizeof(struct upload));
+    return *ret_upload ? MHD_YES : MHD_NO;
+}
+
+/* The excess of a large body is discarded, because no response is possible before its end. */
+static enum MHD_Result append(struct upload *upload, const char *data, size_t len)
+{
+    upload->is_too_large = upload->is_too_large || len > BODY_MAX - upload->len;
+    if (upload->is_too_large)
+        return MHD_YES;
+
+    if (!upload->data)
+        upload->data = malloc(BODY_MAX);
+    if (!upload->data)
+        return MHD_NO;
+
+    memcpy(upload->data + upload->len, data, len);
+    upload->len += len;
+    return MHD_YES;
+}
+
+/* The library calls this after the headers, for each piece of the body, and at the end. */
+static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *path,
+                                  const char *method, const char *http_version, const char *piece,
+                                  size_t *piece_len, void **state)
+{
+    struct agent_http *http = arg;
+    struct upload *upload = *state;
+    struct agent_input input = {.method = method, .path = path};
+    size_t len = *piece_len;
+
+    (void)http_version;
+    if (!upload)
+        return begin_request(http, connection, &input, state);
+
+    *piece_len = 0;
+    if (len > 0)
+        return append(upload, piece, len);
+    if (upload->is_too_large)
+        return respond(connection, agent_refuse(&input, KM_ERR_TOO_LARGE, "the body is too large"));
+
+    input.version = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "version");
+    input.list = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "list");
+    input.body = upload->data;
+    input.body_len = upload->len;
+    return respond(connection, agent_answer(http->agent, &input, local_http_socket(connection)));
+}
+
+static void on_request_end(void *arg, struct MHD_Connection *connection, void **state,
+                           enum MHD_RequestTerminationCode code)
+{
+    struct upload *upload = *state;
+
+    (void)arg;
+    (void)connection;
+    (void)code;
+    if (!upload)
+        return;
+
+    km_wipe(upload->data, upload->len);
+    free(upload->data);
+    free(upload);
+    *state = NULL;
+}
+
+/* --- the server --- */
+
+enum km_err agent_http_open(struct agent *agent, const char *address, struct agent_http **ret,
+                            struct km_error *error)
+{
+    struct agent_http *http = malloc(sizeof(*http));
+
+    cli_check_allocation(http != NULL);
+    *http = (struct agent_http){.agent = agent,
+                                .server = {.on_request = on_request,
+                                           .on_request_end = on_request_end,
+                                           .arg = http,
+                                           .bearer_token = &agent->bearer_token}};
+
+    enum km_err err = local_http_open(&http->server, address, error);
+    if (err) {
+        free(http);
+        return err;
+    }
+
+    *ret = http;
+    return KM_OK;
+}
+
+void agent_http_close(struct agent_http *http)
+{
+    local_http_close(&http->server);
+    free(http);
+}

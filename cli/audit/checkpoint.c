@@ -1,0 +1,120 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot audit checkpoint: has each server sign the heads of all logs, and appends the signed
+ * lines to a file. Main thread.
+ */
+#include "cli/audit/cluster.h"
+#include "cli/audit/file.h"
+
+#include "common/audit/checkpoint.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+
+#include <string.h>
+#include <sys/stat.h>
+
+#define DATE_LEN 10 /* of 2027-01-15 */
+
+/* One invalid line would make every later verification fail, so none is written. */
+static bool is_valid(struct audit_source *source, const struct km_client_conf *conf,
+                     X509_STORE *trusted)
+{
+    const Kmw__AuditHeadsReply *heads = source->reply->audit_heads;
+    struct km_audit_anchors anchors = {0};
+    struct km_error error = {0};
+    struct km_identity signer;
+    const char *line = heads->checkpoint.len > 0 ? (const char *)heads->checkpoint.data : "";
+
+    if (km_checkpoint_read(line, heads->checkpoint.len, trusted, &anchors, &signer, &error))
+        audit_source_fail(source, error.reason);
+    else if (strcmp(signer.cluster, conf->cluster) != 0 ||
+             strcmp(signer.name, source->server.name) != 0 ||
+             anchors.list[0].witness != heads->own->server)
+        audit_source_fail(source, "it sent the checkpoint of another server");
+
+    km_audit_anchors_fini(&anchors);
+    return source->is_up;
+}
+
+static enum cli_exit write_checkpoints(struct audit_cluster *cluster, FILE *file, const char *path)
+{
+    struct km_client_conf conf;
+    struct km_error error = {0};
+    X509_STORE *trusted = NULL;
+
+    enum cli_exit code = cluster_read_conf(cluster->config, &conf);
+    if (code != CLI_OK)
+        return code;
+    if (km_checkpoint_load_ca(conf.ca, &trusted, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+
+    for (size_t i = 0; code == CLI_OK && i < cluster->n_sources; i++) {
+        struct audit_source *source = &cluster->sources[i];
+
+        if (source->is_up && is_valid(source, &conf, trusted))
+            fwrite(source->reply->audit_heads->checkpoint.data, 1,
+                   source->reply->audit_heads->checkpoint.len, file);
+    }
+
+    if (code == CLI_OK && !audit_file_sync(file, path))
+        code = CLI_FAILED;
+
+    cluster->is_incomplete |= audit_cluster_lacks_member(cluster);
+    X509_STORE_free(trusted);
+    km_client_conf_fini(&conf);
+    return code;
+}
+
+static enum cli_exit append_checkpoints(struct audit_cluster *cluster, const char *path)
+{
+    char now[KM_UTC_TEXT_MAX];
+    char daily[PATH_MAX];
+    struct stat status;
+
+    if (stat(path, &status) == 0 && S_ISDIR(status.st_mode)) {
+        snprintf(daily, sizeof(daily), "%s/%.*s.jsonl", path, DATE_LEN,
+                 km_utc_format(km_utc_ms(), now));
+        path = daily;
+    }
+
+    FILE *file = audit_file_open(path, KM_CHECKPOINT_START);
+    if (!file)
+        return CLI_FAILED;
+
+    enum cli_exit code = write_checkpoints(cluster, file, path);
+    fclose(file);
+    return code;
+}
+
+enum cli_exit cli_audit_checkpoint(const struct cli_command *self, int argc, char **argv)
+{
+    struct audit_cluster cluster = {.wants_checkpoints = true};
+    const char *path = NULL;
+    const struct km_option options[] = {
+        {"out", KM_OPT_TEXT, &path, "PATH",
+         .help = "append to this file, or to a file for each day in this directory (default: "
+                 "standard output)"},
+        AUDIT_CLUSTER_OPTIONS(&cluster),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Each server signs the last record of every log, and the command writes one line for each "
+        "server. Run it from a timer, and keep the lines where the servers' administrators cannot "
+        "change them. `keymoot audit verify` needs them to verify an export.\n"
+        "If a server does not answer, the lines of the others are written and the exit status is "
+        "3.",
+        "--config auditor.conf --out checkpoints.jsonl",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = audit_cluster_open(&cluster);
+    if (code == CLI_OK)
+        code =
+            path ? append_checkpoints(&cluster, path) : write_checkpoints(&cluster, stdout, NULL);
+
+    return audit_cluster_close(&cluster, code);
+}

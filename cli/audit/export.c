@@ -1,0 +1,166 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot audit export: appends the records that are new since the last run to a file.
+ *
+ * The cursor file names the export file and its length, and is written only after the records are
+ * durable. Whatever lies beyond that length is therefore from an interrupted run, and the next run
+ * advances the cursor over it before it fetches anything. Main thread.
+ */
+#include "cli/audit/cursor.h"
+#include "cli/audit/file.h"
+
+#include "common/util/log.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <string.h>
+#include <sys/stat.h>
+
+struct export
+{
+    const char *path; /* NULL: standard output */
+    const char *cursor_path;
+    FILE *file;
+    struct audit_cursor cursor;
+    bool is_broken;
+};
+
+static bool skip_exported(void *arg, const char *line, size_t len, const char *path,
+                          uint64_t number)
+{
+    struct km_audit_link link;
+
+    (void)number;
+    if (km_audit_line_parse(line, len, &link, NULL) != KM_OK)
+        return KM_LOG_FAILURE(false,
+                              "%s has a damaged record; run `keymoot audit verify --export` "
+                              "on it, and choose another --out",
+                              path);
+
+    *audit_cursor_position(arg, link.server) = link;
+    return true;
+}
+
+static bool save_cursor(struct export *export)
+{
+    struct km_error error = {0};
+    struct stat status;
+
+    if (!audit_file_sync(export->file, export->path))
+        return false;
+
+    if (export->path && fstat(fileno(export->file), &status) == 0) {
+        export->cursor.inode = status.st_ino;
+        export->cursor.bytes = (uint64_t)status.st_size;
+    }
+
+    if (export->cursor_path && audit_cursor_write(&export->cursor, export->cursor_path, &error))
+        return KM_LOG_FAILURE(false, "%s", error.reason);
+    return true;
+}
+
+/* Opens the output and finds the records from which to continue. */
+static bool begin(struct export *export)
+{
+    struct km_error error = {0};
+    struct stat status;
+    enum km_err err = KM_ERR_NOT_FOUND;
+
+    export->file = export->path ? audit_file_open(export->path, "{\"seq\":") : stdout;
+    if (!export->file)
+        return false;
+
+    if (export->cursor_path)
+        err = audit_cursor_read(&export->cursor, export->cursor_path, &error);
+    if (err && err != KM_ERR_NOT_FOUND)
+        return KM_LOG_FAILURE(false, "%s", error.reason);
+    if (!export->path)
+        return true;
+
+    if (fstat(fileno(export->file), &status) != 0)
+        return KM_LOG_FAILURE(false, "cannot read %s: %s", export->path, strerror(errno));
+
+    /* Without a cursor, all of the file counts. A file that was rotated has nothing new. */
+    bool is_same_file =
+        status.st_ino == export->cursor.inode && (uint64_t)status.st_size >= export->cursor.bytes;
+    if (err == KM_ERR_NOT_FOUND || is_same_file) {
+        fseeko(export->file, (off_t) export->cursor.bytes, SEEK_SET);
+        if (!audit_file_read(export->file, export->path, skip_exported, &export->cursor))
+            return false;
+    }
+
+    fseeko(export->file, 0, SEEK_END);
+    return save_cursor(export);
+}
+
+/* A record that does not follow is still exported, as evidence. */
+static void write_record(struct export *export, const struct audit_record *record)
+{
+    const struct km_audit_link *link = &record->link;
+    struct km_audit_link *position = audit_cursor_position(&export->cursor, link->server);
+
+    if (link->previous.sequence == position->self.sequence &&
+        !km_audit_chain_equal(&link->previous, &position->self)) {
+        km_log(KM_LOG_ERROR,
+               "record %" PRIu64 " of server %" PRIu64 " does not follow the one exported before "
+               "it: the log was rewritten; run `keymoot audit verify`",
+               link->self.sequence, link->server);
+        export->is_broken = true;
+    }
+
+    fwrite(record->line, 1, record->len, export->file);
+    *position = *link;
+}
+
+static enum cli_exit export_records(struct export *export, struct audit_cluster *cluster)
+{
+    struct audit_merge merge = audit_merge_of(cluster, NULL /* filter */);
+    const struct audit_record *record;
+
+    for (size_t i = 0; i < merge.n; i++) {
+        audit_cursor_resume(&export->cursor, &merge.streams[i]);
+        merge.streams[i].waits_for_servers = true;
+    }
+
+    while (!ferror(export->file) && (record = audit_merge_next(&merge)))
+        write_record(export, record);
+
+    audit_merge_fini(&merge);
+    return save_cursor(export) && !export->is_broken ? CLI_OK : CLI_FAILED;
+}
+
+enum cli_exit cli_audit_export(const struct cli_command *self, int argc, char **argv)
+{
+    struct audit_cluster cluster = {0};
+    struct export export = {0};
+    const struct km_option options[] = {
+        {"out", KM_OPT_TEXT, &export.path, "FILE",
+         .help = "append to this file (default: standard output)"},
+        {"cursor", KM_OPT_TEXT, &export.cursor_path, "FILE",
+         .help = "continue after the records that this file names, and update it"},
+        AUDIT_CLUSTER_OPTIONS(&cluster),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Writes the records of all servers as JSON lines, merged by time. With --out, each record "
+        "is written exactly once, even if the command is interrupted. With --cursor, the file can "
+        "be moved away between two runs.\n"
+        "The exit status is 3 if records are missing. Those of a server that is down are exported "
+        "by a later run.",
+        "--config auditor.conf --out audit.jsonl --cursor audit.cursor",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = audit_cluster_open(&cluster);
+    if (code == CLI_OK)
+        code = begin(&export) ? export_records(&export, &cluster) : CLI_FAILED;
+
+    if (export.file && export.file != stdout)
+        fclose(export.file);
+    audit_cursor_fini(&export.cursor);
+    return audit_cluster_close(&cluster, code);
+}

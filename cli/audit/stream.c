@@ -1,0 +1,245 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A stream holds one page at a time. It asks the log's own server first. If that is down or its
+ * page begins too late, it asks the holders of copies, and takes the page that begins first.
+ */
+#include "cli/audit/stream.h"
+
+#include "common/audit/page.h"
+#include "common/util/log.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* --- pages --- */
+
+/* Reads the line at `offset`. Returns false unless it is a valid record. */
+static bool parse_record(const Kmw__AuditReadReply *page, size_t offset, struct audit_record *ret)
+{
+    const char *line = (const char *)page->lines.data + offset;
+    size_t len = 0;
+
+    while (offset + len < page->lines.len && line[len] >= ' ' && line[len] <= '~')
+        len++;
+
+    ret->line = line;
+    ret->len = len + 1;
+    return offset + len < page->lines.len &&
+           km_audit_line_parse(line, ret->len, &ret->link, NULL) == KM_OK;
+}
+
+static bool is_valid_page(const struct audit_stream *stream, const Kmw__Reply *reply)
+{
+    if (reply->result_case != KMW__REPLY__RESULT_AUDIT_READ)
+        return false;
+
+    const Kmw__AuditReadReply *page = reply->audit_read;
+    if (page->first == 0)
+        return true;
+    if (page->first < stream->next || page->last < page->first || page->last > stream->end ||
+        page->predecessor >= page->first || page->lines.len > KM_AUDIT_PAGE_MAX)
+        return false;
+
+    struct audit_record record;
+    uint64_t last = page->first - 1;
+    uint64_t n = 0;
+
+    for (size_t offset = 0; offset < page->lines.len; offset += record.len, n++) {
+        if (!parse_record(page, offset, &record) || record.link.server != stream->log ||
+            record.link.self.sequence <= last || record.link.self.sequence > page->last)
+            return false;
+        last = record.link.self.sequence;
+    }
+
+    return stream->filter || n == page->last - page->first + 1;
+}
+
+static bool is_seamless(const struct audit_stream *stream)
+{
+    return stream->page && stream->page->audit_read->first == stream->next;
+}
+
+/* Makes the source's page the stream's if it begins earlier. */
+static void try_source(struct audit_stream *stream, struct audit_source *source)
+{
+    Kmw__AuditRead body = KMW__AUDIT_READ__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    if (!source || !audit_source_head(source, stream->log) || is_seamless(stream))
+        return;
+
+    body.server = stream->log;
+    body.from = stream->next;
+    body.to = stream->end;
+    body.filter = stream->filter;
+    request.op_case = KMW__REQUEST__OP_AUDIT_READ;
+    request.audit_read = &body;
+
+    Kmw__Reply *reply = audit_source_call(stream->cluster, source, &request);
+    if (!reply)
+        return;
+
+    if (!is_valid_page(stream, reply)) {
+        audit_source_fail(source, "it sent invalid records, and may be compromised");
+    } else if (reply->audit_read->first != 0 &&
+               (!stream->page || reply->audit_read->first < stream->page->audit_read->first)) {
+        Kmw__Reply *later = stream->page;
+
+        stream->page = reply;
+        reply = later;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+static void try_all_sources(struct audit_stream *stream)
+{
+    struct audit_cluster *cluster = stream->cluster;
+    struct audit_source *owner = audit_log_owner(cluster, stream->log);
+
+    /* Before a damage record, the owner's files may have been rewritten. */
+    bool is_suspect = owner && stream->next < owner->reply->audit_heads->damage_record;
+
+    if (!is_suspect)
+        try_source(stream, owner);
+    for (size_t i = 0; i < cluster->n_sources; i++)
+        if (&cluster->sources[i] != owner)
+            try_source(stream, &cluster->sources[i]);
+    if (is_suspect)
+        try_source(stream, owner);
+}
+
+/* --- missing records --- */
+
+/* Reports that no source has the records from stream->next to `last`. Returns true if a server that
+ * is down may have them. */
+static bool report_gap(struct audit_stream *stream, uint64_t last)
+{
+    struct audit_cluster *cluster = stream->cluster;
+    bool has_owner = audit_log_owner(cluster, stream->log) != NULL;
+    bool is_current = audit_log_is_current(cluster, stream->log);
+
+    /* Old records expire, and in the end so does the whole log of a former member. */
+    bool may_be_expired = !stream->is_resumed && (stream->page || !is_current);
+    bool is_unreachable = audit_cluster_lacks_member(cluster) && !(may_be_expired && has_owner);
+    const char *cause = "are missing; run `keymoot audit verify`";
+
+    if (is_unreachable)
+        cause = "are missing: no server that answers has them";
+    else if (may_be_expired)
+        cause = "are no longer stored";
+
+    if (!stream->is_quiet) {
+        km_log(KM_LOG_WARN, "records %" PRIu64 "-%" PRIu64 " of server %" PRIu64 " %s",
+               stream->next, last, stream->log, cause);
+        cluster->is_incomplete |= is_unreachable || !may_be_expired;
+    }
+
+    return is_unreachable;
+}
+
+/* Without the log's own server, only the committed head shows whether the copies are complete. */
+static void check_end(struct audit_stream *stream)
+{
+    uint64_t last = stream->end;
+
+    if (!audit_log_owner(stream->cluster, stream->log) &&
+        audit_log_committed(stream->cluster, stream->log) > last)
+        last = audit_log_committed(stream->cluster, stream->log);
+
+    if (stream->next <= last)
+        report_gap(stream, last);
+}
+
+static bool fetch_page(struct audit_stream *stream)
+{
+    audit_stream_fini(stream);
+    if (stream->next <= stream->end && stream->only)
+        try_source(stream, stream->only);
+    else if (stream->next <= stream->end)
+        try_all_sources(stream);
+
+    if (!stream->page) {
+        check_end(stream);
+        return false;
+    }
+
+    const Kmw__AuditReadReply *page = stream->page->audit_read;
+    if (page->predecessor >= stream->next && report_gap(stream, page->predecessor) &&
+        stream->waits_for_servers)
+        return false;
+
+    stream->next = page->last + 1;
+    stream->is_resumed = true;
+    return true;
+}
+
+/* --- streams --- */
+
+struct audit_stream audit_stream_of(struct audit_cluster *cluster, uint64_t log)
+{
+    return (struct audit_stream){
+        .cluster = cluster, .log = log, .next = 1, .end = audit_log_end(cluster, log)};
+}
+
+bool audit_stream_next(struct audit_stream *stream)
+{
+    stream->record.line = NULL;
+
+    while (!stream->is_done &&
+           (!stream->page || stream->offset == stream->page->audit_read->lines.len))
+        stream->is_done = !fetch_page(stream);
+    if (stream->is_done)
+        return false;
+
+    parse_record(stream->page->audit_read, stream->offset, &stream->record);
+    stream->offset += stream->record.len;
+    return true;
+}
+
+void audit_stream_fini(struct audit_stream *stream)
+{
+    kmw__reply__free_unpacked(stream->page, NULL);
+    stream->page = NULL;
+    stream->offset = 0;
+}
+
+struct audit_merge audit_merge_of(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
+{
+    struct audit_merge merge = {.n = cluster->n_logs};
+
+    merge.streams = calloc(merge.n + 1, sizeof(*merge.streams));
+    cli_check_allocation(merge.streams != NULL);
+
+    for (size_t i = 0; i < merge.n; i++) {
+        merge.streams[i] = audit_stream_of(cluster, cluster->logs[i]);
+        merge.streams[i].filter = filter;
+    }
+
+    return merge;
+}
+
+const struct audit_record *audit_merge_next(struct audit_merge *merge)
+{
+    struct audit_stream *earliest = NULL;
+
+    for (size_t i = 0; i < merge->n; i++) {
+        struct audit_stream *stream = &merge->streams[i];
+
+        if ((stream == merge->current || !stream->record.line) && !audit_stream_next(stream))
+            continue;
+        if (!earliest || stream->record.link.time_ms < earliest->record.link.time_ms)
+            earliest = stream;
+    }
+
+    merge->current = earliest;
+    return earliest ? &earliest->record : NULL;
+}
+
+void audit_merge_fini(struct audit_merge *merge)
+{
+    for (size_t i = 0; i < merge->n; i++)
+        audit_stream_fini(&merge->streams[i]);
+    free(merge->streams);
+}

@@ -1,0 +1,258 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Answers who used a key, and what else they touched. A client can make any number of distinct
+ * rows, so their number is limited.
+ */
+#include "cli/audit/summary.h"
+
+#include "common/audit/fields.h"
+#include "common/audit/page.h"
+#include "common/util/hash_table.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#define ROWS_MAX 20000
+
+static const struct cli_column columns[] = {
+    {"IDENTITY", "identity"},   {"ADDRESS", "address"},
+    {"TOKEN", "token"},         {"KEY", "key"},
+    {"OPERATION", "operation"}, {"COUNT", "count"},
+    {"DENIED", "denied"},       {"FAILED", "failed"},
+    {"PROPOSED", "proposed"},   {"FIRST", "first"},
+    {"LAST", "last"},           {NULL, "key_id"},
+    {NULL, "serial"},           {0},
+};
+
+/* Padded with zeros, so that rows are compared and sorted as bytes. */
+struct row_key {
+    char who[KM_AUDIT_FIELD_MAX];
+    char address[KM_ADDRESS_TEXT_MAX];
+    char serial[KM_SERIAL_MAX];
+    char token[KM_AUDIT_FIELD_MAX];
+    char label[KM_AUDIT_FIELD_MAX];
+    char id[KM_HEX_SIZE(16)];
+    char operation[32];
+};
+
+struct row {
+    struct row_key key;
+    uint64_t count;
+    uint64_t denied;
+    uint64_t failed;
+    uint64_t proposed;
+    uint64_t first_ms;
+    uint64_t last_ms;
+    UT_hash_handle hh;
+};
+
+struct summary {
+    const Kmw__AuditFilter *keys; /* the keys that were asked about */
+    bool is_about_others;         /* the rows are for everything except these keys */
+    struct row *rows;
+    bool has_overflowed;
+};
+
+bool audit_values_add(char **values, size_t *n, const char *value)
+{
+    for (size_t i = 0; i < *n; i++)
+        if (strcmp(values[i], value) == 0)
+            return true;
+
+    if (*n == KM_AUDIT_FILTER_VALUES_MAX)
+        return false;
+
+    values[*n] = strdup(value);
+    cli_check_allocation(values[(*n)++] != NULL);
+    return true;
+}
+
+/* --- counting --- */
+
+static struct row *row_of(struct summary *summary, const json_t *record, const json_t *object)
+{
+    struct row_key key = {0};
+    char who[KM_AUDIT_FIELD_MAX];
+    struct row *row = NULL;
+
+    strcpy(key.who, km_audit_field_who(record, who));
+    km_audit_field_text(record, "address", key.address, sizeof(key.address));
+    km_audit_field_text(record, "serial", key.serial, sizeof(key.serial));
+    km_audit_field_text(record, "op", key.operation, sizeof(key.operation));
+    km_audit_field_text(object, "label", key.label, sizeof(key.label));
+    km_audit_field_text(object, "id", key.id, sizeof(key.id));
+    if (km_audit_field_text(record, "token_label", key.token, sizeof(key.token))[0] == '\0')
+        km_audit_field_text(record, "token", key.token, sizeof(key.token));
+
+    HASH_FIND(hh, summary->rows, &key, sizeof(key), row);
+    if (row || HASH_COUNT(summary->rows) == ROWS_MAX)
+        return row;
+
+    row = calloc(1, sizeof(*row));
+    cli_check_allocation(row != NULL);
+    row->key = key;
+    row->first_ms = UINT64_MAX;
+    HASH_ADD(hh, summary->rows, key, sizeof(key), row);
+    cli_check_allocation(KM_HASH_WAS_ADDED(row));
+    return row;
+}
+
+/* A change is proposed and then has an outcome, unless the server made it by itself or died. */
+static void count_object(struct summary *summary, const json_t *record, const json_t *object,
+                         uint64_t time_ms)
+{
+    uint64_t count = MAX(km_audit_field_number(record, "count"), 1);
+    bool is_match =
+        km_audit_has_key(object, summary->keys) || km_audit_erases_key(record, summary->keys);
+    char outcome[KM_AUDIT_FIELD_MAX];
+
+    if (summary->keys->n_keys > 0 && is_match == summary->is_about_others)
+        return;
+
+    struct row *row = row_of(summary, record, object);
+    if (!row) {
+        summary->has_overflowed = true;
+        return;
+    }
+
+    if (strcmp(km_audit_field_text(record, "outcome", outcome, sizeof(outcome)), "proposed") == 0)
+        row->proposed += count;
+    else
+        row->count += count;
+
+    if (km_audit_is_denial(record))
+        row->denied += count;
+    else if (km_audit_field_number(record, "rv") != 0)
+        row->failed += count;
+
+    row->first_ms = MIN(row->first_ms, time_ms);
+    row->last_ms = MAX(row->last_ms, time_ms);
+}
+
+static void count_record(struct summary *summary, const struct audit_record *record)
+{
+    json_t *members = km_audit_fields_parse(record->line, record->len);
+    const json_t *objects = json_object_get(members, "objects");
+
+    for (size_t i = 0; i < MAX(json_array_size(objects), 1); i++)
+        count_object(summary, members, json_array_get(objects, i), record->link.time_ms);
+
+    json_decref(members);
+}
+
+static void count_records(struct summary *summary, struct audit_cluster *cluster,
+                          Kmw__AuditFilter *filter)
+{
+    struct audit_merge merge = audit_merge_of(cluster, filter);
+
+    for (const struct audit_record *record; (record = audit_merge_next(&merge));)
+        count_record(summary, record);
+    audit_merge_fini(&merge);
+}
+
+static void count_others(struct summary *others, const struct summary *users,
+                         struct audit_cluster *cluster)
+{
+    Kmw__AuditFilter filter = KMW__AUDIT_FILTER__INIT;
+    char *identities[KM_AUDIT_FILTER_VALUES_MAX];
+
+    filter.identities = identities;
+    filter.since_ms = users->keys->since_ms;
+    filter.until_ms = users->keys->until_ms;
+
+    for (const struct row *row = users->rows; row; row = row->hh.next)
+        others->has_overflowed |= !audit_values_add(identities, &filter.n_identities, row->key.who);
+
+    if (filter.n_identities > 0)
+        count_records(others, cluster, &filter);
+
+    for (size_t i = 0; i < filter.n_identities; i++)
+        free(identities[i]);
+}
+
+/* --- printing --- */
+
+static int compare_rows(const struct row *a, const struct row *b)
+{
+    return memcmp(&a->key, &b->key, sizeof(a->key));
+}
+
+static void add_row(struct cli_table *table, const struct row *row, bool is_json)
+{
+    const struct row_key *key = &row->key;
+
+    cli_table_cell(table, "%s", key->who);
+    cli_table_cell(table, "%s", key->address);
+    cli_table_cell(table, "%s", key->token);
+    cli_table_cell(table, "%s", key->label[0] != '\0' || is_json ? key->label : key->id);
+    cli_table_cell(table, "%s", key->operation);
+    cli_table_number(table, (json_int_t)row->count);
+    cli_table_number(table, (json_int_t)row->denied);
+    cli_table_number(table, (json_int_t)row->failed);
+    cli_table_number(table, (json_int_t)row->proposed);
+    cli_table_time(table, row->first_ms);
+    cli_table_time(table, row->last_ms);
+    cli_table_cell(table, "%s", key->id);
+    cli_table_cell(table, "%s", key->serial);
+}
+
+/* Frees the rows. The caller frees the table. */
+static struct cli_table *take_table(struct summary *summary, bool is_json)
+{
+    struct cli_table *table = cli_table_new("", columns, is_json);
+
+    HASH_SORT(summary->rows, compare_rows);
+
+    /* HASH_CLEAR frees only the index. The rows stay linked in their sorted order. */
+    struct row *row = summary->rows;
+    HASH_CLEAR(hh, summary->rows);
+
+    while (row) {
+        struct row *next = row->hh.next;
+
+        add_row(table, row, is_json);
+        free(row);
+        row = next;
+    }
+
+    return table;
+}
+
+void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter, bool is_json)
+{
+    struct summary matches = {.keys = filter};
+    struct summary others = {.keys = filter, .is_about_others = true};
+
+    count_records(&matches, cluster, filter);
+    if (filter->n_keys > 0)
+        count_others(&others, &matches, cluster);
+
+    if (matches.has_overflowed || others.has_overflowed) {
+        km_log(KM_LOG_WARN, "the summary has too many rows and is incomplete; narrow the search");
+        cluster->is_incomplete = true;
+    }
+
+    bool has_matches = matches.rows != NULL;
+    bool has_others = others.rows != NULL;
+    struct cli_table *first = take_table(&matches, is_json);
+    struct cli_table *second = take_table(&others, is_json);
+
+    if (is_json)
+        cli_json_print(json_pack("{s:O, s:O}", "matches", cli_table_get_json(first), "others",
+                                 cli_table_get_json(second)));
+    else if (has_matches)
+        cli_table_print(first);
+    else
+        puts("no records match");
+
+    if (!is_json && has_others) {
+        puts("\nWhat else these identities did in the same period:\n");
+        cli_table_print(second);
+    }
+
+    cli_table_free(first);
+    cli_table_free(second);
+}

@@ -1,0 +1,167 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Prints a record's most useful members. Clients choose labels, so a value is quoted if it could be
+ * taken for further members.
+ */
+#include "cli/audit/text.h"
+
+#include "common/audit/fields.h"
+#include "common/pkcs11/cryptoki.h"
+#include "common/policy/syntax.h"
+#include "common/util/clock.h"
+#include "common/util/duration.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+#define OBJECTS_MAX 4 /* that are printed */
+
+static const struct {
+    CK_RV rv;
+    const char *name;
+} rv_names[] = {
+#define NAME(rv) {rv, #rv},
+#include "common/pkcs11/rv.inc"
+#undef NAME
+};
+
+/* Prints " NAME=VALUE", or " VALUE" if `name` is empty. */
+static void print_value(const char *name, const char *value)
+{
+    char text[2 * KM_AUDIT_FIELD_MAX];
+    bool needs_quotes = strpbrk(value, " =\"") != NULL;
+
+    if (value[0] == '\0')
+        return;
+
+    snprintf(text, sizeof(text), needs_quotes ? "%.32s%s\"%s\"" : "%.32s%s%s", name,
+             name[0] != '\0' ? "=" : "", value);
+    for (char *quote = strchr(text, '"'); quote && (quote = strchr(quote + 1, '"')) && quote[1];)
+        *quote = '\'';
+
+    km_sanitize_text(text);
+    printf(" %s", text);
+}
+
+/* Prints the member `preferred` of `object` as `name`, or else the member `other`. */
+static void print_member(const char *name, const json_t *object, const char *preferred,
+                         const char *other)
+{
+    char text[KM_AUDIT_FIELD_MAX];
+
+    km_audit_field_text(object, preferred, text, sizeof(text));
+    if (text[0] == '\0' && other)
+        km_audit_field_text(object, other, text, sizeof(text));
+    print_value(name, text);
+}
+
+static void print_objects(const json_t *objects)
+{
+    char role[KM_AUDIT_FIELD_MAX];
+
+    for (size_t i = 0; i < json_array_size(objects) && i < OBJECTS_MAX; i++) {
+        const json_t *object = json_array_get(objects, i);
+
+        print_member(km_audit_field_text(object, "role", role, sizeof(role)), object, "label",
+                     "id");
+    }
+
+    if (json_array_size(objects) > OBJECTS_MAX)
+        printf(" objects=%zu", json_array_size(objects));
+}
+
+static void print_args(json_t *args)
+{
+    const char *name;
+    json_t *value;
+    char text[KM_AUDIT_FIELD_MAX];
+
+    json_object_foreach(args, name, value)
+    {
+        if (json_is_number(value))
+            snprintf(text, sizeof(text), "%.0f", json_number_value(value));
+        else
+            km_audit_field_text(args, name, text, sizeof(text));
+        print_value(name, text);
+    }
+}
+
+static void print_outcome(const json_t *record)
+{
+    uint64_t rv = km_audit_field_number(record, "rv");
+    char text[KM_AUDIT_FIELD_MAX];
+
+    km_audit_field_text(record, "outcome", text, sizeof(text));
+    if (km_audit_is_denial(record))
+        strcpy(text, "denied");
+    else if (strcmp(text, "answer") == 0)
+        strcpy(text, rv == CKR_OK ? "ok" : "failed");
+    print_value("", text);
+
+    snprintf(text, sizeof(text), "0x%" PRIx64, rv);
+    for (size_t i = 0; i < sizeof(rv_names) / sizeof(rv_names[0]); i++)
+        if (rv_names[i].rv == rv)
+            strcpy(text, rv_names[i].name);
+    if (rv != CKR_OK)
+        print_value("rv", text);
+
+    if (km_audit_field_number(record, "count") > 0)
+        printf(" count=%" PRIu64, km_audit_field_number(record, "count"));
+}
+
+/* A single action follows from the operation's name, and is left out. */
+static void print_actions(const json_t *members)
+{
+    char text[KM_AUDIT_FIELD_MAX];
+
+    if (strchr(km_audit_field_text(members, "actions", text, sizeof(text)), ' '))
+        print_value("actions", text);
+}
+
+void audit_print(const struct audit_record *record, bool is_json)
+{
+    char time[KM_UTC_TEXT_MAX];
+    char who[KM_AUDIT_FIELD_MAX];
+
+    if (is_json) {
+        fwrite(record->line, 1, record->len, stdout);
+        return;
+    }
+
+    json_t *members = km_audit_fields_parse(record->line, record->len);
+
+    printf("%s %" PRIu64 ":%" PRIu64, km_utc_format(record->link.time_ms, time),
+           record->link.server, record->link.self.sequence);
+    km_audit_field_who(members, who);
+    print_value("", who[0] != '\0' ? who : "-");
+    print_member("", members, "op", NULL);
+    print_outcome(members);
+    print_member("from", members, "address", NULL);
+    print_member("token", members, "token_label", "token");
+    print_objects(json_object_get(members, "objects"));
+    print_args(json_object_get(members, "args"));
+    print_actions(members);
+    print_member("rule", members, "rule", NULL);
+    print_member("would-deny", members, "would_deny", NULL);
+    print_member("reason", members, "reason", NULL);
+    print_member("request", members, "request", NULL);
+    puts(members ? "" : " malformed");
+    json_decref(members);
+}
+
+bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms)
+{
+    uint64_t age_ms;
+
+    if (!text || km_parse_time(text, ret_ms))
+        return true;
+
+    if (km_duration_parse(text, &age_ms)) {
+        *ret_ms = age_ms < km_utc_ms() ? km_utc_ms() - age_ms : 1;
+        return true;
+    }
+
+    return KM_LOG_FAILURE(false, "--%s must be an age such as 30m or 7d, " KM_TIME_SYNTAX, name);
+}

@@ -1,0 +1,391 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot audit verify: verifies an export against checkpoints, or every log and copy in the
+ * cluster against the heads that all servers report. Main thread.
+ */
+#include "cli/audit/file.h"
+#include "cli/audit/stream.h"
+#include "cli/audit/text.h"
+
+#include "common/audit/checkpoint.h"
+#include "common/audit/verifier.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+
+#include <inttypes.h>
+#include <string.h>
+#include <sys/param.h>
+
+#define BAD_CHECKPOINTS_MAX 100 /* that are reported */
+
+/* Later than any restore, so these anchors belong to the logs as they are now. */
+#define NOW_MS (UINT64_MAX - 1)
+
+static const struct cli_column columns[] = {
+    {"SERVER", "server"},
+    {"SOURCE", "source"},
+    {"FIRST", "first"},
+    {"LAST", "last"},
+    {"RESULT", "result"},
+    {"DETAILS", "details"},
+    {0},
+};
+
+struct verification {
+    const char *export;
+    const char *checkpoints;
+    const char *ca;
+    uint64_t since_ms;
+    uint64_t until_ms; /* 0: no limit */
+    bool is_json;
+
+    X509_STORE *trusted;
+    char cluster[KM_NAME_MAX + 1]; /* of the checkpoints */
+    struct km_audit_anchors anchors;
+    uint64_t newest_checkpoint_ms;
+    unsigned n_bad_checkpoints;
+
+    char source[KM_NAME_MAX + 16]; /* what is being verified */
+    bool is_muted;
+    struct cli_table *table;
+    bool has_failed;
+    uint64_t n_uncovered; /* records */
+    unsigned n_shortened; /* logs whose start was dropped or omitted */
+};
+
+/* --- findings --- */
+
+static void add_number(struct cli_table *table, uint64_t number)
+{
+    if (number != 0)
+        cli_table_number(table, (json_int_t)number);
+    else
+        cli_table_cell(table, "%s", "");
+}
+
+static void add_finding(void *arg, const struct km_audit_finding *finding)
+{
+    struct verification *run = arg;
+
+    if (run->is_muted)
+        return;
+
+    add_number(run->table, finding->server);
+    cli_table_cell(run->table, "%s", run->source);
+    add_number(run->table, finding->first);
+    add_number(run->table, finding->last);
+    cli_table_cell(run->table, "%s", km_finding_name(finding->kind));
+    cli_table_cell(run->table, "%s", finding->text);
+    run->has_failed |= km_finding_is_failure(finding->kind);
+
+    if (finding->kind == KM_FINDING_UNCOVERED)
+        run->n_uncovered += finding->last - finding->first + 1;
+    if (finding->kind == KM_FINDING_DROPPED || finding->kind == KM_FINDING_OMITTED)
+        run->n_shortened++;
+}
+
+static void print_result(const struct verification *run, bool is_complete)
+{
+    char time[KM_UTC_TEXT_MAX];
+    const char *newest = NULL;
+
+    if (run->newest_checkpoint_ms != 0)
+        newest = km_utc_format(run->newest_checkpoint_ms, time);
+
+    if (run->is_json) {
+        cli_json_print(json_pack("{s:b, s:b, s:I, s:I, s:s?, s:O}", "passed", !run->has_failed,
+                                 "complete", is_complete, "uncovered_records",
+                                 (json_int_t)run->n_uncovered, "shortened_logs",
+                                 (json_int_t)run->n_shortened, "newest_checkpoint", newest,
+                                 "findings", cli_table_get_json(run->table)));
+        return;
+    }
+
+    cli_table_print(run->table);
+    printf("\nVerification %s", run->has_failed ? "FAILED" : "passed");
+    printf("%s.", is_complete ? "" : ", but some servers could not be checked");
+    if (run->n_shortened > 0)
+        printf(" The older records of %u log%s are ABSENT and were not verified.", run->n_shortened,
+               run->n_shortened == 1 ? "" : "s");
+    if (run->n_uncovered > 0)
+        printf(" %" PRIu64 " record%s NOT COVERED by a checkpoint and may be forged.",
+               run->n_uncovered, run->n_uncovered == 1 ? " is" : "s are");
+    if (newest)
+        printf(" The newest checkpoint is from %s.", newest);
+    putchar('\n');
+}
+
+static struct km_verifier *new_verifier(struct verification *run, uint64_t server, bool is_copy)
+{
+    const struct km_verifier_conf conf = {.anchors = &run->anchors,
+                                          .server = server,
+                                          .is_copy = is_copy,
+                                          .is_export = run->export != NULL,
+                                          .since_ms = run->since_ms,
+                                          .report = add_finding,
+                                          .arg = run};
+    struct km_verifier *verifier = km_verifier_new(&conf);
+
+    cli_check_allocation(verifier != NULL);
+    return verifier;
+}
+
+/* --- checkpoints --- */
+
+static bool add_checkpoint(void *arg, const char *line, size_t len, const char *path,
+                           uint64_t number)
+{
+    struct verification *run = arg;
+    size_t n_before = run->anchors.n;
+    struct km_error error = {0};
+    struct km_identity signer;
+
+    enum km_err err = km_checkpoint_read(line, len, run->trusted, &run->anchors, &signer, &error);
+    if (err && err != KM_ERR_CORRUPT)
+        return KM_LOG_FAILURE(false, "%s: %s", path, error.reason);
+
+    if (!err && run->cluster[0] == '\0')
+        strcpy(run->cluster, signer.cluster);
+    if (!err && strcmp(run->cluster, signer.cluster) != 0)
+        err = km_fail(&error, KM_ERR_CORRUPT, "the checkpoint is of cluster %s, not %s",
+                      signer.cluster, run->cluster);
+
+    if (err && run->n_bad_checkpoints++ < BAD_CHECKPOINTS_MAX) {
+        km_error_set(&error, "%s, line %" PRIu64 ": %s", path, number, error.reason);
+        add_finding(run, &(struct km_audit_finding){KM_FINDING_CHANGED, .text = error.reason});
+    }
+
+    uint64_t time_ms = err ? 0 : run->anchors.list[n_before].time_ms;
+    if (err || (run->until_ms != 0 && time_ms >= run->until_ms))
+        run->anchors.n = n_before;
+    else
+        run->newest_checkpoint_ms = MAX(run->newest_checkpoint_ms, time_ms);
+    return true;
+}
+
+static enum cli_exit load_ca(struct verification *run, const char *config)
+{
+    struct km_client_conf conf = {0};
+    struct km_error error = {0};
+    enum cli_exit code = run->ca ? CLI_OK : cluster_read_conf(config, &conf);
+
+    if (code != CLI_OK)
+        return code;
+    if (!run->ca)
+        snprintf(run->cluster, sizeof(run->cluster), "%s", conf.cluster);
+    if (km_checkpoint_load_ca(run->ca ? run->ca : conf.ca, &run->trusted, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+
+    km_client_conf_fini(&conf);
+    return code;
+}
+
+static enum cli_exit load_checkpoints(struct verification *run, const char *config)
+{
+    enum cli_exit code = load_ca(run, config);
+    if (code != CLI_OK)
+        return code;
+
+    strcpy(run->source, "checkpoints");
+    if (!audit_path_read(run->checkpoints, add_checkpoint, run))
+        return CLI_FAILED;
+    if (run->anchors.n == 0 && !run->has_failed)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s has no checkpoint%s; run `keymoot audit checkpoint`",
+                              run->checkpoints, run->until_ms ? " before --until" : "");
+
+    return CLI_OK;
+}
+
+/* --- an export --- */
+
+static bool add_line(void *verifier, const char *line, size_t len, const char *path,
+                     uint64_t number)
+{
+    (void)path;
+    (void)number;
+    km_verifier_add(verifier, line, len);
+    return true;
+}
+
+static enum cli_exit verify_export(struct verification *run)
+{
+    strcpy(run->source, "export");
+    km_audit_anchors_sort(&run->anchors);
+
+    struct km_verifier *verifier = new_verifier(run, 0 /* all servers */, false /* is_copy */);
+    bool is_read = audit_path_read(run->export, add_line, verifier);
+
+    km_verifier_finish(verifier);
+    return is_read ? CLI_OK : CLI_FAILED;
+}
+
+/* --- the cluster --- */
+
+static void add_anchors(struct verification *run, Kmw__AuditPosition *const *heads, size_t n,
+                        enum km_anchor_source source, uint64_t witness)
+{
+    for (size_t i = 0; i < n; i++) {
+        struct km_audit_anchor anchor = {.server = heads[i]->server,
+                                         .head.sequence = heads[i]->sequence,
+                                         .time_ms = NOW_MS,
+                                         .witness = witness,
+                                         .source = source};
+
+        memcpy(anchor.head.hash, heads[i]->hash.data, KM_AUDIT_HASH_LEN);
+        cli_check_allocation(km_audit_anchors_add(&run->anchors, &anchor) == KM_OK);
+    }
+}
+
+/* Servers that were asked later know later records, so a log is read up to its last anchor. */
+static uint64_t last_anchor(const struct verification *run, uint64_t log)
+{
+    return run->anchors.list[km_audit_anchors_find(&run->anchors, log, UINT64_MAX) - 1]
+        .head.sequence;
+}
+
+static void verify_source(struct verification *run, struct audit_cluster *cluster, uint64_t log,
+                          struct audit_source *source)
+{
+    bool is_copy = source->reply->audit_heads->own->server != log;
+    struct km_verifier *verifier = new_verifier(run, log, is_copy);
+    struct audit_stream stream = audit_stream_of(cluster, log);
+
+    snprintf(run->source, sizeof(run->source), "%s on %s", is_copy ? "copy" : "log",
+             source->server.name);
+    stream.only = source;
+    stream.is_quiet = true;
+    stream.end = is_copy ? audit_source_head(source, log)->sequence : last_anchor(run, log);
+
+    while (audit_stream_next(&stream))
+        km_verifier_add(verifier, stream.record.line, stream.record.len);
+
+    /* If the server failed meanwhile, the records that were not read are not missing. */
+    run->is_muted = !source->is_up;
+    km_verifier_finish(verifier);
+    run->is_muted = false;
+    audit_stream_fini(&stream);
+}
+
+/* A copy may be shorter than its log, but without the log, one copy must reach the committed head.
+ */
+static void check_copies_complete(struct verification *run, const struct audit_cluster *cluster,
+                                  uint64_t log)
+{
+    uint64_t end = audit_log_end(cluster, log);
+    struct km_audit_finding finding = {KM_FINDING_MISSING, log, end + 1,
+                                       audit_log_committed(cluster, log),
+                                       "they were committed, but no server has them"};
+
+    if (finding.last <= end || audit_cluster_lacks_member(cluster))
+        return;
+
+    if (end == 0) {
+        finding.kind = KM_FINDING_DROPPED;
+        finding.text = "no server stores the log of this former member any more";
+    }
+
+    strcpy(run->source, "copies");
+    add_finding(run, &finding);
+}
+
+static void verify_cluster(struct verification *run, struct audit_cluster *cluster)
+{
+    for (size_t i = 0; i < cluster->n_sources; i++) {
+        if (!cluster->sources[i].is_up)
+            continue;
+
+        const Kmw__AuditHeadsReply *heads = cluster->sources[i].reply->audit_heads;
+        uint64_t witness = heads->own->server;
+
+        add_anchors(run, &heads->own, 1, KM_ANCHOR_STORED, witness);
+        add_anchors(run, heads->copies, heads->n_copies, KM_ANCHOR_STORED, witness);
+        add_anchors(run, heads->committed, heads->n_committed, KM_ANCHOR_COMMITTED, witness);
+    }
+
+    km_audit_anchors_sort(&run->anchors);
+
+    for (size_t i = 0; i < cluster->n_logs; i++) {
+        uint64_t log = cluster->logs[i];
+        struct audit_source *owner = audit_log_owner(cluster, log);
+
+        if (owner)
+            verify_source(run, cluster, log, owner);
+        for (size_t k = 0; k < cluster->n_sources; k++)
+            if (&cluster->sources[k] != owner && audit_source_head(&cluster->sources[k], log))
+                verify_source(run, cluster, log, &cluster->sources[k]);
+        if (!owner)
+            check_copies_complete(run, cluster, log);
+    }
+
+    cluster->is_incomplete |= audit_cluster_lacks_member(cluster);
+}
+
+/* --- the command --- */
+
+static enum cli_exit verify(struct verification *run, struct audit_cluster *cluster)
+{
+    enum cli_exit code = run->checkpoints ? load_checkpoints(run, cluster->config) : CLI_OK;
+
+    if (code == CLI_OK)
+        code = run->export ? verify_export(run) : audit_cluster_open(cluster);
+    if (code != CLI_OK)
+        return code;
+
+    if (!run->export)
+        verify_cluster(run, cluster);
+
+    print_result(run, !cluster->is_incomplete);
+    return run->has_failed ? CLI_FAILED : CLI_OK;
+}
+
+enum cli_exit cli_audit_verify(const struct cli_command *self, int argc, char **argv)
+{
+    struct audit_cluster cluster = {0};
+    struct verification run = {0};
+    const char *since = NULL;
+    const char *until = NULL;
+    const struct km_option options[] = {
+        {"export", KM_OPT_TEXT, &run.export, "PATH",
+         .help = "verify this export offline: a file, a directory of .jsonl files, or -"},
+        {"checkpoints", KM_OPT_TEXT, &run.checkpoints, "PATH",
+         .help = "the file or directory that `keymoot audit checkpoint` wrote"},
+        {"ca", KM_OPT_TEXT, &run.ca, "FILE",
+         .help = "the CA certificates that the checkpoints need (default: ca in client.conf)"},
+        {"since", KM_OPT_TEXT, &since, "TIME",
+         .help = "accept that the export leaves out records from before this time"},
+        {"until", KM_OPT_TEXT, &until, "TIME",
+         .help = "ignore later checkpoints, such as those taken after the export"},
+        AUDIT_CLUSTER_OPTIONS(&cluster),
+        CLI_JSON_OPTION(&run.is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "With --export, the command needs no server. It finds any record up to the last checkpoint "
+        "that was changed, removed, inserted or reordered, and says which records no checkpoint "
+        "covers.\n"
+        "Without --export, it reads every log and every copy from the servers, and compares them "
+        "with each other, with the committed heads and with any checkpoints.\n"
+        "The exit status is 1 if verification fails, and 3 if a server could not be checked.",
+        "--export audit.jsonl --checkpoints checkpoints.jsonl --ca ca.crt",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if (!run.checkpoints && (run.export || run.ca || until))
+        return KM_LOG_FAILURE(CLI_USAGE, "--export, --ca and --until need --checkpoints");
+    if (since && !run.export)
+        return KM_LOG_FAILURE(CLI_USAGE, "--since needs --export");
+    if (!audit_parse_time("since", since, &run.since_ms) ||
+        !audit_parse_time("until", until, &run.until_ms))
+        return CLI_USAGE;
+
+    run.table = cli_table_new("findings", columns, run.is_json);
+    code = verify(&run, &cluster);
+
+    cli_table_free(run.table);
+    km_audit_anchors_fini(&run.anchors);
+    X509_STORE_free(run.trusted);
+    return audit_cluster_close(&cluster, code);
+}

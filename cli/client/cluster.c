@@ -1,0 +1,692 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Sends requests to the cluster. The client library logs which servers it tried and why each
+ * failed; this file turns the final outcome into an exit status and a remedy. Main thread.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/pkcs11/secret_object.h"
+#include "common/util/clock.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+
+#include <assert.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#define DEFAULT_CONFIG CLI_CONF_DIR "/client.conf"
+#define POLL_INTERVAL_NS (200 * 1000 * 1000)
+#define LAG_POLLS_MAX 10 /* polls until a successful change must show in the status */
+
+#define ROUND_TRIP_MS 300      /* assumed until a status is known */
+#define ROUND_TRIP_MAX_MS 2000 /* a status that reports more is not believed */
+
+#define REQUEST_ID_PREFIX " (request "
+#define CHECK_SERVERS "check the addresses under [servers], and run `keymoot cluster status`"
+
+/* Error codes in replies. */
+static const struct {
+    CK_RV rv;
+    enum cli_exit code;
+    const char *name;
+    const char *advice;
+} refusals[] = {
+    {CKR_FUNCTION_REJECTED, CLI_REFUSED, "CKR_FUNCTION_REJECTED",
+     "; use --config with a certificate of the required role"},
+    {CKR_ACTION_PROHIBITED, CLI_REFUSED, "CKR_ACTION_PROHIBITED", ""},
+    {CKR_PIN_INCORRECT, CLI_REFUSED, "CKR_PIN_INCORRECT", ""},
+    {CKR_PIN_LOCKED, CLI_REFUSED, "CKR_PIN_LOCKED", ""},
+    {CKR_KEY_FUNCTION_NOT_PERMITTED, CLI_REFUSED, "CKR_KEY_FUNCTION_NOT_PERMITTED", ""},
+    {CKR_KEY_HANDLE_INVALID, CLI_REFUSED, "CKR_KEY_HANDLE_INVALID", ""},
+    {CKR_OBJECT_HANDLE_INVALID, CLI_REFUSED, "CKR_OBJECT_HANDLE_INVALID", ""},
+    {CKR_KEY_SIZE_RANGE, CLI_REFUSED, "CKR_KEY_SIZE_RANGE", ""},
+    {CKR_MECHANISM_INVALID, CLI_REFUSED, "CKR_MECHANISM_INVALID", ""},
+    {CKR_TEMPLATE_INCONSISTENT, CLI_REFUSED, "CKR_TEMPLATE_INCONSISTENT", ""},
+    {CKR_PIN_LEN_RANGE, CLI_REFUSED, "CKR_PIN_LEN_RANGE", ""},
+    {CKR_TOKEN_NOT_PRESENT, CLI_REFUSED, "CKR_TOKEN_NOT_PRESENT", ""},
+    {CKR_ARGUMENTS_BAD, CLI_REFUSED, "CKR_ARGUMENTS_BAD", ""},
+    {CKR_FUNCTION_NOT_SUPPORTED, CLI_REFUSED, "CKR_FUNCTION_NOT_SUPPORTED",
+     "; the server may be older than this command"},
+    {CKR_FUNCTION_FAILED, CLI_REFUSED, "CKR_FUNCTION_FAILED", ""},
+    {CKR_DEVICE_ERROR, CLI_UNREACHABLE, "CKR_DEVICE_ERROR", "; see `keymoot cluster status`"},
+    {CKR_KEYMOOT_VERSION_MISMATCH, CLI_REFUSED, "check-and-set", ""},
+    {CKR_GENERAL_ERROR, CLI_REFUSED, "CKR_GENERAL_ERROR", ""},
+};
+
+/* Failures to get a reply. */
+static const struct {
+    enum km_err err;
+    enum cli_exit code;
+    const char *advice;
+} failures[] = {
+    {KM_ERR_TIMEOUT, CLI_UNREACHABLE, CHECK_SERVERS},
+    {KM_ERR_NET, CLI_UNREACHABLE, CHECK_SERVERS},
+    {KM_ERR_NOT_LEADER, CLI_UNREACHABLE,
+     "check that a majority of the voters are running and can reach each other"},
+    {KM_ERR_UNDECIDED, CLI_UNREACHABLE,
+     "the change may still take effect; if a server is down, retry with a longer --timeout"},
+    {KM_ERR_TLS, CLI_FAILED, "check the certificate and the CA with `keymoot pki show`"},
+    {KM_ERR_IDENTITY, CLI_FAILED,
+     "check with `keymoot pki show` that the servers belong to this cluster"},
+};
+
+/* How authoritative a status is. The leader hears from all servers. A server without a valid lease
+ * may have been removed long ago. */
+enum status_rank { RANK_NO_LEASE, RANK_FOLLOWER, RANK_LEADER };
+
+/* The longest round trip between servers in the last status. */
+static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
+
+const char *cluster_find_config(const char *config)
+{
+    const char *from_environment = getenv("KEYMOOT_CONF");
+
+    if (config)
+        return config;
+    return from_environment && from_environment[0] != '\0' ? from_environment : DEFAULT_CONFIG;
+}
+
+enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
+{
+    struct km_error error = {0};
+
+    if (km_client_conf_read(cluster_find_config(config), ret, &error) == KM_OK)
+        return CLI_OK;
+
+    const char *example = ", such as " CLI_OPERATOR_CONF " or officer.conf beside it";
+    km_log(KM_LOG_ERROR, "%s%s%s", error.reason,
+           config ? "" : "; name another file with --config or KEYMOOT_CONF",
+           !config && km_file_exists(CLI_OPERATOR_CONF) ? example : "");
+    return CLI_CONF;
+}
+
+/* Takes `conf`, also on failure. */
+static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
+                               struct km_client **ret)
+{
+    struct km_error error = {0};
+
+    if (km_client_new(conf, NULL /* previous */, ret, &error) == KM_OK)
+        return CLI_OK;
+
+    km_log(KM_LOG_ERROR, "%s: %s", cluster_find_config(config), error.reason);
+    km_client_conf_fini(conf);
+    return CLI_CONF;
+}
+
+enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret)
+{
+    struct km_client_conf conf;
+    enum cli_exit code = cluster_read_conf(config, &conf);
+
+    if (code != CLI_OK)
+        return code;
+    if (timeout_s != 0)
+        conf.timeout_ms = conf.attempt_timeout_ms = timeout_s * 1000;
+
+    code = open_conf(config, &conf, ret);
+    if (code == CLI_OK)
+        km_client_check_servers(*ret);
+    return code;
+}
+
+enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_s,
+                                           struct km_client **ret)
+{
+    return cluster_open(config, timeout_s < CLUSTER_STEP_S ? timeout_s : CLUSTER_STEP_S, ret);
+}
+
+bool cluster_has_role(struct km_client *client, enum km_role role)
+{
+    struct km_tls *tls = km_client_tls(client);
+    bool has_role = tls && km_tls_self(tls)->role == role;
+
+    km_tls_unref(tls);
+    return has_role;
+}
+
+static enum cli_exit describe_failure(enum km_err err, struct km_error *error)
+{
+    for (size_t i = 0; i < sizeof(failures) / sizeof(failures[0]); i++) {
+        if (failures[i].err != err)
+            continue;
+
+        km_error_set(error, "no reply from the cluster: %s; %s", km_err_text(err),
+                     failures[i].advice);
+        return failures[i].code;
+    }
+
+    km_error_set(error, "cannot send the request: %s", km_err_text(err));
+    return CLI_FAILED;
+}
+
+static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *error)
+{
+    char name[32];
+    const char *advice = "";
+    enum cli_exit code = CLI_REFUSED;
+
+    snprintf(name, sizeof(name), "CKR 0x%lx", (unsigned long)reply->rv);
+    for (size_t i = 0; i < sizeof(refusals) / sizeof(refusals[0]); i++) {
+        if (refusals[i].rv == reply->rv) {
+            snprintf(name, sizeof(name), "%s", refusals[i].name);
+            advice = refusals[i].advice;
+            code = refusals[i].code;
+        }
+    }
+
+    /* This value also reports a revoked certificate, for which another role is no remedy. */
+    if (reply->rv == CKR_FUNCTION_REJECTED && !strstr(reply->reason, "role"))
+        advice = "";
+
+    km_error_set(error, "request %s: %.300s (%s)%s", code == CLI_REFUSED ? "refused" : "failed",
+                 reply->reason[0] != '\0' ? reply->reason : "no reason given", name, advice);
+    if (error)
+        error->rv = reply->rv;
+    return code;
+}
+
+enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                               struct km_error *error)
+{
+    Kmw__Reply *reply = NULL;
+    enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
+
+    if (err == KM_OK && reply->rv == CKR_OK) {
+        *ret = reply;
+        return CLI_OK;
+    }
+
+    enum cli_exit code = err ? describe_failure(err, error) : describe_refusal(reply, error);
+    assert(code != CLI_OK);
+    if (error)
+        km_error_set(error, "%s" REQUEST_ID_PREFIX "%016" PRIx64 ")", error->reason, request->id);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)
+{
+    const char *id = strstr(a->reason, REQUEST_ID_PREFIX);
+
+    if (!id)
+        return strcmp(a->reason, b->reason) == 0;
+    return strncmp(a->reason, b->reason, (size_t)(id - a->reason) + strlen(REQUEST_ID_PREFIX)) == 0;
+}
+
+enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = cluster_try_call(client, request, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
+                                   struct km_error *error)
+{
+    Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
+    request.client_register = &body;
+
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    kmw__change__init(ret);
+    ret->session = reply->client_register ? reply->client_register->session : 0;
+    ret->history = reply->history;
+    ret->number = 1;
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    Kmw__Change change;
+
+    enum cli_exit code = cluster_try_register(client, &change, &error);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "%s", error.reason);
+
+    request->change = &change;
+    code = cluster_call(client, request, ret);
+    request->change = NULL;
+    return code;
+}
+
+static enum cli_exit try_list_tokens(struct km_client *client, const char *wanted_label,
+                                     Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    list.wanted_label = (char *)(uintptr_t)wanted_label;
+    request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
+    request.token_list = &list;
+
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    if (reply->result_case != KMW__REPLY__RESULT_TOKEN_LIST || !reply->token_list) {
+        kmw__reply__free_unpacked(reply, NULL);
+        km_error_set(error, "the server's reply is not a token list; check its version");
+        return CLI_FAILED;
+    }
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = try_list_tokens(client, "", ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
+                                     Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
+                                     struct km_error *error)
+{
+    Kmw__Reply *reply = NULL;
+    size_t n = 0;
+
+    enum cli_exit code = try_list_tokens(client, label, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
+        Kmw__TokenInfo *token = reply->token_list->tokens[i];
+        if (strcmp(token->label, label) == 0 && token->id.len == 16) {
+            *ret = token;
+            n++;
+        }
+    }
+
+    if (n == 1) {
+        *ret_reply = reply;
+        return CLI_OK;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    if (n == 0)
+        km_error_set(error, "there is no token '%s'; see `keymoot token list`", label);
+    else
+        km_error_set(error, "more than one token has the label '%s'", label);
+    return CLI_REFUSED;
+}
+
+enum cli_exit cluster_find_token(struct km_client *client, const char *label,
+                                 Kmw__Reply **ret_reply, Kmw__TokenInfo **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = cluster_try_find_token(client, label, ret_reply, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+enum cli_exit cluster_open_token(const char *config, unsigned timeout_s, const char *label,
+                                 struct cluster_token *ret)
+{
+    *ret = (struct cluster_token){0};
+
+    enum cli_exit code = cluster_open(config, timeout_s, &ret->client);
+    return code == CLI_OK ? cluster_find_token(ret->client, label, &ret->list, &ret->info) : code;
+}
+
+void cluster_close_token(struct cluster_token *token)
+{
+    kmw__reply__free_unpacked(token->list, NULL);
+    km_client_free(token->client);
+}
+
+static void remember_round_trips(const Kmw__ClusterStatusReply *status)
+{
+    longest_round_trip_ms = 0;
+
+    for (size_t i = 0; i < status->n_servers; i++) {
+        unsigned round_trip_ms = status->servers[i]->round_trip_us / 1000;
+
+        if (round_trip_ms > longest_round_trip_ms && round_trip_ms <= ROUND_TRIP_MAX_MS)
+            longest_round_trip_ms = round_trip_ms;
+    }
+}
+
+/* Returns the timeout for one request to one server, which may be in another region. It allows for
+ * connecting and for lost packets, but a server that is down does not delay the command for long.
+ */
+static unsigned single_server_timeout_ms(void)
+{
+    return 1000 + 12 * longest_round_trip_ms;
+}
+
+enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__ClusterStatus status = KMW__CLUSTER_STATUS__INIT;
+    Kmw__Reply *reply = NULL;
+
+    request.op_case = KMW__REQUEST__OP_CLUSTER_STATUS;
+    request.cluster_status = &status;
+
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
+    if (code != CLI_OK)
+        return code;
+    if (reply->result_case != KMW__REPLY__RESULT_CLUSTER_STATUS || !reply->cluster_status) {
+        km_error_set(error, "the server's reply is not a cluster status; check its version");
+        kmw__reply__free_unpacked(reply, NULL);
+        return CLI_FAILED;
+    }
+
+    remember_round_trips(reply->cluster_status);
+    *ret = reply;
+    return CLI_OK;
+}
+
+static enum status_rank rank(const Kmw__ClusterStatusReply *status)
+{
+    if (!status->lease_valid)
+        return RANK_NO_LEASE;
+    return status->answered_by == status->leader ? RANK_LEADER : RANK_FOLLOWER;
+}
+
+bool cluster_status_outranks(const Kmw__ClusterStatusReply *status,
+                             const Kmw__ClusterStatusReply *other)
+{
+    return rank(status) > rank(other);
+}
+
+/* Leaves `server` in `conf`, after any other addresses that `conf` has for it. */
+static void keep_only(struct km_client_conf *conf, const struct km_client_server *server)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < conf->n_servers && n < KM_SERVERS_MAX - 1; i++)
+        if (strcmp(conf->servers[i].name, server->name) == 0 &&
+            strcmp(conf->servers[i].address, server->address) != 0)
+            conf->servers[n++] = conf->servers[i];
+
+    conf->servers[n] = *server;
+    conf->n_servers = n + 1;
+}
+
+struct km_client *cluster_open_server(const char *config, const struct km_client_server *server,
+                                      unsigned timeout_ms, bool is_pinned)
+{
+    struct km_client_conf conf;
+    struct km_client *client = NULL;
+
+    if (cluster_read_conf(config, &conf) != CLI_OK)
+        return NULL;
+
+    keep_only(&conf, server);
+    conf.is_failure_expected = true;
+    conf.is_pinned = is_pinned;
+    conf.timeout_ms = conf.connect_timeout_ms = conf.attempt_timeout_ms = timeout_ms;
+    return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;
+}
+
+/* Fetches the status from `server` only. Returns NULL if it does not reply. */
+static Kmw__Reply *fetch_single_status(const char *config, const struct km_client_server *server)
+{
+    struct km_client *client =
+        cluster_open_server(config, server, single_server_timeout_ms(), false /* is_pinned */);
+    Kmw__Reply *reply = NULL;
+
+    if (!client || cluster_try_status(client, &reply, NULL) != CLI_OK)
+        reply = NULL;
+    km_client_free(client);
+    return reply;
+}
+
+/* Replaces `*best` with the status from `server` if that ranks higher. */
+static void improve_status(const char *config, const struct km_client_server *server,
+                           Kmw__Reply **best)
+{
+    Kmw__Reply *reply = fetch_single_status(config, server);
+    if (reply &&
+        (!*best || cluster_status_outranks(reply->cluster_status, (*best)->cluster_status))) {
+        Kmw__Reply *worse = *best;
+        *best = reply;
+        reply = worse;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE])
+{
+    bool has_brackets = address[0] == '[';
+    const char *host = address + has_brackets;
+
+    snprintf(ret, CLUSTER_HOST_SIZE, "%.*s", (int)strcspn(host, has_brackets ? "]" : ":"), host);
+    return ret;
+}
+
+struct km_client_server cluster_address_of(const Kmw__Server *server)
+{
+    struct km_client_server entry = {0};
+
+    snprintf(entry.name, sizeof(entry.name), "%s", server->name);
+    snprintf(entry.zone, sizeof(entry.zone), "%s", server->zone);
+    snprintf(entry.address, sizeof(entry.address), "%s", server->address);
+    return entry;
+}
+
+Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *server)
+{
+    struct km_client_server entry = cluster_address_of(server);
+
+    return fetch_single_status(config, &entry);
+}
+
+enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *server,
+                                      Kmw__Request *request, Kmw__Reply **ret,
+                                      struct km_error *error)
+{
+    struct km_client_server entry = cluster_address_of(server);
+    unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : single_server_timeout_ms();
+    struct km_client *client =
+        cluster_open_server(config, &entry, timeout_ms, false /* is_pinned */);
+
+    if (!client) {
+        km_error_set(error, "cannot create a client for server %s", server->name);
+        return CLI_FAILED;
+    }
+
+    enum cli_exit code = cluster_try_call(client, request, ret, error);
+
+    km_client_free(client);
+    return code;
+}
+
+enum cli_exit cluster_fetch_status(struct km_client *client, const char *config, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    struct km_client_conf conf;
+    Kmw__Reply *best = NULL;
+
+    enum cli_exit code = cluster_try_status(client, &best, &error);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "%s", error.reason);
+
+    if (rank(best->cluster_status) != RANK_LEADER && cluster_read_conf(config, &conf) == CLI_OK) {
+        for (size_t i = 0; i < conf.n_servers && rank(best->cluster_status) != RANK_LEADER; i++) {
+            const Kmw__Server *leader =
+                cluster_find(best->cluster_status, best->cluster_status->leader);
+            bool is_leader = leader && strcmp(leader->name, conf.servers[i].name) == 0;
+
+            if (is_leader || rank(best->cluster_status) == RANK_NO_LEASE)
+                improve_status(config, &conf.servers[i], &best);
+        }
+
+        km_client_conf_fini(&conf);
+    }
+
+    *ret = best;
+    return CLI_OK;
+}
+
+bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name)
+{
+    for (size_t i = 0; i < status->n_servers; i++)
+        if (strcmp(status->servers[i]->name, name) == 0)
+            return true;
+    return false;
+}
+
+static bool serves_other_history(const Kmw__ClusterStatusReply *status, ProtobufCBinaryData history)
+{
+    return status->lease_valid && history.len > 0 && status->history.len == history.len &&
+           memcmp(status->history.data, history.data, history.len) != 0;
+}
+
+bool cluster_find_other_history(const char *config, const Kmw__ClusterStatusReply *status,
+                                struct km_error *ret)
+{
+    struct km_client_conf conf;
+    bool is_found = false;
+
+    if (cluster_read_conf(config, &conf) != CLI_OK)
+        return false;
+
+    /* Skip the members, because their links compare histories, and the status shows a mismatch. */
+    for (size_t i = 0; i < conf.n_servers && !is_found; i++) {
+        if (cluster_is_member(status, conf.servers[i].name))
+            continue;
+
+        Kmw__Reply *reply = fetch_single_status(config, &conf.servers[i]);
+        is_found = reply && serves_other_history(reply->cluster_status, status->history);
+        if (is_found)
+            km_error_set(ret, "there are two clusters named %s: server %s has another history",
+                         conf.cluster, conf.servers[i].name);
+        kmw__reply__free_unpacked(reply, NULL);
+    }
+
+    km_client_conf_fini(&conf);
+    return is_found;
+}
+
+Kmw__Reply *cluster_fetch_status_except(const char *config, const char *name)
+{
+    struct km_client_conf conf;
+    Kmw__Reply *best = NULL;
+
+    if (cluster_read_conf(config, &conf) != CLI_OK)
+        return NULL;
+
+    for (size_t i = 0; i < conf.n_servers && !(best && best->cluster_status->lease_valid); i++)
+        if (strcmp(conf.servers[i].name, name) != 0)
+            improve_status(config, &conf.servers[i], &best);
+
+    km_client_conf_fini(&conf);
+    return best;
+}
+
+static enum cli_exit fetch_progress(struct km_client *client, const char *config,
+                                    cluster_progress_fn progress_of, const void *arg,
+                                    enum cluster_progress *ret)
+{
+    Kmw__Reply *reply = NULL;
+    enum cli_exit code = cluster_fetch_status(client, config, &reply);
+
+    if (code != CLI_OK)
+        return code;
+
+    *ret = reply->cluster_status->lease_valid ? progress_of(reply->cluster_status, arg)
+                                              : CLUSTER_UNKNOWN;
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit cluster_reconfigure(struct km_client *client, const char *config,
+                                  Kmw__Request *request, unsigned timeout_s,
+                                  cluster_progress_fn progress_of, const void *arg)
+{
+    const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
+    const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
+    enum cluster_progress progress = CLUSTER_UNKNOWN;
+
+    for (;;) {
+        struct km_error error = {0};
+        Kmw__Reply *reply = NULL;
+
+        enum cli_exit result = cluster_try_call(client, request, &reply, &error);
+        kmw__reply__free_unpacked(reply, NULL);
+
+        enum cli_exit code = fetch_progress(client, config, progress_of, arg, &progress);
+
+        /* The status may come from a server that has not applied the change yet. The number of
+         * polls is bounded, because a removed server never applies it. */
+        for (int polls = 0; polls < LAG_POLLS_MAX && code == CLI_OK && result == CLI_OK; polls++) {
+            bool is_lagging = progress == CLUSTER_NOT_BEGUN || progress == CLUSTER_UNKNOWN;
+
+            if (!is_lagging || km_boot_ms() >= end_ms)
+                break;
+
+            nanosleep(&pause, NULL);
+            code = fetch_progress(client, config, progress_of, arg, &progress);
+        }
+
+        if (code != CLI_OK)
+            return result == CLI_OK ? CLI_OK : code;
+
+        /* A successful reply is not enough while a new standby is still catching up. */
+        if (progress == CLUSTER_DONE || (result == CLI_OK && progress != CLUSTER_PENDING))
+            return CLI_OK;
+
+        /* While the change is in progress, a refusal concerns only the repeated request. If the
+         * change has not begun, the refusal is final. */
+        bool is_final =
+            result != CLI_UNREACHABLE && progress != CLUSTER_PENDING && progress != CLUSTER_UNKNOWN;
+
+        if (is_final || progress == CLUSTER_IMPOSSIBLE || km_boot_ms() >= end_ms) {
+            if (progress == CLUSTER_PENDING)
+                km_log(KM_LOG_ERROR, "the change is not finished after %u s", timeout_s);
+            else
+                km_log(KM_LOG_ERROR, "%s", error.reason);
+            return result == CLI_OK ? CLI_UNREACHABLE : result;
+        }
+
+        nanosleep(&pause, NULL);
+    }
+}
+
+const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id)
+{
+    for (size_t i = 0; i < status->n_servers; i++) {
+        if (status->servers[i]->id == id)
+            return status->servers[i];
+    }
+
+    return NULL;
+}
+
+const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id)
+{
+    for (size_t i = 0; i < status->n_removed; i++)
+        if (status->removed[i]->id == id)
+            return status->removed[i];
+    return cluster_find(status, id);
+}
+
+unsigned cluster_common_level(const Kmw__ClusterStatusReply *status)
+{
+    unsigned level = status->n_servers > 0 ? status->servers[0]->feature_level : 0;
+
+    for (size_t i = 1; i < status->n_servers; i++)
+        if (status->servers[i]->feature_level < level)
+            level = status->servers[i]->feature_level;
+    return level;
+}

@@ -1,0 +1,203 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Requests to the cluster. Functions that return enum cli_exit return CLI_OK or the exit status.
+ * They log the reason for a failure, unless they take a struct km_error. The caller frees replies
+ * with kmw__reply__free_unpacked(reply, NULL). `config` is the path of client.conf; NULL stands for
+ * $KEYMOOT_CONF or the default path. Main thread only, except for the cluster_try_ functions that
+ * take a client and fetch no status.
+ */
+#ifndef KM_CLI_CLIENT_CLUSTER_H
+#define KM_CLI_CLIENT_CLUSTER_H
+
+#include "cli/core/cli.h"
+
+#include "common/client/client.h"
+
+#include <limits.h>
+
+#define CLUSTER_RECONFIGURE_S 30 /* default timeout of a membership change */
+#define CLUSTER_STEP_S 8         /* timeout of one request within a longer procedure */
+
+/* Rows for option tables. */
+/* clang-format off */
+#define CLUSTER_CONFIG_OPTION(target) \
+    {"config", KM_OPT_TEXT, target, "FILE", \
+     .help = "client configuration (default: $KEYMOOT_CONF, or /etc/keymoot/client.conf)"}
+#define CLUSTER_TIMEOUT_OPTION(target) \
+    {"timeout", KM_OPT_NUMBER, target, "SECONDS", \
+     .help = "time to wait for a reply (default: timeout_ms in client.conf)", \
+     .min = 1, .max = 86400}
+#define CLUSTER_MEMBER_OPTION(target) \
+    {"id", KM_OPT_NUMBER, target, "ID", .help = "server id, as in `keymoot cluster status`", \
+     .is_required = true, .min = 1, .max = UINT_MAX}
+#define CLUSTER_RECONFIGURE_OPTION(target) \
+    {"timeout", KM_OPT_NUMBER, target, "SECONDS", \
+     .help = "time to wait for the change (default: 30)", .min = 1, .max = 86400}
+/* clang-format on */
+
+/* --- connecting --- */
+
+/* Reads `config`. Free `ret` with km_client_conf_fini. */
+enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret);
+
+/* Reads `config` and creates a client. `timeout_s` replaces the configured timeouts unless it is
+ * 0. Free the client with km_client_free. */
+enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret);
+
+/* As cluster_open, for a membership change that may take `timeout_s` in total. */
+enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_s,
+                                           struct km_client **ret);
+
+/* Creates a client that connects only to `server`; see km_client_conf for `is_pinned`. Logs the
+ * reason and returns NULL on failure. */
+struct km_client *cluster_open_server(const char *config, const struct km_client_server *server,
+                                      unsigned timeout_ms, bool is_pinned);
+
+/* True if the certificate of `client` has `role`. */
+bool cluster_has_role(struct km_client *client, enum km_role role);
+
+/* Returns the name, zone and address of `server` as a line of client.conf. */
+struct km_client_server cluster_address_of(const Kmw__Server *server);
+
+#define CLUSTER_HOST_SIZE 256
+
+/* Writes the host of the HOST:PORT `address`, without brackets, and returns `ret`. */
+const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE]);
+
+/* --- requests --- */
+
+/* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK. */
+enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
+
+/* As cluster_call, but returns the reason instead of logging it. The reason ends with the
+ * request's id. `error` may be NULL. */
+enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                               struct km_error *error);
+
+/* True if two errors have the same reason, apart from the request ids. */
+bool cluster_is_same_error(const struct km_error *a, const struct km_error *b);
+
+/* As cluster_try_call, but asks only `server`. The timeout is request->timeout_ms, or a second
+ * plus a few round trips. */
+enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *server,
+                                      Kmw__Request *request, Kmw__Reply **ret,
+                                      struct km_error *error);
+
+/* As cluster_call, for a change that must be applied exactly once even if it is retried. Registers
+ * a client session and gives the request a sequence number. */
+enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
+
+/* Registers a client session, and fills `ret` for its first change. */
+enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
+                                   struct km_error *error);
+
+/* Lists the tokens that the caller can see. Sets `*ret`, whose `token_list` is not NULL, only on
+ * success. */
+enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret);
+
+/* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
+enum cli_exit cluster_find_token(struct km_client *client, const char *label,
+                                 Kmw__Reply **ret_reply, Kmw__TokenInfo **ret);
+
+/* As cluster_find_token, but returns the reason instead of logging it. */
+enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
+                                     Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
+                                     struct km_error *error);
+
+/* A client, and the token that a command names. */
+struct cluster_token {
+    struct km_client *client;
+    Kmw__TokenInfo *info; /* points into `list` */
+    Kmw__Reply *list;
+};
+
+/* Calls cluster_open and cluster_find_token. Close `ret` also after a failure. */
+enum cli_exit cluster_open_token(const char *config, unsigned timeout_s, const char *label,
+                                 struct cluster_token *ret);
+
+/* Frees the members of `token`. */
+void cluster_close_token(struct cluster_token *token);
+
+/* --- cluster status; `cluster_status` is never NULL in these replies --- */
+
+/* Fetches the status from the leader if possible, else from a server with a valid lease, else from
+ * any server. */
+enum cli_exit cluster_fetch_status(struct km_client *client, const char *config, Kmw__Reply **ret);
+
+/* Fetches the status from the first server that replies, which may be out of date. */
+enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret,
+                                 struct km_error *error);
+
+/* Fetches the status from `server` itself, for facts that only it knows, such as its HSM's state.
+ * Returns NULL if the server does not reply within a second plus a few round trips. */
+Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *server);
+
+/* Fetches the status from a server in `config` that is not called `name`, if possible from one with
+ * a valid lease. Returns NULL if none replies. */
+Kmw__Reply *cluster_fetch_status_except(const char *config, const char *name);
+
+/* True if `status` is more authoritative than `other`: it is the leader's, or has a valid lease. */
+bool cluster_status_outranks(const Kmw__ClusterStatusReply *status,
+                             const Kmw__ClusterStatusReply *other);
+
+/* Returns the member with `id`, or NULL. */
+const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id);
+
+/* As cluster_find, but also finds removed servers. */
+const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id);
+
+/* Returns the highest feature level that all members support, or 0 if one has not reported its
+ * level. */
+unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);
+
+/* --- membership changes --- */
+
+enum cluster_progress {
+    CLUSTER_DONE,
+    CLUSTER_PENDING,
+    CLUSTER_NOT_BEGUN,
+    CLUSTER_IMPOSSIBLE,
+    CLUSTER_UNKNOWN, /* the reporting server has no valid lease */
+};
+
+/* Determines the progress of a membership change from a status. */
+typedef enum cluster_progress (*cluster_progress_fn)(const Kmw__ClusterStatusReply *status,
+                                                     const void *arg);
+
+/* Repeats the membership change `request` until it is done or `timeout_s` has passed. The status
+ * decides the outcome, because a server replies within a few seconds even if the change takes
+ * longer, a lost reply may hide a success, and the leader may change. */
+enum cli_exit cluster_reconfigure(struct km_client *client, const char *config,
+                                  Kmw__Request *request, unsigned timeout_s,
+                                  cluster_progress_fn progress_of, const void *arg);
+
+/* Prints what the removal of `server`, a current or removed member in `status`, would do. */
+void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
+                           const Kmw__Server *server);
+
+/* Removes `server` or completes its removal, publishes the revocation of its keys and prints the
+ * lines for client.conf. `successor` is the server that replaces it, or NULL. */
+enum cli_exit cluster_remove(struct km_client *client, const char *config,
+                             const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s);
+
+/* A format, which takes the path of an encrypted master key file. */
+#define CLUSTER_BACKUP_ADVICE                                                       \
+    "A copy of the master key's file is useless without this machine's hardware.\n" \
+    "Include the key in every backup:\n  keymoot backup --master-key %s ...\n"
+
+/* Returns `config`, or if that is NULL the path in $KEYMOOT_CONF or the default (borrowed). */
+const char *cluster_find_config(const char *config);
+
+/* True if `status` lists a member with this name. */
+bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name);
+
+#define CLUSTER_TWO_HISTORIES_ADVICE                                                             \
+    "stop the servers that were founded or restored by mistake, and keep their data; see \"Two " \
+    "histories\" in docs/backup.md"
+
+/* Asks the servers in `config` that `status` does not list. Returns true, and describes it in
+ * `ret`, if one of them serves another history. */
+bool cluster_find_other_history(const char *config, const Kmw__ClusterStatusReply *status,
+                                struct km_error *ret);
+
+#endif

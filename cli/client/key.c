@@ -1,0 +1,521 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Finds and prints keys for the `keymoot key` commands. Only labels, ids, states and
+ * fingerprints reach this program, never key material. Main thread.
+ */
+#include "cli/client/key.h"
+
+#include "cli/client/key_request.h"
+#include "cli/client/key_template.h"
+#include "common/pkcs11/attr.h"
+#include "common/pkcs11/cryptoki.h"
+#include "common/pkcs11/secret_object.h"
+#include "common/util/file.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/secret.h"
+#include "common/wire/timers.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+static const struct cli_column columns[] = {
+    {"TOKEN", "token"},
+    {"ID", "id"},
+    {"LABEL", "label"},
+    {"CLASS", "class"},
+    {"ALGORITHM", "algorithm"},
+    {"VERSION", "version"},
+    {"POLICY CLASS", "policy_class"},
+    {"STATE", "state"},
+    {"SINCE", "since"},
+    {"BACK END", "backend"},
+    {"KEY SET", "key_set"},
+    {"OBJECT", "object"},
+    {"FINGERPRINT", "fingerprint"},
+    {NULL, "type"},
+    {NULL, "last_use"},
+    {NULL, "next_rotation"},
+    {NULL, "erase_at"},
+    {0},
+};
+
+static const struct {
+    CK_KEY_TYPE type;
+    const char *name;
+} types[] = {
+    {CKK_RSA, "RSA"},
+    {CKK_EC, "EC"},
+    {CKK_EC_EDWARDS, "EdDSA"},
+    {CKK_EC_MONTGOMERY, "X25519/X448"},
+    {CKK_ML_KEM, "ML-KEM"},
+    {CKK_ML_DSA, "ML-DSA"},
+    {CKK_SLH_DSA, "SLH-DSA"},
+    {CKK_AES, "AES"},
+    {CKK_CHACHA20, "ChaCha"},
+    {CKK_HKDF, "HKDF"},
+    {CKK_GENERIC_SECRET, "secret"},
+};
+
+static const char *const states[] = {
+    [KMW__KEY_STATE__KEY_ACTIVE] = "active",
+    [KMW__KEY_STATE__KEY_SUSPENDED] = "suspended",
+    [KMW__KEY_STATE__KEY_DEACTIVATED] = "deactivated",
+    [KMW__KEY_STATE__KEY_COMPROMISED] = "compromised",
+    [KMW__KEY_STATE__KEY_PRE_ACTIVATION] = "pre-activation",
+    [KMW__KEY_STATE__KEY_DESTROYED] = "destroyed",
+};
+
+/* --- finding --- */
+
+bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)
+{
+    size_t len = strlen(text);
+    if (len == 0 || len % 2 != 0 || len / 2 > max || !km_hex_decode(text, ret, len / 2))
+        return false;
+
+    *ret_len = len / 2;
+    return true;
+}
+
+bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len)
+{
+    if (key_read_hex(text, ret, KEY_ID_MAX, ret_len))
+        return true;
+
+    km_log(KM_LOG_ERROR, "--id takes the key's CKA_ID in hexadecimal, not '%s'", text);
+    return false;
+}
+
+/* Converts the selector to a search template. Logs an error and returns false if --id is
+ * invalid. */
+static bool build_template(const struct key_selector *selector, struct key_template *template,
+                           uint8_t id[KEY_ID_MAX])
+{
+    size_t len = 0;
+
+    if (selector->id && !key_read_id(selector->id, id, &len))
+        return false;
+
+    key_template_init(template);
+    if (selector->id)
+        key_template_add(template, CKA_ID, id, len);
+    if (selector->label)
+        key_template_add(template, CKA_LABEL, selector->label, strlen(selector->label));
+    if (selector->object)
+        key_template_add(template, CKA_UNIQUE_ID, selector->object, strlen(selector->object));
+    if (selector->wants_certificates)
+        key_template_add_ulong(template, CKA_CLASS, CKO_CERTIFICATE);
+    if (selector->wants_secrets) {
+        key_template_add_ulong(template, CKA_CLASS, CKO_DATA);
+        key_template_add_bool(template, CKA_KEYMOOT_SECRET, true);
+    }
+
+    return true;
+}
+
+/* Appends the keys in `reply` to the list, which takes ownership of the reply. */
+static void add_page(struct key_list *list, Kmw__Reply *reply)
+{
+    const Kmw__KeyListReply *page = reply->key_list;
+    size_t n_kept = page->n_keys;
+
+    if (list->consume) {
+        list->consume(list->arg, page->keys, page->n_keys);
+        n_kept = 0;
+        if (list->n_replies > 0)
+            kmw__reply__free_unpacked(list->replies[--list->n_replies], NULL);
+    }
+
+    Kmw__Reply **replies = realloc(list->replies, (list->n_replies + 1) * sizeof(*replies));
+    Kmw__KeyInfo **keys = realloc(list->keys, (list->n + n_kept + 1) * sizeof(*keys));
+
+    cli_check_allocation(replies && keys);
+    list->replies = replies;
+    list->keys = keys;
+    list->replies[list->n_replies++] = reply;
+
+    for (size_t i = 0; i < n_kept; i++)
+        list->keys[list->n++] = page->keys[i];
+}
+
+void key_list_free(struct key_list *list)
+{
+    for (size_t i = 0; i < list->n_replies; i++)
+        kmw__reply__free_unpacked(list->replies[i], NULL);
+    free(list->replies);
+    free(list->keys);
+    *list = (struct key_list){0};
+}
+
+enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_t ret[16])
+{
+    Kmw__Reply *tokens = NULL;
+    Kmw__TokenInfo *token = NULL;
+
+    enum cli_exit code = cluster_find_token(client, label, &tokens, &token);
+
+    if (code != CLI_OK)
+        return code;
+
+    memcpy(ret, token->id.data, 16);
+    kmw__reply__free_unpacked(tokens, NULL);
+    return CLI_OK;
+}
+
+/* Sends the requests through `login` or, if that is NULL, through `client` to `token`. */
+static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
+                                 ProtobufCBinaryData token, const struct key_selector *selector,
+                                 struct key_list *ret)
+{
+    Kmw__KeyList list = KMW__KEY_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct key_template template;
+    uint8_t id[KEY_ID_MAX];
+
+    if (!build_template(selector, &template, id))
+        return CLI_USAGE;
+
+    list.template_ = &template.message;
+    list.by_key = selector->is_by_key;
+    request.op_case = KMW__REQUEST__OP_KEY_LIST;
+    request.key_list = &list;
+    request.token = token;
+
+    do {
+        Kmw__Reply *reply = NULL;
+        enum cli_exit code = login ? login_call(login, &request, false /* is_change */, &reply)
+                                   : cluster_call(client, &request, &reply);
+
+        if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_KEY_LIST) {
+            km_log(KM_LOG_ERROR, "the server's reply is not a key list; check its version");
+            kmw__reply__free_unpacked(reply, NULL);
+            code = CLI_FAILED;
+        }
+
+        if (code != CLI_OK) {
+            key_list_free(ret);
+            return code;
+        }
+
+        list.after = reply->key_list->next;
+        add_page(ret, reply);
+    } while (list.after.len > 0);
+
+    return CLI_OK;
+}
+
+enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
+                          const struct key_selector *selector, struct key_list *ret)
+{
+    return fetch_pages(NULL, client, token, selector, ret);
+}
+
+enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
+                       uint8_t ret_token[16], struct key_list *ret)
+{
+    enum cli_exit code = key_find_token(client, selector->token, ret_token);
+
+    if (code != CLI_OK)
+        return code;
+    return key_find_in(client, (ProtobufCBinaryData){16, ret_token}, selector, ret);
+}
+
+enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
+                                  struct key_list *ret)
+{
+    return fetch_pages(login, NULL, (ProtobufCBinaryData){0}, selector, ret);
+}
+
+/* Anyone can give a public key any label, so one counts only if nothing else matches. */
+static void drop_public_keys(struct key_list *list)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < list->n; i++)
+        if (list->keys[i]->class_ != CKO_PUBLIC_KEY)
+            list->keys[n++] = list->keys[i];
+
+    if (n > 0)
+        list->n = n;
+}
+
+/* A label can be used again while its earlier key waits to be erased. */
+static void drop_by_waiting(struct key_list *list, bool prefers_waiting)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < list->n; i++)
+        if ((list->keys[i]->erase_ms != 0) == prefers_waiting)
+            list->keys[n++] = list->keys[i];
+
+    if (n > 0)
+        list->n = n;
+}
+
+static int compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    size_t len = MIN(a.len, b.len);
+    int order = len > 0 ? memcmp(a.data, b.data, len) : 0;
+
+    return order != 0 ? order : (a.len > b.len) - (a.len < b.len);
+}
+
+bool key_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    return compare_bytes(a, b) == 0;
+}
+
+/* Several versions match if the current one was destroyed. The newest then stands for them. */
+static void drop_older_versions(struct key_list *list)
+{
+    Kmw__KeyInfo *newest = list->keys[0];
+
+    for (size_t i = 1; i < list->n; i++) {
+        if (!key_bytes_equal(list->keys[i]->series, newest->series))
+            return;
+        if (list->keys[i]->key_version > newest->key_version)
+            newest = list->keys[i];
+    }
+
+    list->keys[0] = newest;
+    list->n = 1;
+}
+
+enum cli_exit key_find_one(struct login *login, const struct key_selector *selector,
+                           struct key_list *ret)
+{
+    struct key_selector by_key = *selector;
+
+    if (!selector->id && !selector->label && !selector->object)
+        return KM_LOG_FAILURE(CLI_USAGE, "select a key with --label, --id or --object");
+
+    by_key.is_by_key = !selector->object;
+
+    enum cli_exit code = key_find_with_login(login, &by_key, ret);
+    if (code != CLI_OK)
+        return code;
+    if (ret->n == 0)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the token has no such key, or the policy hides it from this "
+                              "identity; see `keymoot key list`");
+
+    drop_public_keys(ret);
+    drop_by_waiting(ret, selector->prefers_waiting);
+    drop_older_versions(ret);
+    if (ret->n > 1)
+        return KM_LOG_FAILURE(CLI_REFUSED, "this names more than one key; select one with "
+                                           "--object, as `keymoot key list` shows it");
+    return CLI_OK;
+}
+
+enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = key_request_show(login, key_reference(id, 0 /* version */), ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+enum cli_exit key_select_version(struct login *login, const struct key_selector *selector,
+                                 unsigned number, Kmw__Reply **ret_reply, const Kmw__KeyInfo **ret)
+{
+    struct key_list found = {0};
+
+    enum cli_exit code = key_find_one(login, selector, &found);
+    if (code == CLI_OK)
+        code = key_fetch_versions(login, found.keys[0]->id, ret_reply);
+    if (code == CLI_OK && number == 0)
+        number = found.keys[0]->key_version;
+
+    key_list_free(&found);
+    if (code != CLI_OK)
+        return code;
+
+    *ret = key_find_version((*ret_reply)->key_show, number);
+    if (!*ret)
+        return KM_LOG_FAILURE(CLI_REFUSED, "the key has no version %u; see `keymoot key show`",
+                              number);
+    return CLI_OK;
+}
+
+static int compare_keys(const void *first, const void *second)
+{
+    const Kmw__KeyInfo *a = *(Kmw__KeyInfo *const *)first;
+    const Kmw__KeyInfo *b = *(Kmw__KeyInfo *const *)second;
+    int order = compare_bytes(a->label, b->label);
+
+    if (order == 0)
+        order = (a->key_version > b->key_version) - (a->key_version < b->key_version);
+    if (order == 0)
+        order = compare_bytes(a->cka_id, b->cka_id);
+    if (order == 0)
+        order = (a->class_ < b->class_) - (a->class_ > b->class_);
+    return order != 0 ? order : compare_bytes(a->id, b->id);
+}
+
+void key_list_sort(struct key_list *list)
+{
+    if (list->n > 0)
+        qsort(list->keys, list->n, sizeof(*list->keys), compare_keys);
+}
+
+/* --- printing --- */
+
+static const char *type_name(uint64_t type)
+{
+    for (size_t i = 0; i < sizeof(types) / sizeof(types[0]); i++) {
+        if (types[i].type == type)
+            return types[i].name;
+    }
+
+    return "other";
+}
+
+const char *key_state_name(Kmw__KeyState state)
+{
+    return (unsigned)state < sizeof(states) / sizeof(states[0]) ? states[state] : "unknown";
+}
+
+const char *object_class_name(uint64_t class)
+{
+    static const char *const classes[] = {
+        [CKO_DATA] = "data",         [CKO_CERTIFICATE] = "certificate",
+        [CKO_PUBLIC_KEY] = "public", [CKO_PRIVATE_KEY] = "private",
+        [CKO_SECRET_KEY] = "secret",
+    };
+
+    return class <= CKO_SECRET_KEY ? classes[class] : "other";
+}
+
+void key_hex_cell(struct cli_table *table, const ProtobufCBinaryData *data)
+{
+    char text[KM_HEX_SIZE(KEY_ID_MAX)] = "";
+
+    km_hex_encode(data->data, data->len, text, sizeof(text));
+    cli_table_cell(table, "%s", text);
+}
+
+void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
+                    const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type)
+{
+    key_hex_cell(table, id);
+    cli_table_label(table, label->data, label->len);
+    cli_table_cell(table, "%s", object_class_name(class));
+    cli_table_cell(table, "%s", class == CKO_CERTIFICATE ? "" : type_name(key_type));
+}
+
+const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE])
+{
+    char time[CLI_TIME_SIZE];
+
+    if (erase_ms == 0)
+        return "";
+    if (erase_ms == KM_ERASE_ON_HOLD_MS)
+        return "erasure on hold";
+
+    snprintf(ret, KEY_ERASURE_TEXT_SIZE, "to be erased at %s", cli_format_time(erase_ms, time));
+    return ret;
+}
+
+void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
+{
+    char erasure[KEY_ERASURE_TEXT_SIZE];
+
+    cli_table_cell(table, "%s%s%s%s", key_state_name(key->state),
+                   key->may_process ? ", may process" : "", key->erase_ms != 0 ? ", " : "",
+                   key_erasure_text(key->erase_ms, erasure));
+}
+
+struct cli_table *key_table_new(bool has_tokens, bool is_json)
+{
+    return cli_table_new("keys", has_tokens ? columns : &columns[1], is_json);
+}
+
+void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInfo *key,
+                   bool is_json)
+{
+    if (token)
+        cli_table_cell(table, "%s", token);
+
+    key_hex_cell(table, &key->cka_id);
+    cli_table_label(table, key->label.data, key->label.len);
+    cli_table_cell(table, "%s", object_class_name(key->class_));
+    cli_table_cell(table, "%s", key->algorithm);
+    cli_table_number(table, key->key_version);
+    cli_table_cell(table, "%s", key->key_class);
+    key_state_cell(table, key);
+    cli_table_time(table, key->since_ms);
+
+    cli_table_cell(table, "%s", key->backend);
+    if (is_json || key->key_set > 0)
+        cli_table_number(table, key->key_set);
+    else
+        cli_table_cell(table, "%s", "");
+
+    key_hex_cell(table, &key->id);
+    key_hex_cell(table, &key->fingerprint);
+    cli_table_cell(table, "%s", type_name(key->key_type));
+    cli_table_time(table, key->last_use_ms);
+    cli_table_time(table, key->next_rotation_ms);
+    cli_table_time(table, key->erase_ms);
+}
+
+void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
+{
+    struct cli_table *table = key_table_new(false /* has_tokens */, is_json);
+
+    for (size_t i = 0; i < n; i++)
+        key_table_add(table, NULL, keys[i], is_json);
+
+    if (n > 0 || is_json)
+        cli_table_print(table);
+    else
+        puts("no keys");
+    cli_table_free(table);
+}
+
+static bool is_one_pem_block(const char *text, const char *type)
+{
+    char begin[64];
+
+    snprintf(begin, sizeof(begin), "-----BEGIN %s-----", type);
+    return strncmp(text, begin, strlen(begin)) == 0 && !strstr(text + 1, "-----BEGIN ");
+}
+
+/* The key file in an application's configuration may hold the only copy of a private key. */
+static enum km_err replace_pem(const char *path, ProtobufCBinaryData pem, const char *type,
+                               struct km_error *error)
+{
+    struct km_file_edit edit;
+    uint8_t *old = NULL;
+    size_t len = 0;
+
+    enum km_err err = km_file_edit_begin(&edit, path, CLI_PEM_FILE_MAX, &old, &len, error);
+    if (!err && len > 0 && !is_one_pem_block((const char *)old, type))
+        err = km_fail(error, KM_ERR_EXISTS, "%s exists and is not a %s; choose another --out", path,
+                      type);
+    if (!err)
+        err = km_file_edit_commit(&edit, pem.data, pem.len, error);
+
+    km_wipe(old, len);
+    free(old);
+    km_file_edit_end(&edit);
+    return err;
+}
+
+enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type)
+{
+    struct km_error error = {0};
+    enum km_err err = KM_OK;
+
+    if (!path)
+        fwrite(pem.data, 1, pem.len, stdout);
+    else if (km_file_exists(path))
+        err = replace_pem(path, pem, type, &error);
+    else
+        err = km_file_write(path, 0644, pem.data, pem.len, KM_FILE_CREATE, &error);
+
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}

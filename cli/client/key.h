@@ -1,0 +1,142 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Selecting and printing the keys of a token. All functions log their own errors. Main thread
+ * only.
+ */
+#ifndef KM_CLI_CLIENT_KEY_H
+#define KM_CLI_CLIENT_KEY_H
+
+#include "cli/client/login.h"
+
+#define KEY_ID_MAX 256 /* the longest CKA_ID that can be given or shown, in bytes */
+
+/* The options that select keys. Each is NULL if it was not given. */
+struct key_selector {
+    const char *token;       /* label */
+    const char *label;       /* CKA_LABEL */
+    const char *id;          /* CKA_ID in hexadecimal */
+    const char *object;      /* CKA_UNIQUE_ID */
+    const char *fingerprint; /* in hexadecimal; only for state changes */
+    bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
+    bool wants_certificates; /* instead of keys */
+    bool wants_secrets;      /* instead of keys */
+    bool prefers_waiting;    /* if several keys match, key_find_one takes the one that waits to be
+                                erased */
+};
+
+/* clang-format off */
+#define KEY_NAME_OPTIONS(selector) \
+    {"id", KM_OPT_TEXT, &(selector)->id, "HEX", .help = "select by CKA_ID"}, \
+    {"label", KM_OPT_TEXT, &(selector)->label, "LABEL", .help = "select by CKA_LABEL"}, \
+    {"object", KM_OPT_TEXT, &(selector)->object, "HEX", \
+     .help = "select one object by CKA_UNIQUE_ID"}
+#define KEY_SELECTOR_OPTIONS(selector) \
+    {"token", KM_OPT_TEXT, &(selector)->token, "LABEL", .help = "token label", \
+     .is_required = true}, \
+    KEY_NAME_OPTIONS(selector)
+#define KEY_OUT_OPTION(target) \
+    {"out", KM_OPT_TEXT, target, "FILE", .help = "the file to write (default: standard output)"}
+/* clang-format on */
+
+struct key_list {
+    Kmw__KeyInfo **keys; /* point into `replies` */
+    size_t n;
+    Kmw__Reply **replies;
+    size_t n_replies;
+
+    /* If this is set, it gets each page instead of the list, which stays empty. */
+    void (*consume)(void *arg, Kmw__KeyInfo *const *keys, size_t n);
+    void *arg;
+};
+
+/* Fetches the keys that match `selector` to the end of the list `ret`, in the server's order, and
+ * the token's id into `ret_token`. Free the list with key_list_free. Returns CLI_OK or the exit
+ * status.
+ */
+enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
+                       uint8_t ret_token[16], struct key_list *ret);
+
+/* As key_find, in the token with the id `token`. */
+enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
+                          const struct key_selector *selector, struct key_list *ret);
+
+/* As key_find, in the token of `login`. This also works for clients. */
+enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
+                                  struct key_list *ret);
+
+/* As key_find_with_login, but refuses a selector that does not name exactly one key, and leaves
+ * only that key in the list. For a pair, that is the private key. A label selects the current
+ * version. */
+enum cli_exit key_find_one(struct login *login, const struct key_selector *selector,
+                           struct key_list *ret);
+
+/* Describes the key that the object `id` belongs to. The reply's `key_show` has `key` and at least
+ * one version. The caller frees it with kmw__reply__free_unpacked. */
+enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret);
+
+/* As key_find_one and key_fetch_versions. Points `*ret` at version `number` in the reply or, if
+ * that is 0, at the version that `selector` names. The caller frees `*ret_reply`, also after a
+ * failure. */
+enum cli_exit key_select_version(struct login *login, const struct key_selector *selector,
+                                 unsigned number, Kmw__Reply **ret_reply, const Kmw__KeyInfo **ret);
+
+/* Writes `pem`, a block of `type`, to standard output if `path` is NULL. Otherwise it writes that
+ * file, and replaces an existing one only if it is of the same type, keeping its owner and mode. */
+enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type);
+
+/* True if two ids, labels or fingerprints are equal. Not in constant time. */
+bool key_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b);
+
+/* Sorts the list by label, version and class. */
+void key_list_sort(struct key_list *list);
+
+/* Frees the list's content and zeroes it. */
+void key_list_free(struct key_list *list);
+
+/* Looks up the id of the token with this label. Errors: those of cluster_find_token. */
+enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_t ret[16]);
+
+/* Decodes 1 to `max` bytes of hexadecimal. Returns false, without logging, for any other text. */
+bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len);
+
+/* Decodes the value of --id. Returns false if it is invalid. */
+bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len);
+
+/* Adds the cells ID, LABEL, CLASS and TYPE of an object to `table`. */
+void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
+                    const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type);
+
+#define KEY_ERASURE_TEXT_SIZE (CLI_TIME_SIZE + 16)
+
+/* Describes KeyInfo.erase_ms. Returns `ret` or a static text, which is empty for 0. */
+const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE]);
+
+/* Returns the name of a state in NIST SP 800-57 (static). */
+const char *key_state_name(Kmw__KeyState state);
+
+/* Returns "public", "private", "secret", "certificate" or "data" for a CKO_ class (static). */
+const char *object_class_name(uint64_t class);
+
+/* Adds a cell with at most KEY_ID_MAX bytes in hexadecimal. */
+void key_hex_cell(struct cli_table *table, const ProtobufCBinaryData *data);
+
+/* Adds a cell with the key's state, and whether it may process data or waits to be erased. */
+void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key);
+
+/* Creates a table for key_table_add. Free it with cli_table_free. */
+struct cli_table *key_table_new(bool has_tokens, bool is_json);
+
+/* Adds a row. `token` is a label if the table has tokens, and otherwise NULL. */
+void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInfo *key,
+                   bool is_json);
+
+/* Creates a table for key_versions_add, as in `keymoot key show`. Free it with cli_table_free. */
+struct cli_table *key_versions_new(bool is_json);
+
+/* Adds a row for one version. */
+void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool is_json);
+
+/* Prints `n` keys as a table or as JSON. */
+void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json);
+
+#endif

@@ -1,0 +1,229 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds the requests about one key or secret, and checks their replies. No state; any thread.
+ */
+#include "cli/client/key_request.h"
+
+#include "common/pkcs11/cryptoki.h"
+
+#include <sodium.h>
+#include <string.h>
+
+#define GCM_IV_LEN 12
+
+/* Frees `reply`. */
+static enum cli_exit reject_reply(Kmw__Reply *reply, struct km_error *error)
+{
+    kmw__reply__free_unpacked(reply, NULL);
+    km_error_set(error, "the server's reply is malformed; check its version");
+    return CLI_FAILED;
+}
+
+Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
+{
+    Kmw__Key key = KMW__KEY__INIT;
+
+    key.id = id;
+    key.version = version;
+    return key;
+}
+
+enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                               struct km_error *error)
+{
+    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.key = &key;
+    request.op_case = KMW__REQUEST__OP_KEY_SHOW;
+    request.key_show = &body;
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    if (reply->result_case != KMW__REPLY__RESULT_KEY_SHOW || !reply->key_show->key ||
+        reply->key_show->n_versions == 0)
+        return reject_reply(reply, error);
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number)
+{
+    for (size_t i = 0; i < show->n_versions; i++)
+        if (show->versions[i]->key_version == number &&
+            show->versions[i]->state != KMW__KEY_STATE__KEY_DESTROYED)
+            return show->versions[i];
+
+    return NULL;
+}
+
+enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancels,
+                                  uint64_t *ret_erase_ms, struct km_error *error)
+{
+    Kmw__KeyDestroy body = KMW__KEY_DESTROY__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.key = &key;
+    body.cancels = cancels;
+    request.op_case = KMW__REQUEST__OP_KEY_DESTROY;
+    request.key_destroy = &body;
+
+    enum cli_exit code = login_try_call(login, &request, true /* is_change */, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    *ret_erase_ms = 0;
+    if (reply->result_case == KMW__REPLY__RESULT_KEY_LIST)
+        for (size_t i = 0; i < reply->key_list->n_keys; i++)
+            if (reply->key_list->keys[i]->erase_ms > *ret_erase_ms)
+                *ret_erase_ms = reply->key_list->keys[i]->erase_ms;
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                              struct km_error *error)
+{
+    Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.key = &key;
+    request.op_case = KMW__REQUEST__OP_OBJECT_GET;
+    request.object_get = &body;
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+    if (code != CLI_OK)
+        return code;
+    if (reply->result_case != KMW__REPLY__RESULT_OBJECTS || reply->objects->n_objects != 1)
+        return reject_reply(reply, error);
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+static enum cli_exit request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
+                                 Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    request.op_case = KMW__REQUEST__OP_USE;
+    request.use = body;
+    request.needs_hsm = needs_hsm;
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+    if (code != CLI_OK)
+        return code;
+    if (reply->result_case != KMW__REPLY__RESULT_USE)
+        return reject_reply(reply, error);
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint64_t mechanism,
+                               ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Key reference = key_reference(key->id, 0 /* version */);
+    Kmw__Mechanism parameter = KMW__MECHANISM__INIT;
+    Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
+
+    parameter.type = mechanism;
+    body.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
+    body.key = &reference;
+    body.mechanism = &parameter;
+    body.data = data;
+
+    return request_use(login, &body, key->needs_hsm, ret, error);
+}
+
+/* Decrypts `data` with `iv`, or encrypts it if `iv` is NULL. */
+static enum cli_exit request_gcm(struct login *login, struct wrapping_key *wrapping,
+                                 const ProtobufCBinaryData *iv, ProtobufCBinaryData data,
+                                 Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
+    Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
+    uint8_t zeros[GCM_IV_LEN] = {0};
+
+    mechanism.type = CKM_AES_GCM;
+    mechanism.iv = iv ? *iv : (ProtobufCBinaryData){sizeof(zeros), zeros};
+    mechanism.generate_iv = !iv;
+    mechanism.aad = wrapping->aad;
+    mechanism.tag_bits = 8 * WRAPPED_KEY_TAG_LEN;
+
+    body.operation =
+        iv ? KMW__CRYPTO_REQUEST__OPERATION__DECRYPT : KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
+    body.key = &wrapping->key;
+    body.mechanism = &mechanism;
+    body.data = data;
+
+    enum cli_exit code = request_use(login, &body, wrapping->needs_hsm, ret, error);
+    if (code == CLI_OK && wrapping->key.version == 0)
+        wrapping->key.version = (*ret)->use->key_version;
+    return code;
+}
+
+enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrapping,
+                               const struct km_secret *data_key, struct wrapped_key *ret,
+                               struct km_error *error)
+{
+    ProtobufCBinaryData data = {data_key->len, data_key->data};
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = request_gcm(login, wrapping, NULL /* iv */, data, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    ProtobufCBinaryData result = reply->use->data;
+    size_t iv_len = result.len - sizeof(ret->ciphertext);
+    if ((iv_len != GCM_IV_LEN && iv_len != sizeof(ret->iv)) ||
+        reply->use->key_version != wrapping->key.version)
+        return reject_reply(reply, error);
+
+    *ret = (struct wrapped_key){.iv_len = (uint8_t)iv_len};
+    memcpy(ret->iv, result.data, iv_len);
+    memcpy(ret->ciphertext, result.data + iv_len, sizeof(ret->ciphertext));
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
+                                 const struct wrapped_key *wrapped, struct km_secret *data_key,
+                                 struct km_error *error)
+{
+    ProtobufCBinaryData iv = {wrapped->iv_len, (uint8_t *)wrapped->iv};
+    ProtobufCBinaryData data = {sizeof(wrapped->ciphertext), (uint8_t *)wrapped->ciphertext};
+    Kmw__Reply *reply = NULL;
+
+    /* The tag does not cover the padding. */
+    if ((iv.len != GCM_IV_LEN && iv.len != sizeof(wrapped->iv)) ||
+        !sodium_is_zero(iv.data + iv.len, sizeof(wrapped->iv) - iv.len)) {
+        km_fail_rv(error, CKR_ENCRYPTED_DATA_INVALID,
+                   "the ciphertext is damaged, or is from another version of keymoot");
+        return CLI_FAILED;
+    }
+
+    enum cli_exit code = request_gcm(login, wrapping, &iv, data, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    ProtobufCBinaryData result = reply->use->data;
+    bool is_valid = result.len == data_key->len && reply->use->key_version == wrapping->key.version;
+    if (is_valid)
+        memcpy(data_key->data, result.data, result.len);
+    km_wipe(result.data, result.len);
+    if (!is_valid)
+        return reject_reply(reply, error);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}

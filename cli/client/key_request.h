@@ -1,0 +1,58 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Requests about one key or secret that several commands send. The functions log nothing. Their
+ * errors are those of login_try_call, or CLI_FAILED with CKR_OK in error->rv if the reply is
+ * malformed. The caller frees replies with kmw__reply__free_unpacked(reply, NULL). Any thread.
+ */
+#ifndef KM_CLI_CLIENT_KEY_REQUEST_H
+#define KM_CLI_CLIENT_KEY_REQUEST_H
+
+#include "cli/client/login.h"
+#include "cli/client/wrapped_key.h"
+#include "common/util/secret.h"
+
+/* Returns a reference to a version (0: none is selected) of the key that the object or series `id`
+ * belongs to. It borrows `id`. */
+Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version);
+
+/* Describes `key`. The reply's `key_show` has `key` and at least one version. */
+enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                               struct km_error *error);
+
+/* Returns version `number` (borrowed), or NULL if it does not exist or is destroyed. */
+const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number);
+
+/* Reads the attributes of `key` that are not secret. The reply's `objects` has one object. */
+enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                              struct km_error *error);
+
+/* Lets the cluster sign `data` with a `mechanism` (CKM_*) that needs no parameter. The reply has
+ * `use`. */
+enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint64_t mechanism,
+                               ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error);
+
+/* Destroys `key` or, with `cancels`, undoes that during the waiting period. Sets `*ret_erase_ms` to
+ * the last time at which something will be erased (UTC), or to 0. */
+enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancels,
+                                  uint64_t *ret_erase_ms, struct km_error *error);
+
+/* The AES key that protects a data key. All data is borrowed. */
+struct wrapping_key {
+    Kmw__Key key;   /* if it selects no version, a request sets the one that was used */
+    bool needs_hsm; /* as in kmw.Request */
+    ProtobufCBinaryData aad;
+};
+
+/* Lets the cluster encrypt a data key of DATA_KEY_LEN bytes. The server or its HSM chooses the IV.
+ */
+enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrapping,
+                               const struct km_secret *data_key, struct wrapped_key *ret,
+                               struct km_error *error);
+
+/* Lets the cluster decrypt `wrapped` into `data_key`, which has DATA_KEY_LEN bytes. If `wrapped` is
+ * malformed, fails with CKR_ENCRYPTED_DATA_INVALID in error->rv. */
+enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
+                                 const struct wrapped_key *wrapped, struct km_secret *data_key,
+                                 struct km_error *error);
+
+#endif

@@ -1,0 +1,270 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The attributes of new keys. A template sets every usage, so that the defaults of attr.def cannot
+ * give a key a second purpose. Main thread.
+ */
+#include "cli/client/key_template.h"
+
+#include "common/pkcs11/mech.h"
+#include "common/pkcs11/param_set.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <assert.h>
+#include <ctype.h>
+#include <openssl/rand.h>
+#include <string.h>
+
+#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+
+#define RANDOM_ID_LEN 8
+#define NAMES_SIZE 1024
+#define NONE CK_UNAVAILABLE_INFORMATION
+
+static const struct key_algorithm algorithms[] = {
+#define KM_ALGORITHM(...) {__VA_ARGS__},
+#include "common/policy/algorithm.def"
+#undef KM_ALGORITHM
+};
+
+/* The values of --usage for each key type. The first is the default. */
+static const struct key_purpose {
+    CK_KEY_TYPE type;
+    const char *name;
+    CK_ATTRIBUTE_TYPE private_usage; /* a secret key has both usages */
+    CK_ATTRIBUTE_TYPE public_usage;
+    const char *mechanisms; /* the default of --mechanisms; NULL: any */
+} purposes[] = {
+    {CKK_AES, "encrypt", CKA_DECRYPT, CKA_ENCRYPT, "aes-gcm"},
+    {CKK_AES, "decrypt", CKA_DECRYPT, NONE, "aes-gcm"},
+    {CKK_AES, "wrap", CKA_UNWRAP, CKA_WRAP, "aes-key-wrap,aes-key-wrap-kwp"},
+    {CKK_AES, "sign", CKA_SIGN, CKA_VERIFY, NULL},
+    {CKK_AES, "derive", CKA_DERIVE, NONE, NULL},
+    {CKK_AES_XTS, "encrypt", CKA_DECRYPT, CKA_ENCRYPT, NULL},
+    {CKK_AES_XTS, "decrypt", CKA_DECRYPT, NONE, NULL},
+    {CKK_CHACHA20, "encrypt", CKA_DECRYPT, CKA_ENCRYPT, NULL},
+    {CKK_CHACHA20, "decrypt", CKA_DECRYPT, NONE, NULL},
+    {CKK_GENERIC_SECRET, "sign", CKA_SIGN, CKA_VERIFY, NULL},
+    {CKK_GENERIC_SECRET, "derive", CKA_DERIVE, NONE, NULL},
+    {CKK_RSA, "sign", CKA_SIGN, CKA_VERIFY, NULL},
+    {CKK_RSA, "decrypt", CKA_DECRYPT, CKA_ENCRYPT, NULL},
+    {CKK_RSA, "encrypt", CKA_DECRYPT, CKA_ENCRYPT, NULL},
+    {CKK_RSA, "wrap", CKA_UNWRAP, CKA_WRAP, NULL},
+    {CKK_EC, "sign", CKA_SIGN, CKA_VERIFY, NULL},
+    {CKK_EC, "derive", CKA_DERIVE, CKA_DERIVE, NULL},
+    {CKK_EC_EDWARDS, "sign", CKA_SIGN, CKA_VERIFY, NULL},
+    {CKK_EC_MONTGOMERY, "derive", CKA_DERIVE, CKA_DERIVE, NULL},
+    {CKK_ML_KEM, "wrap", CKA_DECAPSULATE, CKA_ENCAPSULATE, NULL},
+    {CKK_ML_DSA, "sign", CKA_SIGN, CKA_VERIFY, NULL},
+    {CKK_SLH_DSA, "sign", CKA_SIGN, CKA_VERIFY, NULL},
+};
+
+static const CK_ATTRIBUTE_TYPE usages[] = {
+    CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN,        CKA_VERIFY,      CKA_WRAP,
+    CKA_UNWRAP,  CKA_DERIVE,  CKA_ENCAPSULATE, CKA_DECAPSULATE,
+};
+
+/* --- templates --- */
+
+void key_template_init(struct key_template *template)
+{
+    kmw__template__init(&template->message);
+    template->message.attrs = template->pointers;
+}
+
+void key_template_add(struct key_template *template, CK_ATTRIBUTE_TYPE type, const void *value,
+                      size_t len)
+{
+    assert(template->message.n_attrs < KEY_TEMPLATE_MAX);
+    Kmw__Attr *attr = &template->attrs[template->message.n_attrs];
+
+    kmw__attr__init(attr);
+    attr->type = type;
+    attr->value = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)value};
+    template->pointers[template->message.n_attrs++] = attr;
+}
+
+void key_template_add_bool(struct key_template *template, CK_ATTRIBUTE_TYPE type, bool value)
+{
+    key_template_add(template, type, value ? "\1" : "\0", 1);
+}
+
+void key_template_add_ulong(struct key_template *template, CK_ATTRIBUTE_TYPE type, CK_ULONG value)
+{
+    uint8_t *number = template->numbers[template->message.n_attrs];
+
+    key_template_add(template, type, number, 8);
+    km_attr_put_u64(number, value);
+}
+
+/* --- options --- */
+
+static void append_name(char names[NAMES_SIZE], const char *name)
+{
+    size_t len = strlen(names);
+
+    snprintf(names + len, NAMES_SIZE - len, " %s", name);
+}
+
+const struct key_algorithm *key_algorithm_find(const char *name)
+{
+    char names[NAMES_SIZE] = "";
+
+    for (size_t i = 0; i < COUNT(algorithms); i++) {
+        if (strcmp(algorithms[i].name, name) == 0)
+            return &algorithms[i];
+        if (!algorithms[i].is_legacy)
+            append_name(names, algorithms[i].name);
+    }
+
+    km_log(KM_LOG_ERROR, "there is no algorithm '%s'; choose one of:%s", name, names);
+    return NULL;
+}
+
+static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name)
+{
+    char names[NAMES_SIZE] = "";
+
+    for (size_t i = 0; i < COUNT(purposes); i++) {
+        if (purposes[i].type != type)
+            continue;
+        if (!name || strcmp(purposes[i].name, name) == 0)
+            return &purposes[i];
+
+        append_name(names, purposes[i].name);
+    }
+
+    km_log(KM_LOG_ERROR, "--usage %s does not fit this algorithm; choose one of:%s", name, names);
+    return NULL;
+}
+
+/* Accepts "aes-gcm" as well as "CKM_AES_GCM". */
+static const struct km_mech *find_mechanism(const char *text, size_t len)
+{
+    char name[64];
+    size_t n = 0;
+    const struct km_mech *mechs = km_mechs(&n);
+
+    if (len >= sizeof(name))
+        return NULL;
+
+    for (size_t i = 0; i < len; i++)
+        name[i] = text[i] == '-' ? '_' : (char)toupper((unsigned char)text[i]);
+    name[len] = '\0';
+
+    for (size_t i = 0; i < n; i++)
+        if (strcmp(mechs[i].name, name) == 0 || strcmp(mechs[i].name + strlen("CKM_"), name) == 0)
+            return &mechs[i];
+    return NULL;
+}
+
+static enum cli_exit read_mechanisms(const char *list, struct new_key *key)
+{
+    if (!list || strcmp(list, "any") == 0)
+        return CLI_OK;
+
+    for (;;) {
+        size_t len = strcspn(list, ",");
+        const struct km_mech *mech = find_mechanism(list, len);
+
+        if (!mech ||
+            (mech->key_type != KM_KEY_TYPE_ANY && !km_mech_accepts_key_type(mech, key->type)))
+            return KM_LOG_FAILURE(CLI_USAGE,
+                                  "'%.*s' is not a mechanism for this algorithm; see "
+                                  "docs/mechanisms.md",
+                                  (int)len, list);
+        if (key->mechanisms_len == sizeof(key->mechanisms))
+            return KM_LOG_FAILURE(CLI_USAGE, "--mechanisms takes at most %d names",
+                                  KEY_MECHANISMS_MAX);
+
+        km_attr_put_u64(&key->mechanisms[key->mechanisms_len], mech->type);
+        key->mechanisms_len += 8;
+
+        if (list[len] == '\0')
+            return CLI_OK;
+        list += len + 1;
+    }
+}
+
+static enum cli_exit choose_id(const char *text, struct new_key *key)
+{
+    if (text)
+        return key_read_id(text, key->id, &key->id_len) ? CLI_OK : CLI_USAGE;
+
+    key->id_len = RANDOM_ID_LEN;
+    if (RAND_bytes(key->id, RANDOM_ID_LEN) != 1)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot generate random bytes");
+    return CLI_OK;
+}
+
+enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
+                           struct new_key *ret)
+{
+    *ret = (struct new_key){.options = options, .type = type};
+
+    if (!km_is_printable(options->label))
+        return KM_LOG_FAILURE(CLI_USAGE, "--label takes UTF-8 without control characters");
+    if (options->is_readable && km_key_type_is_asymmetric(type))
+        return KM_LOG_FAILURE(CLI_USAGE, "--readable is only for secret keys, such as aes-256");
+
+    ret->purpose = find_purpose(type, options->usage);
+    if (!ret->purpose)
+        return CLI_USAGE;
+
+    enum cli_exit code =
+        read_mechanisms(options->mechanisms ? options->mechanisms : ret->purpose->mechanisms, ret);
+    return code == CLI_OK ? choose_id(options->id, ret) : code;
+}
+
+/* --- new keys --- */
+
+static bool grants(const struct key_purpose *purpose, CK_OBJECT_CLASS class,
+                   CK_ATTRIBUTE_TYPE usage)
+{
+    return (class != CKO_PUBLIC_KEY && usage == purpose->private_usage) ||
+           (class != CKO_PRIVATE_KEY && usage == purpose->public_usage);
+}
+
+void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct key_template *ret)
+{
+    const struct new_key_options *options = key->options;
+
+    key_template_init(ret);
+    key_template_add_ulong(ret, CKA_CLASS, class);
+    key_template_add_bool(ret, CKA_TOKEN, true);
+    key_template_add(ret, CKA_LABEL, options->label, strlen(options->label));
+    key_template_add(ret, CKA_ID, key->id, key->id_len);
+    if (class == CKO_CERTIFICATE)
+        return;
+
+    key_template_add_ulong(ret, CKA_KEY_TYPE, key->type);
+    if (key->mechanisms_len > 0)
+        key_template_add(ret, CKA_ALLOWED_MECHANISMS, key->mechanisms, key->mechanisms_len);
+
+    for (size_t i = 0; i < COUNT(usages); i++)
+        if (km_attr_row(usages[i], class, key->type))
+            key_template_add_bool(ret, usages[i], grants(key->purpose, class, usages[i]));
+
+    if (class != CKO_PUBLIC_KEY) {
+        key_template_add_bool(ret, CKA_PRIVATE, true);
+        key_template_add_bool(ret, CKA_SENSITIVE, !options->is_readable);
+        key_template_add_bool(ret, CKA_EXTRACTABLE, options->is_readable);
+    }
+}
+
+void new_key_print(const struct new_key *key, const char *verb, const char *algorithm)
+{
+    const struct new_key_options *options = key->options;
+    char id[KM_HEX_SIZE(KEY_ID_MAX)];
+
+    km_hex_encode(key->id, key->id_len, id, sizeof(id));
+
+    if (options->is_json)
+        cli_json_print(json_pack("{s:s, s:s, s:s, s:s, s:s}", "token", options->login.token,
+                                 "label", options->label, "id", id, "algorithm", algorithm, "usage",
+                                 key->purpose->name));
+    else
+        printf("%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
+               options->login.token, algorithm, key->purpose->name, id);
+}

@@ -1,0 +1,99 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Templates, and the attributes that `keymoot key create` and `keymoot key import` give a new key.
+ * All functions log their own errors. Main thread only, except for the key_template_ functions.
+ */
+#ifndef KM_CLI_CLIENT_KEY_TEMPLATE_H
+#define KM_CLI_CLIENT_KEY_TEMPLATE_H
+
+#include "cli/client/key.h"
+
+#include "common/pkcs11/attr.h"
+
+#define KEY_TEMPLATE_MAX 40   /* attributes */
+#define KEY_MECHANISMS_MAX 64 /* names in --mechanisms */
+
+/* It points into itself, so it must not be copied. */
+struct key_template {
+    Kmw__Template message;
+    Kmw__Attr attrs[KEY_TEMPLATE_MAX];
+    Kmw__Attr *pointers[KEY_TEMPLATE_MAX];
+    uint8_t numbers[KEY_TEMPLATE_MAX][8];
+};
+
+/* Makes `template` empty. */
+void key_template_init(struct key_template *template);
+
+/* Adds an attribute. `value` is borrowed as long as the template is used. */
+void key_template_add(struct key_template *template, CK_ATTRIBUTE_TYPE type, const void *value,
+                      size_t len);
+
+/* Add a CK_BBOOL or a CK_ULONG attribute. */
+void key_template_add_bool(struct key_template *template, CK_ATTRIBUTE_TYPE type, bool value);
+void key_template_add_ulong(struct key_template *template, CK_ATTRIBUTE_TYPE type, CK_ULONG value);
+
+/* A row of common/policy/algorithm.def. */
+struct key_algorithm {
+    const char *name;
+    CK_KEY_TYPE key_type;
+    size_t bits; /* 0: the key type or the parameter set determines the size */
+    const char *param_set;
+    bool is_legacy;
+};
+
+/* Returns the algorithm with this name (static), or NULL if there is none. */
+const struct key_algorithm *key_algorithm_find(const char *name);
+
+/* The options of a new key. Each is NULL or false if it was not given. */
+struct new_key_options {
+    struct login_options login;
+    const char *label;
+    const char *algorithm;
+    const char *id;
+    const char *usage;
+    const char *mechanisms;
+    bool is_readable;
+    bool is_json;
+};
+
+/* clang-format off */
+#define NEW_KEY_NAME_OPTIONS(options) \
+    LOGIN_TOKEN_OPTION(&(options)->login), \
+    {"label", KM_OPT_TEXT, &(options)->label, "LABEL", .help = "the key's CKA_LABEL", \
+     .is_required = true}
+#define NEW_KEY_OPTIONS(options) \
+    {"usage", KM_OPT_TEXT, &(options)->usage, "USAGE", \
+     .help = "the key's one purpose: encrypt, decrypt, wrap, sign or derive (default: by " \
+             "algorithm)"}, \
+    {"mechanisms", KM_OPT_TEXT, &(options)->mechanisms, "LIST", \
+     .help = "the only mechanisms that may use the key, such as aes-cbc,aes-cbc-pad; or any"}, \
+    {"readable", KM_OPT_FLAG, &(options)->is_readable, NULL, \
+     .help = "let applications read the value of this secret key"}, \
+    {"id", KM_OPT_TEXT, &(options)->id, "HEX", .help = "the key's CKA_ID (default: random)"}, \
+    LOGIN_OPTIONS(&(options)->login), \
+    CLI_JSON_OPTION(&(options)->is_json)
+/* clang-format on */
+
+/* What the options mean for a key of one type. */
+struct new_key {
+    const struct new_key_options *options;
+    CK_KEY_TYPE type;
+    const struct key_purpose *purpose;
+    uint8_t id[KEY_ID_MAX];
+    size_t id_len;
+    uint8_t mechanisms[8 * KEY_MECHANISMS_MAX]; /* CKA_ALLOWED_MECHANISMS */
+    size_t mechanisms_len;
+};
+
+/* Checks `options`, which are borrowed, for a key of `type`. Returns CLI_OK or the exit status. */
+enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
+                           struct new_key *ret);
+
+/* Initializes `ret` with the attributes of the key's object of `class`, except for its size and its
+ * value. The template borrows from `key`. */
+void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct key_template *ret);
+
+/* Prints the result. `verb` begins the sentence, such as "Created". */
+void new_key_print(const struct new_key *key, const char *verb, const char *algorithm);
+
+#endif

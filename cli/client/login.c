@@ -1,0 +1,359 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Requests within one token. One thread at a time finds the token and logs in; requests then run
+ * concurrently, each with its own copy of the ticket.
+ */
+#include "cli/client/login.h"
+
+#include "cli/client/key_template.h"
+#include "common/pkcs11/cryptoki.h"
+#include "common/pkcs11/secret_object.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "common/util/secret.h"
+#include "server/backend/secret_source.h"
+
+#include <errno.h>
+#include <openssl/rand.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define TICKET_MAX 1024
+
+/* What a request needs to work in the token. */
+struct access {
+    uint64_t attempt; /* the value of login->n_attempts that produced it; 0: there is none */
+    uint8_t token[16];
+    uint8_t ticket[TICKET_MAX];
+    size_t ticket_len;
+};
+
+struct login {
+    struct km_client *client;
+    const char *label;
+    const char *pin_file; /* NULL: the PIN came from the terminal */
+    bool is_client;
+    _Atomic uint64_t n_attempts; /* completed attempts to log in */
+
+    pthread_mutex_t lock; /* protects the rest */
+    struct access access;
+    struct km_secret pin;
+    uint64_t pin_stamp; /* km_file_stamp of the PIN file */
+    bool is_pin_refused;
+    enum cli_exit code; /* the outcome of the last attempt */
+    struct km_error error;
+};
+
+const char *login_pin_file(const struct login_options *options)
+{
+    const char *from_environment = getenv("KEYMOOT_PIN_FILE");
+
+    if (options->pin_file)
+        return options->pin_file;
+    return from_environment && from_environment[0] != '\0' ? from_environment : NULL;
+}
+
+static enum km_err read_pin(struct login *login, struct km_error *error)
+{
+    struct km_secret pin = KM_SECRET_EMPTY;
+    char source[PATH_MAX + 32];
+    uint64_t stamp = login->pin_file ? km_file_stamp(login->pin_file) : 0;
+
+    if (login->pin_file)
+        snprintf(source, sizeof(source), "file:%s", login->pin_file);
+    else
+        snprintf(source, sizeof(source), "terminal:user PIN of token %s", login->label);
+
+    enum km_err err = km_pin_read(source, &pin, error);
+    if (err && !login->pin_file)
+        return km_fail(error, err, "%s; name a PIN file with --pin-file or KEYMOOT_PIN_FILE",
+                       error->reason);
+    if (err)
+        return err;
+
+    login->is_pin_refused &= km_secret_equal(&pin, &login->pin);
+    login->pin_stamp = stamp;
+    km_secret_free(&login->pin);
+    login->pin = km_secret_take(&pin);
+    return KM_OK;
+}
+
+enum cli_exit login_open(const struct login_options *options, struct login **ret)
+{
+    struct km_error error = {0};
+
+    /* Requests and replies hold PINs, keys and secrets in ordinary memory. execve undoes this. */
+    if (cli_disable_core_dumps() != CLI_OK)
+        return CLI_FAILED;
+
+    struct login *login = calloc(1, sizeof(*login));
+    if (!login)
+        return KM_LOG_FAILURE(CLI_FAILED, "out of memory");
+
+    pthread_mutex_init(&login->lock, NULL);
+    login->label = options->token;
+    login->pin_file = login_pin_file(options);
+
+    enum cli_exit code = cluster_open(options->config, options->timeout_s, &login->client);
+    login->is_client = code == CLI_OK && cluster_has_role(login->client, KM_ROLE_CLIENT);
+
+    if (login->is_client && read_pin(login, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    if (code != CLI_OK) {
+        login_close(login);
+        return code;
+    }
+
+    *ret = login;
+    return CLI_OK;
+}
+
+void login_close(struct login *login)
+{
+    if (!login)
+        return;
+
+    km_client_free(login->client);
+    km_secret_free(&login->pin);
+    pthread_mutex_destroy(&login->lock);
+    km_wipe(login, sizeof(*login));
+    free(login);
+}
+
+bool login_is_client(const struct login *login)
+{
+    return login->is_client;
+}
+
+/* --- logging in; the caller holds the lock --- */
+
+static enum cli_exit send_pin(struct login *login, struct access *access, struct km_error *error)
+{
+    Kmw__Login body = KMW__LOGIN__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    uint8_t attempt[16];
+
+    if (RAND_bytes(attempt, sizeof(attempt)) != 1) {
+        km_error_set(error, "cannot generate random bytes");
+        return CLI_FAILED;
+    }
+
+    body.user_type = CKU_USER;
+    body.pin = (ProtobufCBinaryData){login->pin.len, login->pin.data};
+    body.attempt = (ProtobufCBinaryData){sizeof(attempt), attempt};
+    request.token = (ProtobufCBinaryData){sizeof(access->token), access->token};
+    request.op_case = KMW__REQUEST__OP_LOGIN;
+    request.login = &body;
+
+    enum cli_exit code = cluster_try_call(login->client, &request, &reply, error);
+    if (code != CLI_OK) {
+        login->is_pin_refused = error->rv == CKR_PIN_INCORRECT;
+        km_error_set(error, "cannot log in to token '%s': %s", login->label, error->reason);
+        return code;
+    }
+
+    if (reply->result_case == KMW__REPLY__RESULT_LOGIN && reply->login->ticket.len > 0 &&
+        reply->login->ticket.len <= sizeof(access->ticket)) {
+        access->ticket_len = reply->login->ticket.len;
+        memcpy(access->ticket, reply->login->ticket.data, access->ticket_len);
+        km_wipe(reply->login->ticket.data, access->ticket_len);
+    } else {
+        km_error_set(error, "the server's reply is not a login; check its version");
+        code = CLI_FAILED;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+static enum cli_exit log_in(struct login *login, struct access *ret, struct km_error *error)
+{
+    Kmw__Reply *list = NULL;
+    Kmw__TokenInfo *token = NULL;
+
+    if (login->is_client && login->pin_file && km_file_stamp(login->pin_file) != login->pin_stamp &&
+        read_pin(login, error) != KM_OK)
+        km_log(KM_LOG_WARN, "%s; using the PIN that was read before", error->reason);
+
+    /* Repeating a wrong PIN would lock this identity out. */
+    if (login->is_pin_refused) {
+        km_error_set(error, "token '%s' has refused the PIN; correct the PIN file", login->label);
+        return CLI_REFUSED;
+    }
+
+    enum cli_exit code = cluster_try_find_token(login->client, login->label, &list, &token, error);
+    if (code != CLI_OK)
+        return code;
+
+    memcpy(ret->token, token->id.data, sizeof(ret->token));
+    kmw__reply__free_unpacked(list, NULL);
+    return login->is_client ? send_pin(login, ret, error) : CLI_OK;
+}
+
+/* Replaces `access`, which is zeroed or no longer valid. Threads that waited for an attempt share
+ * its failure, so that an outage costs each of them one timeout. */
+static enum cli_exit renew_access(struct login *login, struct access *access,
+                                  struct km_error *error)
+{
+    uint64_t n_before = login->n_attempts;
+
+    pthread_mutex_lock(&login->lock);
+    if (login->access.attempt == access->attempt)
+        login->access = (struct access){0};
+
+    if (login->access.attempt == 0 && (login->n_attempts == n_before || login->code == CLI_OK)) {
+        login->error = (struct km_error){0};
+        login->code = log_in(login, &login->access, &login->error);
+        login->n_attempts++;
+        login->access.attempt = login->code == CLI_OK ? login->n_attempts : 0;
+    }
+
+    enum cli_exit code = login->code;
+    *access = login->access;
+    if (code != CLI_OK)
+        km_error_set(error, "%s", login->error.reason);
+
+    pthread_mutex_unlock(&login->lock);
+    return code;
+}
+
+/* --- requests --- */
+
+static bool has_lost_access(CK_RV rv)
+{
+    return rv == CKR_USER_NOT_LOGGED_IN || rv == CKR_TOKEN_NOT_PRESENT;
+}
+
+static enum cli_exit send_request(struct login *login, struct access *access, Kmw__Request *request,
+                                  Kmw__Reply **ret, struct km_error *error)
+{
+    request->token = (ProtobufCBinaryData){sizeof(access->token), access->token};
+    request->ticket = (ProtobufCBinaryData){access->ticket_len, access->ticket};
+    error->rv = CKR_OK;
+    return cluster_try_call(login->client, request, ret, error);
+}
+
+enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
+                             Kmw__Reply **ret, struct km_error *error)
+{
+    struct access access = {0};
+    Kmw__Change change;
+
+    error->rv = CKR_OK;
+
+    enum cli_exit code = renew_access(login, &access, error);
+    if (code == CLI_OK && is_change) {
+        code = cluster_try_register(login->client, &change, error);
+        request->change = &change;
+    }
+
+    if (code == CLI_OK)
+        code = send_request(login, &access, request, ret, error);
+    else
+        error->rv = CKR_OK; /* it is not the result of `request` */
+
+    /* A change keeps its number, because it may have been made before the login ended. */
+    if (has_lost_access(error->rv)) {
+        code = renew_access(login, &access, error);
+        if (code == CLI_OK)
+            code = send_request(login, &access, request, ret, error);
+    }
+
+    if (code != CLI_OK && (error->rv == CKR_OK || has_lost_access(error->rv)))
+        error->rv = code == CLI_REFUSED ? CKR_USER_NOT_LOGGED_IN : CKR_DEVICE_ERROR;
+
+    request->token = request->ticket = (ProtobufCBinaryData){0};
+    request->change = NULL;
+    km_wipe(&access, sizeof(access));
+    return code;
+}
+
+enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_change,
+                         Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = login_try_call(login, request, is_change, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+bool login_is_unavailable(const struct km_error *error)
+{
+    return error->rv == CKR_DEVICE_ERROR || error->rv == CKR_USER_NOT_LOGGED_IN;
+}
+
+enum km_err login_classify(const struct km_error *error)
+{
+    switch (error->rv) {
+    case CKR_OK:
+        return KM_ERR_PROTO;
+    case CKR_KEY_HANDLE_INVALID:
+    case CKR_OBJECT_HANDLE_INVALID:
+        return KM_ERR_NOT_FOUND;
+    case CKR_KEYMOOT_VERSION_MISMATCH:
+        return KM_ERR_EXISTS;
+    case CKR_ACTION_PROHIBITED:
+    case CKR_ATTRIBUTE_SENSITIVE:
+    case CKR_DEVICE_MEMORY:
+    case CKR_FUNCTION_NOT_SUPPORTED:
+    case CKR_FUNCTION_REJECTED:
+    case CKR_KEY_FUNCTION_NOT_PERMITTED:
+    case CKR_TEMPLATE_INCONSISTENT:
+    case CKR_TOKEN_WRITE_PROTECTED:
+        return KM_ERR_DENIED;
+    case CKR_AEAD_DECRYPT_FAILED:
+    case CKR_ARGUMENTS_BAD:
+    case CKR_DATA_LEN_RANGE:
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+    case CKR_KEY_TYPE_INCONSISTENT:
+    case CKR_MECHANISM_INVALID:
+    case CKR_TEMPLATE_INCOMPLETE:
+        return KM_ERR_ARG;
+    default:
+        return KM_ERR_NET;
+    }
+}
+
+enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
+                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
+{
+    struct key_template template;
+    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    key_template_init(&template);
+    key_template_add_ulong(&template, CKA_CLASS, class);
+    key_template_add(&template, CKA_LABEL, label, strlen(label));
+
+    body.template_ = &template.message;
+    body.max = 2;
+    request.op_case = KMW__REQUEST__OP_OBJECT_FIND;
+    request.object_find = &body;
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    size_t n = reply->result_case == KMW__REPLY__RESULT_OBJECTS ? reply->objects->n_objects : 0;
+    if (n == 1) {
+        *ret_reply = reply;
+        *ret = reply->objects->objects[0];
+        return CLI_OK;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    if (n == 0)
+        km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,
+                   "token '%s' has no %s '%s', or the policy hides it from this identity",
+                   login->label, class == CKO_DATA ? "secret" : "key", label);
+    else
+        km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
+                   "several objects in token '%s' have the label '%s'; rename all but one",
+                   login->label, label);
+    return CLI_REFUSED;
+}

@@ -1,0 +1,313 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The requests for secrets. The servers look up names, so reading the current version is one
+ * request that cannot miss it while a new one is added. No state; any thread.
+ */
+#include "cli/client/secret.h"
+
+#include "cli/client/key_request.h"
+#include "cli/client/key_template.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+static enum km_err fail_reply(struct km_error *error)
+{
+    return km_fail(error, KM_ERR_PROTO, "the server's reply is malformed; check its version");
+}
+
+static enum km_err fail_memory(struct km_error *error)
+{
+    return km_fail(error, KM_ERR_NOMEM, "out of memory");
+}
+
+static enum km_err send_request(struct login *login, Kmw__Request *request, bool is_change,
+                                Kmw__Reply **ret, struct km_error *error)
+{
+    enum cli_exit code = login_try_call(login, request, is_change, ret, error);
+
+    return code == CLI_OK ? KM_OK : login_classify(error);
+}
+
+static enum km_err name_secret(const char *name, uint32_t version, Kmw__Key *ret,
+                               struct km_error *error)
+{
+    if (name[0] == '\0')
+        return km_fail(error, KM_ERR_ARG, "the name of the secret is empty");
+
+    kmw__key__init(ret);
+    ret->secret = (char *)(uintptr_t)name;
+    ret->version = version;
+    return KM_OK;
+}
+
+/* Returns the only object in `reply`, or NULL. */
+static const Kmw__Object *object_of(const Kmw__Reply *reply)
+{
+    if (reply->result_case != KMW__REPLY__RESULT_OBJECTS || reply->objects->n_objects != 1)
+        return NULL;
+
+    return reply->objects->objects[0];
+}
+
+/* --- get --- */
+
+/* Wipes the value in the reply. */
+static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
+                              struct km_error *error)
+{
+    const Kmw__Object *object = object_of(reply);
+    const Kmw__Attr *attr = object ? km_attr_find(object->attrs, object->n_attrs, CKA_VALUE) : NULL;
+
+    if (!attr || attr->value.len == 0 || attr->value.len > KM_SECRET_VALUE_MAX)
+        return fail_reply(error);
+
+    ret->version = object->key_version;
+    ret->created_ms = object->created_ms;
+    ret->is_deleted =
+        km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_DELETED, false /* absent */);
+    if (ret->is_deleted)
+        return km_fail(error, KM_ERR_NOT_FOUND,
+                       "version %u marks the secret as deleted; see `keymoot secret history`",
+                       ret->version);
+
+    enum km_err err = km_secret_new(&ret->bytes, attr->value.len + 1);
+    if (!err) {
+        memcpy(ret->bytes.data, attr->value.data, attr->value.len);
+        km_secret_shrink(&ret->bytes, attr->value.len);
+        ret->has_fields = km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_HAS_FIELDS,
+                                       false /* absent */);
+    }
+
+    km_wipe(attr->value.data, attr->value.len);
+    return err ? km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY) : KM_OK;
+}
+
+enum km_err secret_get(struct login *login, const char *name, uint32_t version,
+                       struct secret_value *ret, struct km_error *error)
+{
+    Kmw__Key key;
+    Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.key = &key;
+    body.with_secrets = true;
+    request.op_case = KMW__REQUEST__OP_OBJECT_GET;
+    request.object_get = &body;
+    arc4random_buf(&request.export_id, sizeof(request.export_id)); /* retries share an approval */
+
+    enum km_err err = name_secret(name, version, &key, error);
+    if (!err)
+        err = send_request(login, &request, false /* is_change */, &reply, error);
+    if (!err)
+        err = take_value(reply, ret, error);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return err;
+}
+
+/* --- put --- */
+
+enum km_err secret_put(struct login *login, const char *name, const struct secret_update *update,
+                       Kmw__Reply **ret_reply, const Kmw__Object **ret, struct km_error *error)
+{
+    Kmw__SecretPut body = KMW__SECRET_PUT__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.name = (char *)(uintptr_t)name;
+    body.value = (ProtobufCBinaryData){update->len, (uint8_t *)(uintptr_t)update->data};
+    body.has_fields = update->has_fields;
+    body.generate = update->format;
+    body.rotates = update->rotates;
+    body.has_expectation = update->checks_version;
+    body.expect_newest = update->checks_version ? update->expected_version : 0;
+    request.op_case = KMW__REQUEST__OP_SECRET_PUT;
+    request.secret_put = &body;
+
+    enum km_err err = send_request(login, &request, true /* is_change */, &reply, error);
+    if (err)
+        return err;
+
+    if (!object_of(reply)) {
+        kmw__reply__free_unpacked(reply, NULL);
+        return km_fail(error, KM_ERR_NOT_FOUND, "the version was stored, but is already destroyed");
+    }
+
+    *ret_reply = reply;
+    *ret = object_of(reply);
+    return KM_OK;
+}
+
+/* --- list --- */
+
+void secret_list_fini(struct secret_list *list)
+{
+    for (size_t i = 0; i < list->n; i++)
+        free(list->entries[i].name);
+
+    free(list->entries);
+    *list = (struct secret_list){0};
+}
+
+/* Appends one entry for each version. A search for only the current ones could miss a secret that
+ * gets a new version meanwhile. */
+static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, const char *prefix,
+                            struct km_error *error)
+{
+    if (reply->result_case != KMW__REPLY__RESULT_KEY_LIST)
+        return fail_reply(error);
+
+    const Kmw__KeyListReply *page = reply->key_list;
+    struct secret_entry *entries =
+        reallocarray(list->entries, list->n + page->n_keys + 1, sizeof(*entries));
+    if (!entries)
+        return fail_memory(error);
+
+    list->entries = entries;
+    for (size_t i = 0; i < page->n_keys; i++) {
+        const Kmw__KeyInfo *version = page->keys[i];
+        const char *label = (const char *)version->label.data;
+        bool is_current = version->is_current && version->erase_ms == 0;
+
+        if (!label || version->label.len < strlen(prefix) || memcmp(label, prefix, strlen(prefix)))
+            continue;
+
+        char *name = strndup(label, version->label.len);
+        if (!name)
+            return fail_memory(error);
+
+        entries[list->n++] = (struct secret_entry){
+            .name = name,
+            .version = is_current ? version->key_version : 0,
+            .created_ms = is_current ? version->created_ms : 0,
+            .erase_ms = version->erase_ms,
+            .is_destroyed = version->erase_ms != 0,
+            .is_overdue = version->n_violations > 0,
+        };
+    }
+
+    return KM_OK;
+}
+
+/* Orders by name, and then the highest version first. */
+static int compare_entries(const void *a, const void *b)
+{
+    const struct secret_entry *first = a;
+    const struct secret_entry *second = b;
+    int order = strcmp(first->name, second->name);
+
+    if (order != 0)
+        return order;
+    return (first->version < second->version) - (first->version > second->version);
+}
+
+/* Adds what `version` says about erasure to the entry of its secret, and frees it. */
+static void merge_entry(struct secret_entry *secret, struct secret_entry *version)
+{
+    if (version->erase_ms != 0 && (secret->erase_ms == 0 || version->erase_ms < secret->erase_ms))
+        secret->erase_ms = version->erase_ms;
+    secret->is_destroyed &= version->is_destroyed;
+    free(version->name);
+}
+
+static void keep_one_entry_per_name(struct secret_list *list)
+{
+    size_t n = 0;
+
+    qsort(list->entries, list->n, sizeof(*list->entries), compare_entries);
+
+    for (size_t i = 0; i < list->n; i++) {
+        if (n > 0 && strcmp(list->entries[i].name, list->entries[n - 1].name) == 0)
+            merge_entry(&list->entries[n - 1], &list->entries[i]);
+        else
+            list->entries[n++] = list->entries[i];
+    }
+
+    list->n = n;
+}
+
+/* Considers only the versions in which the attribute `flag` is true. */
+static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTRIBUTE_TYPE flag,
+                                struct secret_list *ret, struct km_error *error)
+{
+    struct key_template template;
+    Kmw__KeyList body = KMW__KEY_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *previous = NULL; /* holds body.after */
+    struct secret_list list = {0};
+    enum km_err err;
+
+    key_template_init(&template);
+    key_template_add_ulong(&template, CKA_CLASS, CKO_DATA);
+    key_template_add_bool(&template, flag, true);
+
+    body.template_ = &template.message;
+    request.op_case = KMW__REQUEST__OP_KEY_LIST;
+    request.key_list = &body;
+
+    do {
+        Kmw__Reply *reply = NULL;
+
+        err = send_request(login, &request, false /* is_change */, &reply, error);
+        if (!err)
+            err = add_page(&list, reply, prefix, error);
+        if (!err)
+            body.after = reply->key_list->next;
+
+        kmw__reply__free_unpacked(previous, NULL);
+        previous = reply;
+    } while (!err && body.after.len > 0);
+
+    kmw__reply__free_unpacked(previous, NULL);
+    if (err) {
+        secret_list_fini(&list);
+        return err;
+    }
+
+    keep_one_entry_per_name(&list);
+    *ret = list;
+    return KM_OK;
+}
+
+enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
+                        struct km_error *error)
+{
+    return list_flagged(login, prefix, CKA_KEYMOOT_SECRET, ret, error);
+}
+
+enum km_err secret_list_deleted(struct login *login, const char *prefix, struct secret_list *ret,
+                                struct km_error *error)
+{
+    return list_flagged(login, prefix, CKA_KEYMOOT_DELETED, ret, error);
+}
+
+/* --- history --- */
+
+enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
+                        struct km_error *error)
+{
+    Kmw__Key key;
+
+    enum km_err err = name_secret(name, 0 /* version */, &key, error);
+    if (err)
+        return err;
+
+    return key_request_show(login, key, ret, error) == CLI_OK ? KM_OK : login_classify(error);
+}
+
+/* --- delete --- */
+
+enum km_err secret_delete(struct login *login, const char *name, uint32_t version, bool cancels,
+                          uint64_t *ret_erase_ms, struct km_error *error)
+{
+    Kmw__Key key;
+
+    enum km_err err = name_secret(name, version, &key, error);
+    if (err)
+        return err;
+
+    enum cli_exit code = key_request_destroy(login, key, cancels, ret_erase_ms, error);
+    return code == CLI_OK ? KM_OK : login_classify(error);
+}

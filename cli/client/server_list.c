@@ -1,0 +1,412 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Keeps a client's list of servers current. Any server may have been stolen, so its word counts for
+ * nothing: a line is added only for a server that answers with its own certificate, a key is
+ * revoked only on an operator's signed notice, and the line of a server that answers is never
+ * changed. Main thread.
+ */
+#include "config.h"
+
+#include "cli/client/server_list.h"
+
+#include "common/util/file.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "common/wire/revocation.h"
+
+#include <byteswap.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#define FILE_MAX (1024 * 1024)
+#define CANDIDATES_MAX (2 * KM_SERVERS_MAX)
+#define REVOKED_MAX 2048 /* keys in one run */
+#define NOTICES_MAX 1024 /* from one server */
+
+/* --- the file --- */
+
+struct document {
+    struct km_file_edit edit;
+    char *text; /* ends with a newline */
+    bool is_changed;
+};
+
+/* Call close_document afterwards, also after a failure. */
+static enum km_err open_document(const char *path, struct document *ret, struct km_error *error)
+{
+    uint8_t *old = NULL;
+    size_t len = 0;
+
+    *ret = (struct document){0};
+    enum km_err err = km_file_edit_begin(&ret->edit, path, FILE_MAX, &old, &len, error);
+    if (err)
+        return err;
+
+    bool has_newline = len > 0 && old[len - 1] == '\n';
+    cli_check_allocation(asprintf(&ret->text, "%s%s", old, has_newline ? "" : "\n") >= 0);
+    free(old);
+    return KM_OK;
+}
+
+static enum km_err save_document(const struct document *document, struct km_error *error)
+{
+    if (!document->is_changed)
+        return KM_OK;
+    if (strlen(document->text) >= FILE_MAX)
+        return km_fail(error, KM_ERR_TOO_LARGE, "%s would become too large; check its [revoked]",
+                       document->edit.path);
+    return km_file_edit_commit(&document->edit, document->text, strlen(document->text), error);
+}
+
+static void close_document(struct document *document)
+{
+    free(document->text);
+    km_file_edit_end(&document->edit);
+}
+
+/* Replaces the `len` bytes at `at` with `line`. */
+static void replace_text(struct document *document, const char *at, size_t len, const char *line)
+{
+    char *old = document->text;
+
+    if (len == strlen(line) && memcmp(at, line, len) == 0)
+        return;
+
+    cli_check_allocation(
+        asprintf(&document->text, "%.*s%s%s", (int)(at - old), old, line, at + len) >= 0);
+    document->is_changed = true;
+    free(old);
+}
+
+static bool begins_with_word(const char *text, const char *word)
+{
+    text += strspn(text, " \t");
+    return strcspn(text, " \t=]") == strlen(word) && strncmp(text, word, strlen(word)) == 0;
+}
+
+/* Returns the line for `key` in `section` with its length or, if there is none, the end of the
+ * section's last setting and 0. Returns NULL if there is no such section. */
+static const char *find_line(const struct document *document, const char *section, const char *key,
+                             size_t *ret_len)
+{
+    bool is_in_section = strcmp(section, "default") == 0;
+    const char *end = NULL;
+
+    *ret_len = 0;
+    for (const char *at = document->text, *next; (next = strchr(at, '\n')); at = next) {
+        const char *start = at + strspn(at, " \t");
+
+        next++;
+        if (*start == '[')
+            is_in_section = begins_with_word(start + 1, section);
+        if (!is_in_section || strchr("#\r\n", *start))
+            continue;
+
+        end = next;
+        if (begins_with_word(start, key)) {
+            *ret_len = (size_t)(next - at);
+            return at;
+        }
+    }
+
+    return end;
+}
+
+/* Makes `line`, which may be empty, the line for `key` in `section`. */
+static void set_line(struct document *document, const char *section, const char *key,
+                     const char *line)
+{
+    char with_heading[1024];
+    size_t len;
+    const char *at = find_line(document, section, key, &len);
+
+    snprintf(with_heading, sizeof(with_heading), "\n[%s]\n%s", section, line);
+    if (at)
+        replace_text(document, at, len, line);
+    else if (line[0] != '\0')
+        replace_text(document, strchr(document->text, '\0'), 0, with_heading);
+}
+
+static void set_server(struct document *document, const char *name,
+                       const struct km_client_server *server)
+{
+    char line[sizeof(*server) + 8] = "";
+
+    if (server)
+        snprintf(line, sizeof(line), "%s = %s %s\n", name, server->zone, server->address);
+    set_line(document, "servers", name, line);
+}
+
+void server_list_set(const char *path, const char *name, const struct km_client_server *server)
+{
+    struct km_error error = {0};
+    struct document document;
+
+    enum km_err err = open_document(path, &document, &error);
+    if (!err) {
+        set_server(&document, name, server);
+        err = save_document(&document, &error);
+    }
+
+    if (err)
+        km_log(KM_LOG_WARN, "%s; update server %s under [servers] there", error.reason, name);
+    close_document(&document);
+}
+
+/* --- asking the servers --- */
+
+struct candidate {
+    struct km_client_server server;
+    struct km_identity identity; /* in its certificate */
+    Kmw__Reply *reply;           /* a list of servers, or NULL */
+    bool has_notice;             /* some server with its name was removed */
+};
+
+struct survey {
+    const char *path;
+    struct candidate candidates[CANDIDATES_MAX]; /* those of the file come first */
+    size_t n;
+    size_t n_configured;
+    json_t *revoked; /* maps fingerprints to names */
+};
+
+static bool is_running(const struct candidate *candidate)
+{
+    return candidate->reply && !km_is_revoked(candidate->server.name, candidate->identity.tls_key);
+}
+
+/* Only a server with a lease lists the members. */
+static bool is_serving(const struct candidate *candidate)
+{
+    return is_running(candidate) && candidate->reply->server_list->n_servers > 0;
+}
+
+static void read_notice(struct survey *survey, const struct km_tls *tls, ProtobufCBinaryData packed)
+{
+    char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+
+    if (json_object_size(survey->revoked) >= REVOKED_MAX ||
+        km_revocation_verify(tls, packed) != KM_OK)
+        return;
+
+    Kmw__Revocation *notice = kmw__revocation__unpack(NULL, packed.len, packed.data);
+    cli_check_allocation(notice && km_revoke(notice->name, notice->tls_keys) == KM_OK);
+
+    for (size_t at = 0; at + KM_TLS_KEY_LEN <= notice->tls_keys.len; at += KM_TLS_KEY_LEN) {
+        km_hex_encode(notice->tls_keys.data + at, KM_TLS_KEY_LEN, key, sizeof(key));
+        json_object_set_new(survey->revoked, key, json_string(notice->name));
+    }
+
+    for (size_t i = 0; i < survey->n_configured; i++)
+        survey->candidates[i].has_notice |=
+            strcmp(survey->candidates[i].server.name, notice->name) == 0;
+    kmw__revocation__free_unpacked(notice, NULL);
+}
+
+static void ask(struct survey *survey, struct km_client *client, struct candidate *candidate)
+{
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct km_error error = {0};
+    Kmw__Reply *reply = NULL;
+
+    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
+    request.server_list = &body;
+    if (km_client_probe(client, &request, &reply, &candidate->identity, &error) != KM_OK)
+        return;
+
+    /* A server that closes the connection at once hides its key, which may be revoked. */
+    if (reply->result_case != KMW__REPLY__RESULT_SERVER_LIST ||
+        candidate->identity.name[0] == '\0') {
+        kmw__reply__free_unpacked(reply, NULL);
+        return;
+    }
+
+    const Kmw__ServerListReply *list = reply->server_list;
+    struct km_tls *tls = km_client_tls(client);
+
+    cli_check_allocation(tls != NULL);
+    for (size_t i = list->n_notices - MIN(list->n_notices, NOTICES_MAX); i < list->n_notices; i++)
+        read_notice(survey, tls, list->notices[i]);
+
+    km_tls_unref(tls);
+    candidate->reply = reply;
+}
+
+static void probe(struct survey *survey, struct candidate *candidate)
+{
+    struct km_client_conf conf;
+    struct km_client *client = NULL;
+
+    if (km_client_conf_read(survey->path, &conf, NULL) != KM_OK)
+        return;
+
+    conf.servers[0] = candidate->server;
+    conf.n_servers = 1;
+    conf.is_pinned = conf.is_failure_expected = true;
+    if (km_client_new(&conf, NULL /* previous */, &client, &(struct km_error){0}) == KM_OK)
+        ask(survey, client, candidate);
+
+    km_client_free(client);
+    km_client_conf_fini(&conf);
+}
+
+static bool is_worth_asking(const struct survey *survey, const struct km_client_server *server)
+{
+    for (const struct candidate *each = survey->candidates; each < survey->candidates + survey->n;
+         each++)
+        if (strcmp(each->server.name, server->name) == 0 &&
+            (is_running(each) || strcmp(each->server.address, server->address) == 0))
+            return false;
+
+    return survey->n < CANDIDATES_MAX && km_is_name(server->name) && km_is_name(server->zone) &&
+           km_is_address(server->address);
+}
+
+static void ask_all(struct survey *survey, const struct km_client_conf *conf)
+{
+    survey->n = survey->n_configured = conf->n_servers;
+    for (size_t i = 0; i < conf->n_servers; i++)
+        survey->candidates[i].server = conf->servers[i];
+    for (size_t i = 0; i < conf->n_servers; i++)
+        probe(survey, &survey->candidates[i]);
+
+    for (size_t i = 0; i < survey->n_configured; i++) {
+        const struct candidate *source = &survey->candidates[i];
+
+        for (size_t j = 0; is_running(source) && j < source->reply->server_list->n_servers; j++) {
+            struct km_client_server server =
+                cluster_address_of(source->reply->server_list->servers[j]);
+
+            if (is_worth_asking(survey, &server)) {
+                survey->candidates[survey->n].server = server;
+                probe(survey, &survey->candidates[survey->n++]);
+            }
+        }
+    }
+}
+
+/* --- the result --- */
+
+static bool is_answered(const struct survey *survey)
+{
+    for (size_t i = 0; i < survey->n; i++)
+        if (is_running(&survey->candidates[i]))
+            return true;
+
+    return false;
+}
+
+/* True if some server lists the members, and none lists `name`. */
+static bool has_left(const struct survey *survey, const char *name)
+{
+    bool has_list = false;
+
+    for (const struct candidate *each = survey->candidates; each < survey->candidates + survey->n;
+         each++) {
+        for (size_t i = 0; is_running(each) && i < each->reply->server_list->n_servers; i++) {
+            if (strcmp(each->reply->server_list->servers[i]->name, name) == 0)
+                return false;
+            has_list = true;
+        }
+    }
+
+    return has_list;
+}
+
+/* Returns the history that more than half of the servers serve, or 0. The silent ones count too,
+ * because they may be the real cluster during an outage. */
+static uint64_t prevailing_history(const struct survey *survey)
+{
+    const struct candidate *all = survey->candidates;
+
+    for (size_t i = 0; i < survey->n; i++) {
+        size_t n = 0;
+
+        for (size_t j = 0; j < survey->n && is_serving(&all[i]); j++)
+            n += is_serving(&all[j]) && all[j].reply->history == all[i].reply->history;
+        if (2 * n > survey->n)
+            return all[i].reply->history;
+    }
+
+    return 0;
+}
+
+static void apply_survey(const struct survey *survey, struct document *document)
+{
+    char line[KM_HEX_SIZE(KM_TLS_KEY_LEN) + KM_NAME_MAX + 8];
+    size_t n_lines = survey->n_configured; /* under [servers]; a replaced line counts twice */
+    size_t len;
+    const char *key;
+    json_t *name;
+
+    for (size_t i = 0; i < survey->n; i++) {
+        const struct candidate *each = &survey->candidates[i];
+
+        if (each->has_notice && !is_running(each) && has_left(survey, each->server.name)) {
+            set_server(document, each->server.name, NULL);
+            n_lines--;
+        } else if (i >= survey->n_configured && is_serving(each) && n_lines < KM_SERVERS_MAX) {
+            set_server(document, each->server.name, &each->server);
+            n_lines++;
+        }
+    }
+
+    uint64_t history = prevailing_history(survey);
+    snprintf(line, sizeof(line), "history = %016" PRIx64 "\n", bswap_64(history));
+    if (history != 0)
+        set_line(document, "default", "history", line);
+
+    json_object_foreach(survey->revoked, key, name)
+    {
+        snprintf(line, sizeof(line), "%s = %s\n", key, json_string_value(name));
+
+        /* Keep an existing line. A revocation holds for one name, so another name would undo it. */
+        if (!find_line(document, "revoked", key, &len) || len == 0)
+            set_line(document, "revoked", key, line);
+    }
+}
+
+enum cli_exit server_list_update(const char *config, bool is_new)
+{
+    struct survey survey = {.path = cluster_find_config(config)};
+    struct km_error error = {0};
+    struct km_client_conf conf;
+    struct document document;
+
+    enum cli_exit code = cluster_read_conf(config, &conf);
+    if (code != CLI_OK)
+        return code;
+
+    survey.revoked = json_object();
+    ask_all(&survey, &conf);
+    if (!is_answered(&survey)) {
+        km_log(KM_LOG_WARN,
+               "cannot update the list of servers in %s: none answers; run `keymoot doctor`",
+               survey.path);
+        if (is_new)
+            code = CLI_UNREACHABLE;
+    }
+
+    /* Read the file again, because asking can take long enough for someone to edit it. */
+    enum km_err err = open_document(survey.path, &document, &error);
+    if (!err) {
+        apply_survey(&survey, &document);
+        err = save_document(&document, &error);
+    }
+
+    if (err)
+        code = KM_LOG_FAILURE(CLI_FAILED, "cannot update the list of servers: %s", error.reason);
+    else if (document.is_changed && !is_new)
+        printf("Updated the list of servers in %s.\n", survey.path);
+
+    close_document(&document);
+    for (size_t i = 0; i < survey.n; i++)
+        kmw__reply__free_unpacked(survey.candidates[i].reply, NULL);
+    json_decref(survey.revoked);
+    km_client_conf_fini(&conf);
+    return code;
+}

@@ -1,0 +1,20 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Edits [servers] and [revoked] in a client's configuration. The other lines, the owner and the
+ * mode of the file are kept. Main thread.
+ */
+#ifndef KM_CLI_CLIENT_SERVER_LIST_H
+#define KM_CLI_CLIENT_SERVER_LIST_H
+
+#include "cli/client/cluster.h"
+
+/* Sets the line of the server `name` in the file `path` to the zone and address of `server`, or
+ * removes it if `server` is NULL. Logs a warning if that fails. */
+void server_list_set(const char *path, const char *name, const struct km_client_server *server);
+
+/* Asks the servers, and brings the file `config` (as for cluster_open) up to date. It stays as it
+ * is if none answers, which is only a warning. Logs errors. Returns CLI_OK or the exit status. If
+ * the file `is_new`, it prints nothing on success, and fails if no server answers. */
+enum cli_exit server_list_update(const char *config, bool is_new);
+
+#endif

@@ -1,0 +1,449 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster add, move and replace. A server that was prepared with `cluster init --join`
+ * becomes a voter or a standby once it has caught up. The cluster's status decides the outcome, so
+ * the commands can be repeated. Main thread.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <limits.h>
+#include <openssl/pem.h>
+#include <stdarg.h>
+#include <string.h>
+#include <time.h>
+
+#define TIMEOUT_S 60
+#define LAG_MAX 1000 /* log entries that a new standby may still lack */
+#define MESSAGE_SIZE 400
+
+/* Polls of 200 ms, enough for the leader to notice that a server was just stopped. */
+#define DOWN_POLLS_MAX 20
+
+/* clang-format off */
+#define CERTIFICATE_OPTION(target) \
+    {"certificate", KM_OPT_TEXT, target, "FILE", \
+     .help = "the new server's certificate; only its key can then join"}
+/* clang-format on */
+
+struct joining {
+    const Kmw__Server *server;
+    char *last_message; /* MESSAGE_SIZE bytes */
+};
+
+/* Prints a progress message, unless it is the same as the previous one. */
+__attribute__((format(printf, 2, 3))) static void print_progress(const struct joining *joining,
+                                                                 const char *format, ...)
+{
+    char line[MESSAGE_SIZE];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(line, sizeof(line), format, args);
+    va_end(args);
+    if (strcmp(line, joining->last_message) == 0)
+        return;
+
+    memcpy(joining->last_message, line, sizeof(line));
+    fprintf(stderr, "server %s (%" PRIu64 "): %s\n", joining->server->name, joining->server->id,
+            line);
+}
+
+static bool has_same_first_key(const Kmw__Server *a, const Kmw__Server *b)
+{
+    size_t len = a->first_key.len;
+
+    return len == b->first_key.len &&
+           (len == 0 || memcmp(a->first_key.data, b->first_key.data, len) == 0);
+}
+
+static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
+{
+    const struct joining *joining = arg;
+    const Kmw__Server *wanted = joining->server;
+    const Kmw__Server *s = cluster_find(status, wanted->id);
+
+    if (!s)
+        return CLUSTER_NOT_BEGUN;
+    if (strcmp(s->name, wanted->name) != 0 || strcmp(s->zone, wanted->zone) != 0 ||
+        strcmp(s->address, wanted->address) != 0 ||
+        strcmp(s->peer_address, wanted->peer_address) != 0 || !has_same_first_key(s, wanted)) {
+        print_progress(joining,
+                       "this id belongs to a member with a different name, zone, address or "
+                       "--certificate; remove that member first, and use a new id");
+        return CLUSTER_IMPOSSIBLE;
+    }
+
+    if (strcmp(s->role, wanted->role) == 0 &&
+        (strcmp(s->role, "voter") == 0 ||
+         (s->is_up && s->applied + LAG_MAX >= status->commit_index)))
+        return CLUSTER_DONE;
+    if (!s->is_up)
+        print_progress(joining, "%s, unreachable: %s", s->role,
+                       s->problem[0] != '\0' ? s->problem : "check that it is running");
+    else
+        print_progress(joining, "%s, has %" PRIu64 " of %" PRIu64 " entries", s->role, s->applied,
+                       status->commit_index);
+    return CLUSTER_PENDING;
+}
+
+static bool is_address_valid(const char *address)
+{
+    if (!km_is_address(address))
+        return KM_LOG_FAILURE(false, "invalid address '%s': expected " KM_ADDRESS_SYNTAX, address);
+    if (km_is_wildcard_address(address))
+        return KM_LOG_FAILURE(false,
+                              "invalid address '%s': others cannot connect to a wildcard; use the "
+                              "address or peer_address in the server's server.conf",
+                              address);
+    return true;
+}
+
+static bool are_values_valid(const char *name, const char *zone, const char *address,
+                             const char *peer)
+{
+    const char *const names[] = {name, zone};
+
+    for (size_t i = 0; i < 2; i++)
+        if (!km_is_name(names[i]))
+            return KM_LOG_FAILURE(false, "invalid name '%s': expected " KM_NAME_SYNTAX, names[i]);
+
+    return is_address_valid(address) && is_address_valid(peer);
+}
+
+/* Sets the first key of `server` from the certificate in `path`, unless that is NULL. `key` is the
+ * storage for it. */
+static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM_TLS_KEY_LEN])
+{
+    struct km_identity identity;
+
+    if (!path)
+        return true;
+
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return KM_LOG_FAILURE(false, "cannot read %s: %s", path, strerror(errno));
+
+    X509 *cert = PEM_read_X509(file, NULL, NULL, NULL);
+    bool has_identity = cert && km_identity_of(cert, &identity) == KM_OK;
+    X509_free(cert);
+    fclose(file);
+
+    if (!has_identity || identity.role != KM_ROLE_SERVER ||
+        strcmp(identity.name, server->name) != 0)
+        return KM_LOG_FAILURE(false, "%s is not a certificate of server %s; see `keymoot pki show`",
+                              path, server->name);
+
+    memcpy(key, identity.tls_key, KM_TLS_KEY_LEN);
+    server->first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, key};
+    return true;
+}
+
+/* Adds `server` in the place of the server `replaces` (0: none), and prints the outcome. */
+static enum cli_exit add(struct km_client *client, const char *config, Kmw__Server *server,
+                         uint64_t replaces, unsigned timeout_s)
+{
+    Kmw__ClusterAdd add = KMW__CLUSTER_ADD__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    add.server = server;
+    add.replaces = replaces;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_ADD;
+    request.cluster_add = &add;
+
+    char last_message[MESSAGE_SIZE] = "";
+    enum cli_exit code = cluster_reconfigure(client, config, &request, timeout_s, progress_of,
+                                             &(struct joining){server, last_message});
+    if (code == CLI_OK)
+        printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, server->role);
+    else if (code == CLI_UNREACHABLE && last_message[0] != '\0')
+        fprintf(stderr,
+                "fix the problem above and repeat the command, or undo it with "
+                "`keymoot cluster remove --id %" PRIu64 "`\n",
+                server->id);
+    return code;
+}
+
+enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    const char *name = NULL;
+    const char *zone = NULL;
+    const char *address = NULL;
+    const char *peer = NULL;
+    const char *certificate = NULL;
+    unsigned id = 0;
+    unsigned timeout_s = TIMEOUT_S;
+    bool is_standby = false;
+    const struct km_option options[] = {
+        {"id", KM_OPT_NUMBER, &id, "ID", .help = "id of the new server; ids cannot be reused",
+         .is_required = true, .min = 1, .max = UINT_MAX},
+        {"name", KM_OPT_TEXT, &name, "NAME", .help = "server name, as in its certificate",
+         .is_required = true},
+        {"zone", KM_OPT_TEXT, &zone, "ZONE", .help = "zone (failure domain) of the server",
+         .is_required = true},
+        {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "address for clients",
+         .is_required = true},
+        {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "address for the other servers",
+         .is_required = true},
+        CERTIFICATE_OPTION(&certificate),
+        {"standby", KM_OPT_FLAG, &is_standby, NULL,
+         .help = "add a standby, which serves clients but does not vote"},
+        {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
+         .help = "time to wait for the server to catch up (default: 60)", .min = 1, .max = 86400},
+        CLUSTER_CONFIG_OPTION(&config),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "First run `keymoot cluster init --join` on the new server and start keymootd there. "
+        "The command is safe to repeat. It requires an operator certificate.",
+        "--id 4 --name d --zone d --address 10.0.4.1:7000 --peer 10.0.4.1:7001 --certificate d.crt",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if (!are_values_valid(name, zone, address, peer))
+        return CLI_USAGE;
+
+    Kmw__Server server = KMW__SERVER__INIT;
+    server.id = id;
+    server.name = (char *)name;
+    server.zone = (char *)zone;
+    server.address = (char *)address;
+    server.peer_address = (char *)peer;
+    server.role = is_standby ? "standby" : "voter";
+
+    uint8_t key[KM_TLS_KEY_LEN];
+    if (!read_first_key(certificate, &server, key))
+        return CLI_USAGE;
+
+    struct km_client *client = NULL;
+    code = cluster_open_for_reconfigure(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = add(client, config, &server, 0 /* replaces */, timeout_s);
+    km_client_free(client);
+    return code;
+}
+
+/* An address that is NULL stays as it is. */
+static enum cli_exit move(struct km_client *client, const Kmw__Server *server, const char *address,
+                          const char *peer)
+{
+    Kmw__ClusterMove body = KMW__CLUSTER_MOVE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.id = server->id;
+    body.address = address ? (char *)address : server->address;
+    body.peer_address = peer ? (char *)peer : server->peer_address;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_MOVE;
+    request.cluster_move = &body;
+
+    enum cli_exit code = cluster_call(client, &request, &reply);
+    if (code == CLI_OK)
+        printf("server %s (%" PRIu64 ") is advertised at %s, peer address %s\n", server->name,
+               server->id, body.address, body.peer_address);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+enum cli_exit cli_cluster_move(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    const char *address = NULL;
+    const char *peer = NULL;
+    unsigned id = 0;
+    unsigned timeout_s = 0;
+    const struct km_option options[] = {
+        CLUSTER_MEMBER_OPTION(&id),
+        {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "new address for clients"},
+        {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "new address for the other servers"},
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        CLUSTER_CONFIG_OPTION(&config),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The server keeps its id, its data and its certificate. After this command, change the "
+        "addresses in its server.conf and restart it. The command is safe to repeat.",
+        "--id 3 --address 10.0.5.1:7000 --peer 10.0.5.1:7001",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if (!address && !peer)
+        return KM_LOG_FAILURE(CLI_USAGE, "--address or --peer is required");
+    if ((address && !is_address_valid(address)) || (peer && !is_address_valid(peer)))
+        return CLI_USAGE;
+
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(client, config, &reply);
+    if (code != CLI_OK)
+        goto out;
+
+    const Kmw__Server *server = cluster_find(reply->cluster_status, id);
+    if (server)
+        code = move(client, server, address, peer);
+    else
+        code = KM_LOG_FAILURE(CLI_REFUSED,
+                              "the cluster has no server %u; see `keymoot cluster status`", id);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+/* Polls the status until server `id` is down, or DOWN_POLLS_MAX times. Returns the last status. */
+static enum cli_exit wait_until_down(struct km_client *client, const char *config, unsigned id,
+                                     Kmw__Reply **ret)
+{
+    const struct timespec pause = {.tv_nsec = 200 * 1000 * 1000};
+
+    for (int polls = 1;; polls++) {
+        enum cli_exit code = cluster_fetch_status(client, config, ret);
+        const Kmw__Server *server =
+            code == CLI_OK ? cluster_find((*ret)->cluster_status, id) : NULL;
+        if (!server || !server->is_up || polls == DOWN_POLLS_MAX)
+            return code;
+
+        kmw__reply__free_unpacked(*ret, NULL);
+        *ret = NULL;
+        nanosleep(&pause, NULL);
+    }
+}
+
+/* Names are unique among the members, so if the name stays the same, the old server is removed
+ * first. */
+static enum cli_exit replace(struct km_client *client, const char *config, const Kmw__Server *old,
+                             Kmw__Server *new, unsigned timeout_s)
+{
+    bool is_same = strcmp(old->name, new->name) == 0;
+    enum cli_exit code = is_same ? cluster_remove(client, config, old, new, timeout_s) : CLI_OK;
+
+    if (code == CLI_OK)
+        code = add(client, config, new, old->id, timeout_s);
+    if (code == CLI_OK && !is_same)
+        code = cluster_remove(client, config, old, new, timeout_s);
+    if (code != CLI_OK)
+        fprintf(stderr, "the replacement is not complete; repeat this command to continue\n");
+    return code;
+}
+
+enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    const char *name = NULL;
+    const char *zone = NULL;
+    const char *address = NULL;
+    const char *peer = NULL;
+    const char *certificate = NULL;
+    uint8_t key[KM_TLS_KEY_LEN];
+    unsigned id = 0;
+    unsigned by = 0;
+    unsigned timeout_s = TIMEOUT_S;
+    struct km_confirm_options confirm = {0};
+    const struct km_option options[] = {
+        {"id", KM_OPT_NUMBER, &id, "ID", .help = "id of the server to remove", .is_required = true,
+         .min = 1, .max = UINT_MAX},
+        {"by", KM_OPT_NUMBER, &by, "ID", .help = "id of the new server; ids cannot be reused",
+         .is_required = true, .min = 1, .max = UINT_MAX},
+        {"name", KM_OPT_TEXT, &name, "NAME", .help = "name of the new server"},
+        {"zone", KM_OPT_TEXT, &zone, "ZONE", .help = "zone of the new server"},
+        {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "its address for clients"},
+        {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "its address for the other servers"},
+        CERTIFICATE_OPTION(&certificate),
+        CLI_CONFIRM_OPTIONS(&confirm),
+        {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
+         .help = "time to wait for each step (default: 60)", .min = 1, .max = 86400},
+        CLUSTER_CONFIG_OPTION(&config),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Use this when a server is lost or its data is damaged. The name, zone and addresses "
+        "default to those of the old server.\n"
+        "For a server from `keymoot cluster create` or `join`, it is simpler to run "
+        "`keymoot cluster remove`, `invite` and `join`.\n"
+        "Otherwise, first prepare the new server: set the new id in server.conf, issue a "
+        "certificate with a new key, run `keymoot cluster init --join` with an empty data "
+        "directory, and start keymootd.",
+        "--id 3 --by 4 --certificate c.crt",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    code = cluster_open_for_reconfigure(config, timeout_s, &client);
+    if (code == CLI_OK && name)
+        code = cluster_fetch_status(client, config, &reply);
+    else if (code == CLI_OK)
+        code = wait_until_down(client, config, id, &reply);
+    if (code != CLI_OK)
+        goto out;
+
+    const Kmw__Server *old = cluster_find_any(reply->cluster_status, id);
+    code = CLI_REFUSED;
+    if (!old) {
+        km_log(KM_LOG_ERROR, "the cluster has no server %u; see `keymoot cluster status`", id);
+        goto out;
+    }
+
+    /* A member with the new id and name is left from an interrupted run. */
+    const Kmw__Server *taken = cluster_find_any(reply->cluster_status, by);
+    if (taken &&
+        (taken == old || taken->is_revoked || strcmp(taken->name, name ? name : old->name) != 0)) {
+        km_log(KM_LOG_ERROR, "server %u is or was a member already; a new server needs a new id",
+               by);
+        goto out;
+    }
+
+    Kmw__Server new = KMW__SERVER__INIT;
+    new.role = old->role;
+    new.id = by;
+    new.name = name ? (char *)name : old->name;
+    new.zone = zone ? (char *)zone : old->zone;
+    new.address = address ? (char *)address : old->address;
+    new.peer_address = peer ? (char *)peer : old->peer_address;
+    if (strcmp(new.role, "spare") == 0)
+        new.role = "standby";
+    if (!are_values_valid(new.name, new.zone, new.address, new.peer_address) ||
+        !read_first_key(certificate, &new, key)) {
+        code = CLI_USAGE;
+        goto out;
+    }
+
+    if (old->is_up && strcmp(old->name, new.name) == 0) {
+        km_log(KM_LOG_ERROR,
+               "server %s (%u) is up: stop it first, or give the new one another --name", old->name,
+               id);
+        goto out;
+    }
+
+    cluster_print_removal(client, reply->cluster_status, old);
+    printf("To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
+           new.address, new.peer_address);
+    code = cli_confirm(&confirm, "Replace this server?");
+    if (code == CLI_PROCEED)
+        code = replace(client, config, old, &new, timeout_s);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}

@@ -1,0 +1,578 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot backup. The order of the steps makes an interruption harmless: printed shares are
+ * flushed before the file exists, the file appears complete or not at all, and the cluster
+ * records the backup only after the file was synced and read back. Main thread.
+ */
+#include "cli/client/cluster.h"
+#include "cli/cluster/custodian.h"
+
+#include "cli/core/daemon.h"
+#include "common/util/clock.h"
+#include "common/util/file.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/wire/tls.h"
+#include "server/recovery/contents.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define CHAIN_MAX 8
+
+struct job {
+    /* Options. */
+    const char *config;
+    const char *out;
+    const char *custodian_paths;
+    const char *master_key_path;
+    const char *server_config;
+    unsigned n_shares;
+    unsigned quorum;
+    unsigned timeout_s;
+
+    struct km_client_conf conf;
+    struct km_tls *signer;
+    struct km_client *client;
+    struct custodian custodians[KM_SHARES_MAX];
+
+    struct km_backup_payload payload; /* owns the snapshot */
+    struct km_secret master_key;
+    struct km_secret master_key_file;
+    struct km_secret key;
+    Kmw__Reply *first;  /* the first piece */
+    Kmw__Reply *status; /* or NULL */
+
+    /* The header and the data that it points to. */
+    Kmw__BackupHeader header;
+    uint8_t content_id[SHA256_DIGEST_LENGTH];
+    ProtobufCBinaryData certificates[CHAIN_MAX];
+    Kmw__BackupShare shares[KM_SHARES_MAX];
+    Kmw__BackupShare *share_list[KM_SHARES_MAX];
+    Kmw__BackupHeader *summary;
+};
+
+/* The lines of Backup.protection. */
+struct protection {
+    char text[KM_SHARES_MAX + 1][160];
+    char *lines[KM_SHARES_MAX + 1];
+    size_t n;
+};
+
+static void job_fini(struct job *job)
+{
+    for (size_t i = 0; i < KM_SHARES_MAX; i++) {
+        X509_free(job->custodians[i].certificate);
+        free(job->shares[i].sealed.data);
+    }
+
+    for (size_t i = 0; i < CHAIN_MAX; i++)
+        OPENSSL_free(job->certificates[i].data);
+
+    free(job->payload.snapshot.data);
+    km_secret_free(&job->master_key);
+    km_secret_free(&job->master_key_file);
+    km_secret_free(&job->key);
+
+    kmw__backup_header__free_unpacked(job->summary, NULL);
+    kmw__reply__free_unpacked(job->first, NULL);
+    kmw__reply__free_unpacked(job->status, NULL);
+    km_client_free(job->client);
+    if (job->signer)
+        km_tls_unref(job->signer);
+    km_client_conf_fini(&job->conf);
+}
+
+/* --- gathering the content --- */
+
+static enum cli_exit read_identities(struct job *job)
+{
+    const struct km_client_conf *conf = &job->conf;
+    struct km_error error = {0};
+
+    enum cli_exit code = cluster_read_conf(job->config, &job->conf);
+
+    if (code != CLI_OK)
+        return code;
+
+    if (job->custodian_paths &&
+        custodians_read(job->custodian_paths, conf, job->custodians, &job->n_shares) != KM_OK)
+        return CLI_USAGE;
+    if (job->quorum > job->n_shares)
+        return KM_LOG_FAILURE(CLI_USAGE, "--quorum %u exceeds the number of shares, %u",
+                              job->quorum, job->n_shares);
+
+    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
+                   &job->signer, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    return CLI_OK;
+}
+
+/* Stores one piece of the snapshot and advances `position`. */
+static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position,
+                                ProtobufCBinaryData *snapshot)
+{
+    const Kmw__BackupReply *piece = reply->backup;
+
+    if (reply->result_case != KMW__REPLY__RESULT_BACKUP)
+        return KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a piece of the backup");
+
+    if (!snapshot->data) {
+        *snapshot = (ProtobufCBinaryData){piece->len, malloc(piece->len)};
+        position->index = piece->index;
+    }
+
+    if (!snapshot->data)
+        return KM_LOG_FAILURE(CLI_FAILED, "not enough memory for a backup of %zu bytes",
+                              snapshot->len);
+    if (piece->data.len == 0 || piece->data.len > snapshot->len - position->offset)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the server sent a piece of the backup with a wrong length");
+
+    memcpy(snapshot->data + position->offset, piece->data.data, piece->data.len);
+    position->offset += piece->data.len;
+    if (isatty(STDERR_FILENO))
+        fprintf(stderr, "\r%" PRIu64 " of %zu KiB%s", position->offset / 1024, snapshot->len / 1024,
+                position->offset == snapshot->len ? "\n" : "");
+    return CLI_OK;
+}
+
+/* Tells approvers who will be able to decrypt the file. */
+static void describe_protection(const struct job *job, struct protection *ret)
+{
+    char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+
+    snprintf(ret->text[ret->n++], sizeof(ret->text[0]), "any %u of %u %s; %s the master key",
+             job->quorum, job->n_shares,
+             job->custodian_paths ? "custodians restore it" : "printed shares restore it",
+             job->master_key_path ? "with" : "without");
+
+    for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++) {
+        const struct km_identity *custodian = &job->custodians[i].identity;
+
+        snprintf(ret->text[ret->n++], sizeof(ret->text[0]), "%s sha256:%s", custodian->who,
+                 km_hex_encode(custodian->tls_key, KM_TLS_KEY_LEN, key, sizeof(key)));
+    }
+
+    for (size_t i = 0; i < ret->n; i++)
+        ret->lines[i] = ret->text[i];
+}
+
+static enum cli_exit fetch_snapshot(struct job *job)
+{
+    Kmw__Backup position = KMW__BACKUP__INIT;
+    struct protection protection = {0};
+    ProtobufCBinaryData custodians[KM_SHARES_MAX] = {0};
+    enum cli_exit code;
+
+    describe_protection(job, &protection);
+    position.protection = protection.lines;
+    position.n_protection = protection.n;
+    position.quorum = job->quorum;
+    position.custodians = custodians;
+
+    for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++) {
+        int len = i2d_X509(job->custodians[i].certificate, &custodians[i].data);
+
+        cli_check_allocation(len > 0);
+        custodians[position.n_custodians++].len = (size_t)len;
+    }
+
+    do {
+        Kmw__Request request = KMW__REQUEST__INIT;
+        Kmw__Reply *reply = NULL;
+
+        request.op_case = KMW__REQUEST__OP_BACKUP;
+        request.backup = &position;
+
+        /* The first request copies the whole state, and a retry would only begin that again. */
+        if (position.offset == 0)
+            request.timeout_ms = UINT32_MAX; /* as long as the client allows */
+
+        code = cluster_call(job->client, &request, &reply);
+        if (code == CLI_OK)
+            code = take_piece(reply, &position, &job->payload.snapshot);
+
+        position.n_custodians = 0;
+        if (job->first)
+            kmw__reply__free_unpacked(reply, NULL);
+        else
+            job->first = reply;
+    } while (code == CLI_OK && position.offset < job->payload.snapshot.len);
+
+    for (size_t i = 0; i < KM_SHARES_MAX; i++)
+        OPENSSL_free(custodians[i].data);
+    return code;
+}
+
+/* Identifies the state and the options, so that a repeated command recognizes its own file. */
+static void compute_content_id(struct job *job)
+{
+    const uint64_t numbers[] = {job->quorum, job->n_shares, job->header.has_master_key};
+    const ProtobufCBinaryData *state = &job->summary->content_id;
+    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+
+    bool is_ok = ctx && EVP_DigestInit(ctx, EVP_sha256()) &&
+                 EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
+                 EVP_DigestUpdate(ctx, state->data, state->len);
+
+    for (size_t i = 0; i < job->n_shares && is_ok; i++)
+        is_ok = EVP_DigestUpdate(ctx, job->custodians[i].key_id, sizeof(job->custodians[i].key_id));
+
+    cli_check_allocation(is_ok && EVP_DigestFinal(ctx, job->content_id, NULL));
+    EVP_MD_CTX_free(ctx);
+}
+
+/* Only the server can summarize a snapshot that it has encrypted. */
+static enum km_err read_summary(struct job *job)
+{
+    const Kmw__BackupReply *first = job->first->backup;
+    ProtobufCBinaryData own = {0};
+
+    if (first->n_inner_shares == 0) {
+        struct km_store *store = NULL;
+
+        enum km_err err = km_contents_load(job->payload.snapshot, &store);
+        if (!err)
+            err = km_contents_summarize(store, &own);
+
+        km_store_free(store);
+        if (err)
+            return err;
+
+        job->summary = kmw__backup_header__unpack(NULL, own.len, own.data);
+        free(own.data);
+    } else if (job->custodian_paths && first->n_inner_shares == job->n_shares) {
+        job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
+    }
+
+    if (!job->summary)
+        return KM_LOG_FAILURE(KM_ERR_PROTO, "the server's reply is malformed; check its version");
+    return KM_OK;
+}
+
+/* The header is derived from the snapshot itself, so a concurrent rotation cannot make the two
+ * disagree. */
+static enum km_err describe_snapshot(struct job *job)
+{
+    Kmw__BackupHeader *header = &job->header;
+
+    enum km_err err = read_summary(job);
+    if (err)
+        return err;
+
+    header->history = job->summary->history;
+    header->index = job->summary->index;
+    header->objects = job->summary->objects;
+    header->master_key_check = job->summary->master_key_check;
+    header->key_sets = job->summary->key_sets;
+
+    header->version = KM_BACKUP_VERSION;
+    header->cluster = job->conf.cluster;
+    header->time_ms = km_utc_ms();
+    header->has_master_key = job->master_key_path != NULL;
+    header->content_id = (ProtobufCBinaryData){sizeof(job->content_id), job->content_id};
+    compute_content_id(job);
+    return KM_OK;
+}
+
+/* The file may belong to another user, who can replace it at any time, so it is read only once. */
+static enum km_err add_master_key(struct job *job)
+{
+    struct km_secret *key = &job->master_key;
+    struct km_secret *file = &job->master_key_file;
+
+    cli_prepare_key_file(job->master_key_path, job->server_config);
+
+    enum km_err err = km_contents_read_master_key(&job->header, job->master_key_path, key, file);
+    if (err)
+        return err;
+
+    job->payload.master_key = (ProtobufCBinaryData){key->len, key->data};
+    job->payload.master_key_file = (ProtobufCBinaryData){file->len, file->data};
+    return KM_OK;
+}
+
+/* --- writing the file --- */
+
+static enum km_err add_certificate(struct job *job, const X509 *certificate)
+{
+    size_t i = job->header.n_certificates;
+
+    int len = i < CHAIN_MAX ? i2d_X509(certificate, &job->certificates[i].data) : 0;
+
+    if (len <= 0)
+        return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encode the certificates in %s",
+                              job->conf.certificate);
+
+    job->certificates[i].len = (size_t)len;
+    job->header.certificates = job->certificates;
+    job->header.n_certificates++;
+    return KM_OK;
+}
+
+static enum km_err add_signer(struct job *job)
+{
+    STACK_OF(X509) *intermediates = NULL;
+
+    SSL_CTX_get0_chain_certs(job->signer->ctx, &intermediates);
+    enum km_err err = add_certificate(job, SSL_CTX_get0_certificate(job->signer->ctx));
+    for (int i = 0; i < sk_X509_num(intermediates) && !err; i++)
+        err = add_certificate(job, sk_X509_value(intermediates, i));
+    return err;
+}
+
+static bool is_output_discarded(void)
+{
+    struct stat output;
+    struct stat null;
+
+    return fstat(STDOUT_FILENO, &output) == 0 && stat("/dev/null", &null) == 0 &&
+           S_ISCHR(output.st_mode) && output.st_rdev == null.st_rdev;
+}
+
+/* Generates the key, and puts its shares into the header or on standard output. */
+static enum km_err distribute_shares(struct job *job)
+{
+    struct km_secret shares = KM_SECRET_EMPTY;
+    char text[KM_SHARE_TEXT_SIZE];
+
+    if (!job->custodian_paths && is_output_discarded())
+        return KM_LOG_FAILURE(KM_ERR_IO,
+                              "standard output is closed or /dev/null, so the shares would be "
+                              "lost; send it to a terminal or a file, or use --custodians");
+
+    enum km_err err = km_shares_generate(job->n_shares, job->quorum, &job->key, &shares);
+
+    for (unsigned i = 0; i < job->n_shares && !err; i++) {
+        Kmw__BackupShare *share = &job->shares[i];
+
+        kmw__backup_share__init(share);
+        share->number = i + 1;
+        share->custodian = job->custodians[i].identity.uri;
+        job->share_list[i] = share;
+        if (i < job->first->backup->n_inner_shares)
+            share->inner = job->first->backup->inner_shares[i];
+
+        const uint8_t *value = shares.data + i * KM_SHARE_LEN;
+        if (job->custodian_paths) {
+            err =
+                km_share_seal(job->custodians[i].certificate, share->number, value, &share->sealed);
+        } else {
+            km_share_format(share->number, value, KM_SHARE_LEN, text);
+            printf("share %u: %s\n", share->number, text);
+        }
+    }
+
+    km_wipe(text, sizeof(text));
+    km_secret_free(&shares);
+
+    job->header.quorum = job->quorum;
+    job->header.shares = job->share_list;
+    job->header.n_shares = job->n_shares;
+
+    if (err || job->custodian_paths)
+        return err;
+    if (fflush(stdout) != 0 || ferror(stdout) ||
+        (fsync(STDOUT_FILENO) != 0 && errno != EINVAL && errno != EROFS))
+        return KM_LOG_FAILURE(KM_ERR_IO, "cannot print the shares: %s; no backup was written",
+                              strerror(errno));
+
+    return KM_OK;
+}
+
+static enum km_err read_own_file(const struct job *job, struct km_backup *ret)
+{
+    struct km_identity signer;
+
+    enum km_err err = km_backup_read(job->out, ret);
+    return err ? err : km_backup_check_signer(ret, job->conf.ca, &signer);
+}
+
+/* Writes the backup, and reads it back into `ret`. */
+static enum km_err write_file(struct job *job, struct km_backup *ret)
+{
+    EVP_PKEY *signing_key = SSL_CTX_get0_privatekey(job->signer->ctx);
+    ProtobufCBinaryData file = {0};
+    struct km_backup_payload payload;
+    struct km_error error = {0};
+
+    enum km_err err = add_signer(job);
+
+    if (!err)
+        err = distribute_shares(job);
+    if (!err)
+        err = km_backup_encode(&job->header, &job->payload, &job->key, signing_key, &file);
+    if (!err && km_file_write(job->out, 0600, file.data, file.len, KM_FILE_CREATE, &error) != KM_OK)
+        err = KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+
+    free(file.data);
+    if (err)
+        return err;
+
+    if (read_own_file(job, ret) != KM_OK || km_backup_decrypt(ret, &job->key, &payload) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                              "%s failed the check after writing; do not rely on it", job->out);
+    return KM_OK;
+}
+
+/* Succeeds only if the existing file is as good as the one that would be written now. */
+static enum km_err accept_existing_file(const struct job *job, struct km_backup *ret)
+{
+    struct km_error error = {0};
+
+    if (read_own_file(job, ret) != KM_OK ||
+        ret->header->content_id.len != sizeof(job->content_id) ||
+        memcmp(ret->header->content_id.data, job->content_id, sizeof(job->content_id)) != 0)
+        return KM_LOG_FAILURE(
+            KM_ERR_EXISTS,
+            "%s exists already with other content and was left as it is; choose another name",
+            job->out);
+
+    /* A shell redirection of this run may already have overwritten the earlier run's shares. */
+    if (!job->custodian_paths)
+        return KM_LOG_FAILURE(
+            KM_ERR_EXISTS,
+            "%s was written already, but its shares cannot be printed again; take a new backup "
+            "under another name",
+            job->out);
+
+    if (km_file_sync_parent(job->out, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+
+    printf("%s was written already, and no token has changed since.\n", job->out);
+    return KM_OK;
+}
+
+static enum cli_exit record_backup(const struct job *job, uint64_t index)
+{
+    uint32_t key_sets[KM_KEYSETS_MAX];
+    Kmw__BackupDone done = KMW__BACKUP_DONE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    done.index = index;
+    done.key_sets = key_sets;
+    done.n_key_sets = km_contents_needed_sets(&job->header, key_sets);
+
+    request.op_case = KMW__REQUEST__OP_BACKUP_DONE;
+    request.backup_done = &done;
+
+    enum cli_exit code = cluster_call(job->client, &request, &reply);
+    if (code != CLI_OK)
+        km_log(KM_LOG_ERROR,
+               "%s is a complete backup, so keep it; but the cluster has not recorded it",
+               job->out);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+/* The operator may have a copy of the key elsewhere, so this is no reason to refuse the backup. */
+static void warn_of_missing_master_key(const struct job *job, const Kmw__ClusterStatusReply *status)
+{
+    if (status->is_master_key_encrypted)
+        km_log(KM_LOG_WARN,
+               "%s is useless without the master key, and a copy of a server's key file is useless "
+               "without its HSM or TPM; take a backup with --master-key on a server",
+               job->out);
+    if (status->master_key_warning[0] != '\0')
+        km_log(KM_LOG_WARN, "%s is useless without the master key, and a server reports: %s",
+               job->out, status->master_key_warning);
+}
+
+/* The policy may hide the status, which does not prevent the backup. */
+static enum cli_exit check_history(struct job *job)
+{
+    struct km_error conflict = {0};
+
+    if (cluster_try_status(job->client, &job->status, NULL) != CLI_OK ||
+        !cluster_find_other_history(job->config, job->status->cluster_status, &conflict))
+        return CLI_OK;
+
+    return KM_LOG_FAILURE(CLI_FAILED, "no backup was written, because %s; %s", conflict.reason,
+                          CLUSTER_TWO_HISTORIES_ADVICE);
+}
+
+static enum cli_exit save_snapshot(struct job *job)
+{
+    struct km_backup backup = {0};
+    enum cli_exit code = CLI_FAILED;
+
+    enum km_err err = describe_snapshot(job);
+
+    if (!err && job->master_key_path)
+        err = add_master_key(job);
+    if (!err)
+        err = km_file_exists(job->out) ? accept_existing_file(job, &backup)
+                                       : write_file(job, &backup);
+
+    if (!err) {
+        km_contents_print_header(&backup);
+        printf("objects:     %" PRIu64 "\n", backup.header->objects);
+        printf("%s: any %u of %u shares restore it%s\n", job->out, job->quorum, job->n_shares,
+               job->master_key_path ? "" : ", with the master key, which is NOT in it");
+        code = record_backup(job, backup.header->index);
+    }
+
+    km_backup_fini(&backup);
+    return code;
+}
+
+enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
+{
+    struct job job = {.header = KMW__BACKUP_HEADER__INIT};
+    const struct km_option options[] = {
+        {"out", KM_OPT_TEXT, &job.out, "FILE", .help = "backup file to create; never overwritten",
+         .is_required = true},
+        {"quorum", KM_OPT_NUMBER, &job.quorum, "M", .help = "number of shares needed to restore",
+         .is_required = true, .min = 1, .max = KM_SHARES_MAX},
+        {"custodians", KM_OPT_TEXT, &job.custodian_paths, "CRT,CRT...",
+         .help = "encrypt one share for each of these custodian certificates; * is a wildcard"},
+        {"shares", KM_OPT_NUMBER, &job.n_shares, "N",
+         .help = "print N shares, instead of using --custodians", .min = 1, .max = KM_SHARES_MAX},
+        {"master-key", KM_OPT_TEXT, &job.master_key_path, "FILE",
+         .help = "include the servers' master key; otherwise keep a copy of it elsewhere"},
+        CLI_KEY_CONFIG_OPTION(&job.server_config),
+        CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
+        CLUSTER_CONFIG_OPTION(&job.config),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The file contains all tokens, keys, PIN verifiers and replicated settings. It is "
+        "encrypted under a "
+        "random key that is split into shares (Shamir's secret sharing), and signed with the "
+        "operator certificate.\n"
+        "Test the file with `keymoot backup verify`. A custodian obtains a share with "
+        "`keymoot backup share`.",
+        "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt "
+        "--master-key /etc/keymoot/server/master.key",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if ((job.custodian_paths == NULL) == (job.n_shares == 0))
+        return KM_LOG_FAILURE(CLI_USAGE, "give either --custodians or --shares");
+
+    code = read_identities(&job);
+    if (code == CLI_OK)
+        code = cluster_open(job.config, job.timeout_s, &job.client);
+    if (code == CLI_OK)
+        code = fetch_snapshot(&job);
+    if (code == CLI_OK)
+        code = check_history(&job);
+    if (code == CLI_OK)
+        code = save_snapshot(&job);
+    if (code == CLI_OK && !job.master_key_path && job.status)
+        warn_of_missing_master_key(&job, job.status->cluster_status);
+
+    job_fini(&job);
+    return code;
+}

@@ -1,0 +1,203 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads custodians' certificates, and implements `keymoot backup share`. A share is decrypted
+ * with the private key alone, so it survives the renewal or loss of the certificate. Main
+ * thread.
+ */
+#include "cli/cluster/custodian.h"
+
+#include "cli/core/cli.h"
+#include "cli/pki/pki.h"
+
+#include "common/backup/file.h"
+#include "common/util/log.h"
+
+#include <glob.h>
+#include <openssl/cms.h>
+#include <openssl/pem.h>
+#include <string.h>
+
+static bool compute_key_id(const EVP_PKEY *key, uint8_t ret[SHA256_DIGEST_LENGTH])
+{
+    uint8_t *der = NULL;
+    int len = key ? i2d_PUBKEY(key, &der) : 0;
+    bool is_ok = len > 0 && SHA256(der, (size_t)len, ret);
+
+    OPENSSL_free(der);
+    return is_ok;
+}
+
+static enum km_err read_custodian(const char *path, const struct km_client_conf *conf,
+                                  struct custodian *ret)
+{
+    struct km_error error = {0};
+    STACK_OF(X509) *chain = NULL;
+
+    if (pki_read_certs(path, &chain, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_CONF, "%s", error.reason);
+
+    enum km_err err = km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN,
+                                            &ret->identity, &error);
+    ret->certificate = sk_X509_shift(chain);
+    sk_X509_pop_free(chain, X509_free);
+
+    if (!err && !compute_key_id(X509_get0_pubkey(ret->certificate), ret->key_id))
+        err = km_fail(&error, KM_ERR_CRYPTO, "unusable public key");
+    if (err)
+        return KM_LOG_FAILURE(
+            KM_ERR_CONF,
+            "%s is not a custodian of cluster %s: %s; see `keymoot pki issue --role custodian`",
+            path, conf->cluster, error.reason);
+
+    /* Refusing would stop scheduled backups. */
+    if (X509_cmp_current_time(X509_get0_notAfter(ret->certificate)) < 0)
+        km_log(KM_LOG_WARN,
+               "%s has expired; check that this custodian still has the key, and renew it", path);
+    return KM_OK;
+}
+
+static bool is_same_custodian(const struct custodian *a, const struct custodian *b)
+{
+    return strcmp(a->identity.uri, b->identity.uri) == 0 ||
+           memcmp(a->key_id, b->key_id, sizeof(a->key_id)) == 0;
+}
+
+static enum km_err add_custodian(const char *path, const struct km_client_conf *conf,
+                                 struct custodian list[KM_SHARES_MAX], unsigned n)
+{
+    if (n == KM_SHARES_MAX)
+        return KM_LOG_FAILURE(KM_ERR_CONF, "too many custodians: %d at most", KM_SHARES_MAX);
+
+    enum km_err err = read_custodian(path, conf, &list[n]);
+    for (unsigned i = 0; i < n && !err; i++)
+        if (is_same_custodian(&list[i], &list[n]))
+            err = KM_LOG_FAILURE(KM_ERR_CONF,
+                                 "%s repeats the name or key of %s; name each custodian once", path,
+                                 list[i].identity.uri);
+    return err;
+}
+
+enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
+                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n)
+{
+    enum km_err err = KM_OK;
+    unsigned n = 0;
+
+    while (*paths != '\0' && !err) {
+        size_t len = strcspn(paths, ",");
+        char pattern[PKI_PATH_MAX];
+        glob_t found = {0};
+
+        snprintf(pattern, sizeof(pattern), "%.*s", (int)len, paths);
+        paths += len + (paths[len] == ',');
+
+        cli_check_allocation(glob(pattern, GLOB_NOCHECK, NULL, &found) != GLOB_NOSPACE);
+        for (size_t i = 0; i < found.gl_pathc && !err; i++)
+            err = add_custodian(found.gl_pathv[i], conf, ret, n++);
+        globfree(&found);
+    }
+
+    if (!err)
+        *ret_n = n;
+    return err;
+}
+
+/* Accepts only a well-formed share, so that a crafted file cannot have other messages decrypted. */
+static bool open_share(ProtobufCBinaryData sealed, EVP_PKEY *key, unsigned *ret_number,
+                       uint8_t ret[KM_SHARE_LEN])
+{
+    const uint8_t *der = sealed.data;
+    CMS_ContentInfo *cms = der ? d2i_CMS_ContentInfo(NULL, &der, (long)sealed.len) : NULL;
+    BIO *out = BIO_new(BIO_s_secmem());
+    char text[KM_SHARE_TEXT_SIZE] = "";
+
+    bool is_open = cms && out && CMS_decrypt(cms, key, NULL, NULL, out, 0) == 1 &&
+                   BIO_read(out, text, sizeof(text) - 1) > 0 &&
+                   km_share_parse(text, KM_SHARE_LEN, ret_number, ret);
+
+    km_wipe(text, sizeof(text));
+    BIO_free(out);
+    CMS_ContentInfo_free(cms);
+    return is_open;
+}
+
+static bool print_share(const Kmw__BackupShare *entry, unsigned len, EVP_PKEY *key)
+{
+    char text[KM_SHARE_TEXT_SIZE];
+    uint8_t share[KM_SHARE_LEN_MAX];
+    unsigned number;
+
+    bool is_open = open_share(entry->sealed, key, &number, share);
+    if (is_open && len > KM_SHARE_LEN)
+        is_open = open_share(entry->inner, key, &number, share + KM_SHARE_LEN);
+
+    if (is_open) {
+        km_share_format(number, share, len, text);
+        puts(text);
+    }
+
+    km_wipe(text, sizeof(text));
+    km_wipe(share, sizeof(share));
+    return is_open;
+}
+
+static enum cli_exit print_own_share(const struct km_backup *backup, const char *key_path)
+{
+    bool is_printed = false;
+
+    BIO *file = BIO_new_file(key_path, "re");
+    EVP_PKEY *key = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, NULL) : NULL;
+
+    BIO_free(file);
+    if (!key)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot read a private key from %s: %s", key_path,
+                              km_openssl_reason());
+
+    for (size_t i = 0; i < backup->header->n_shares && !is_printed; i++)
+        is_printed = print_share(backup->header->shares[i], km_backup_key_len(backup), key);
+
+    EVP_PKEY_free(key);
+    if (!is_printed)
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s has no share for %s; use the key that you had when the backup was taken",
+            backup->path, key_path);
+
+    return CLI_OK;
+}
+
+enum cli_exit cli_backup_share(const struct cli_command *self, int argc, char **argv)
+{
+    const char *from = NULL;
+    const char *key = NULL;
+    const char *ca = NULL;
+    const struct km_option options[] = {
+        {"from", KM_OPT_TEXT, &from, "FILE", .help = "backup file", .is_required = true},
+        {"key", KM_OPT_TEXT, &key, "FILE", .help = "the custodian's private key",
+         .is_required = true},
+        {"ca", KM_OPT_TEXT, &ca, "FILE",
+         .help = "first check the backup's signer against this CA certificate"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Give the printed line to the operator who runs `keymoot restore` or "
+        "`keymoot backup verify`.",
+        "--from monday.kmb --key alice.key --ca ca.crt",
+    };
+    struct km_backup backup = {0};
+    struct km_identity signer;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = CLI_FAILED;
+    if (km_backup_read(from, &backup) == KM_OK &&
+        (!ca || km_backup_check_signer(&backup, ca, &signer) == KM_OK))
+        code = print_own_share(&backup, key);
+
+    km_backup_fini(&backup);
+    return code;
+}

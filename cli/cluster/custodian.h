@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Recovery custodians, who hold the shares of a backup's key. All functions log their own errors.
+ */
+#ifndef KM_CLI_CLUSTER_CUSTODIAN_H
+#define KM_CLI_CLUSTER_CUSTODIAN_H
+
+#include "common/backup/shares.h"
+#include "common/client/client.h"
+
+#include <openssl/sha.h>
+
+struct custodian {
+    X509 *certificate;
+    struct km_identity identity;
+    uint8_t key_id[SHA256_DIGEST_LENGTH];
+};
+
+/* Reads a comma-separated list of certificate files, or of glob(7) patterns, into the zeroed array
+ * `ret`. They must belong to different custodians of the cluster of `conf`. The caller frees all
+ * certificates in the array, also after a failure. Errors: KM_ERR_CONF. */
+enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
+                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n) KM_CHECKED;
+
+#endif

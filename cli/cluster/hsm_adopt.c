@@ -1,0 +1,243 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot hsm adopt: selects objects in a server's HSM and has the server adopt them one at a
+ * time. An interrupted run is completed by repeating it. Main thread.
+ */
+#include "cli/cluster/hsm_objects.h"
+#include "cli/core/daemon.h"
+
+#include "common/util/hex.h"
+
+#include <openssl/pem.h>
+#include <string.h>
+
+#define ID_MAX 1024
+
+struct adoption {
+    const char *label; /* NULL: any */
+    const char *id_text;
+    uint8_t id[ID_MAX];
+    size_t id_len;
+    bool is_all;
+    bool is_json;
+    uint8_t token[16];
+    Kmw__HsmAdopt body;
+};
+
+static const struct cli_column columns[] = {
+    {"ID", "id"},
+    {"LABEL", "label"},
+    {"CLASS", "class"},
+    {"TYPE", "type"},
+    {"RESULT", "result"},
+    {"HELD BY", "held_by"},
+    {"NO ANSWER", "no_answer"},
+    {"FINGERPRINT", "fingerprint"},
+    {0},
+};
+
+static bool equals(const ProtobufCBinaryData *bytes, const void *data, size_t len)
+{
+    return bytes->len == len && (len == 0 || memcmp(bytes->data, data, len) == 0);
+}
+
+/* Keys from before a restore or recovery may have belonged to any token, so --all skips them. */
+static bool is_selected(const struct adoption *adoption, const Kmw__HsmObject *object)
+{
+    if (adoption->is_all)
+        return object->kind == KMW__HSM_OBJECT__KIND__FOREIGN;
+    if (adoption->label && !equals(&object->cka_label, adoption->label, strlen(adoption->label)))
+        return false;
+
+    return !adoption->id_text || equals(&object->id, adoption->id, adoption->id_len);
+}
+
+static void servers_cell(struct cli_table *table, char *const *names, size_t n)
+{
+    char text[KM_SERVERS_MAX * (KM_NAME_MAX + 1)] = "";
+    size_t len = 0;
+
+    for (size_t i = 0; i < n && len < sizeof(text); i++)
+        len += (size_t)snprintf(text + len, sizeof(text) - len, "%s%s", i > 0 ? "," : "", names[i]);
+    cli_table_cell(table, "%s", text);
+}
+
+static void add_row(struct cli_table *table, const Kmw__HsmObject *object, const char *result,
+                    const Kmw__HsmAdoptReply *reply)
+{
+    char fingerprint[KM_HEX_SIZE(16)];
+
+    km_hex_encode(reply->fingerprint.data, reply->fingerprint.len, fingerprint,
+                  sizeof(fingerprint));
+    key_name_cells(table, &object->id, &object->cka_label, object->class_, object->key_type);
+    cli_table_cell(table, "%s", result);
+    servers_cell(table, reply->holders, reply->n_holders);
+    servers_cell(table, reply->unknown, reply->n_unknown);
+    cli_table_cell(table, "%s", fingerprint);
+}
+
+static void report(struct cli_table *table, const Kmw__HsmAdopt *body,
+                   const Kmw__HsmAdoptReply *reply)
+{
+    const char *result = body->dry_run ? "would adopt" : "adopted";
+
+    add_row(table, body->object, reply->was_present ? "already adopted" : result, reply);
+
+    if (reply->n_holders == 1)
+        hsm_object_log(KM_LOG_WARN, body->object,
+                       "only one server holds this key, and no keymoot backup contains it; "
+                       "copy it to another HSM with the vendor's tools");
+    if (reply->n_holders == 0 && reply->fingerprint.len > 0)
+        hsm_object_log(KM_LOG_WARN, body->object,
+                       "no HSM has this key with the label, id and usage attributes that it was "
+                       "adopted with; set them back with the vendor's tools, or remove its record "
+                       "with `keymoot key destroy --version 1`, which leaves the key in the HSMs, "
+                       "and adopt it again after any waiting period");
+    if (reply->shares_label)
+        hsm_object_log(KM_LOG_WARN, body->object,
+                       "the token has another object with this label; rename one, or select by id "
+                       "in applications");
+}
+
+static enum cli_exit adopt_one(struct km_client *client, struct adoption *adoption,
+                               struct cli_table *table)
+{
+    static const Kmw__HsmAdoptReply nothing = KMW__HSM_ADOPT_REPLY__INIT;
+    struct km_error error = {0};
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    request.token = (ProtobufCBinaryData){sizeof(adoption->token), adoption->token};
+    request.op_case = KMW__REQUEST__OP_HSM_ADOPT;
+    request.hsm_adopt = &adoption->body;
+
+    enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
+    if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_HSM_ADOPT) {
+        km_error_set(&error, "the server's reply is not the result of an adoption");
+        code = CLI_FAILED;
+    }
+
+    if (code == CLI_OK) {
+        report(table, &adoption->body, reply->hsm_adopt);
+    } else {
+        add_row(table, adoption->body.object, code == CLI_REFUSED ? "refused" : "failed", &nothing);
+        hsm_object_log(KM_LOG_ERROR, adoption->body.object, error.reason);
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct adoption *adoption)
+{
+    struct cli_table *table = cli_table_new("objects", columns, adoption->is_json);
+    enum cli_exit result = CLI_OK;
+
+    for (size_t i = 0; i < objects->n && result != CLI_UNREACHABLE; i++) {
+        if (!is_selected(adoption, objects->list[i]))
+            continue;
+
+        adoption->body.object = objects->list[i];
+        enum cli_exit code = adopt_one(objects->client, adoption, table);
+        if (code != CLI_OK)
+            result = code;
+    }
+
+    if (adoption->body.object) {
+        cli_table_print(table);
+    } else {
+        km_log(KM_LOG_ERROR,
+               "this server's HSM has no matching private key, secret key or certificate; "
+               "--all --dry-run lists the objects that keymoot did not create, and "
+               "`keymoot hsm orphans` those from before a restore");
+        result = CLI_FAILED;
+    }
+
+    cli_table_free(table);
+    return result;
+}
+
+/* The caller frees `ret->data` with OPENSSL_free. */
+static bool read_public_key(const char *path, ProtobufCBinaryData *ret)
+{
+    BIO *file = BIO_new_file(path, "r");
+    long len = 0;
+    bool is_read = file && PEM_bytes_read_bio(&ret->data, &len, NULL, PEM_STRING_PUBLIC, file, NULL,
+                                              NULL) == 1;
+
+    BIO_free(file);
+    ret->len = (size_t)len;
+    if (!is_read)
+        km_log(KM_LOG_ERROR, "cannot read a PEM public key from %s", path);
+    return is_read;
+}
+
+static bool parse_selection(struct adoption *adoption)
+{
+    const char *id = adoption->id_text;
+
+    if (adoption->is_all == (adoption->label || id)) {
+        km_log(KM_LOG_ERROR, "select objects either with --label or --id, or with --all");
+        return false;
+    }
+
+    if (id && id[0] && !key_read_hex(id, adoption->id, ID_MAX, &adoption->id_len)) {
+        km_log(KM_LOG_ERROR, "--id takes the object's CKA_ID in hexadecimal, not '%s'", id);
+        return false;
+    }
+
+    return true;
+}
+
+enum cli_exit cli_hsm_adopt(const struct cli_command *self, int argc, char **argv)
+{
+    struct adoption adoption = {.body = KMW__HSM_ADOPT__INIT};
+    const char *config = KM_SERVICE_CONFIG;
+    const char *token = NULL;
+    const char *public_key = NULL;
+    bool dry_run = false;
+    const struct km_option options[] = {
+        CLI_DEFAULT_SERVER_CONFIG_OPTION(&config),
+        {"token", KM_OPT_TEXT, &token, "LABEL", .help = "keymoot token to add the objects to",
+         .is_required = true},
+        {"label", KM_OPT_TEXT, &adoption.label, "LABEL",
+         .help = "adopt the objects with this CKA_LABEL"},
+        {"id", KM_OPT_TEXT, &adoption.id_text, "HEX", .help = "adopt the objects with this CKA_ID"},
+        {"all", KM_OPT_FLAG, &adoption.is_all, NULL,
+         .help = "adopt all objects that keymoot did not create"},
+        {"public-key", KM_OPT_TEXT, &public_key, "FILE",
+         .help = "PEM public key, for an EdDSA key without one in the HSM"},
+        CLI_DRY_RUN_OPTION(&dry_run),
+        CLI_JSON_OPTION(&adoption.is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Run this on one running server whose HSM has the objects. keymoot never changes or "
+        "deletes them. Every user of the token can then use the keys. Repeat the command to see "
+        "which servers hold each key.",
+        "--config /etc/keymoot/server.conf --token web --label www",
+    };
+    struct hsm_objects objects;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if (!parse_selection(&adoption))
+        return CLI_USAGE;
+    if (public_key && !read_public_key(public_key, &adoption.body.public_key))
+        return CLI_FAILED;
+
+    adoption.body.dry_run = dry_run;
+
+    code = hsm_objects_open(config, 0, &objects);
+    if (code == CLI_OK)
+        code = key_find_token(objects.client, token, adoption.token);
+    if (code == CLI_OK)
+        code = adopt_selected(&objects, &adoption);
+
+    hsm_objects_close(&objects);
+    OPENSSL_free(adoption.body.public_key.data);
+    return code;
+}

@@ -1,0 +1,267 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot hsm retire and reset: the commands that take key sets out of use. The servers check
+ * the preconditions; this file shows the consequences and asks for confirmation. Main thread.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/util/log.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#define TIMEOUT_S 30 /* a server waits for peers that are down before it replies */
+
+struct command {
+    const char *config;
+    struct km_confirm_options confirm;
+    struct km_client *client;
+    const Kmw__HsmSurveyReply *survey;
+};
+
+/* Parses the options, surveys the HSMs and calls `action` if the log has key sets. */
+static enum cli_exit run(const struct cli_command *self, int argc, char **argv, const char *help,
+                         enum cli_exit (*action)(const struct command *command))
+{
+    struct command command = {0};
+    const struct km_option options[] = {
+        CLUSTER_CONFIG_OPTION(&command.config),
+        CLI_CONFIRM_OPTIONS(&command.confirm),
+        {0},
+    };
+    const struct cli_usage usage = {options, help, "--config operator.conf --dry-run"};
+    Kmw__HsmSurvey survey = KMW__HSM_SURVEY__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
+    request.hsm_survey = &survey;
+    code = cluster_open(command.config, TIMEOUT_S, &command.client);
+    if (code == CLI_OK)
+        code = cluster_call(command.client, &request, &reply);
+    if (code != CLI_OK)
+        goto out;
+
+    if (reply->result_case != KMW__REPLY__RESULT_HSM_SURVEY || !reply->hsm_survey->listed) {
+        km_log(KM_LOG_ERROR, "the server's reply is not a list of key sets");
+        code = CLI_FAILED;
+    } else if (reply->hsm_survey->listed->n_sets == 0) {
+        printf("The cluster has no HSM key sets.\n");
+    } else {
+        command.survey = reply->hsm_survey;
+        code = action(&command);
+    }
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(command.client);
+    return code;
+}
+
+static enum cli_exit send_request(const struct command *command, Kmw__Request *request)
+{
+    Kmw__Reply *reply = NULL;
+    enum cli_exit code = cluster_call(command->client, request, &reply);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+/* --- retire --- */
+
+static bool has_set(const Kmw__HsmStatus *hsm, unsigned number)
+{
+    for (size_t i = 0; hsm->key_sets && i < hsm->key_sets->n_sets; i++)
+        if (hsm->key_sets->sets[i]->number == number)
+            return true;
+    return false;
+}
+
+static bool is_state_known(const Kmw__HsmStatus *hsm)
+{
+    return hsm->key_sets && hsm->key_sets->n_sets > 0;
+}
+
+/* Prints what would be destroyed. Returns false if there is nothing. */
+static bool print_old_sets(const Kmw__HsmSurveyReply *survey)
+{
+    bool is_any = false;
+
+    for (size_t i = 0; i + 1 < survey->listed->n_sets; i++) {
+        const Kmw__HsmKeySet *set = survey->listed->sets[i];
+
+        if (!set->is_retired) {
+            printf("Retire key set %u.\n", set->number);
+            is_any = true;
+        }
+
+        for (size_t j = 0; j < survey->n_hsms; j++) {
+            if (is_state_known(survey->hsms[j]) && !has_set(survey->hsms[j], set->number))
+                continue;
+
+            printf("Destroy key set %u in the HSM of server %s.\n", set->number,
+                   survey->hsms[j]->server);
+            is_any = true;
+        }
+    }
+
+    return is_any;
+}
+
+static enum cli_exit report_nothing_to_retire(const Kmw__HsmSurveyReply *survey, unsigned current)
+{
+    for (size_t i = 0; i < survey->n_hsms; i++) {
+        if (!is_state_known(survey->hsms[i])) {
+            km_log(KM_LOG_ERROR,
+                   "key set %u is the current one, but the key sets of server %s are unknown; "
+                   "start that server and see keymoot hsm status there, or remove it if it is lost",
+                   current, survey->hsms[i]->server);
+            return CLI_FAILED;
+        }
+
+        if (!has_set(survey->hsms[i], current + 1))
+            continue;
+
+        km_log(KM_LOG_ERROR,
+               "key set %u is still the current one: not all HSMs have the same key set %u; "
+               "see keymoot hsm status on server %s",
+               current, current + 1, survey->hsms[i]->server);
+        return CLI_FAILED;
+    }
+
+    printf("Nothing to retire: key set %u is the only one.\n", current);
+    return CLI_OK;
+}
+
+static bool has_hsm(const Kmw__HsmSurveyReply *survey, const Kmw__Server *server)
+{
+    for (size_t i = 0; i < survey->n_hsms; i++)
+        if (strcmp(survey->hsms[i]->server, server->name) == 0)
+            return true;
+    return false;
+}
+
+static enum cli_exit destroy_everywhere(const struct command *command, Kmw__Request *request)
+{
+    Kmw__Reply *status = NULL;
+    enum cli_exit code = cluster_fetch_status(command->client, command->config, &status);
+
+    for (size_t i = 0; status && i < status->cluster_status->n_servers; i++) {
+        const Kmw__Server *server = status->cluster_status->servers[i];
+        struct km_error error = {0};
+        Kmw__Reply *reply = NULL;
+
+        if (!has_hsm(command->survey, server))
+            continue;
+
+        request->timeout_ms = TIMEOUT_S * 1000;
+        if (cluster_try_call_server(command->config, server, request, &reply, &error) == CLI_OK) {
+            printf("server %s: the retired key sets are destroyed\n", server->name);
+        } else {
+            km_log(KM_LOG_ERROR,
+                   "server %s may still have retired key sets: %s; repeat this command when that "
+                   "server runs, or remove it if it is lost",
+                   server->name, error.reason);
+            code = CLI_FAILED;
+        }
+
+        kmw__reply__free_unpacked(reply, NULL);
+    }
+
+    kmw__reply__free_unpacked(status, NULL);
+    return code;
+}
+
+static enum cli_exit retire(const struct command *command)
+{
+    const Kmw__HsmKeySets *listed = command->survey->listed;
+    bool needs_commit = listed->n_sets > 1 && !listed->sets[listed->n_sets - 2]->is_retired;
+    Kmw__HsmRetire body = KMW__HSM_RETIRE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    body.step = KMW__HSM_RETIRE__STEP__CHECK;
+    body.current = listed->sets[listed->n_sets - 1]->number;
+    request.op_case = KMW__REQUEST__OP_HSM_RETIRE;
+    request.hsm_retire = &body;
+
+    enum cli_exit code = needs_commit ? send_request(command, &request) : CLI_OK;
+    if (code != CLI_OK)
+        return code;
+
+    if (!print_old_sets(command->survey))
+        return report_nothing_to_retire(command->survey, body.current);
+
+    printf("All backups and applications' session keys that need these sets become unusable.\n"
+           "After a restore, that can include backups newer than the restored one.\n"
+           "Spare HSMs must have key set %u: check each with keymoot backup verify first.\n",
+           body.current);
+
+    code = cli_confirm(&command->confirm, "Destroy these key sets?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    body.step = KMW__HSM_RETIRE__STEP__COMMIT;
+    code = needs_commit ? send_request(command, &request) : CLI_OK;
+    if (code != CLI_OK)
+        return code;
+
+    body.step = KMW__HSM_RETIRE__STEP__DESTROY;
+    return destroy_everywhere(command, &request);
+}
+
+enum cli_exit cli_hsm_retire(const struct cli_command *self, int argc, char **argv)
+{
+    return run(self, argc, argv,
+               "This is the last step of `keymoot hsm rotate`. Every key must have been rewrapped "
+               "under the new key set, every HSM must have that set, and a backup must have been "
+               "taken since. Repeat the command if it is interrupted. It requires an operator "
+               "certificate.",
+               retire);
+}
+
+/* --- reset --- */
+
+static enum cli_exit reset(const struct command *command)
+{
+    const Kmw__HsmKeySets *listed = command->survey->listed;
+    Kmw__HsmReset body = KMW__HSM_RESET__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    for (size_t i = 0; i < listed->n_sets; i++) {
+        if (listed->sets[i]->records > 0) {
+            km_log(KM_LOG_ERROR,
+                   "%" PRIu64
+                   " keys need key set %u; join an HSM that has it, or destroy them first",
+                   listed->sets[i]->records, listed->sets[i]->number);
+            return CLI_FAILED;
+        }
+    }
+
+    for (size_t i = 0; i < listed->n_sets; i++)
+        printf("Remove key set %u from the log.\n", listed->sets[i]->number);
+    printf(
+        "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
+
+    enum cli_exit code = cli_confirm(&command->confirm, "Forget these key sets?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    request.op_case = KMW__REQUEST__OP_HSM_RESET;
+    request.hsm_reset = &body;
+    return send_request(command, &request);
+}
+
+enum cli_exit cli_hsm_reset(const struct cli_command *self, int argc, char **argv)
+{
+    return run(self, argc, argv,
+               "Use this to start again with new HSMs or another HSM mode (wrap or native). It "
+               "changes no HSM, and is refused while any stored key needs a key set. It "
+               "requires an operator certificate.",
+               reset);
+}

@@ -1,0 +1,598 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot master-key status, rotate and retire (docs/master-key.md). The commands see only check
+ * values, never a key. They keep no state, so an interrupted one can be repeated. Main thread.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/util/clock.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "server/backend/master_key_file.h"
+
+#include <inttypes.h>
+#include <openssl/rand.h>
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+
+#define SERVERS_MAX 32
+#define CHECK_TEXT_SIZE KM_HEX_SIZE(16)
+#define POLL_MS 250
+#define PRINT_MS 2000
+#define STALL_S 60
+#define GENERATE_MS 45000 /* a server first tests its HSM */
+
+static const struct timespec poll_pause = {.tv_nsec = POLL_MS * 1000000};
+
+struct member {
+    const Kmw__Server *server;
+    Kmw__Reply *reply;
+    const Kmw__MasterKeyStatusReply *keys; /* within `reply`; NULL if the server did not answer */
+};
+
+/* The members' reports about the master key and their key files. */
+struct survey {
+    const char *config;
+    struct km_client *client;
+    Kmw__Reply *cluster;
+    struct member members[SERVERS_MAX];
+    size_t n_members;
+    const Kmw__MasterKeyStatusReply *state; /* from a member with a lease, if there is one */
+};
+
+struct check_text {
+    char text[CHECK_TEXT_SIZE];
+};
+
+static struct check_text format_check(ProtobufCBinaryData check)
+{
+    struct check_text ret = {"none"};
+
+    if (check.len > 0)
+        km_hex_encode(check.data, check.len, ret.text, sizeof(ret.text));
+    return ret;
+}
+
+static bool is_same_key(ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    return a.len > 0 && a.len == b.len && memcmp(a.data, b.data, a.len) == 0;
+}
+
+static bool has_key(const struct member *member, ProtobufCBinaryData check)
+{
+    return is_same_key(member->keys->file->check, check) ||
+           is_same_key(member->keys->next_file->check, check);
+}
+
+/* --- requests --- */
+
+/* Sends `request` to `server`, or to any server if it is NULL. Otherwise as cluster_try_call. */
+static enum cli_exit call_server(const struct survey *survey, const Kmw__Server *server,
+                                 Kmw__Request *request, Kmw__Reply **ret, struct km_error *error)
+{
+    if (!server)
+        return cluster_try_call(survey->client, request, ret, error);
+
+    if (server->is_up && request->timeout_ms == 0)
+        request->timeout_ms = CLUSTER_STEP_S * 1000;
+    return cluster_try_call_server(survey->config, server, request, ret, error);
+}
+
+/* Fetches the status from `server`, which rereads its key files, or from any server if it is NULL.
+ * The caller frees the result's `reply`. */
+static struct member fetch_key_status(const struct survey *survey, const Kmw__Server *server)
+{
+    Kmw__MasterKeyStatus body = KMW__MASTER_KEY_STATUS__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct member ret = {.server = server};
+
+    body.reads_files = server != NULL;
+    request.op_case = KMW__REQUEST__OP_MASTER_KEY_STATUS;
+    request.master_key_status = &body;
+    if (call_server(survey, server, &request, &ret.reply, NULL) != CLI_OK)
+        return ret;
+
+    if (ret.reply->result_case == KMW__REPLY__RESULT_MASTER_KEY_STATUS &&
+        ret.reply->master_key_status->file && ret.reply->master_key_status->next_file)
+        ret.keys = ret.reply->master_key_status;
+    return ret;
+}
+
+/* Logs a failure. The caller frees `*ret`. */
+static enum cli_exit send_change(const struct survey *survey, const Kmw__Server *server,
+                                 Kmw__MasterKeyChange *body, Kmw__Reply **ret)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct km_error error = {0};
+
+    request.op_case = KMW__REQUEST__OP_MASTER_KEY_CHANGE;
+    request.master_key_change = body;
+    if (body->seed.len > 0)
+        request.timeout_ms = GENERATE_MS;
+
+    enum cli_exit code = call_server(survey, server, &request, ret, &error);
+    if (code != CLI_OK && server)
+        km_log(KM_LOG_ERROR, "server %s: %s", server->name, error.reason);
+    else if (code != CLI_OK)
+        km_log(KM_LOG_ERROR, "%s", error.reason);
+    else if (body->step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE && server)
+        printf("Server %s has the new key on its disk.\n", server->name);
+    return code;
+}
+
+static enum cli_exit run_step(const struct survey *survey, const Kmw__Server *server,
+                              Kmw__MasterKeyChange__Step step, ProtobufCBinaryData check)
+{
+    Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.step = step;
+    body.check = check;
+
+    enum cli_exit code = send_change(survey, server, &body, &reply);
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+/* Fills a survey that has only its `config`. The caller calls survey_close, also on failure. */
+static enum cli_exit survey_open(struct survey *survey, bool needs_lease)
+{
+    enum cli_exit code = cluster_open(survey->config, 0, &survey->client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(survey->client, survey->config, &survey->cluster);
+    if (code != CLI_OK)
+        return code;
+
+    const Kmw__ClusterStatusReply *cluster = survey->cluster->cluster_status;
+    for (size_t i = 0; i < cluster->n_servers && i < SERVERS_MAX; i++) {
+        struct member member = fetch_key_status(survey, cluster->servers[i]);
+
+        survey->members[survey->n_members++] = member;
+        if (member.keys && (member.keys->lease_valid || (!survey->state && !needs_lease)))
+            survey->state = member.keys;
+    }
+
+    if (survey->state)
+        return CLI_OK;
+
+    km_log(KM_LOG_ERROR,
+           "no server knows the current state of the master key; see `keymoot cluster status`");
+    return CLI_UNREACHABLE;
+}
+
+static void survey_close(struct survey *survey)
+{
+    for (size_t i = 0; i < survey->n_members; i++)
+        kmw__reply__free_unpacked(survey->members[i].reply, NULL);
+    kmw__reply__free_unpacked(survey->cluster, NULL);
+    km_client_free(survey->client);
+}
+
+/* --- status --- */
+
+static const char *advice(const struct member *member, ProtobufCBinaryData current)
+{
+    const Kmw__MasterKeyStatusReply *keys = member->keys;
+
+    if (!keys)
+        return "no answer";
+    if (keys->file->error[0] != '\0')
+        return keys->file->error;
+    if (keys->next_file->error[0] != '\0')
+        return keys->next_file->error;
+    if (current.len == 0 || is_same_key(keys->file->check, current))
+        return "";
+    if (is_same_key(keys->next_file->check, current))
+        return "save the old key, then move next_master_key to master_key";
+
+    return "the cluster's key is in neither file; do not restart; put it back, or rotate";
+}
+
+static struct cli_table *member_table(const struct survey *survey, bool is_json)
+{
+    static const struct cli_column columns[] = {
+        {"SERVER", "name"},
+        {"MASTER_KEY", "master_key"},
+        {"NEXT_MASTER_KEY", "next_master_key"},
+        {"NOTE", "note"},
+        {0},
+    };
+    struct cli_table *table = cli_table_new("servers", columns, is_json);
+
+    for (size_t i = 0; i < survey->n_members; i++) {
+        const struct member *member = &survey->members[i];
+
+        cli_table_cell(table, "%s", member->server->name);
+        cli_table_cell(table, "%s",
+                       member->keys ? format_check(member->keys->file->check).text : "?");
+        cli_table_cell(table, "%s",
+                       member->keys ? format_check(member->keys->next_file->check).text : "?");
+        cli_table_cell(table, "%s", advice(member, survey->state->check));
+    }
+
+    return table;
+}
+
+static void print_old_keys(const Kmw__MasterKeyStatusReply *state)
+{
+    for (size_t i = 0; i < state->n_old_keys; i++)
+        printf("Old key:    %s, accepted for session keys until it is retired\n",
+               format_check(state->old_keys[i]->check).text);
+}
+
+static void print_status(const struct survey *survey, bool is_json)
+{
+    const Kmw__MasterKeyStatusReply *state = survey->state;
+    struct cli_table *table = member_table(survey, is_json);
+
+    if (!state->lease_valid)
+        km_log(KM_LOG_WARN, "no server has a lease, so this may be out of date");
+
+    if (is_json) {
+        /* clang-format off */
+        cli_json_print(json_pack("{s:s, s:b, s:I, s:I, s:O}",
+                                 "master_key", format_check(state->check).text,
+                                 "resealing", state->is_resealing,
+                                 "records_left", (json_int_t)state->records_left,
+                                 "old_keys", (json_int_t)state->n_old_keys,
+                                 "servers", cli_table_get_json(table)));
+        /* clang-format on */
+    } else {
+        printf("Master key: %s\n", format_check(state->check).text);
+        print_old_keys(state);
+        if (state->is_resealing)
+            printf("Resealing:  %" PRIu64 " records left\n", state->records_left);
+
+        putchar('\n');
+        cli_table_print(table);
+    }
+
+    cli_table_free(table);
+}
+
+enum cli_exit cli_master_key_status(const struct cli_command *self, int argc, char **argv)
+{
+    struct survey survey = {0};
+    bool is_json = false;
+    const struct km_option options[] = {
+        CLUSTER_CONFIG_OPTION(&survey.config), CLI_JSON_OPTION(&is_json), {0}};
+    const struct cli_usage usage = {
+        options,
+        "Each server rereads its key files. Keys are identified by check values, which reveal "
+        "nothing about them.",
+        "--config operator.conf",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = survey_open(&survey, false /* needs_lease */);
+    if (code == CLI_OK)
+        print_status(&survey, is_json);
+    survey_close(&survey);
+    return code;
+}
+
+/* --- rotate --- */
+
+/* Returns the key that has replaced the current one in every member's master_key, or an empty
+ * value. */
+static ProtobufCBinaryData find_replacement(const struct survey *survey)
+{
+    static const ProtobufCBinaryData none = {0, NULL};
+    ProtobufCBinaryData replacement = survey->state->file->check;
+
+    for (size_t i = 0; i < survey->n_members; i++) {
+        const Kmw__MasterKeyStatusReply *keys = survey->members[i].keys;
+
+        if (keys && !is_same_key(keys->file->check, replacement))
+            return none;
+    }
+
+    return is_same_key(replacement, survey->state->check) ? none : replacement;
+}
+
+/* Returns the key to rotate to: a new one, else the current one if its rotation is being repeated,
+ * else an empty value. */
+static ProtobufCBinaryData find_target(const struct survey *survey)
+{
+    ProtobufCBinaryData current = survey->state->check;
+    bool is_repeated = survey->state->is_resealing;
+
+    for (size_t i = 0; i < survey->n_members; i++) {
+        const Kmw__MasterKeyStatusReply *keys = survey->members[i].keys;
+
+        if (!keys || keys->next_file->check.len == 0)
+            continue;
+        if (!is_same_key(keys->next_file->check, current))
+            return keys->next_file->check;
+        is_repeated |= !is_same_key(keys->file->check, current);
+    }
+
+    return is_repeated ? current : find_replacement(survey);
+}
+
+/* Returns whether the member has answered, and logs an error if not. */
+static bool answers(const struct member *member)
+{
+    if (!member->keys)
+        km_log(KM_LOG_ERROR, "server %s does not answer; start it or remove it from the cluster",
+               member->server->name);
+    return member->keys != NULL;
+}
+
+/* Returns whether the member has the key `target`, and logs the reason if not. */
+static bool is_ready(const struct member *member, ProtobufCBinaryData target)
+{
+    const char *name = member->server->name;
+
+    if (!answers(member))
+        return false;
+    if (has_key(member, target))
+        return true;
+
+    const Kmw__MasterKeyFile *file = member->keys->next_file;
+    if (file->error[0] != '\0')
+        km_log(KM_LOG_ERROR, "server %s: %s", name, file->error);
+    else if (file->check.len == 0 || target.len == 0)
+        km_log(KM_LOG_ERROR, "server %s has no new master key; install it as %s, or use --generate",
+               name, file->source);
+    else
+        km_log(KM_LOG_ERROR,
+               "server %s has key %s in %s, but another server has %s; install the same key on all",
+               name, format_check(file->check).text, file->source, format_check(target).text);
+    return false;
+}
+
+static enum cli_exit prepare_members(const struct survey *survey, ProtobufCBinaryData target)
+{
+    enum cli_exit code = CLI_OK;
+
+    for (size_t i = 0; i < survey->n_members; i++)
+        if (!is_ready(&survey->members[i], target))
+            code = CLI_REFUSED;
+
+    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++)
+        code = run_step(survey, survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE,
+                        target);
+    return code;
+}
+
+/* True if the reply names a new key, and the same one as the first reply, which sets `check`. */
+static bool take_check(const struct survey *survey, const Kmw__Reply *reply, bool is_first,
+                       uint8_t check[KM_MASTER_CHECK_LEN])
+{
+    if (reply->result_case != KMW__REPLY__RESULT_MASTER_KEY_STATUS)
+        return false;
+
+    ProtobufCBinaryData named = reply->master_key_status->check;
+    if (is_first && named.len == KM_MASTER_CHECK_LEN)
+        memcpy(check, named.data, named.len);
+    return km_master_check_is(named, check) && !is_same_key(named, survey->state->check);
+}
+
+/* Has all members derive the same new key. A key that an earlier run has left is never used,
+ * because whoever chose its seed may know it. */
+static enum cli_exit generate_key(const struct survey *survey,
+                                  uint8_t ret_check[KM_MASTER_CHECK_LEN])
+{
+    Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
+    struct km_secret seed = KM_SECRET_EMPTY;
+    enum cli_exit code = cli_disable_core_dumps();
+
+    for (size_t i = 0; i < survey->n_members; i++)
+        if (!answers(&survey->members[i]))
+            code = CLI_REFUSED;
+
+    if (km_secret_new(&seed, KM_MASTER_SEED_LEN) != KM_OK ||
+        RAND_priv_bytes(seed.data, KM_MASTER_SEED_LEN) != 1)
+        code = KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+
+    body.step = KMW__MASTER_KEY_CHANGE__STEP__PREPARE;
+    body.check = survey->state->check;
+    body.seed = (ProtobufCBinaryData){seed.len, seed.data};
+
+    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++) {
+        Kmw__Reply *reply = NULL;
+
+        code = send_change(survey, survey->members[i].server, &body, &reply);
+        if (code == CLI_OK && !take_check(survey, reply, i == 0, ret_check))
+            code = KM_LOG_FAILURE(
+                CLI_FAILED, "server %s reports an unexpected key; check its version and its log",
+                survey->members[i].server->name);
+        kmw__reply__free_unpacked(reply, NULL);
+    }
+
+    km_secret_free(&seed);
+    return code;
+}
+
+/* A server moves a key that it has generated to master_key soon after the switch. */
+static enum cli_exit wait_for_files(const struct survey *survey, ProtobufCBinaryData target,
+                                    unsigned timeout_s)
+{
+    int64_t deadline_ms = km_now_ms() + (int64_t)timeout_s * 1000;
+
+    for (size_t i = 0; i < survey->n_members;) {
+        struct member member = fetch_key_status(survey, survey->members[i].server);
+        bool is_moved = member.keys && is_same_key(member.keys->file->check, target);
+
+        kmw__reply__free_unpacked(member.reply, NULL);
+        if (is_moved)
+            i++;
+        else if (km_now_ms() < deadline_ms)
+            nanosleep(&poll_pause, NULL);
+        else
+            return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                                  "server %s has not moved the new key to its master_key; see its "
+                                  "log and `keymoot master-key status`",
+                                  member.server->name);
+    }
+
+    return CLI_OK;
+}
+
+static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned stall_s)
+{
+    uint64_t fewest = UINT64_MAX;
+    int64_t progress_ms = km_now_ms();
+    int64_t next_print_ms = 0;
+
+    while (km_now_ms() - progress_ms < (int64_t)stall_s * 1000) {
+        struct member any = fetch_key_status(survey, NULL);
+        bool is_done = any.keys && !any.keys->is_resealing;
+        uint64_t left = any.keys ? any.keys->records_left : fewest;
+
+        kmw__reply__free_unpacked(any.reply, NULL);
+        if (is_done)
+            return CLI_OK;
+
+        if (left < fewest) {
+            fewest = left;
+            progress_ms = km_now_ms();
+            if (progress_ms >= next_print_ms) {
+                printf("Resealing: %" PRIu64 " records left.\n", left);
+                next_print_ms = progress_ms + PRINT_MS;
+            }
+        }
+
+        nanosleep(&poll_pause, NULL);
+    }
+
+    km_log(KM_LOG_ERROR,
+           "resealing made no progress for %u s; see the servers' logs, then repeat this command",
+           stall_s);
+    return CLI_UNREACHABLE;
+}
+
+static enum cli_exit rotate(const struct survey *survey, bool generates, unsigned stall_s)
+{
+    uint8_t generated[KM_MASTER_CHECK_LEN] = {0};
+    ProtobufCBinaryData target = {sizeof(generated), generated};
+    enum cli_exit code = CLI_OK;
+
+    if (generates)
+        code = generate_key(survey, generated);
+    else
+        target = find_target(survey);
+
+    bool is_repeated = is_same_key(target, survey->state->check);
+    if (!generates && !is_repeated)
+        code = prepare_members(survey, target);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "the master key was not changed");
+
+    code = run_step(survey, NULL, KMW__MASTER_KEY_CHANGE__STEP__SWITCH, target);
+    if (code != CLI_OK) {
+        km_log(KM_LOG_ERROR, "keep both key files until this command has succeeded");
+        return code;
+    }
+
+    printf("The master key is %s %s.\n", is_repeated ? "already" : "now",
+           format_check(target).text);
+
+    code = wait_for_resealing(survey, stall_s);
+    if (code != CLI_OK)
+        return code;
+
+    puts("All records are sealed under the new key.");
+    if (generates)
+        puts("Only the servers have that key, so take a backup with --master-key now.");
+    else
+        puts("Take a backup now, with the new key file as --master-key.\n"
+             "Keep a copy of the old key: earlier backups still need it.\n"
+             "Then, on each server, move the new key file over the old one.");
+    if (!generates && survey->cluster->cluster_status->is_master_key_encrypted)
+        puts("If you installed a plain file, encrypt it with `keymoot master-key protect`.");
+
+    puts("If the old key was disclosed, also run `keymoot master-key retire`.");
+    return generates ? wait_for_files(survey, target, stall_s) : CLI_OK;
+}
+
+enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, char **argv)
+{
+    struct survey survey = {0};
+    unsigned stall_s = STALL_S;
+    bool generates = false;
+    const struct km_option options[] = {
+        CLUSTER_CONFIG_OPTION(&survey.config),
+        {"generate", KM_OPT_FLAG, &generates, NULL,
+         .help = "have the servers generate the new key"},
+        {"timeout", KM_OPT_NUMBER, &stall_s, "SECONDS",
+         .help = "time to wait without progress (default: 60)", .min = 1, .max = 86400},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Without --generate, first install the new key on every server, next to the old key file "
+        "and with \".next\" appended to its name. Applications keep running. Repeat the command if "
+        "it is interrupted.",
+        "--generate --config operator.conf",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    setvbuf(stdout, NULL, _IOLBF, 0);
+    code = survey_open(&survey, true /* needs_lease */);
+    if (code == CLI_OK)
+        code = rotate(&survey, generates, stall_s);
+
+    survey_close(&survey);
+    return code;
+}
+
+/* --- retire --- */
+
+static enum cli_exit retire(const struct survey *survey, const struct km_confirm_options *confirm)
+{
+    enum cli_exit code;
+
+    if (survey->state->n_old_keys > 0) {
+        print_old_keys(survey->state);
+        puts("Retiring destroys the session keys that applications made under these keys.\n"
+             "Logins, token objects and PINs are not affected.\n"
+             "If an old key was disclosed, also change the PINs, which ends all logins.");
+
+        code = cli_confirm(confirm, "Retire the old master keys now?");
+        if (code != CLI_PROCEED)
+            return code;
+
+        code = run_step(survey, NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
+        if (code != CLI_OK)
+            return code;
+    }
+
+    puts("The cluster accepts no old master key.");
+    return CLI_OK;
+}
+
+enum cli_exit cli_master_key_retire(const struct cli_command *self, int argc, char **argv)
+{
+    struct survey survey = {0};
+    struct km_confirm_options confirm = {0};
+    const struct km_option options[] = {
+        CLUSTER_CONFIG_OPTION(&survey.config), CLI_CONFIRM_OPTIONS(&confirm), {0}};
+    const struct cli_usage usage = {
+        options,
+        "This destroys the session keys that were made under old master keys; logins stay valid. "
+        "Use it if an old key was disclosed. The servers never retire a key by themselves.",
+        "--config operator.conf --dry-run",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = survey_open(&survey, true /* needs_lease */);
+    if (code == CLI_OK)
+        code = retire(&survey, &confirm);
+    survey_close(&survey);
+    return code;
+}

@@ -1,0 +1,76 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot master-key protect: changes how this server's master key files are encrypted. It sends no
+ * request; a running server notices the new files by itself. Main thread.
+ */
+#include "cli/client/cluster.h"
+#include "cli/core/daemon.h"
+
+#include "common/util/log.h"
+#include "server/backend/master_key_file.h"
+#include "server/backend/secret_source.h"
+#include "server/config/conf.h"
+
+#include <stdio.h>
+#include <string.h>
+
+static enum cli_exit protect(const struct km_server_conf *conf, const char *name)
+{
+    enum km_protection protection = km_source_protection(conf->master_key);
+    struct km_error error = {0};
+    bool was_plain = false;
+
+    /* Without the option, an encrypted file keeps its hardware, even if that seems to be gone. */
+    if ((name || protection == KM_PROTECTION_NONE) &&
+        km_protection_choose(name, conf->path, conf->hsm.is_there, &protection, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+    if (!name && protection == KM_PROTECTION_NONE)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "this server has neither an HSM nor a TPM; add [hsm] to %s "
+                              "(docs/hsm.md), or enable the TPM in the firmware",
+                              conf->path);
+
+    cli_prepare_key_file(NULL, conf->path);
+    if (km_master_key_protect((char *[]){conf->master_key, conf->next_master_key}, protection,
+                              name != NULL /* renews */, &was_plain, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    const char *path = conf->master_key + strlen("file:");
+    printf("The master key %s is %s.\n", path, km_protection_text(protection));
+    if (protection != KM_PROTECTION_NONE)
+        printf(CLUSTER_BACKUP_ADVICE, path);
+    if (was_plain)
+        puts("The plain key may remain in free blocks and copies of this disk. Once all\n"
+             "servers are converted, run `keymoot master-key rotate --generate`.");
+    return CLI_OK;
+}
+
+enum cli_exit cli_master_key_protect(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = KM_SERVICE_CONFIG;
+    const char *protection = NULL;
+    const struct km_option options[] = {
+        CLI_DEFAULT_SERVER_CONFIG_OPTION(&config), CLI_PROTECTION_OPTION(&protection), {0}};
+    const struct cli_usage usage = {
+        options,
+        "Run it as root on each server, which can keep running. If the file is encrypted already, "
+        "the command tests that the hardware still decrypts it; with --protection, it also "
+        "encrypts it anew. Repeat the command if it is interrupted.",
+        "--config /etc/keymoot/server.conf",
+    };
+    struct km_server_conf conf;
+    struct km_error error = {0};
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+    if (km_server_conf_read(config, &conf, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s (--config takes a server.conf)", error.reason);
+
+    code = cli_disable_core_dumps();
+    if (code == CLI_OK)
+        code = protect(&conf, protection);
+
+    km_server_conf_fini(&conf);
+    return code;
+}

@@ -1,0 +1,147 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster metrics: prints the samples of every server's /metrics page, without needing
+ * http_address. Main thread.
+ */
+#include "cli/client/metrics.h"
+
+#include "common/util/log.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+static const struct cli_column columns[] = {
+    {"SERVER", "server"}, {"NAME", "name"}, {"VALUE", "value"}, {"LABELS", "labels"}, {0},
+};
+
+struct metrics_listing {
+    const char *config;
+    unsigned timeout_s;
+    struct km_option_list names;
+    bool is_json;
+
+    struct cli_table *table; /* for text */
+    json_t *servers;         /* for JSON */
+};
+
+static bool is_wanted(const struct km_option_list *names, const Kmw__MetricFamily *family)
+{
+    for (size_t i = 0; i < names->n; i++)
+        if (strcmp(names->items[i], family->name) == 0)
+            return true;
+    return names->n == 0;
+}
+
+static void add_sample(const struct metrics_listing *listing, const char *server,
+                       const Kmw__MetricSample *sample, json_t *samples)
+{
+    json_t *labels = json_object();
+
+    for (size_t i = 0; i < sample->n_labels; i++)
+        json_object_set_new(labels, sample->labels[i]->name, json_string(sample->labels[i]->value));
+
+    /* JSON has no infinity, which becomes null. */
+    if (listing->is_json) {
+        json_array_append_new(samples, json_pack("{s:s, s:o, s:o?}", "name", sample->name, "labels",
+                                                 labels, "value", json_real(sample->value)));
+        return;
+    }
+
+    char *text = json_dumps(labels, JSON_COMPACT);
+
+    cli_check_allocation(text != NULL);
+    cli_table_cell(listing->table, "%s", server);
+    cli_table_cell(listing->table, "%s", sample->name);
+    cli_table_cell(listing->table, "%.15g", sample->value);
+    cli_table_cell(listing->table, "%s", sample->n_labels > 0 ? text : "");
+    free(text);
+    json_decref(labels);
+}
+
+static enum cli_exit add_server(const struct metrics_listing *listing, const Kmw__Server *server)
+{
+    struct km_error error = {.reason = "it is down; see `keymoot cluster status`"};
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code =
+        server->is_up ? metrics_fetch(listing->config, server, &reply, &error) : CLI_UNREACHABLE;
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "no metrics from server %s: %s", server->name, error.reason);
+
+    json_t *samples = json_array();
+
+    for (size_t i = 0; i < reply->metrics->n_families; i++) {
+        const Kmw__MetricFamily *family = reply->metrics->families[i];
+
+        for (size_t k = 0; k < family->n_samples && is_wanted(&listing->names, family); k++)
+            add_sample(listing, server->name, family->samples[k], samples);
+    }
+
+    json_t *entry = json_pack("{s:s, s:o}", "name", server->name, "samples", samples);
+    cli_check_allocation(json_array_append_new(listing->servers, entry) == 0);
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+/* A server that does not answer does not keep the others from being listed. */
+static enum cli_exit print_all(struct metrics_listing *listing,
+                               const Kmw__ClusterStatusReply *status)
+{
+    enum cli_exit result = CLI_OK;
+
+    listing->table = cli_table_new("", columns, false /* is_json */);
+    listing->servers = json_array();
+
+    for (size_t i = 0; i < status->n_servers; i++) {
+        enum cli_exit code = add_server(listing, status->servers[i]);
+
+        if (code != CLI_OK)
+            result = code;
+    }
+
+    if (listing->is_json)
+        cli_json_print(json_pack("{s:O}", "servers", listing->servers));
+    else
+        cli_table_print(listing->table);
+
+    json_decref(listing->servers);
+    cli_table_free(listing->table);
+    return result;
+}
+
+enum cli_exit cli_cluster_metrics(const struct cli_command *self, int argc, char **argv)
+{
+    struct metrics_listing listing = {0};
+    const struct km_option options[] = {
+        {"name", KM_OPT_LIST, &listing.names, "METRIC",
+         .help = "print only this metric; may be repeated"},
+        CLUSTER_CONFIG_OPTION(&listing.config),
+        CLUSTER_TIMEOUT_OPTION(&listing.timeout_s),
+        CLI_JSON_OPTION(&listing.is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The samples are those of each server's /metrics page. The command requires an operator, "
+        "officer or auditor certificate. The exit status is 3 if a server does not answer.",
+        "--name keymoot_decryptions_total --config operator.conf",
+    };
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        goto out;
+
+    code = cluster_open(listing.config, listing.timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(client, listing.config, &reply);
+    if (code == CLI_OK)
+        code = print_all(&listing, reply->cluster_status);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    free(listing.names.items);
+    return code;
+}

@@ -1,0 +1,258 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster remove. The server leaves the configuration, the leader revokes its keys, and
+ * this command signs the revocation for clients. Repeating the command completes the missing steps.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/util/clock.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/wire/revocation.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#define POLLS_PER_RESEND 10
+
+static void print_keys(const Kmw__Server *server)
+{
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+
+    for (size_t at = 0; at + KM_TLS_KEY_LEN <= server->tls_keys.len; at += KM_TLS_KEY_LEN)
+        printf("%s = %s\n",
+               km_hex_encode(server->tls_keys.data + at, KM_TLS_KEY_LEN, hex, sizeof(hex)),
+               server->name);
+}
+
+/* Prints the HSMs that remain, since some keys may exist only in the removed server's HSM. */
+static void print_hsms(struct km_client *client, const Kmw__Server *server)
+{
+    Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    bool has_hsm = false;
+    size_t n_working = 0;
+
+    request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
+    request.hsm_survey = &body;
+    if (cluster_try_call(client, &request, &reply, NULL) != CLI_OK)
+        return;
+
+    const Kmw__HsmSurveyReply *survey =
+        reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY ? reply->hsm_survey : NULL;
+
+    for (size_t i = 0; survey && i < survey->n_hsms; i++) {
+        const Kmw__HsmStatus *hsm = survey->hsms[i];
+
+        if (strcmp(hsm->server, server->name) == 0)
+            has_hsm = true;
+        else if (strcmp(hsm->state, "up") == 0 || strcmp(hsm->state, "busy") == 0)
+            n_working++;
+    }
+
+    if (has_hsm && survey->listed && survey->listed->n_sets > 0) {
+        printf("Other servers with a working HSM: %zu%s\n", n_working,
+               n_working > 0 ? "" : ": ALL HSM KEYS BECOME UNUSABLE");
+        printf("Adopted and native keys that only this server's HSM holds become unusable too; "
+               "keep that HSM.\n");
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
+                           const Kmw__Server *server)
+{
+    size_t n_voters = 0;
+    size_t n_up = 0;
+
+    for (size_t i = 0; i < status->n_servers; i++) {
+        if (status->servers[i] != server && strcmp(status->servers[i]->role, "voter") == 0) {
+            n_voters++;
+            n_up += status->servers[i]->is_up;
+        }
+    }
+
+    printf("%s: server %s (%" PRIu64 "), %s at %s\n",
+           cluster_find(status, server->id) ? "To remove" : "Already removed", server->name,
+           server->id, server->role, server->address);
+    printf("Other voters: %zu, of which %zu up%s\n", n_voters, n_up,
+           2 * n_up > n_voters ? "" : ": NOT A MAJORITY");
+    print_hsms(client, server);
+
+    if (server->tls_keys.len == 0)
+        printf("It never connected, so the cluster knows no certificate key to revoke.\n");
+    else
+        printf("Certificate keys to revoke permanently (a successor needs a new key):\n");
+    print_keys(server);
+}
+
+static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
+{
+    const Kmw__Server *server = arg;
+
+    return cluster_find(status, server->id) ? CLUSTER_NOT_BEGUN : CLUSTER_DONE;
+}
+
+/* Sends `request` to the server that reported `status`. The next status shows the outcome. */
+static void resend(const char *config, const Kmw__ClusterStatusReply *status, Kmw__Request *request)
+{
+    const Kmw__Server *reporter = cluster_find(status, status->answered_by);
+    Kmw__Reply *reply = NULL;
+
+    if (reporter && cluster_try_call_server(config, reporter, request, &reply, NULL) == CLI_OK)
+        kmw__reply__free_unpacked(reply, NULL);
+}
+
+/* Waits for a status in which the list of keys of the server `name` is final. That server may be
+ * compromised and may only have pretended to execute `request`, so the others are asked. */
+static enum cli_exit wait_for_revocation(struct km_client *client, const char *config,
+                                         Kmw__Request *request, const char *name,
+                                         unsigned timeout_s, Kmw__Reply **ret)
+{
+    const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
+    const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
+    const uint64_t id = request->cluster_remove->id;
+
+    for (unsigned polls = 1; km_boot_ms() < end_ms; polls++) {
+        Kmw__Reply *reply = cluster_fetch_status_except(config, name);
+        enum cli_exit code = reply ? CLI_OK : cluster_fetch_status(client, config, &reply);
+        if (code != CLI_OK)
+            return code;
+
+        const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
+        if (reply->cluster_status->lease_valid && (!server || server->is_revoked)) {
+            *ret = reply;
+            return CLI_OK;
+        }
+
+        if (polls % POLLS_PER_RESEND == 0 && cluster_find(reply->cluster_status, id))
+            resend(config, reply->cluster_status, request);
+        kmw__reply__free_unpacked(reply, NULL);
+        nanosleep(&pause, NULL);
+    }
+
+    return CLI_UNREACHABLE;
+}
+
+static enum cli_exit publish_notice(const char *config, unsigned timeout_s, Kmw__Request *request,
+                                    const char *name, ProtobufCBinaryData tls_keys)
+{
+    /* This step may have to wait for the lease of another server that is down. */
+    struct km_client *client = NULL;
+    enum cli_exit code = cluster_open(config, timeout_s, &client);
+
+    if (code != CLI_OK)
+        return code;
+
+    ProtobufCBinaryData *notice = &request->cluster_remove->notice;
+    struct km_tls *tls = km_client_tls(client);
+    Kmw__Reply *reply = NULL;
+
+    /* Accepting the notice here tests it, and keeps the request away from the removed server. */
+    enum km_err err = tls ? km_revocation_sign(tls, name, tls_keys, notice) : KM_ERR_NOMEM;
+    if (!err)
+        err = km_revocation_accept(tls, *notice);
+
+    if (err)
+        km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s",
+               km_err_text(err));
+    code = err ? CLI_FAILED : cluster_call(client, request, &reply);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    free(notice->data);
+    km_tls_unref(tls);
+    km_client_free(client);
+    return code;
+}
+
+enum cli_exit cluster_remove(struct km_client *client, const char *config,
+                             const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s)
+{
+    Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.id = server->id;
+    body.successor = successor;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_REMOVE;
+    request.cluster_remove = &body;
+
+    enum cli_exit code =
+        cluster_reconfigure(client, config, &request, timeout_s, progress_of, server);
+    if (code != CLI_OK)
+        return code;
+
+    code = wait_for_revocation(client, config, &request, server->name, timeout_s, &reply);
+    if (code == CLI_OK)
+        printf("server %" PRIu64 " was removed\n", server->id);
+
+    const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
+    if (removed && removed->tls_keys.len > 0) {
+        code = publish_notice(config, timeout_s, &request, server->name, removed->tls_keys);
+        printf("The renewal timer and the agent add these lines to client.conf. Elsewhere, run\n"
+               "`keymoot renew --if-enrolled` or add them by hand:\n"
+               "[revoked]\n");
+        print_keys(removed);
+    }
+
+    if (code != CLI_OK)
+        km_log(KM_LOG_ERROR, "applications still accept server %s; repeat this command",
+               server->name);
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    unsigned id = 0;
+    unsigned timeout_s = CLUSTER_RECONFIGURE_S;
+    struct km_confirm_options confirm = {0};
+    const struct km_option options[] = {
+        CLUSTER_MEMBER_OPTION(&id),
+        CLI_CONFIRM_OPTIONS(&confirm),
+        CLUSTER_RECONFIGURE_OPTION(&timeout_s),
+        CLUSTER_CONFIG_OPTION(&config),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The server stops. Its id and the keys of its certificates can never be used again. "
+        "Repeat the command if it is interrupted. It requires an operator certificate.",
+        "--id 4",
+    };
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = cluster_open_for_reconfigure(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(client, config, &reply);
+    if (code != CLI_OK)
+        goto out;
+
+    const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
+    if (!server) {
+        km_log(KM_LOG_ERROR, "the cluster has no server %u; see `keymoot cluster status`", id);
+        code = CLI_REFUSED;
+        goto out;
+    }
+
+    cluster_print_removal(client, reply->cluster_status, server);
+    code = cli_confirm(&confirm, "Remove this server?");
+    if (code == CLI_PROCEED)
+        code = cluster_remove(client, config, server, NULL /* successor */, timeout_s);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}

@@ -1,0 +1,598 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster status: prints the leader's view of the cluster, and what each server reports
+ * about its own health, HSM and round trips. Main thread.
+ */
+#include "cli/cluster/status.h"
+
+#include "common/util/clock.h"
+#include "common/util/duration.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/wire/timers.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+/* The election timeout, in round trips: the least that causes no warning, and the recommended. */
+#define ELECTION_ROUND_TRIPS_MIN 4
+#define ELECTION_ROUND_TRIPS 5
+
+#define WARNINGS_MAX 32 /* from one server */
+
+static const struct cli_column columns[] = {
+    {"ID", "id"},           {"NAME", "name"},         {"ZONE", "zone"},
+    {"ROLE", "role"},       {"LEADER", "leader"},     {"UP", "up"},
+    {"SERVING", "serving"}, {"LAG", "lag"},           {"LEVEL", "feature_level"},
+    {"HSM", "hsm"},         {"ADDRESS", "address"},   {NULL, "peer_address"},
+    {NULL, "applied"},      {NULL, "problem"},        {NULL, "warning"},
+    {NULL, "key"},          {NULL, "admits_any_key"}, {0},
+};
+
+const Kmw__ClusterStatusReply *cluster_own_status(const struct cluster_report *report, size_t i)
+{
+    return report->replies[i] ? report->replies[i]->cluster_status : NULL;
+}
+
+static const char *absence_reason(const Kmw__Server *server)
+{
+    return server->problem[0] != '\0' ? server->problem : "no contact";
+}
+
+/* Returns why server `i` does not serve, or an empty string. */
+static const char *problem_of(const struct cluster_report *report, size_t i)
+{
+    const Kmw__Server *server = report->status->servers[i];
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
+
+    if (!server->is_up)
+        return absence_reason(server);
+    return own ? own->problem : "no answer at its client address";
+}
+
+static void add_hsm(struct cli_table *table, const Kmw__ClusterStatusReply *own, bool is_json)
+{
+    if (!own)
+        cli_table_cell(table, "?");
+    else if (!own->hsm)
+        cli_table_cell(table, "none");
+    else if (is_json && own->hsm->reason[0] != '\0')
+        cli_table_cell(table, "%s: %s", own->hsm->state, own->hsm->reason);
+    else
+        cli_table_cell(table, "%s", own->hsm->state);
+}
+
+static void add_lag(struct cli_table *table, const Kmw__ClusterStatusReply *status,
+                    const Kmw__Server *server)
+{
+    if (!server->is_up && server->applied == 0) /* it has not reported an index */
+        cli_table_cell(table, "%s", "");
+    else if (server->applied < status->commit_index)
+        cli_table_number(table, (json_int_t)(status->commit_index - server->applied));
+    else
+        cli_table_number(table, 0);
+}
+
+static bool admits_any_key(const Kmw__Server *server)
+{
+    return !server->is_bound && server->first_key.len == 0;
+}
+
+/* Adds the fingerprint of the TLS key that the server uses or must use, if there is one. */
+static void add_key(struct cli_table *table, const Kmw__Server *server)
+{
+    ProtobufCBinaryData keys = server->is_bound ? server->tls_keys : server->first_key;
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)] = "";
+
+    if (keys.len >= KM_TLS_KEY_LEN)
+        km_hex_encode(keys.data, KM_TLS_KEY_LEN, hex, sizeof(hex));
+    cli_table_cell(table, "%s", hex);
+}
+
+static void add_row(struct cli_table *table, const struct cluster_report *report, size_t i,
+                    bool is_json)
+{
+    const Kmw__Server *server = report->status->servers[i];
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
+    const char *problem = problem_of(report, i);
+
+    cli_table_number(table, server->id);
+    cli_table_cell(table, "%s", server->name);
+    cli_table_cell(table, "%s", server->zone);
+    cli_table_cell(table, "%s", server->role);
+    cli_table_bool(table, server->is_leader);
+    cli_table_bool(table, server->is_up);
+    cli_table_bool(table, problem[0] == '\0');
+    add_lag(table, report->status, server);
+    cli_table_number(table, server->feature_level);
+    add_hsm(table, own, is_json);
+    cli_table_cell(table, "%s", server->address);
+
+    cli_table_cell(table, "%s", server->peer_address);
+    cli_table_number(table, server->applied);
+    cli_table_cell(table, "%s", problem);
+    cli_table_cell(table, "%s", own ? own->master_key_warning : "");
+    add_key(table, server);
+    cli_table_bool(table, admits_any_key(server));
+}
+
+/* Prints the explanations that would make the table too wide. Returns true if there was one. */
+static bool print_reasons(const struct cluster_report *report, size_t i)
+{
+    const Kmw__Server *server = report->status->servers[i];
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
+    const char *problem = problem_of(report, i);
+    int len = 0;
+
+    if (server->is_up && problem[0] != '\0')
+        len += printf("not serving: %s: %s\n", server->name, problem);
+    if (!server->is_up && admits_any_key(server)) /* one that is up is about to be bound */
+        len += printf("warning: %s: it has never connected, so any certificate with its name can "
+                      "take its place; start it or remove it\n",
+                      server->name);
+    if (own && own->hsm && !strstr(problem, own->hsm->reason))
+        len += printf("HSM of %s: %s: %s\n", server->name, own->hsm->state, own->hsm->reason);
+    if (own && own->master_key_warning[0] != '\0')
+        len += printf("warning: %s: %s\n", server->name, own->master_key_warning);
+    for (size_t j = 0; own && own->audit && j < own->audit->n_warnings; j++)
+        len += printf("warning: %s: %s\n", server->name, own->audit->warnings[j]);
+
+    return len > 0;
+}
+
+static json_t *audit_json(const Kmw__ClusterStatusReply *own)
+{
+    if (!own || !own->audit)
+        return json_null();
+
+    const Kmw__AuditStatus *audit = own->audit;
+    json_t *warnings = json_array();
+    for (size_t i = 0; i < audit->n_warnings; i++)
+        json_array_append_new(warnings, json_string(audit->warnings[i]));
+
+    /* clang-format off */
+    return json_pack("{s:I, s:I, s:I, s:I, s:o, s:o}",
+        "bytes", (json_int_t)audit->bytes,
+        "limit_bytes", (json_int_t)audit->limit_bytes,
+        "copy_bytes", (json_int_t)audit->copy_bytes,
+        "disk_free_bytes", (json_int_t)audit->free_bytes,
+        "damage_ms", audit->damage_ms ? json_integer((json_int_t)audit->damage_ms) : json_null(),
+        "warnings", warnings);
+    /* clang-format on */
+}
+
+/* --- round trips --- */
+
+/* Returns the round trip that server `from` has measured to server `to`, or 0. */
+static double round_trip_ms(const struct cluster_report *report, size_t from, size_t to)
+{
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, from);
+    const Kmw__Server *peer = own ? cluster_find(own, report->status->servers[to]->id) : NULL;
+
+    return peer ? peer->round_trip_us / 1000.0 : 0;
+}
+
+/* Returns an object that maps the names of the other servers to their round trips from `from`. */
+static json_t *round_trips_json(const struct cluster_report *report, size_t from)
+{
+    json_t *object = json_object();
+
+    for (size_t to = 0; to < report->status->n_servers; to++) {
+        double ms = round_trip_ms(report, from, to);
+
+        if (ms > 0)
+            json_object_set_new(object, report->status->servers[to]->name, json_real(ms));
+    }
+
+    return object;
+}
+
+unsigned cluster_longest_round_trip_ms(const struct cluster_report *report)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    unsigned longest_ms = 0;
+
+    for (size_t from = 0; from < status->n_servers; from++)
+        for (size_t to = 0; to < status->n_servers; to++)
+            longest_ms = MAX(longest_ms, (unsigned)round_trip_ms(report, from, to));
+
+    return longest_ms;
+}
+
+bool cluster_timers_are_too_short(const struct cluster_report *report, struct km_error *remedy)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    unsigned longest_ms = cluster_longest_round_trip_ms(report);
+
+    if (!status->settings || longest_ms * ELECTION_ROUND_TRIPS_MIN <= status->settings->election_ms)
+        return false;
+
+    unsigned election_ms = MIN(roundup(longest_ms * ELECTION_ROUND_TRIPS, 300), KM_ELECTION_MAX_MS);
+    unsigned lease_ms = MAX(km_recommended_lease_ms(election_ms), status->settings->lease_ms);
+
+    km_error_set(remedy, "keymoot cluster set --election-timeout %ums --lease %ums", election_ms,
+                 lease_ms);
+    return true;
+}
+
+static void print_round_trips(const struct cluster_report *report)
+{
+    size_t n = report->status->n_servers;
+    struct km_error remedy = {0};
+
+    if (n < 2)
+        return;
+
+    struct cli_column *headings = calloc(n + 2, sizeof(*headings));
+    cli_check_allocation(headings != NULL);
+    headings[0] = (struct cli_column){"ROUND TRIP (ms)", ""};
+    for (size_t i = 0; i < n; i++)
+        headings[i + 1] = (struct cli_column){report->status->servers[i]->name, ""};
+
+    struct cli_table *table = cli_table_new("", headings, false /* is_json */);
+    for (size_t from = 0; from < n; from++) {
+        cli_table_cell(table, "from %s", report->status->servers[from]->name);
+
+        for (size_t to = 0; to < n; to++) {
+            double ms = round_trip_ms(report, from, to);
+
+            if (ms > 0)
+                cli_table_cell(table, "%.*f", ms < 10 ? 1 : 0, ms);
+            else
+                cli_table_cell(table, from == to ? "-" : "?");
+        }
+    }
+
+    printf("\n");
+    cli_table_print(table);
+    cli_table_free(table);
+    free(headings);
+
+    if (cluster_timers_are_too_short(report, &remedy))
+        printf("\nwarning: the round trips are too long for the election timeout, so elections may "
+               "fail; run\n    %s\n",
+               remedy.reason);
+}
+
+/* --- warnings --- */
+
+static void add_warning(json_t *warnings, const char *topic, const char *message,
+                        const char *remedy)
+{
+    json_t *warning =
+        json_pack("{s:s, s:s, s:s}", "topic", topic, "message", message, "remedy", remedy);
+    bool is_known = false;
+
+    for (size_t i = 0; i < json_array_size(warnings); i++)
+        is_known |= json_equal(json_array_get(warnings, i), warning);
+
+    if (!is_known)
+        json_array_append(warnings, warning);
+    json_decref(warning);
+}
+
+static void add_warnings_of(json_t *warnings, const Kmw__ClusterStatusReply *status)
+{
+    for (size_t i = 0; status && i < MIN(status->n_warnings, WARNINGS_MAX); i++)
+        add_warning(warnings, status->warnings[i]->topic, status->warnings[i]->message,
+                    status->warnings[i]->remedy);
+}
+
+json_t *cluster_warnings(const struct cluster_report *report)
+{
+    json_t *warnings = json_array();
+
+    add_warnings_of(warnings, report->status);
+    for (size_t i = 0; i < report->status->n_servers; i++)
+        add_warnings_of(warnings, cluster_own_status(report, i));
+    return warnings;
+}
+
+static void print_warnings(const json_t *warnings)
+{
+    for (size_t i = 0; i < json_array_size(warnings); i++) {
+        const json_t *warning = json_array_get(warnings, i);
+
+        printf("\nwarning: %s\nremedy: %s\n",
+               json_string_value(json_object_get(warning, "message")),
+               json_string_value(json_object_get(warning, "remedy")));
+    }
+}
+
+/* --- the whole report --- */
+
+uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status)
+{
+    uint64_t now_ms = (uint64_t)km_utc_ms();
+
+    return now_ms > status->backup_time_ms ? (now_ms - status->backup_time_ms) / 1000 : 0;
+}
+
+static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
+{
+    if (status->backup_index == 0)
+        return json_null();
+
+    /* clang-format off */
+    return json_pack("{s:I, s:I, s:I}",
+                     "index", (json_int_t)status->backup_index,
+                     "time_ms", (json_int_t)status->backup_time_ms,
+                     "age_s", (json_int_t)cluster_backup_age_s(status));
+    /* clang-format on */
+}
+
+static void print_backup(const Kmw__ClusterStatusReply *status)
+{
+    uint64_t minutes = cluster_backup_age_s(status) / 60;
+
+    if (status->backup_index == 0) {
+        printf("last backup: none; keys without a backup: %" PRIu64 "\n",
+               status->keys_since_backup);
+        return;
+    }
+
+    printf("last backup: ");
+    if (minutes >= 48 * 60)
+        printf("%" PRIu64 " days", minutes / (24 * 60));
+    else if (minutes >= 2 * 60)
+        printf("%" PRIu64 " hours", minutes / 60);
+    else
+        printf("%" PRIu64 " min", minutes);
+
+    printf(" ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n", status->backup_index,
+           status->keys_since_backup);
+
+    if (status->backup_needs_old_master_key)
+        puts("warning: the last backup needs an earlier master key; take a new backup with "
+             "--master-key");
+}
+
+static void print_alerts(const Kmw__ClusterStatusReply *status)
+{
+    if (status->open_alerts == 0)
+        puts("open alerts: none");
+    else
+        printf("open alerts: %" PRIu64 "; blocked identities: %" PRIu64 "; see `keymoot alerts`\n",
+               status->open_alerts, status->blocked_identities);
+}
+
+static void print_history(const Kmw__ClusterStatusReply *status)
+{
+    char hex[KM_HEX_SIZE(16)];
+
+    if (status->history.len > 0)
+        printf("history id: %s\n",
+               km_hex_encode(status->history.data, status->history.len, hex, sizeof(hex)));
+}
+
+static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
+{
+    for (size_t i = 0; i < status->n_removed; i++) {
+        const Kmw__Server *server = status->removed[i];
+
+        if (server->tls_keys.len > 0 && !server->has_notice)
+            printf("applications still accept the removed server %s: repeat `keymoot cluster "
+                   "remove --id %" PRIu64 "`\n\n",
+                   server->name, server->id);
+    }
+}
+
+static json_t *settings_json(const Kmw__ClusterSettings *settings)
+{
+    if (!settings)
+        return json_null();
+
+    return json_pack("{s:I, s:I, s:s?}", "election_ms", (json_int_t)settings->election_ms,
+                     "lease_ms", (json_int_t)settings->lease_ms, "leader_zone",
+                     settings->leader_zone[0] != '\0' ? settings->leader_zone : NULL);
+}
+
+static void print_json(const struct cluster_report *report, struct cli_table *table,
+                       json_t *warnings)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    struct km_error remedy = {0};
+    char digest[KM_HEX_SIZE(32)];
+    char history[KM_HEX_SIZE(16)];
+    json_t *leader = status->leader != 0 ? json_integer((json_int_t)status->leader) : json_null();
+
+    km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest));
+    km_hex_encode(status->history.data, status->history.len, history, sizeof(history));
+
+    for (size_t i = 0; i < status->n_servers; i++) {
+        json_t *server = json_array_get(cli_table_get_json(table), i);
+
+        json_object_set_new(server, "round_trips_ms", round_trips_json(report, i));
+        json_object_set_new(server, "audit", audit_json(cluster_own_status(report, i)));
+    }
+
+    /* clang-format off */
+    cli_json_print(json_pack(
+        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:b, s:I, "
+        "s:I, s:I, s:O, s:O}",
+        "cluster", status->cluster,
+        "term", (json_int_t)status->term,
+        "commit_index", (json_int_t)status->commit_index,
+        "leader_id", leader,
+        "reported_by", (json_int_t)status->answered_by,
+        "lease_valid", status->lease_valid,
+        "feature_level", (json_int_t)status->feature_level,
+        "digest", digest,
+        "history", history,
+        "auto_promote_voters", (json_int_t)status->auto_promote_voters,
+        "auto_promote_after_s", (json_int_t)status->auto_promote_after_s,
+        "settings", settings_json(status->settings),
+        "timers_remedy", cluster_timers_are_too_short(report, &remedy) ? remedy.reason : NULL,
+        "last_backup", last_backup_json(status),
+        "backup_needs_old_master_key", status->backup_needs_old_master_key,
+        "keys_since_backup", (json_int_t)status->keys_since_backup,
+        "open_alerts", (json_int_t)status->open_alerts,
+        "blocked_identities", (json_int_t)status->blocked_identities,
+        "warnings", warnings,
+        "servers", cli_table_get_json(table)));
+    /* clang-format on */
+}
+
+static const char *name_of(const Kmw__ClusterStatusReply *status, uint64_t id)
+{
+    const Kmw__Server *server = cluster_find(status, id);
+
+    if (server)
+        return server->name;
+    return id == 0 ? "none" : "(not a member)";
+}
+
+/* Prints each server that is down with the reason, and whether the quorum is lost. */
+static void print_missing(const Kmw__ClusterStatusReply *status)
+{
+    size_t n_voters = 0;
+    size_t n_up = 0;
+    size_t n_missing = 0;
+
+    for (size_t i = 0; i < status->n_servers; i++) {
+        const Kmw__Server *s = status->servers[i];
+        bool is_voter = strcmp(s->role, "voter") == 0;
+        n_voters += is_voter;
+        n_up += is_voter && s->is_up;
+        n_missing += !s->is_up;
+        if (!s->is_up)
+            printf("missing: %s: %s\n", s->name, absence_reason(s));
+    }
+
+    if (2 * n_up <= n_voters && n_missing > 0) {
+        size_t n_needed = n_voters / 2 + 1 - n_up;
+
+        printf("QUORUM LOST: %zu more voter%s needed. Changes fail, and keys work only until "
+               "the lease expires.\n",
+               n_needed, n_needed == 1 ? " is" : "s are");
+    }
+    if (n_missing > 0)
+        printf("\n");
+}
+
+static void print_text(const struct cluster_report *report, struct cli_table *table)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    bool has_reasons = false;
+
+    printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n",
+           status->cluster, name_of(status, status->leader), status->term, status->commit_index,
+           status->feature_level);
+    if (status->settings)
+        cluster_print_settings(status->settings);
+    print_backup(status);
+    print_alerts(status);
+    print_history(status);
+    if (status->auto_promote_voters > 0)
+        printf("automatic promotion: target of %u voters, each replaced if down for %u s\n",
+               status->auto_promote_voters, status->auto_promote_after_s);
+
+    printf("reported by server %s (%s)\n\n", name_of(status, status->answered_by),
+           status->lease_valid ? "lease valid"
+                               : "NO VALID LEASE: may be out of date, serves no keys");
+    print_missing(status);
+    print_unfinished_removals(status);
+
+    for (size_t i = 0; i < status->n_servers; i++)
+        has_reasons |= print_reasons(report, i);
+    if (has_reasons)
+        printf("\n");
+
+    cli_table_print(table);
+    print_round_trips(report);
+    if (cluster_common_level(status) > status->feature_level)
+        printf(
+            "\nall servers support feature level %u; run `keymoot cluster upgrade` to enable it\n",
+            cluster_common_level(status));
+}
+
+/* Asks each server about itself, and prints the result. */
+static void print_report(const char *config, const Kmw__ClusterStatusReply *status, bool is_json)
+{
+    struct cluster_report report = {status, calloc(status->n_servers + 1, sizeof(*report.replies))};
+    struct cli_table *table = cli_table_new("servers", columns, is_json);
+
+    cli_check_allocation(report.replies != NULL);
+    for (size_t i = 0; i < status->n_servers; i++) {
+        if (status->servers[i]->is_up)
+            report.replies[i] = cluster_fetch_server_status(config, status->servers[i]);
+        add_row(table, &report, i, is_json);
+    }
+
+    json_t *warnings = cluster_warnings(&report);
+    struct km_error conflict = {0};
+
+    if (cluster_find_other_history(config, status, &conflict))
+        add_warning(warnings, "history", conflict.reason, CLUSTER_TWO_HISTORIES_ADVICE);
+
+    if (is_json) {
+        print_json(&report, table, warnings);
+    } else {
+        print_text(&report, table);
+        print_warnings(warnings);
+    }
+
+    json_decref(warnings);
+    for (size_t i = 0; i < status->n_servers; i++)
+        kmw__reply__free_unpacked(report.replies[i], NULL);
+    free(report.replies);
+    cli_table_free(table);
+}
+
+enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    unsigned timeout_s = 0;
+    bool is_json = false;
+    const struct km_option options[] = {
+        CLUSTER_CONFIG_OPTION(&config),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        CLI_JSON_OPTION(&is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The report comes from the leader if it is reachable. The command requires an operator "
+        "certificate.\n"
+        "UP: the reporting server is in contact with this one. SERVING: it accepts key "
+        "operations. LAG: the committed log entries that it has not applied. LEVEL: the highest "
+        "feature level that it supports. ROUND TRIP: the shortest of the last few seconds.",
+        "--config operator.conf",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(client, config, &reply);
+    if (code == CLI_OK)
+        print_report(config, reply->cluster_status, is_json);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+void cluster_print_settings(const Kmw__ClusterSettings *settings)
+{
+    char election[KM_DURATION_TEXT_MAX];
+    char lease[KM_DURATION_TEXT_MAX];
+
+    printf("election timeout %s, lease %s", km_duration_text(settings->election_ms, election),
+           km_duration_text(settings->lease_ms, lease));
+    if (settings->leader_zone[0] != '\0')
+        printf(", preferred leader zone %s", settings->leader_zone);
+    printf("\n");
+
+    if (settings->longest_lease_ms > settings->lease_ms)
+        printf("revocations wait for the previous lease of %s until all servers have the new one\n",
+               km_duration_text(settings->longest_lease_ms, lease));
+}

@@ -1,0 +1,37 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Conclusions from a cluster's status, shared by the commands that report on it. Any thread.
+ */
+#ifndef KM_CLI_CLUSTER_STATUS_H
+#define KM_CLI_CLUSTER_STATUS_H
+
+#include "cli/client/cluster.h"
+
+/* The status of the cluster, and what each of its servers reports about itself. Both are borrowed.
+ */
+struct cluster_report {
+    const Kmw__ClusterStatusReply *status;
+    Kmw__Reply **replies; /* in the order of status->servers; NULL if the server did not answer */
+};
+
+/* Returns what server `i` of the report says about itself, or NULL if it did not answer. */
+const Kmw__ClusterStatusReply *cluster_own_status(const struct cluster_report *report, size_t i);
+
+/* Returns the longest round trip that a server has measured to another, or 0. */
+unsigned cluster_longest_round_trip_ms(const struct cluster_report *report);
+
+/* Returns true if a round trip is too long for the election timeout. `remedy` then gets the command
+ * that sets suitable timers. */
+bool cluster_timers_are_too_short(const struct cluster_report *report, struct km_error *remedy);
+
+/* Returns the age of the last backup by this machine's clock. There must be a backup. */
+uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status);
+
+/* Returns the servers' warnings, each once, as an array of objects with a topic, a message and a
+ * remedy. The caller releases it. */
+json_t *cluster_warnings(const struct cluster_report *report);
+
+/* Prints the settings as one line. */
+void cluster_print_settings(const Kmw__ClusterSettings *settings);
+
+#endif

@@ -1,0 +1,162 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster transfer-leader: makes a named server, or a server in a zone, the leader. Main
+ * thread.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/util/log.h"
+
+#include <string.h>
+
+/* The next leader, as the operator named it. Exactly one field is set. */
+struct target {
+    const char *name;
+    const char *zone;
+};
+
+static bool matches(const struct target *target, const Kmw__Server *server)
+{
+    return target->name ? strcmp(server->name, target->name) == 0
+                        : strcmp(server->zone, target->zone) == 0;
+}
+
+/* Returns true if `server` is a voter that serves. Otherwise `error` gets the reason. */
+static bool can_lead(const char *config, const Kmw__Server *server, struct km_error *error)
+{
+    if (strcmp(server->role, "voter") != 0) {
+        km_error_set(error, "it is a %s; see `keymoot cluster promote`", server->role);
+        return false;
+    }
+
+    Kmw__Reply *reply = server->is_up ? cluster_fetch_server_status(config, server) : NULL;
+    const char *problem = reply ? reply->cluster_status->problem : "it is not reachable";
+    bool is_serving = problem[0] == '\0';
+
+    km_error_set(error, "%s", problem);
+    kmw__reply__free_unpacked(reply, NULL);
+    return is_serving;
+}
+
+static void log_unknown_target(const Kmw__ClusterStatusReply *status, const struct target *target)
+{
+    char list[512] = "";
+    size_t len = 0;
+
+    for (size_t i = 0; i < status->n_servers && len < sizeof(list); i++)
+        len += (size_t)snprintf(list + len, sizeof(list) - len, "%s%s (zone %s)", i > 0 ? ", " : "",
+                                status->servers[i]->name, status->servers[i]->zone);
+
+    km_log(KM_LOG_ERROR, "there is no %s '%s'; the servers are %s",
+           target->name ? "server" : "zone", target->name ? target->name : target->zone, list);
+}
+
+/* Returns the next leader, or logs why there is none and returns NULL. */
+static const Kmw__Server *choose(const char *config, const Kmw__ClusterStatusReply *status,
+                                 const struct target *target)
+{
+    const Kmw__Server *leader = cluster_find(status, status->leader);
+    const Kmw__Server *refused = NULL;
+    struct km_error error = {0};
+
+    if (leader && matches(target, leader))
+        return leader;
+
+    for (size_t i = 0; i < status->n_servers; i++) {
+        const Kmw__Server *server = status->servers[i];
+
+        if (!matches(target, server))
+            continue;
+        if (can_lead(config, server, &error))
+            return server;
+        refused = server;
+    }
+
+    if (refused)
+        km_log(KM_LOG_ERROR, "server %s cannot lead: %s", refused->name, error.reason);
+    else
+        log_unknown_target(status, target);
+    return NULL;
+}
+
+static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
+{
+    const Kmw__ClusterTransfer *transfer = arg;
+
+    if (!cluster_find(status, transfer->id))
+        return CLUSTER_IMPOSSIBLE;
+    return status->leader == transfer->id ? CLUSTER_DONE : CLUSTER_NOT_BEGUN;
+}
+
+static enum cli_exit transfer_to(struct km_client *client, const char *config,
+                                 const Kmw__Server *server, unsigned timeout_s)
+{
+    Kmw__ClusterTransfer transfer = KMW__CLUSTER_TRANSFER__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    transfer.id = server->id;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_TRANSFER;
+    request.cluster_transfer = &transfer;
+
+    enum cli_exit code =
+        cluster_reconfigure(client, config, &request, timeout_s, progress_of, &transfer);
+    if (code == CLI_OK)
+        printf("server %s in zone %s is the leader\n", server->name, server->zone);
+    return code;
+}
+
+static void warn_about_preferred_zone(const Kmw__ClusterSettings *settings,
+                                      const Kmw__Server *leader)
+{
+    if (settings && settings->leader_zone[0] != '\0' &&
+        strcmp(settings->leader_zone, leader->zone) != 0)
+        km_log(KM_LOG_WARN,
+               "leadership will return to the preferred zone %s; to prevent that, run `keymoot "
+               "cluster set --leader-zone none`",
+               settings->leader_zone);
+}
+
+enum cli_exit cli_cluster_transfer(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    struct target target = {0};
+    unsigned timeout_s = CLUSTER_RECONFIGURE_S;
+    const struct km_option options[] = {
+        {"server", KM_OPT_TEXT, &target.name, "NAME", .help = "the next leader"},
+        {"zone", KM_OPT_TEXT, &target.zone, "ZONE", .help = "the zone of the next leader"},
+        CLUSTER_RECONFIGURE_OPTION(&timeout_s),
+        CLUSTER_CONFIG_OPTION(&config),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Give either --server or --zone. The next leader must be a voter that is serving. Changes "
+        "wait while it catches up and is elected.",
+        "--zone eu-west",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if (!target.name == !target.zone)
+        return KM_LOG_FAILURE(CLI_USAGE, "give either --server NAME or --zone ZONE");
+
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    code = cluster_open_for_reconfigure(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(client, config, &reply);
+
+    if (code == CLI_OK) {
+        const Kmw__Server *server = choose(config, reply->cluster_status, &target);
+
+        code = server ? transfer_to(client, config, server, timeout_s) : CLI_REFUSED;
+        if (code == CLI_OK)
+            warn_about_preferred_zone(reply->cluster_status->settings, server);
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}

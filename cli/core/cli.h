@@ -1,0 +1,169 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * What every keymoot command uses: exit statuses, option parsing, and table or JSON output. Results
+ * go to standard output; an error is one line on standard error. Main thread only.
+ */
+#ifndef KM_CLI_CORE_CLI_H
+#define KM_CLI_CORE_CLI_H
+
+#include "common/util/confirm.h"
+#include "common/util/error.h"
+#include "common/util/options.h"
+
+#include <jansson.h>
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+
+#define CLI_CONF_DIR "/etc/keymoot"
+#define CLI_OPERATOR_CONF CLI_CONF_DIR "/admin/operator.conf"
+#define CLI_PEM_FILE_MAX (1024 * 1024)
+
+/* The exit statuses: name, number, and the description that --help prints. */
+#define CLI_EXITS(X)                                               \
+    X(OK, 0, "success")                                            \
+    X(FAILED, 1, "failure")                                        \
+    X(USAGE, 2, "invalid command line")                            \
+    X(UNREACHABLE, 3, "the cluster is unreachable or timed out")   \
+    X(REFUSED, 4, "the cluster refused the request")               \
+    X(CONF, 5, "invalid or unreadable configuration")              \
+    X(NONCOMPLIANT, 6, "`key list --noncompliant` found keys")     \
+    X(WARNINGS_FOUND, 7, "`doctor` found warnings, but no errors") \
+    X(ERRORS_FOUND, 8, "`doctor` found errors")
+
+enum cli_exit {
+    CLI_PROCEED = -1, /* not an exit status: the command may proceed */
+#define CLI_EXIT_ROW(name, number, text) CLI_##name = number,
+    CLI_EXITS(CLI_EXIT_ROW)
+#undef CLI_EXIT_ROW
+};
+
+/* A row of commands.def: `keymoot GROUP NAME`. `run` gets the last word of the command in argv[0],
+ * followed by the options. */
+struct cli_command {
+    const char *group;
+    const char *name; /* empty for a command of one word */
+    enum cli_exit (*run)(const struct cli_command *self, int argc, char **argv);
+    const char *summary;
+};
+
+#define COMMAND(group, name, run, summary) \
+    enum cli_exit run(const struct cli_command *self, int argc, char **argv);
+#include "cli/core/commands.def"
+#undef COMMAND
+
+/* --- options --- */
+
+/* clang-format off */
+#define CLI_JSON_OPTION(target) \
+    {"json", KM_OPT_FLAG, target, NULL, .help = "print the result as JSON"}
+#define CLI_DRY_RUN_OPTION(target) \
+    {"dry-run", KM_OPT_FLAG, target, NULL, .help = "show what would be done and change nothing"}
+#define CLI_SERVER_CONFIG_OPTION(target) \
+    {"config", KM_OPT_TEXT, target, "FILE", .help = "this server's server.conf", \
+     .is_required = true}
+
+/* The argument of km_protection_choose; `target` points to a const char *. */
+#define CLI_PROTECTION_OPTION(target) \
+    {"protection", KM_OPT_TEXT, target, "KIND", \
+     .help = "what encrypts the master key: hsm, tpm or none (default: the first available)"}
+
+/* The second argument of cli_prepare_key_file; `target` points to a const char *. */
+#define CLI_KEY_CONFIG_OPTION(target) \
+    {"server-config", KM_OPT_TEXT, target, "FILE", \
+     .help = "the server.conf whose HSM encrypts that file, if it is not in the usual place"}
+
+/* The two options of a destructive command; `target` points to a struct km_confirm_options. */
+#define CLI_CONFIRM_OPTIONS(target) \
+    {"yes", KM_OPT_FLAG, &(target)->yes, NULL, .help = "do not ask for confirmation"}, \
+    CLI_DRY_RUN_OPTION(&(target)->dry_run)
+/* clang-format on */
+
+/* A command's options and help text. */
+struct cli_usage {
+    const struct km_option *options;
+    const char *text;    /* printed after the summary, with \n between paragraphs; may be NULL */
+    const char *example; /* the arguments of an example */
+};
+
+/* Prints `text` and a newline to standard output, whose cursor is at `column`. Wraps the text at
+ * spaces with `line_break`, a newline and its indentation. A newline in it starts a paragraph. */
+void cli_print_wrapped(int column, const char *line_break, const char *text);
+
+/* Parses the options into their targets, or prints the help for --help. Logs usage errors. Returns
+ * CLI_PROCEED, or the exit status. */
+enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *usage, int argc,
+                        char **argv);
+
+/* Calls km_confirm. Returns CLI_PROCEED if the command may proceed, or the exit status. */
+enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *question);
+
+/* Keeps the secrets in this process's memory out of core dumps, until it executes a program. */
+enum cli_exit cli_disable_core_dumps(void);
+
+/* --- output; these functions exit the process if memory runs out --- */
+
+/* One column of a table. A list of them ends with {0}. */
+struct cli_column {
+    const char *heading; /* NULL: only in JSON; such columns come last */
+    const char *json_name;
+};
+
+struct cli_table;
+
+/* Creates a table that is printed as text or as the JSON object {"NAME": [row, ...]}. `name` and
+ * `columns` must outlive it. Free it with cli_table_free. */
+struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, bool is_json);
+
+/* Adds the next cell; rows fill from left to right. The text is sanitized. In JSON, an empty text
+ * becomes null. */
+void cli_table_cell(struct cli_table *table, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* Adds a text cell from `len` arbitrary bytes, truncating a long label. */
+void cli_table_label(struct cli_table *table, const void *data, size_t len);
+
+/* Adds a text cell with `n` items and `separator` between them. A very long list is truncated. */
+void cli_table_list(struct cli_table *table, const char *separator, char *const *items, size_t n);
+
+/* Adds an integer cell, which right-aligns its column. */
+void cli_table_number(struct cli_table *table, json_int_t number);
+
+#define CLI_TIME_SIZE 32
+
+/* Writes a UTC time, given in milliseconds since 1970, in RFC 3339 form, and returns `ret`. 0 gives
+ * an empty text. */
+const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE]);
+
+/* Adds a cell with the text of cli_format_time. */
+void cli_table_time(struct cli_table *table, uint64_t utc_ms);
+
+/* Adds a cell that reads "yes" or "no", and is a boolean in JSON. */
+void cli_table_bool(struct cli_table *table, bool value);
+
+/* Prints the table to standard output. */
+void cli_table_print(const struct cli_table *table);
+
+/* Prints each row of a JSON table as one line. */
+void cli_table_print_lines(const struct cli_table *table);
+
+/* Returns the rows of a JSON table as an array (borrowed), to embed in a larger object. */
+json_t *cli_table_get_json(const struct cli_table *table);
+
+/* Frees the table. NULL is fine. */
+void cli_table_free(struct cli_table *table);
+
+/* Prints `value` to standard output and releases it. NULL counts as a failed allocation. */
+void cli_json_print(json_t *value);
+
+/* The reason for a failure of km_secret_new. */
+#define CLI_NO_LOCKED_MEMORY "cannot allocate locked memory; raise `ulimit -l`"
+
+/* Logs "out of memory" and exits. */
+_Noreturn void cli_out_of_memory(void);
+
+/* Exits unless `has_succeeded`. It is a macro so that the static analyzer can see that. */
+#define cli_check_allocation(has_succeeded) ((has_succeeded) ? (void)0 : cli_out_of_memory())
+
+#endif

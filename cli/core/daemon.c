@@ -1,0 +1,100 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Locates keymootd and executes it, in this process or in a child. Main thread.
+ */
+#include "cli/core/daemon.h"
+
+#include "common/util/log.h"
+#include "server/backend/storage_key.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+/* Paths relative to this program's directory: the same directory, or sbin next to bin. */
+static const char *const places[] = {"keymootd", "../sbin/keymootd"};
+
+/* Returns the path of keymootd, or its name if it must be in PATH; static storage. */
+static const char *find_daemon(void)
+{
+    static char path[2 * PATH_MAX];
+
+    const char *named = getenv("KEYMOOTD");
+    if (named && named[0] != '\0')
+        return named;
+
+    char self[PATH_MAX];
+    ssize_t n = readlink("/proc/self/exe", self, sizeof(self) - 1);
+    self[n > 0 ? n : 0] = '\0';
+
+    const char *directory = dirname(self);
+    for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++) {
+        snprintf(path, sizeof(path), "%s/%s", directory, places[i]);
+        if (access(path, X_OK) == 0)
+            return path;
+    }
+
+    return "keymootd";
+}
+
+void cli_exec_daemon(char **arguments)
+{
+    const char *program = find_daemon();
+
+    execvp(program, arguments);
+    km_log(KM_LOG_ERROR, "cannot execute %s: %s; install keymootd, or set KEYMOOTD to its path",
+           program, strerror(errno));
+}
+
+/* server.conf names a library to load, so nobody else may have been able to put it there. */
+static bool find_config_above(const char *key_path, char ret[PATH_MAX])
+{
+    char copy[PATH_MAX];
+    char above[PATH_MAX + 4];
+    char directory[PATH_MAX];
+    struct stat st;
+
+    snprintf(copy, sizeof(copy), "%s", key_path);
+    snprintf(above, sizeof(above), "%s/..", dirname(copy));
+    return realpath(above, directory) && stat(directory, &st) == 0 && st.st_uid == geteuid() &&
+           !(st.st_mode & (S_IWGRP | S_IWOTH)) &&
+           snprintf(ret, PATH_MAX, "%s/server.conf", directory) < PATH_MAX &&
+           access(ret, F_OK) == 0;
+}
+
+void cli_prepare_key_file(const char *key_path, const char *config)
+{
+    char found[PATH_MAX];
+
+    if (!config && find_config_above(key_path, found))
+        config = found;
+    km_storage_configure(find_daemon(), config);
+}
+
+bool cli_run_program(char **arguments)
+{
+    int status = 0;
+
+    fflush(NULL);
+    pid_t pid = fork();
+    if (pid == 0) {
+        int null_fd = open("/dev/null", O_WRONLY | O_CLOEXEC);
+
+        if (null_fd >= 0)
+            dup2(null_fd, STDOUT_FILENO);
+        if (strcmp(arguments[0], "keymootd") == 0)
+            cli_exec_daemon(arguments);
+        else
+            execvp(arguments[0], arguments);
+        _exit(EXIT_FAILURE);
+    }
+
+    return pid > 0 && waitpid(pid, &status, 0) == pid && status == 0;
+}

@@ -1,0 +1,33 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Commands that need a server's storage or HSM are implemented in keymootd. keymoot executes it,
+ * so its messages and exit status become those of the command.
+ */
+#ifndef KM_CLI_CORE_DAEMON_H
+#define KM_CLI_CORE_DAEMON_H
+
+#include "server/backend/storage_key.h"
+
+#include <stdbool.h>
+
+/* For a variable that starts as KM_SERVICE_CONFIG, so that a command works as messages print it. */
+/* clang-format off */
+#define CLI_DEFAULT_SERVER_CONFIG_OPTION(target) \
+    {"config", KM_OPT_TEXT, target, "FILE", \
+     .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}
+/* clang-format on */
+
+/* Executes keymootd with the NULL-terminated `arguments`. Looks in $KEYMOOTD, next to this
+ * program, and in PATH. Returns only on failure, which it logs. */
+void cli_exec_daemon(char **arguments);
+
+/* Runs the program arguments[0], which is keymootd or is in PATH, and waits for it. Its standard
+ * output is discarded. Returns true if it succeeds. */
+bool cli_run_program(char **arguments);
+
+/* Lets this process use master key files that are encrypted under the HSM of the server.conf
+ * `config`. If that is NULL, it is the one above the directory of `key_path`, as `cluster create`
+ * writes them, or else the installed one. */
+void cli_prepare_key_file(const char *key_path, const char *config);
+
+#endif

@@ -1,0 +1,96 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Prints texts and their differences. diff(1) reads both texts from memory files. Main thread.
+ */
+#define _GNU_SOURCE /* memfd_create */
+#include "cli/core/diff.h"
+
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <errno.h>
+#include <spawn.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+/* True if the byte at `i` is a tab or part of a line end. */
+static bool is_layout(ProtobufCBinaryData text, size_t i)
+{
+    if (text.data[i] == '\r')
+        return i + 1 < text.len && text.data[i + 1] == '\n';
+    return text.data[i] == '\n' || text.data[i] == '\t';
+}
+
+void cli_print_text(FILE *out, ProtobufCBinaryData text)
+{
+    if (text.len == 0)
+        return;
+
+    uint8_t *copy = malloc(text.len);
+    cli_check_allocation(copy != NULL);
+    memcpy(copy, text.data, text.len);
+
+    km_sanitize_bytes(copy, text.len);
+    for (size_t i = 0; i < text.len; i++)
+        if (is_layout(text, i))
+            copy[i] = text.data[i];
+
+    fwrite(copy, 1, text.len, out);
+    free(copy);
+}
+
+/* Returns a memory file that child processes inherit, and its path. NULL: see errno. */
+static FILE *open_text(ProtobufCBinaryData text, char *ret_path, size_t path_size)
+{
+    int fd = memfd_create("text", 0);
+    FILE *file = fd >= 0 ? fdopen(fd, "w") : NULL;
+
+    if (!file)
+        return NULL;
+
+    cli_print_text(file, text);
+    cli_check_allocation(fflush(file) == 0);
+    snprintf(ret_path, path_size, "/proc/self/fd/%d", fd);
+    return file;
+}
+
+static enum cli_exit run_diff(const char *const *arguments)
+{
+    pid_t pid;
+    int status;
+
+    fflush(stdout);
+    int rc = posix_spawnp(&pid, "diff", NULL, NULL, (char *const *)(uintptr_t)arguments, environ);
+    if (rc)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot run diff: %s; install diffutils", strerror(rc));
+
+    if (waitpid(pid, &status, 0) != pid || !WIFEXITED(status) || WEXITSTATUS(status) > 1)
+        return KM_LOG_FAILURE(CLI_FAILED, "diff failed to compare the texts");
+
+    return CLI_OK;
+}
+
+enum cli_exit cli_print_diff(struct cli_text old, struct cli_text new)
+{
+    char old_path[32];
+    char new_path[32];
+    FILE *old_file = open_text(old.data, old_path, sizeof(old_path));
+    FILE *new_file = open_text(new.data, new_path, sizeof(new_path));
+    const char *const arguments[] = {"diff",   "-u",     "--label", old.name, "--label",
+                                     new.name, old_path, new_path,  NULL};
+    enum cli_exit code;
+
+    if (old_file && new_file)
+        code = run_diff(arguments);
+    else
+        code = KM_LOG_FAILURE(CLI_FAILED, "cannot create a memory file: %s", strerror(errno));
+
+    if (old_file)
+        fclose(old_file);
+    if (new_file)
+        fclose(new_file);
+    return code;
+}

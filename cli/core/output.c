@@ -1,0 +1,208 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Output as text tables (libsmartcols) or as JSON (Jansson), from the same cells. Text in cells is
+ * sanitized, because it may come from a compromised server or client. Main thread.
+ */
+#include "config.h"
+
+#include "cli/core/cli.h"
+
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <libsmartcols.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#define LABEL_SIZE 128
+#define LIST_SIZE 1024
+
+struct cli_table {
+    const char *name;
+    const struct cli_column *columns;
+    size_t n_columns;
+    size_t next_column;
+
+    /* For text; NULL for JSON. */
+    struct libscols_table *text;
+    struct libscols_line *line;
+
+    /* For JSON; NULL for text. */
+    json_t *rows;
+    json_t *row;
+};
+
+void cli_out_of_memory(void)
+{
+    exit(KM_LOG_FAILURE(CLI_FAILED, "out of memory"));
+}
+
+void cli_json_print(json_t *value)
+{
+    cli_check_allocation(value != NULL);
+
+    /* main() reports write errors. */
+    json_dumpf(value, stdout, JSON_INDENT(2) | JSON_REAL_PRECISION(15));
+    putchar('\n');
+    json_decref(value);
+}
+
+struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, bool is_json)
+{
+    struct cli_table *table = calloc(1, sizeof(*table));
+
+    cli_check_allocation(table != NULL);
+    table->name = name;
+    table->columns = columns;
+
+    if (is_json)
+        table->rows = json_array();
+    else
+        table->text = scols_new_table();
+    cli_check_allocation(table->rows || table->text);
+
+    for (const struct cli_column *column = columns; column->json_name; column++) {
+        table->n_columns++;
+        if (!is_json && column->heading)
+            cli_check_allocation(scols_table_new_column(table->text, column->heading, 0, 0));
+    }
+
+    return table;
+}
+
+/* Returns the column of the next cell, starting a new row if necessary. */
+static size_t advance(struct cli_table *table)
+{
+    size_t column = table->next_column;
+
+    if (column == 0 && table->rows) {
+        table->row = json_object();
+        cli_check_allocation(json_array_append_new(table->rows, table->row) == 0);
+    } else if (column == 0) {
+        table->line = scols_table_new_line(table->text, NULL);
+        cli_check_allocation(table->line != NULL);
+    }
+
+    table->next_column = (column + 1) % table->n_columns;
+    return column;
+}
+
+/* Adds a cell in the table's format. Takes `value`. */
+static void add_cell(struct cli_table *table, const char *text, json_t *value)
+{
+    size_t i = advance(table);
+    const struct cli_column *column = &table->columns[i];
+
+    if (table->rows) {
+        cli_check_allocation(json_object_set(table->row, column->json_name, value) == 0);
+    } else if (column->heading) {
+        cli_check_allocation(scols_line_set_data(table->line, i, text) == 0);
+        if (json_is_integer(value))
+            scols_column_set_flags(scols_table_get_column(table->text, i), SCOLS_FL_RIGHT);
+    }
+
+    json_decref(value);
+}
+
+void cli_table_cell(struct cli_table *table, const char *format, ...)
+{
+    char *text = NULL;
+    va_list args;
+
+    va_start(args, format);
+    cli_check_allocation(vasprintf(&text, format, args) >= 0);
+    va_end(args);
+
+    km_sanitize_text(text);
+    add_cell(table, text, text[0] != '\0' ? json_string(text) : json_null());
+    free(text);
+}
+
+void cli_table_label(struct cli_table *table, const void *data, size_t len)
+{
+    char text[LABEL_SIZE] = "";
+
+    if (len >= sizeof(text))
+        len = sizeof(text) - 1;
+    if (len > 0)
+        memcpy(text, data, len);
+
+    km_sanitize_bytes(text, len);
+    cli_table_cell(table, "%s", text);
+}
+
+void cli_table_list(struct cli_table *table, const char *separator, char *const *items, size_t n)
+{
+    char text[LIST_SIZE] = "";
+    size_t len = 0;
+
+    for (size_t i = 0; i < n && len < sizeof(text); i++)
+        len += (size_t)snprintf(&text[len], sizeof(text) - len, "%s%s", i > 0 ? separator : "",
+                                items[i]);
+
+    cli_table_cell(table, "%s", text);
+}
+
+void cli_table_number(struct cli_table *table, json_int_t number)
+{
+    char text[24];
+
+    snprintf(text, sizeof(text), "%" JSON_INTEGER_FORMAT, number);
+    add_cell(table, text, json_integer(number));
+}
+
+const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE])
+{
+    time_t seconds = (time_t)(utc_ms / 1000);
+    struct tm utc;
+
+    if (utc_ms == 0 || !gmtime_r(&seconds, &utc) ||
+        strftime(ret, CLI_TIME_SIZE, "%Y-%m-%dT%H:%M:%SZ", &utc) == 0)
+        ret[0] = '\0';
+    return ret;
+}
+
+void cli_table_time(struct cli_table *table, uint64_t utc_ms)
+{
+    char text[CLI_TIME_SIZE];
+
+    cli_table_cell(table, "%s", cli_format_time(utc_ms, text));
+}
+
+void cli_table_bool(struct cli_table *table, bool value)
+{
+    add_cell(table, value ? "yes" : "no", json_boolean(value));
+}
+
+json_t *cli_table_get_json(const struct cli_table *table)
+{
+    return table->rows;
+}
+
+void cli_table_print(const struct cli_table *table)
+{
+    if (table->rows)
+        cli_json_print(json_pack("{s:O}", table->name, table->rows));
+    else
+        cli_check_allocation(scols_print_table(table->text) == 0);
+}
+
+void cli_table_print_lines(const struct cli_table *table)
+{
+    for (size_t i = 0; i < json_array_size(table->rows); i++) {
+        json_dumpf(json_array_get(table->rows, i), stdout, JSON_COMPACT);
+        putchar('\n');
+    }
+}
+
+void cli_table_free(struct cli_table *table)
+{
+    if (!table)
+        return;
+
+    scols_unref_table(table->text);
+    json_decref(table->rows);
+    free(table);
+}

@@ -1,0 +1,474 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The checks of `keymoot doctor` that judge what the servers have answered. Main thread.
+ */
+#include "config.h"
+
+#include "cli/doctor/doctor.h"
+
+#include "cli/setup/setup.h"
+#include "server/store/store.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+#include <unistd.h>
+
+#define CLOCK_WARNING_MS 5000
+
+#define HOUR_S 3600
+#define BACKUP_AGE_MAX_S (7 * 24 * HOUR_S)
+#define BACKUP_AGE_WITH_NEW_KEYS_MAX_S (36 * HOUR_S) /* a daily backup was missed */
+
+#define START_REMEDY \
+    "on server %s, run `keymoot doctor`; if it is well, allow TCP to %s in the firewalls"
+
+#define JOIN_REMEDY "repeat `keymoot cluster join` on this machine, where it has not finished"
+
+static bool is_joining(const struct doctor *doctor)
+{
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/" SETUP_PENDING_CLAIM, doctor->dir);
+    return access(path, F_OK) == 0;
+}
+
+/* Without --config, a command would use an application's configuration. */
+static const char *operator_config(const struct doctor *doctor)
+{
+    const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
+
+    return km_tls_self(admin->tls)->role == KM_ROLE_OPERATOR ? admin->path : "OPERATOR.CONF";
+}
+
+/* --- reachability --- */
+
+static void report_unreachable(struct doctor *doctor, const struct doctor_view *view,
+                               const struct doctor_probe *probe)
+{
+    const struct km_client_server *server = &probe->server;
+
+    doctor_add(doctor, DOCTOR_ERROR, "server %s at %s: %s", server->name, server->address,
+               probe->error.reason);
+
+    if (probe->err == KM_ERR_TLS || probe->err == KM_ERR_IDENTITY)
+        doctor_remedy(doctor,
+                      "check the name and address in %s, and compare `keymoot pki show %s` and the "
+                      "clock with the server's",
+                      view->path, view->conf.ca);
+    else if (probe->err == KM_ERR_DENIED && is_joining(doctor))
+        doctor_remedy(doctor, JOIN_REMEDY);
+    else if (probe->err == KM_ERR_DENIED)
+        doctor_remedy(doctor, "ask an officer whether `keymoot identity list` shows %s as revoked",
+                      km_tls_self(view->tls)->who);
+    else
+        doctor_remedy(doctor, START_REMEDY, server->name, server->address);
+}
+
+void doctor_check_client_ports(struct doctor *doctor)
+{
+    DOCTOR_EACH_VIEW (view, doctor) {
+        size_t n_answered = 0;
+        size_t n_members = 0;
+
+        DOCTOR_EACH_PROBE (probe, view) {
+            if (doctor_is_former_member(view, probe))
+                continue;
+
+            n_members++;
+            n_answered += probe->list != NULL;
+            if (!probe->list)
+                report_unreachable(doctor, view, probe);
+        }
+
+        if (view->tls && n_answered == n_members)
+            doctor_add(doctor, DOCTOR_OK, "%zu of %zu servers accept %s", n_answered, n_members,
+                       km_tls_self(view->tls)->who);
+        else if (!view->tls && view->path[0] != '\0')
+            doctor_add(doctor, DOCTOR_SKIPPED, "%s gives this user no usable certificate",
+                       view->path);
+    }
+}
+
+/* Reports the links that are down although both of their servers answer. */
+static void check_links(struct doctor *doctor)
+{
+    const struct cluster_report *report = &doctor->report;
+    const Kmw__ClusterStatusReply *status = report->status;
+
+    for (size_t from = 0; from < status->n_servers; from++) {
+        const Kmw__ClusterStatusReply *own = cluster_own_status(report, from);
+
+        for (size_t to = 0; own && to < status->n_servers; to++) {
+            const Kmw__Server *peer = cluster_find(own, status->servers[to]->id);
+
+            if (!peer || peer->is_up || !cluster_own_status(report, to))
+                continue;
+
+            doctor_add(doctor, DOCTOR_ERROR, "server %s has no contact with server %s%s%s",
+                       status->servers[from]->name, peer->name, peer->problem[0] ? ": " : "",
+                       peer->problem);
+            doctor_remedy(doctor, "allow TCP from server %s to %s, and read the logs of both",
+                          status->servers[from]->name, peer->peer_address);
+        }
+    }
+}
+
+void doctor_check_peer_ports(struct doctor *doctor)
+{
+    const struct doctor_view *view = &doctor->views[DOCTOR_SERVER];
+
+    DOCTOR_EACH_PROBE (probe, view) {
+        if (probe->peer_error.reason[0] == '\0' || doctor_is_former_member(view, probe))
+            continue;
+
+        doctor_add(doctor, DOCTOR_ERROR, "server %s at %s: %s", probe->server.name,
+                   probe->peer_address, probe->peer_error.reason);
+        doctor_remedy(doctor, START_REMEDY, probe->server.name, probe->peer_address);
+    }
+
+    if (doctor->worst == DOCTOR_OK && view->n_probes > 0)
+        doctor_add(doctor, DOCTOR_OK, "this machine reaches the peer port of every server");
+    if (!doctor_require_status(doctor, "the links between all servers"))
+        return;
+
+    check_links(doctor);
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "the servers that answer are in contact with each other");
+}
+
+/* --- health --- */
+
+static const Kmw__ClusterStatusReply *status_of(const struct doctor_probe *probe)
+{
+    return probe->status_reply ? probe->status_reply->cluster_status : NULL;
+}
+
+static void check_membership(struct doctor *doctor)
+{
+    const struct doctor_view *view = &doctor->views[DOCTOR_SERVER];
+
+    if (!view->members || doctor_find_member(view, view->name))
+        return;
+
+    doctor_add(doctor, DOCTOR_ERROR, "this server, %s, is not a member of the cluster", view->name);
+    if (is_joining(doctor))
+        doctor_remedy(doctor, JOIN_REMEDY);
+    else
+        doctor_remedy(doctor, "add it with `keymoot cluster add`; if it was removed, stop it");
+}
+
+static void check_histories(struct doctor *doctor)
+{
+    DOCTOR_EACH_VIEW (view, doctor) {
+        if (!view->dissenter)
+            continue;
+
+        doctor_add(doctor, DOCTOR_ERROR, "servers %s and %s have different histories",
+                   view->reference->server.name, view->dissenter->server.name);
+        doctor_remedy(doctor, CLUSTER_TWO_HISTORIES_ADVICE);
+    }
+}
+
+void doctor_check_health(struct doctor *doctor)
+{
+    if (!doctor_require_answer(doctor, "whether the servers serve keys"))
+        return;
+
+    check_histories(doctor);
+    check_membership(doctor);
+    DOCTOR_EACH_PROBE (probe, doctor->best) {
+        const Kmw__ClusterStatusReply *status = status_of(probe);
+        const char *name = probe->server.name;
+
+        if (!probe->list || doctor_is_former_member(doctor->best, probe))
+            continue;
+
+        const char *problem = status ? status->problem : probe->list->problem;
+        if (!probe->list->is_serving) {
+            doctor_add(doctor, DOCTOR_ERROR, "server %s is not serving%s%s", name,
+                       problem[0] != '\0' ? ": " : "", problem);
+            doctor_remedy(doctor, "on server %s, run `keymoot doctor` and `journalctl -u keymootd`",
+                          name);
+        }
+
+        if (status && status->master_key_warning[0] != '\0') {
+            doctor_add(doctor, DOCTOR_ERROR, "server %s: %s", name, status->master_key_warning);
+            doctor_remedy(doctor,
+                          "do not restart server %s; put back its own copy, master.key.CHECK_VALUE "
+                          "(see `keymoot master-key status`), or see docs/master-key.md; another "
+                          "server's file works only if it is not encrypted",
+                          name);
+        }
+    }
+
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "every server that answers is serving");
+}
+
+void doctor_check_warnings(struct doctor *doctor)
+{
+    if (!doctor_require_status(doctor, "other identities, erasures and the policy"))
+        return;
+
+    json_t *warnings = cluster_warnings(&doctor->report);
+    for (size_t i = 0; i < json_array_size(warnings); i++) {
+        const json_t *warning = json_array_get(warnings, i);
+
+        doctor_add(doctor, DOCTOR_WARNING, "%s",
+                   json_string_value(json_object_get(warning, "message")));
+        doctor_remedy(doctor, "%s", json_string_value(json_object_get(warning, "remedy")));
+    }
+
+    json_decref(warnings);
+    DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {
+        if (!probe->has_starter_policy)
+            continue;
+
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the starter policy is in force, so no change needs approval");
+        doctor_remedy(doctor, "an officer writes one as in docs/governance.md, tries it in "
+                              "report-only mode, and runs `keymoot policy apply`");
+    }
+
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "the servers report no warnings");
+}
+
+/* --- clocks --- */
+
+/* Returns the offset that is closest to all others: their median. Between two, this machine's clock
+ * decides. */
+static int64_t cluster_ahead_ms(const struct doctor_view *view)
+{
+    double best_distance = -1;
+    int64_t best_ms = 0;
+
+    DOCTOR_EACH_PROBE (probe, view) {
+        double distance = (double)llabs(probe->clock_ahead_ms) / 2;
+
+        DOCTOR_EACH_PROBE (other, view)
+            if (other->list)
+                distance += (double)llabs(other->clock_ahead_ms - probe->clock_ahead_ms);
+
+        if (probe->list && (best_distance < 0 || distance < best_distance)) {
+            best_distance = distance;
+            best_ms = probe->clock_ahead_ms;
+        }
+    }
+
+    return best_ms;
+}
+
+static void check_clock(struct doctor *doctor, const char *kind, const char *name, int64_t ahead_ms)
+{
+    long long distance_ms = llabs(ahead_ms);
+
+    if (distance_ms < CLOCK_WARNING_MS)
+        return;
+
+    doctor_add(doctor, distance_ms > KM_CLOCK_TOLERANCE_MS ? DOCTOR_ERROR : DOCTOR_WARNING,
+               "the clock of %s %s is %lld s %s the cluster's", kind, name,
+               (distance_ms + 500) / 1000, ahead_ms > 0 ? "ahead of" : "behind");
+    doctor_remedy(doctor, "on %s %s: timedatectl set-ntp true", kind, name);
+}
+
+void doctor_check_clocks(struct doctor *doctor)
+{
+    if (!doctor_require_answer(doctor, "the comparison of clocks"))
+        return;
+
+    int64_t cluster_ms = cluster_ahead_ms(doctor->best);
+    check_clock(doctor, "this", "machine", -cluster_ms);
+    DOCTOR_EACH_PROBE (probe, doctor->best)
+        if (probe->list)
+            check_clock(doctor, "server", probe->server.name, probe->clock_ahead_ms - cluster_ms);
+
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "this machine and the servers agree within %d s",
+                   CLOCK_WARNING_MS / 1000);
+}
+
+/* --- round trips --- */
+
+static void check_client_round_trips(struct doctor *doctor, const struct doctor_view *view)
+{
+    const struct doctor_probe *slowest = NULL;
+
+    DOCTOR_EACH_PROBE (probe, view)
+        if (probe->list && (!slowest || probe->reply_ms > slowest->reply_ms))
+            slowest = probe;
+    if (!slowest)
+        return;
+
+    unsigned allowed_ms = MIN(view->conf.connect_timeout_ms, view->conf.timeout_ms);
+    doctor_add(doctor, slowest->reply_ms > allowed_ms ? DOCTOR_WARNING : DOCTOR_OK,
+               "connecting takes up to %u ms (server %s), and applications wait %u ms",
+               slowest->reply_ms, slowest->server.name, allowed_ms);
+    if (slowest->reply_ms > allowed_ms)
+        doctor_remedy(doctor, "set connect_timeout_ms and timeout_ms to at least %u in %s",
+                      2 * slowest->reply_ms, view->path);
+}
+
+void doctor_check_round_trips(struct doctor *doctor)
+{
+    struct km_error remedy = {0};
+
+    check_client_round_trips(doctor, &doctor->views[DOCTOR_APPLICATION]);
+    if (!doctor_require_status(doctor, "the cluster's timers"))
+        return;
+
+    const Kmw__ClusterSettings *settings = doctor->report.status->settings;
+    unsigned longest_ms = cluster_longest_round_trip_ms(&doctor->report);
+
+    if (!settings) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "the cluster has no timers before its first election");
+    } else if (cluster_timers_are_too_short(&doctor->report, &remedy)) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "%u ms between servers is too long for the election timeout of %u ms",
+                   longest_ms, settings->election_ms);
+        doctor_remedy(doctor, "%s --config %s", remedy.reason, operator_config(doctor));
+    } else {
+        doctor_add(doctor, DOCTOR_OK, "under %u ms between servers; the election timeout is %u ms",
+                   longest_ms + 1, settings->election_ms);
+    }
+}
+
+/* --- versions --- */
+
+void doctor_check_versions(struct doctor *doctor)
+{
+    const Kmw__ClusterStatusReply *status = doctor->report.status;
+
+    if (!doctor_require_answer(doctor, "the servers' releases"))
+        return;
+
+    DOCTOR_EACH_PROBE (probe, doctor->best) {
+        if (!probe->list || strcmp(probe->list->release, PACKAGE_VERSION) == 0)
+            continue;
+
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "server %s runs release %.40s, and this machine has " PACKAGE_VERSION,
+                   probe->server.name, probe->list->release);
+        doctor_remedy(doctor, "upgrade the older one, and restart upgraded servers one at a time "
+                              "with `systemctl restart keymootd` (docs/upgrade.md)");
+    }
+
+    if (status && cluster_common_level(status) > status->feature_level) {
+        doctor_add(doctor, DOCTOR_WARNING, "all servers support feature level %u, but %u is in use",
+                   cluster_common_level(status), status->feature_level);
+        doctor_remedy(doctor, "keymoot cluster upgrade --config %s", operator_config(doctor));
+    }
+
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "this machine and the servers have release " PACKAGE_VERSION);
+}
+
+/* --- HSMs --- */
+
+bool doctor_is_hsm_working(const Kmw__HsmStatus *hsm)
+{
+    return hsm && (strcmp(hsm->state, "up") == 0 || strcmp(hsm->state, "busy") == 0);
+}
+
+static const char *hsm_remedy(const Kmw__HsmStatus *hsm)
+{
+    if (strcmp(hsm->state, "stopped") == 0)
+        return "correct the PIN file, then `systemctl restart keymootd`; if the HSM encrypts the "
+               "master key, do not restart before `keymoot master-key protect` succeeds";
+    if (strcmp(hsm->state, "refused") == 0 || doctor_is_hsm_working(hsm))
+        return "run `keymoot hsm status`, and get missing key sets with `keymoot hsm join`";
+    return "check the HSM, its connection and [hsm] in server.conf";
+}
+
+static void check_hsm(struct doctor *doctor, const char *server, const Kmw__HsmStatus *hsm)
+{
+    if (!doctor_is_hsm_working(hsm))
+        doctor_add(doctor, DOCTOR_ERROR, "the HSM of server %s is %s: %s", server, hsm->state,
+                   hsm->reason);
+    else if (strcmp(hsm->state, "up") == 0 && hsm->reason[0] != '\0')
+        doctor_add(doctor, DOCTOR_WARNING, "the HSM of server %s: %s", server, hsm->reason);
+    else
+        return;
+
+    doctor_remedy(doctor, "on server %s, %s", server, hsm_remedy(hsm));
+}
+
+void doctor_check_hsms(struct doctor *doctor)
+{
+    const struct doctor_view *view =
+        &doctor->views[doctor->report.status ? DOCTOR_ADMIN : DOCTOR_SERVER];
+    unsigned n_answered = 0;
+    unsigned n_working = 0;
+    unsigned min_hsms = 0;
+
+    DOCTOR_EACH_PROBE (probe, view) {
+        if (!probe->list || doctor_is_former_member(view, probe))
+            continue;
+
+        const Kmw__HsmStatus *hsm = status_of(probe) ? status_of(probe)->hsm : probe->list->hsm;
+        n_answered++;
+        if (!hsm)
+            continue;
+
+        check_hsm(doctor, probe->server.name, hsm);
+        if (!doctor_is_hsm_working(hsm))
+            continue;
+
+        n_working++;
+        min_hsms = MAX(min_hsms, hsm->min_hsms);
+    }
+
+    if (n_answered == 0) {
+        doctor_require_status(doctor, "the servers' HSMs");
+    } else if (n_working < min_hsms) {
+        doctor_add(doctor, DOCTOR_ERROR,
+                   "no key can be created in an HSM: min_hsms is %u, and working HSMs: %u",
+                   min_hsms, n_working);
+
+        /* A server whose HSM encrypts the master key cannot start without it. */
+        doctor_remedy(doctor, "repair or add HSMs, or lower min_hsms in every server.conf and "
+                              "restart only the servers whose HSMs work, one at a time");
+    } else if (doctor->worst == DOCTOR_OK && n_working == 0) {
+        doctor_add(doctor, DOCTOR_OK, "no server that answers has an HSM");
+    } else if (doctor->worst == DOCTOR_OK) {
+        doctor_add(doctor, DOCTOR_OK, "working HSMs: %u; min_hsms is %u", n_working, min_hsms);
+    }
+}
+
+/* --- backups --- */
+
+static void check_backup_age(struct doctor *doctor)
+{
+    if (!doctor_require_status(doctor, "the age of the last backup"))
+        return;
+
+    const Kmw__ClusterStatusReply *status = doctor->report.status;
+    uint64_t n_keys = status->keys_since_backup;
+    uint64_t age_s = cluster_backup_age_s(status);
+    uint64_t age_max_s = n_keys > 0 ? BACKUP_AGE_WITH_NEW_KEYS_MAX_S : BACKUP_AGE_MAX_S;
+
+    if (status->backup_index == 0)
+        doctor_add(doctor, n_keys > 0 ? DOCTOR_WARNING : DOCTOR_OK,
+                   "there is no backup yet; keys without a backup: %" PRIu64, n_keys);
+    else if (status->backup_needs_old_master_key)
+        doctor_add(doctor, DOCTOR_WARNING, "the last backup needs an earlier master key");
+    else
+        doctor_add(doctor, age_s > age_max_s ? DOCTOR_WARNING : DOCTOR_OK,
+                   "the last backup is %" PRIu64 " h old; newer keys: %" PRIu64, age_s / HOUR_S,
+                   n_keys);
+
+    if (doctor->worst == DOCTOR_WARNING)
+        doctor_remedy(doctor,
+                      "run `systemctl start keymoot-backup` where the timer is set up "
+                      "(docs/backup.md), or on a server `keymoot backup --out FILE --quorum 2 "
+                      "--custodians CERTIFICATES --master-key KEY_FILE --config %s`",
+                      operator_config(doctor));
+}
+
+void doctor_check_backup(struct doctor *doctor)
+{
+    check_backup_age(doctor);
+    doctor_check_backup_timer(doctor);
+}

@@ -1,0 +1,298 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot doctor: finds this machine's configuration files, runs the table of checks and prints the
+ * results. It changes nothing. Main thread.
+ */
+#include "config.h"
+
+#include "cli/doctor/doctor.h"
+
+#include "cli/setup/setup.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+#include <unistd.h>
+
+#define DEFAULT_TIMEOUT_S 3
+#define LINE_FORMAT "%-8s %-14s %s%s\n"
+
+static const struct {
+    const char *name;
+    void (*run)(struct doctor *doctor);
+} checks[] = {
+    {"configuration", doctor_check_configuration},
+    {"permissions", doctor_check_permissions},
+    {"ca-key", doctor_check_ca_key},
+    {"secrets", doctor_check_secrets},
+    {"certificates", doctor_check_certificates},
+    {"server", doctor_check_server},
+    {"client-ports", doctor_check_client_ports},
+    {"peer-ports", doctor_check_peer_ports},
+    {"health", doctor_check_health},
+    {"warnings", doctor_check_warnings},
+    {"clocks", doctor_check_clocks},
+    {"round-trips", doctor_check_round_trips},
+    {"versions", doctor_check_versions},
+    {"disk", doctor_check_disk},
+    {"hsm", doctor_check_hsms},
+    {"backup", doctor_check_backup},
+    {"zones", doctor_check_zones},
+    {"server-list", doctor_check_server_list},
+};
+
+static const char *const status_names[] = {
+    [DOCTOR_OK] = "ok",
+    [DOCTOR_SKIPPED] = "skipped",
+    [DOCTOR_WARNING] = "warning",
+    [DOCTOR_ERROR] = "error",
+};
+
+/* --- results --- */
+
+__attribute__((format(printf, 1, 0))) static json_t *sanitized(const char *format, va_list args)
+{
+    char *text = NULL;
+
+    cli_check_allocation(vasprintf(&text, format, args) >= 0);
+    km_sanitize_text(text);
+
+    json_t *value = json_string(text);
+    free(text);
+    return value;
+}
+
+void doctor_add(struct doctor *doctor, enum doctor_status status, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    json_t *result = json_pack("{s:s, s:s, s:o, s:n}", "check", doctor->check, "status",
+                               status_names[status], "message", sanitized(format, args), "remedy");
+    va_end(args);
+
+    cli_check_allocation(json_array_append_new(doctor->results, result) == 0);
+    doctor->worst = MAX(doctor->worst, status);
+}
+
+void doctor_remedy(struct doctor *doctor, const char *format, ...)
+{
+    json_t *last = json_array_get(doctor->results, json_array_size(doctor->results) - 1);
+    va_list args;
+
+    va_start(args, format);
+    cli_check_allocation(json_object_set_new(last, "remedy", sanitized(format, args)) == 0);
+    va_end(args);
+}
+
+bool doctor_require_answer(struct doctor *doctor, const char *what)
+{
+    if (!doctor->best)
+        doctor_add(doctor, DOCTOR_SKIPPED, "%s: no server has answered", what);
+    return doctor->best != NULL;
+}
+
+bool doctor_require_status(struct doctor *doctor, const char *what)
+{
+    const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
+    const char *why = "no server has answered the administrator";
+
+    if (doctor->report.status)
+        return true;
+
+    if (admin->path[0] == '\0')
+        why = "needs an administrator's certificate (--config)";
+    DOCTOR_EACH_PROBE (probe, admin)
+        if (probe->status_error.reason[0] != '\0')
+            why = probe->status_error.reason;
+
+    doctor_add(doctor, DOCTOR_SKIPPED, "%s: %s", what, why);
+    return false;
+}
+
+/* Several views may find the same problem. */
+static void remove_duplicates(json_t *results)
+{
+    for (size_t i = json_array_size(results); i-- > 0;) {
+        size_t first = 0;
+
+        while (!json_equal(json_array_get(results, first), json_array_get(results, i)))
+            first++;
+        if (first < i)
+            json_array_remove(results, i);
+    }
+}
+
+/* Returns the worst status. */
+static enum doctor_status run_checks(struct doctor *doctor)
+{
+    enum doctor_status worst = DOCTOR_OK;
+
+    for (size_t i = 0; i < sizeof(checks) / sizeof(checks[0]); i++) {
+        doctor->check = checks[i].name;
+        doctor->worst = DOCTOR_OK;
+        doctor_add_server_results(doctor);
+        checks[i].run(doctor);
+        worst = MAX(worst, doctor->worst);
+    }
+
+    remove_duplicates(doctor->results);
+    return worst == DOCTOR_SKIPPED ? DOCTOR_OK : worst;
+}
+
+static const char *field(const json_t *result, const char *name)
+{
+    return json_string_value(json_object_get(result, name));
+}
+
+static size_t count(const json_t *results, enum doctor_status status)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < json_array_size(results); i++)
+        n += strcmp(field(json_array_get(results, i), "status"), status_names[status]) == 0;
+    return n;
+}
+
+static void print_text(const json_t *results)
+{
+    printf(LINE_FORMAT, "STATUS", "CHECK", "", "RESULT");
+    for (size_t i = 0; i < json_array_size(results); i++) {
+        const json_t *result = json_array_get(results, i);
+
+        printf(LINE_FORMAT, field(result, "status"), field(result, "check"), "",
+               field(result, "message"));
+        if (field(result, "remedy"))
+            printf(LINE_FORMAT, "", "", "remedy: ", field(result, "remedy"));
+    }
+
+    printf("\nerrors: %zu, warnings: %zu, skipped: %zu\n", count(results, DOCTOR_ERROR),
+           count(results, DOCTOR_WARNING), count(results, DOCTOR_SKIPPED));
+}
+
+/* --- what this machine is --- */
+
+/* Reads a client's configuration into the view for its certificate's role, unless that is taken. If
+ * the certificate is unusable, the role is taken to be `presumed`. */
+static void add_client(struct doctor *doctor, const char *path, enum doctor_role presumed)
+{
+    struct doctor_view *view = calloc(1, sizeof(*view));
+    enum doctor_role role = presumed;
+
+    cli_check_allocation(view != NULL);
+    doctor_view_read(view, path, false /* is_server */);
+    if (view->tls)
+        role = km_tls_self(view->tls)->role == KM_ROLE_CLIENT ? DOCTOR_APPLICATION : DOCTOR_ADMIN;
+
+    if (doctor->views[role].path[0] == '\0')
+        doctor->views[role] = *view;
+    else
+        doctor_view_fini(view);
+    free(view);
+}
+
+static const char *in_dir(const struct doctor *doctor, const char *name, char ret[PATH_MAX])
+{
+    snprintf(ret, PATH_MAX, "%s/%s", doctor->dir, name);
+    return ret;
+}
+
+/* Returns false if this machine has no configuration file. */
+static bool find_views(struct doctor *doctor, const char *config)
+{
+    static const char *const admins[] = {"admin/operator.conf", "admin/auditor.conf",
+                                         "admin/officer.conf"};
+    char path[PATH_MAX];
+
+    if (km_file_exists(in_dir(doctor, "server.conf", path)))
+        doctor_view_read(&doctor->views[DOCTOR_SERVER], path, true /* is_server */);
+    if (config)
+        add_client(doctor, config, DOCTOR_ADMIN);
+    if (km_file_exists(in_dir(doctor, "client.conf", path)))
+        add_client(doctor, path, DOCTOR_APPLICATION);
+
+    for (size_t i = 0; i < sizeof(admins) / sizeof(admins[0]); i++)
+        if (access(in_dir(doctor, admins[i], path), R_OK) == 0)
+            add_client(doctor, path, DOCTOR_ADMIN);
+
+    DOCTOR_EACH_VIEW (view, doctor)
+        if (view->path[0] != '\0')
+            return true;
+    return false;
+}
+
+static enum cli_exit examine(struct doctor *doctor, const char *user, unsigned timeout_s,
+                             bool is_json)
+{
+    const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
+
+    if (server->path[0] != '\0')
+        doctor->server_check = doctor_run_server_check(server->path, user);
+    doctor_probe_all(doctor, timeout_s * 1000);
+
+    enum doctor_status worst = run_checks(doctor);
+    if (is_json)
+        cli_json_print(
+            json_pack("{s:s, s:O}", "status", status_names[worst], "results", doctor->results));
+    else
+        print_text(doctor->results);
+
+    if (worst == DOCTOR_OK)
+        return CLI_OK;
+    return worst == DOCTOR_ERROR ? CLI_ERRORS_FOUND : CLI_WARNINGS_FOUND;
+}
+
+enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
+{
+    static struct doctor doctor = {.dir = CLI_CONF_DIR};
+    const char *config = getenv("KEYMOOT_CONF");
+    const char *user = NULL;
+    unsigned timeout_s = DEFAULT_TIMEOUT_S;
+    bool is_json = false;
+    const struct km_option options[] = {
+        {"config", KM_OPT_TEXT, &config, "FILE",
+         .help = "an administrator's or application's configuration (default: $KEYMOOT_CONF)"},
+        {"dir", KM_OPT_TEXT, &doctor.dir, "DIR",
+         .help = "where server.conf, client.conf and admin/ are (default: " CLI_CONF_DIR ")"},
+        {"user", KM_OPT_TEXT, &user, "NAME",
+         .help = "the user that the server runs as (default: as for `keymootd --check`)"},
+        {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
+         .help = "time to wait for a server (default: 3)", .min = 1, .max = 600},
+        CLI_JSON_OPTION(&is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Checks this machine as a server, an application machine or both, and prints a remedy for "
+        "each problem. An administrator's certificate adds the checks of the whole cluster. Run it "
+        "as root on a server, and as the application's user elsewhere. It changes nothing.\n"
+        "The exit status is 0 if all is well, 7 after warnings and 8 after errors.",
+        "--config operator.conf",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    /* The libraries' warnings would repeat the results. */
+    km_log_set_level(KM_LOG_ERROR);
+    if (!find_views(&doctor, config && config[0] != '\0' ? config : NULL))
+        return KM_LOG_FAILURE(
+            CLI_CONF,
+            "%s has neither server.conf nor client.conf; use --dir or --config, or first run "
+            "`keymoot cluster join` or `enroll`; only a new cluster needs `cluster create`",
+            doctor.dir);
+
+    doctor.results = json_array();
+    code = examine(&doctor, user, timeout_s, is_json);
+
+    for (size_t i = 0; i < DOCTOR_ROLES; i++)
+        doctor_view_fini(&doctor.views[i]);
+    json_decref(doctor.server_check);
+    json_decref(doctor.results);
+    return code;
+}

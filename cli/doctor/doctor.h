@@ -1,0 +1,164 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot doctor. It first gathers facts (probe.c and `keymootd --check`), and then runs the
+ * checks in the table of doctor.c, which send no request. Main thread.
+ */
+#ifndef KM_CLI_DOCTOR_DOCTOR_H
+#define KM_CLI_DOCTOR_DOCTOR_H
+
+#include "cli/cluster/status.h"
+
+#include <sys/types.h>
+
+#define DOCTOR_PROBES_MAX (2 * KM_SERVERS_MAX) /* the configured servers and the other members */
+
+/* In order of severity. */
+enum doctor_status { DOCTOR_OK, DOCTOR_SKIPPED, DOCTOR_WARNING, DOCTOR_ERROR };
+
+/* What this machine can be; each has its own configuration file and certificate. */
+enum doctor_role { DOCTOR_ADMIN, DOCTOR_SERVER, DOCTOR_APPLICATION, DOCTOR_ROLES };
+
+/* One server, as seen with one certificate. */
+struct doctor_probe {
+    struct km_client_server server;
+    char peer_address[256]; /* empty unless the certificate is a server's */
+    bool is_configured;     /* the configuration file lists it */
+
+    enum km_err err; /* why `list` is NULL */
+    struct km_error error;
+    struct km_error peer_error;  /* empty if the peer port has answered */
+    struct km_identity identity; /* in its certificate, or zeros */
+    unsigned reply_ms;           /* the time to connect and get a reply */
+    int64_t clock_ahead_ms;      /* of this machine's clock, at least; negative if it is behind */
+
+    const Kmw__ServerListReply *list; /* NULL if the server has not answered */
+    Kmw__Reply *list_reply;
+    Kmw__Reply *status_reply; /* only for an administrator */
+    struct km_error status_error;
+    bool has_starter_policy; /* false if that is unknown */
+};
+
+/* The cluster, as seen with one configuration file. */
+struct doctor_view {
+    char path[PATH_MAX];        /* empty if this machine does not have this role */
+    struct km_client_conf conf; /* its certificate is NULL if the file is invalid */
+    struct km_tls *tls;         /* NULL if the file, the certificate or the key is unusable */
+    struct km_error error;      /* why `tls` is NULL */
+
+    /* Only from server.conf. */
+    char *name;
+    char *address;
+    char *peer_address;
+    char *data_dir;
+
+    struct doctor_probe probes[DOCTOR_PROBES_MAX];
+    size_t n_probes;
+    const Kmw__ServerListReply *members; /* from a server with a lease, or NULL */
+
+    /* The first server that has named its history, and one that has named another; or NULL. */
+    const struct doctor_probe *reference;
+    const struct doctor_probe *dissenter;
+};
+
+struct doctor {
+    const char *dir;
+    struct doctor_view views[DOCTOR_ROLES];
+    const struct doctor_view *best; /* the first view to which a server has answered, or NULL */
+    json_t *server_check;           /* the output of `keymootd --check --json`, or NULL */
+
+    /* With an administrator's certificate; otherwise report.status is NULL. */
+    struct cluster_report report;
+    Kmw__Reply *report_replies[KM_SERVERS_MAX];
+
+    const char *check;        /* the name of the check that is running */
+    enum doctor_status worst; /* of its results so far */
+    json_t *results;
+};
+
+#define DOCTOR_EACH_VIEW(view, doctor)                                                            \
+    for (const struct doctor_view *view = (doctor)->views; view < (doctor)->views + DOCTOR_ROLES; \
+         view++)
+
+#define DOCTOR_EACH_PROBE(probe, view)                      \
+    for (const struct doctor_probe *probe = (view)->probes; \
+         probe < (view)->probes + (view)->n_probes; probe++)
+
+/* --- results (doctor.c) --- */
+
+/* Adds a result of the running check, unless it has the same one already. The text is sanitized. */
+void doctor_add(struct doctor *doctor, enum doctor_status status, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
+/* Sets the remedy of the result that was added last. */
+void doctor_remedy(struct doctor *doctor, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* Returns true if there is a cluster status. Otherwise adds a result that says why `what` was
+ * skipped. */
+bool doctor_require_status(struct doctor *doctor, const char *what);
+
+/* Likewise for `doctor->best`. */
+bool doctor_require_answer(struct doctor *doctor, const char *what);
+
+/* --- gathering facts (probe.c) --- */
+
+/* Reads server.conf or a client's configuration, and its certificate, into the zeroed `view`. A
+ * failure is recorded there. Free it with doctor_view_fini. */
+void doctor_view_read(struct doctor_view *view, const char *path, bool is_server);
+
+/* Frees the content of `view` and zeroes it. */
+void doctor_view_fini(struct doctor_view *view);
+
+/* Asks all configured servers at once, and then the members that were not among them. Each request
+ * has `timeout_ms`. Fills the views, `best` and `report`. */
+void doctor_probe_all(struct doctor *doctor, unsigned timeout_ms);
+
+/* Returns the entry for the server `name` in view->members, or NULL. */
+const Kmw__Server *doctor_find_member(const struct doctor_view *view, const char *name);
+
+/* Returns a probe of the server `name`, if possible one that was answered, or NULL. */
+const struct doctor_probe *doctor_find_probe(const struct doctor_view *view, const char *name);
+
+/* True if the members are known, all servers have one history, and `probe` is not for one of them.
+ * That includes a member's earlier address in server.conf, if nothing answers there. */
+bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe);
+
+/* --- this machine (local.c) --- */
+
+/* Runs `keymootd --check` on `path`, as `user` unless that is NULL. Returns its output, which the
+ * caller releases, or NULL. Call it before any thread is started. */
+json_t *doctor_run_server_check(const char *path, const char *user);
+
+/* Adds what `keymootd --check` has found for the running check. */
+void doctor_add_server_results(struct doctor *doctor);
+
+/* The checks. Each adds at least one result, unless it does not apply to this machine. */
+void doctor_check_configuration(struct doctor *doctor);
+void doctor_check_permissions(struct doctor *doctor);
+void doctor_check_ca_key(struct doctor *doctor);
+void doctor_check_secrets(struct doctor *doctor);
+void doctor_check_certificates(struct doctor *doctor);
+void doctor_check_server(struct doctor *doctor);
+void doctor_check_disk(struct doctor *doctor);
+
+/* For doctor_check_backup: warns of missing files and risky settings in backup.conf. */
+void doctor_check_backup_timer(struct doctor *doctor);
+
+/* --- the cluster (cluster.c and zones.c); likewise --- */
+
+void doctor_check_client_ports(struct doctor *doctor);
+void doctor_check_peer_ports(struct doctor *doctor);
+void doctor_check_health(struct doctor *doctor);
+void doctor_check_warnings(struct doctor *doctor);
+void doctor_check_clocks(struct doctor *doctor);
+void doctor_check_round_trips(struct doctor *doctor);
+void doctor_check_versions(struct doctor *doctor);
+void doctor_check_hsms(struct doctor *doctor);
+void doctor_check_backup(struct doctor *doctor);
+void doctor_check_zones(struct doctor *doctor);
+void doctor_check_server_list(struct doctor *doctor);
+
+/* True if `hsm`, which may be NULL, can use keys. */
+bool doctor_is_hsm_working(const Kmw__HsmStatus *hsm);
+
+#endif

@@ -1,0 +1,645 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The checks of `keymoot doctor` that concern files: configuration, permissions, certificates and
+ * disk space. Whatever a server needs in order to start is left to `keymootd --check`. Main thread.
+ */
+#include "config.h"
+
+#include "cli/doctor/doctor.h"
+
+#include "cli/core/daemon.h"
+#include "cli/pki/pki.h"
+#include "common/util/clock.h"
+#include "common/util/file.h"
+
+#include <ctype.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <glob.h>
+#include <libgen.h>
+#include <openssl/err.h>
+#include <openssl/pem.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
+
+#define MIB (UINT64_C(1) << 20)
+#define FILE_MAX MIB
+#define DISK_ERROR_BYTES (64 * MIB)
+#define DISK_WARNING_BYTES (1024 * MIB)
+
+#define NEW_CA_REMEDY "replace the CA as docs/certificates.md describes"
+#define RENEW_REMEDY "keymoot pki renew %s --dir CA_DIR"
+
+/* --- keymootd --check --- */
+
+json_t *doctor_run_server_check(const char *path, const char *user)
+{
+    const char *arguments[] = {
+        "keymootd", "--config", path, "--check", "--json", user ? "--user" : NULL, user, NULL,
+    };
+    int ends[2];
+
+    if (pipe2(ends, O_CLOEXEC) != 0)
+        return NULL;
+
+    pid_t child = fork();
+    if (child == 0) {
+        dup2(ends[1], STDOUT_FILENO);
+        cli_exec_daemon((char **)(uintptr_t)arguments);
+        _exit(CLI_FAILED);
+    }
+
+    close(ends[1]);
+    json_t *output = json_loadfd(ends[0], 0, NULL);
+    close(ends[0]);
+    if (child > 0)
+        waitpid(child, NULL, 0);
+    return output;
+}
+
+/* Returns the check of this command that reports on the check `name` of keymootd. */
+static const char *check_for(const char *name)
+{
+    static const char *const shared[] = {"configuration", "permissions", "certificates", "hsm"};
+
+    for (size_t i = 0; i < sizeof(shared) / sizeof(shared[0]); i++)
+        if (strcmp(name, shared[i]) == 0)
+            return name;
+    return "server";
+}
+
+void doctor_add_server_results(struct doctor *doctor)
+{
+    json_t *results = json_object_get(doctor->server_check, "results");
+
+    for (size_t i = 0; i < json_array_size(results); i++) {
+        json_t *result = json_array_get(results, i);
+        const char *remedy = json_string_value(json_object_get(result, "remedy"));
+        const char *name;
+        const char *status;
+        const char *message;
+
+        if (json_unpack(result, "{s:s, s:s, s:s}", "check", &name, "status", &status, "message",
+                        &message) != 0 ||
+            strcmp(check_for(name), doctor->check) != 0)
+            continue;
+
+        if (strcmp(status, "skipped") == 0 || strcmp(name, "user") == 0)
+            doctor_add(doctor, DOCTOR_SKIPPED, "%s", message);
+        else
+            doctor_add(doctor, strcmp(status, "warning") ? DOCTOR_ERROR : DOCTOR_WARNING, "%s",
+                       message);
+        if (remedy)
+            doctor_remedy(doctor, "%s", remedy);
+    }
+}
+
+/* True if keymootd got past the file and the user, so that it ran its checks. */
+static bool has_checked_server(const struct doctor *doctor)
+{
+    return json_is_boolean(json_object_get(doctor->server_check, "running"));
+}
+
+static bool has_server_errors(const struct doctor *doctor)
+{
+    json_t *results = json_object_get(doctor->server_check, "results");
+
+    for (size_t i = 0; i < json_array_size(results); i++) {
+        const char *status =
+            json_string_value(json_object_get(json_array_get(results, i), "status"));
+
+        if (status && strcmp(status, "error") == 0)
+            return true;
+    }
+
+    return false;
+}
+
+void doctor_check_server(struct doctor *doctor)
+{
+    const struct doctor_view *view = &doctor->views[DOCTOR_SERVER];
+    const json_t *check = doctor->server_check;
+
+    if (view->path[0] == '\0') {
+        doctor_add(doctor, DOCTOR_SKIPPED, "this machine is no server: %s has no server.conf",
+                   doctor->dir);
+    } else if (!check) {
+        doctor_add(doctor, DOCTOR_ERROR, "`keymootd --check` gave no result for %s", view->path);
+        doctor_remedy(doctor, "install the package keymoot-server, or set KEYMOOTD");
+    } else if (!has_checked_server(doctor)) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "the server's files: see the problem above");
+    } else if (json_is_false(json_object_get(check, "running"))) {
+        doctor_add(doctor, DOCTOR_ERROR, "the server is not running");
+        doctor_remedy(doctor, "systemctl start keymootd; if that fails, journalctl -u keymootd");
+    } else if (!has_server_errors(doctor)) {
+        doctor_add(
+            doctor, DOCTOR_OK,
+            "the server is running, and passes `keymootd --check` as user %s (which does not "
+            "try an HSM's PIN)",
+            json_string_value(json_object_get(check, "user")));
+    }
+}
+
+/* --- configuration and permissions --- */
+
+static bool is_server_view(const struct doctor *doctor, const struct doctor_view *view)
+{
+    return view == &doctor->views[DOCTOR_SERVER];
+}
+
+void doctor_check_configuration(struct doctor *doctor)
+{
+    bool is_server_conf_valid = doctor->worst == DOCTOR_OK;
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        bool is_server = is_server_view(doctor, view);
+
+        if (view->path[0] == '\0' || (is_server && !is_server_conf_valid))
+            continue;
+
+        if (!view->conf.certificate) {
+            doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+            doctor_remedy(doctor, "correct %s, and make it readable for this user", view->path);
+        } else if (view->tls) {
+            doctor_add(doctor, DOCTOR_OK, "%s: %s of cluster %s", view->path,
+                       km_tls_self(view->tls)->who, view->conf.cluster);
+        } else {
+            doctor_add(doctor, DOCTOR_OK, "%s: cluster %s", view->path, view->conf.cluster);
+        }
+    }
+}
+
+/* Whoever can replace one of these files can impersonate the cluster or the identity. */
+static void check_not_writable(struct doctor *doctor, const char *path)
+{
+    char copy[PATH_MAX];
+    struct stat st;
+
+    if (stat(path, &st) == 0 && (st.st_mode & S_IWOTH)) {
+        doctor_add(doctor, DOCTOR_ERROR, "every user can change %s", path);
+        doctor_remedy(doctor, "chmod o-w %s", path);
+    }
+
+    snprintf(copy, sizeof(copy), "%s", path);
+    const char *parent = dirname(copy);
+    if (stat(parent, &st) == 0 && (st.st_mode & S_IWOTH) && !(st.st_mode & S_ISVTX)) {
+        doctor_add(doctor, DOCTOR_ERROR, "every user can replace the files in %s", parent);
+        doctor_remedy(doctor, "chmod o-w %s", parent);
+    }
+}
+
+/* True if the permissions explain why a client's certificate is unusable. */
+static bool has_unreadable_file(const struct doctor_view *view, const char **ret_path)
+{
+    const char *paths[] = {view->conf.certificate, view->conf.key, view->conf.ca};
+
+    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+        *ret_path = paths[i];
+        if (access(paths[i], R_OK) != 0 && errno == EACCES)
+            return true;
+    }
+
+    return false;
+}
+
+static bool is_open_to_others(const char *path)
+{
+    struct stat st;
+
+    return stat(path, &st) == 0 && (st.st_mode & S_IRWXO);
+}
+
+/* A mistaken data_dir may name a directory that other programs need. */
+static bool holds_server_data(const char *data_dir)
+{
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/raft", data_dir);
+    return access(path, F_OK) == 0;
+}
+
+static void check_view_permissions(struct doctor *doctor, const struct doctor_view *view)
+{
+    const char *path = NULL;
+
+    check_not_writable(doctor, view->path);
+    check_not_writable(doctor, view->conf.certificate);
+    check_not_writable(doctor, view->conf.ca);
+
+    if (is_server_view(doctor, view)) {
+        if (is_open_to_others(view->data_dir) && holds_server_data(view->data_dir)) {
+            doctor_add(doctor, DOCTOR_WARNING, "%s is open to every user", view->data_dir);
+            doctor_remedy(doctor, "chmod 700 %s", view->data_dir);
+        }
+    } else if (has_unreadable_file(view, &path)) {
+        doctor_add(doctor, DOCTOR_ERROR, "this user cannot read %s", path);
+        doctor_remedy(doctor, "if the file belongs to keymoot and this user needs it: chown %u %s",
+                      geteuid(), path);
+    } else if (is_open_to_others(view->conf.key)) {
+        doctor_add(doctor, DOCTOR_ERROR, "the private key %s is open to every user",
+                   view->conf.key);
+        doctor_remedy(doctor, "chmod o= %s", view->conf.key);
+    }
+}
+
+void doctor_check_permissions(struct doctor *doctor)
+{
+    bool has_files = false;
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        if (view->conf.certificate)
+            check_view_permissions(doctor, view);
+        has_files |= view->tls != NULL;
+    }
+
+    if (doctor->worst == DOCTOR_OK && has_files)
+        doctor_add(doctor, DOCTOR_OK, "certificates and keys are readable, and safe from others");
+    else if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_SKIPPED, "no certificate could be loaded");
+}
+
+/* --- certificates --- */
+
+static void look_for_ca_key(struct doctor *doctor, const char *directory, const char *name)
+{
+    char path[PATH_MAX];
+    char resolved[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/%s", directory, name);
+    if (realpath(path, resolved)) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the CA's private key %s is on this machine, and can issue any identity",
+                   resolved);
+        if (strcmp(name, "ca.key") == 0)
+            doctor_remedy(doctor, "move %s to offline storage", resolved);
+        else
+            doctor_remedy(doctor,
+                          "copy %s to an administrator's machine, then delete pki/ and officer.* "
+                          "here; the backup timer needs the other files",
+                          directory);
+    } else if (errno == EACCES) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "this user cannot look into %s", directory);
+    }
+}
+
+/* The keys of the CA and of people belong on a machine that is only an administrator's. */
+static bool is_only_for_administration(const struct doctor *doctor)
+{
+    return doctor->views[DOCTOR_SERVER].path[0] == '\0' &&
+           doctor->views[DOCTOR_APPLICATION].path[0] == '\0';
+}
+
+void doctor_check_ca_key(struct doctor *doctor)
+{
+    char path[PATH_MAX];
+
+    if (is_only_for_administration(doctor))
+        return;
+
+    snprintf(path, sizeof(path), "%s/admin", doctor->dir);
+    look_for_ca_key(doctor, path, "pki/ca.key");
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        bool is_known = doctor->worst == DOCTOR_WARNING;
+
+        if (!view->conf.ca || is_known)
+            continue;
+
+        snprintf(path, sizeof(path), "%s", view->conf.ca);
+        look_for_ca_key(doctor, dirname(path), "ca.key");
+    }
+
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "no CA key is beside ca.crt or in %s/admin", doctor->dir);
+}
+
+/* Adds a result and returns true if a certificate is outside its validity or near its end.
+ * `*first_end_s` is lowered to that end. */
+static bool is_expiring(struct doctor *doctor, const char *what, long long start_s, long long end_s,
+                        enum doctor_status if_invalid, long long *first_end_s)
+{
+    long long now_s = (long long)(km_utc_ms() / 1000);
+    char end[CLI_TIME_SIZE];
+
+    *first_end_s = MIN(*first_end_s, end_s);
+    cli_format_time((uint64_t)end_s * 1000, end);
+    if (now_s < start_s)
+        doctor_add(doctor, if_invalid, "%s is not valid yet, or this machine's clock is wrong",
+                   what);
+    else if (now_s > end_s)
+        doctor_add(doctor, if_invalid, "%s expired at %s", what, end);
+    else if (km_expiry_is_near((struct km_validity){start_s, end_s}, now_s))
+        doctor_add(doctor, DOCTOR_WARNING, "%s expires at %s", what, end);
+    else
+        return false;
+
+    return true;
+}
+
+/* An expired CA is no error in itself: the file may have its successor too. */
+static void check_ca_file(struct doctor *doctor, const char *path, long long *first_end_s)
+{
+    BIO *file = BIO_new_file(path, "r");
+    struct km_error what = {0};
+    X509 *ca;
+
+    km_error_set(&what, "a CA certificate in %s", path);
+    while (file && (ca = PEM_read_bio_X509_AUX(file, NULL, NULL, (char[]){""}))) {
+        struct km_validity validity = km_validity_of(ca);
+
+        if (is_expiring(doctor, what.reason, validity.start_s, validity.end_s, DOCTOR_WARNING,
+                        first_end_s))
+            doctor_remedy(doctor, NEW_CA_REMEDY);
+        X509_free(ca);
+    }
+
+    BIO_free(file);
+    ERR_clear_error();
+}
+
+static void check_own_certificate(struct doctor *doctor, const struct doctor_view *view,
+                                  long long *first_end_s)
+{
+    const struct km_identity *self = km_tls_self(view->tls);
+    const char *path = view->conf.certificate;
+
+    check_ca_file(doctor, view->conf.ca, first_end_s);
+    if (!is_expiring(doctor, path, self->not_before, self->not_after, DOCTOR_ERROR, first_end_s))
+        return;
+
+    if (self->not_after >= km_tls_ca_validity(view->tls).end_s && time(NULL) >= self->not_before)
+        doctor_remedy(doctor, NEW_CA_REMEDY);
+    else if (!self->is_enrolled)
+        doctor_remedy(doctor, RENEW_REMEDY, path);
+    else if (self->not_after > time(NULL))
+        doctor_remedy(doctor,
+                      "keymoot renew --config %s; systemctl enable --now keymoot-renew.timer",
+                      view->path);
+    else
+        doctor_remedy(doctor,
+                      "have an officer run `keymoot identity invite %s`, then run `keymoot enroll "
+                      "INVITATION --force`",
+                      self->who);
+}
+
+static void check_server_certificates(struct doctor *doctor, long long *first_end_s)
+{
+    const char *own_name = doctor->views[DOCTOR_SERVER].name;
+
+    DOCTOR_EACH_PROBE (probe, doctor->best) {
+        const struct km_identity *peer = &probe->identity;
+        struct km_error what = {0};
+
+        if (peer->not_after == 0 || (own_name && strcmp(own_name, peer->name) == 0))
+            continue;
+
+        km_error_set(&what, "the certificate of server %s", peer->name);
+        if (is_expiring(doctor, what.reason, peer->not_before, peer->not_after, DOCTOR_ERROR,
+                        first_end_s))
+            doctor_remedy(doctor, "on server %s, run `keymoot doctor`", peer->name);
+    }
+}
+
+static void report_unusable(struct doctor *doctor, const struct doctor_view *view)
+{
+    const char *path = NULL;
+
+    if (has_unreadable_file(view, &path) || is_open_to_others(view->conf.key)) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "%s: the permissions do not allow its use",
+                   view->conf.certificate);
+    } else if (!is_server_view(doctor, view)) {
+        doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+        doctor_remedy(
+            doctor,
+            "correct certificate, key and ca in %s, or have an officer run `keymoot identity "
+            "invite IDENTITY --replace`, then run `keymoot enroll INVITATION --force`",
+            view->path);
+    }
+}
+
+void doctor_check_certificates(struct doctor *doctor)
+{
+    long long first_end_s = LLONG_MAX;
+    char end[CLI_TIME_SIZE];
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        if (view->tls)
+            check_own_certificate(doctor, view, &first_end_s);
+        else if (view->conf.certificate)
+            report_unusable(doctor, view);
+    }
+
+    if (doctor->best)
+        check_server_certificates(doctor, &first_end_s);
+    if (doctor->worst == DOCTOR_OK && first_end_s != LLONG_MAX)
+        doctor_add(doctor, DOCTOR_OK, "valid; the first one expires at %s",
+                   cli_format_time((uint64_t)first_end_s * 1000, end));
+
+    doctor_require_answer(doctor, "the servers' certificates");
+}
+
+/* --- secrets that belong elsewhere --- */
+
+/* The certificate beside NAME.key tells whose key it is. */
+static void report_personal_key(struct doctor *doctor, const char *path)
+{
+    struct km_identity owner;
+    char certificate[PATH_MAX];
+    STACK_OF(X509) *certs = NULL;
+
+    snprintf(certificate, sizeof(certificate), "%.*scrt", (int)(strlen(path) - strlen("key")),
+             path);
+    if (pki_read_certs(certificate, &certs, NULL) == KM_OK &&
+        km_identity_of(sk_X509_value(certs, 0), &owner) == KM_OK &&
+        (owner.role == KM_ROLE_OFFICER || owner.role == KM_ROLE_CUSTODIAN)) {
+        doctor_add(doctor, DOCTOR_WARNING, "the private key of %s is on this machine: %s",
+                   owner.who, path);
+        doctor_remedy(doctor, "move it to that person's machine; it may be the only copy");
+    }
+
+    sk_X509_pop_free(certs, X509_free);
+}
+
+static void report_so_pin(struct doctor *doctor, const char *path)
+{
+    doctor_add(doctor, DOCTOR_WARNING, "an SO PIN, which can erase its token, is in %s", path);
+    doctor_remedy(doctor, "move it to offline storage; it may be the only copy");
+}
+
+static void report_invitation(struct doctor *doctor, const char *path)
+{
+    doctor_add(doctor, DOCTOR_WARNING, "an invitation is in %s", path);
+    doctor_remedy(doctor, "delete it once it has been used");
+}
+
+/* Looks where the deployment guide leaves such files. */
+static void look_for(struct doctor *doctor, const char *name,
+                     void (*report)(struct doctor *doctor, const char *path))
+{
+    char pattern[2 * PATH_MAX];
+    glob_t found = {0};
+
+    snprintf(pattern, sizeof(pattern), "{%s{,/server,/admin,/admin/pki},~,/run/custodians}/%s",
+             doctor->dir, name);
+    glob(pattern, GLOB_BRACE | GLOB_TILDE, NULL, &found);
+    for (size_t i = 0; i < found.gl_pathc; i++)
+        report(doctor, found.gl_pathv[i]);
+    globfree(&found);
+}
+
+void doctor_check_secrets(struct doctor *doctor)
+{
+    if (is_only_for_administration(doctor))
+        return;
+
+    look_for(doctor, "*.key", report_personal_key);
+    look_for(doctor, "*so-pin", report_so_pin);
+    look_for(doctor, "*.invitation", report_invitation);
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK,
+                   "found no officer's or custodian's key, SO PIN or invitation");
+}
+
+/* --- the backup timer --- */
+
+struct backup_settings {
+    unsigned long quorum;
+    size_t n_custodians;
+    bool has_master_key;
+};
+
+static size_t count_matches(const char *pattern)
+{
+    glob_t found = {0};
+    size_t n = glob(pattern, 0, NULL, &found) == 0 ? found.gl_pathc : 0;
+
+    globfree(&found);
+    return n;
+}
+
+/* `line` is NAME=VALUE, and is modified. A value that names files is a list of absolute paths. */
+static void check_backup_setting(struct doctor *doctor, const char *conf, char *line,
+                                 struct backup_settings *settings)
+{
+    char *rest = line;
+    const char *name = strsep(&rest, "=");
+
+    for (size_t len = rest ? strlen(rest) : 0; len > 0 && isspace((unsigned char)rest[len - 1]);)
+        rest[--len] = '\0';
+
+    for (const char *path; (path = strsep(&rest, ",\"'"));) {
+        if (path[0] == '\0')
+            continue;
+
+        size_t n_files = count_matches(path);
+        if (strcmp(name, "CUSTODIANS") == 0)
+            settings->n_custodians += MAX(n_files, 1);
+        settings->has_master_key |= strcmp(name, "MASTER_KEY") == 0;
+        if (strcmp(name, "QUORUM") == 0)
+            settings->quorum = strtoul(path, NULL, 10);
+        if (path[0] != '/' || n_files > 0 || access(path, F_OK) == 0 || errno != ENOENT)
+            continue;
+
+        doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s does not exist", path);
+        doctor_remedy(doctor, "put it back, or correct %s in %s", name, conf);
+    }
+}
+
+void doctor_check_backup_timer(struct doctor *doctor)
+{
+    const Kmw__ClusterStatusReply *status = doctor->report.status;
+    struct backup_settings settings = {0};
+    char conf[PATH_MAX];
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    snprintf(conf, sizeof(conf), "%s/backup.conf", doctor->dir);
+    if (km_file_read(conf, FILE_MAX, &text, &len, NULL) != KM_OK)
+        return;
+
+    for (char *rest = (char *)text, *line; (line = strsep(&rest, "\n"));)
+        if (isupper((unsigned char)line[0]))
+            check_backup_setting(doctor, conf, line, &settings);
+    free(text);
+
+    if (settings.n_custodians <= settings.quorum) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the timer has no spare custodian, so one lost key makes its backups useless");
+        doctor_remedy(doctor,
+                      "list more CUSTODIANS than QUORUM in %s; if the policy pins custodians, add "
+                      "the new ones there first",
+                      conf);
+    }
+
+    if (!settings.has_master_key && status && status->is_master_key_encrypted) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the timer's backups lack the master key, so they need a server's HSM or TPM");
+        doctor_remedy(doctor, "set MASTER_KEY in %s; the timer must run on a server", conf);
+    }
+}
+
+/* --- disk space --- */
+
+static void check_free_space(struct doctor *doctor, const char *server, uint64_t free_bytes,
+                             uint64_t *least_bytes)
+{
+    *least_bytes = MIN(*least_bytes, free_bytes);
+    if (free_bytes >= DISK_WARNING_BYTES)
+        return;
+
+    doctor_add(doctor, free_bytes < DISK_ERROR_BYTES ? DOCTOR_ERROR : DOCTOR_WARNING,
+               "server %s has %llu MiB free", server, (unsigned long long)(free_bytes / MIB));
+    doctor_remedy(doctor, "enlarge the file system of its data_dir, or export the audit log and "
+                          "lower audit.quota in the policy, with `when_full: drop-oldest`; "
+                          "delete nothing in data_dir");
+}
+
+static void check_reported_disk(struct doctor *doctor, const char *server,
+                                const Kmw__AuditStatus *audit, uint64_t *least_bytes)
+{
+    const char *own_name = doctor->views[DOCTOR_SERVER].name;
+
+    if (!own_name || strcmp(own_name, server) != 0 || *least_bytes == UINT64_MAX)
+        check_free_space(doctor, server, audit->free_bytes, least_bytes);
+
+    for (size_t i = 0; i < audit->n_warnings; i++) {
+        doctor_add(doctor, DOCTOR_WARNING, "server %s: %s", server, audit->warnings[i]);
+        doctor_remedy(doctor, "see docs/audit.md, and run `keymoot audit verify`");
+    }
+}
+
+void doctor_check_disk(struct doctor *doctor)
+{
+    const struct doctor_view *own = &doctor->views[DOCTOR_SERVER];
+    const Kmw__ClusterStatusReply *status = doctor->report.status;
+    uint64_t least_bytes = UINT64_MAX;
+    struct statvfs disk;
+
+    if (own->data_dir && statvfs(own->data_dir, &disk) == 0)
+        check_free_space(doctor, own->name, (uint64_t)disk.f_bavail * disk.f_frsize, &least_bytes);
+    else if (own->data_dir)
+        doctor_add(doctor, DOCTOR_SKIPPED, "%s: %s", own->data_dir, strerror(errno));
+
+    for (size_t i = 0; status && i < status->n_servers; i++) {
+        const Kmw__ClusterStatusReply *reported = cluster_own_status(&doctor->report, i);
+        const char *name = status->servers[i]->name;
+
+        if (reported && reported->audit)
+            check_reported_disk(doctor, name, reported->audit, &least_bytes);
+        else
+            doctor_add(doctor, DOCTOR_SKIPPED, "server %s has not answered", name);
+    }
+
+    if (doctor->worst <= DOCTOR_SKIPPED && least_bytes != UINT64_MAX)
+        doctor_add(doctor, DOCTOR_OK, "%s %.1f GiB free",
+                   status ? "every server that answers has at least" : "this server has",
+                   (double)least_bytes / (1024 * MIB));
+
+    doctor_require_status(doctor, "the disks of the cluster");
+}

@@ -1,0 +1,411 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Gathers the facts for `keymoot doctor`. Every port of every server is tried on a thread of its
+ * own, so the time does not grow with the number of servers that are down. A thread writes only to
+ * its own fields of one probe; the main thread waits for all of them.
+ */
+#include "cli/doctor/doctor.h"
+
+#include "common/util/clock.h"
+#include "common/util/conf.h"
+#include "common/util/sanitize.h"
+#include "common/wire/sp.h"
+
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+
+struct task {
+    const struct doctor_view *view;
+    struct doctor_probe *probe;
+    unsigned timeout_ms;
+    bool wants_status;
+    pthread_t thread;
+};
+
+/* --- configuration files --- */
+
+/* Does nothing if the view is full, or has this server at this address. */
+static void add_probe(struct doctor_view *view, const struct km_client_server *server,
+                      const char *peer_address, bool is_configured)
+{
+    DOCTOR_EACH_PROBE (known, view)
+        if (!strcmp(known->server.name, server->name) &&
+            !strcmp(known->server.address, server->address))
+            return;
+    if (view->n_probes == DOCTOR_PROBES_MAX)
+        return;
+
+    struct doctor_probe *probe = &view->probes[view->n_probes++];
+    probe->server = *server;
+    probe->is_configured = is_configured;
+    snprintf(probe->peer_address, sizeof(probe->peer_address), "%s", peer_address);
+}
+
+/* `keymootd --check` reports a malformed line. */
+static enum km_err each_member(void *target, const char *id, const char *value,
+                               struct km_error *error)
+{
+    struct km_client_server server;
+    char peer_address[256];
+
+    (void)id;
+    (void)error;
+    if (sscanf(value, "%64s %64s %255s %255s", server.name, server.zone, server.address,
+               peer_address) == 4)
+        add_probe(target, &server, peer_address, true /* is_configured */);
+    return KM_OK;
+}
+
+#define SETTING(name, field, type)                  \
+    {.section = "default",                          \
+     .key = name,                                   \
+     .kind = type,                                  \
+     .offset = offsetof(struct doctor_view, field), \
+     .is_required = true}
+
+static const struct km_conf_row server_rows[] = {
+    SETTING("cluster", conf.cluster, KM_CONF_STRING),
+    SETTING("zone", conf.zone, KM_CONF_STRING),
+    SETTING("certificate", conf.certificate, KM_CONF_PATH),
+    SETTING("key", conf.key, KM_CONF_PATH),
+    SETTING("ca", conf.ca, KM_CONF_PATH),
+    SETTING("name", name, KM_CONF_STRING),
+    SETTING("address", address, KM_CONF_STRING),
+    SETTING("peer_address", peer_address, KM_CONF_STRING),
+    SETTING("data_dir", data_dir, KM_CONF_PATH),
+    {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
+    {0},
+};
+
+static enum km_err read_server_conf(struct doctor_view *view)
+{
+    struct km_client_server self;
+
+    enum km_err err = km_conf_read_subset(view->path, server_rows, view, &view->error);
+    if (err)
+        return err;
+
+    /* A server that has joined later need not be under [members]. */
+    snprintf(self.name, sizeof(self.name), "%s", view->name);
+    snprintf(self.zone, sizeof(self.zone), "%s", view->conf.zone);
+    snprintf(self.address, sizeof(self.address), "%s", view->address);
+    add_probe(view, &self, view->peer_address, true /* is_configured */);
+    return KM_OK;
+}
+
+static enum km_err read_client_conf(struct doctor_view *view)
+{
+    enum km_err err = km_client_conf_read(view->path, &view->conf, &view->error);
+
+    for (size_t i = 0; !err && i < view->conf.n_servers; i++)
+        add_probe(view, &view->conf.servers[i], "", true /* is_configured */);
+    return err;
+}
+
+void doctor_view_read(struct doctor_view *view, const char *path, bool is_server)
+{
+    const struct km_client_conf *conf = &view->conf;
+
+    snprintf(view->path, sizeof(view->path), "%s", path);
+
+    enum km_err err = is_server ? read_server_conf(view) : read_client_conf(view);
+    if (!err)
+        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
+                         false /* is_server */, &view->tls, &view->error);
+    if (err)
+        view->n_probes = 0;
+}
+
+void doctor_view_fini(struct doctor_view *view)
+{
+    DOCTOR_EACH_PROBE (probe, view) {
+        kmw__reply__free_unpacked(probe->list_reply, NULL);
+        kmw__reply__free_unpacked(probe->status_reply, NULL);
+    }
+
+    km_tls_unref(view->tls);
+    km_client_conf_fini(&view->conf);
+    km_conf_fini(server_rows, view);
+    memset(view, 0, sizeof(*view));
+}
+
+/* --- one server --- */
+
+static char *copy(const char *text)
+{
+    char *copied = strdup(text);
+
+    cli_check_allocation(copied != NULL);
+    return copied;
+}
+
+static enum km_err open_client(const struct task *task, struct km_client **ret,
+                               struct km_error *error)
+{
+    const struct km_client_conf *from = &task->view->conf;
+    struct km_client_conf conf = {
+        .cluster = copy(from->cluster),
+        .certificate = copy(from->certificate),
+        .key = copy(from->key),
+        .ca = copy(from->ca),
+        .is_failure_expected = true,
+        .is_pinned = true,
+        .timeout_ms = task->timeout_ms,
+        .connect_timeout_ms = task->timeout_ms,
+        .attempt_timeout_ms = task->timeout_ms,
+        .servers = {task->probe->server},
+        .n_servers = 1,
+    };
+
+    enum km_err err = km_client_new(&conf, NULL /* previous */, ret, error);
+    km_client_conf_fini(&conf);
+    return err;
+}
+
+/* The server has read its clock between the two local times, so a slow reply is no offset. */
+static int64_t clock_ahead_ms(uint64_t server_ms, uint64_t sent_ms, uint64_t received_ms)
+{
+    if (server_ms > received_ms)
+        return (int64_t)((server_ms - received_ms) & INT64_MAX / 4);
+    return server_ms < sent_ms ? -(int64_t)(sent_ms - server_ms) : 0;
+}
+
+static enum km_err fetch_list(struct km_client *client, const struct task *task)
+{
+    struct doctor_probe *probe = task->probe;
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    uint64_t sent_ms = km_utc_ms();
+    int64_t start_ms = km_now_ms();
+
+    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
+    request.server_list = &body;
+    request.timeout_ms = task->timeout_ms;
+
+    enum km_err err =
+        km_client_probe(client, &request, &probe->list_reply, &probe->identity, &probe->error);
+    if (err)
+        return err;
+
+    const Kmw__Reply *reply = probe->list_reply;
+    if (reply->rv != 0 || reply->result_case != KMW__REPLY__RESULT_SERVER_LIST)
+        return km_fail(&probe->error, KM_ERR_DENIED, "request refused: %s", reply->reason);
+
+    probe->list = reply->server_list;
+    probe->reply_ms = (unsigned)(km_now_ms() - start_ms);
+    probe->clock_ahead_ms = clock_ahead_ms(probe->list->time_ms, sent_ms, km_utc_ms());
+    return KM_OK;
+}
+
+static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
+{
+    Kmw__PolicyGet body = KMW__POLICY_GET__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    struct km_error error = {0};
+
+    request.op_case = KMW__REQUEST__OP_POLICY_GET;
+    request.policy_get = &body;
+    if (cluster_try_call(client, &request, &reply, &error) == CLI_OK)
+        probe->has_starter_policy =
+            reply->result_case == KMW__REPLY__RESULT_POLICY && reply->policy->version == 0;
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+static void fetch_status(struct km_client *client, struct doctor_probe *probe)
+{
+    Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    request.op_case = KMW__REQUEST__OP_CLUSTER_STATUS;
+    request.cluster_status = &body;
+    if (cluster_try_call(client, &request, &reply, &probe->status_error) != CLI_OK)
+        return;
+
+    if (reply->result_case == KMW__REPLY__RESULT_CLUSTER_STATUS &&
+        reply->cluster_status->n_servers <= KM_SERVERS_MAX)
+        probe->status_reply = reply;
+    else
+        kmw__reply__free_unpacked(reply, NULL);
+}
+
+static void *probe_client_port(void *arg)
+{
+    const struct task *task = arg;
+    struct doctor_probe *probe = task->probe;
+    struct km_client *client = NULL;
+
+    probe->err = open_client(task, &client, &probe->error);
+    if (!probe->err)
+        probe->err = fetch_list(client, task);
+    if (!probe->err && task->wants_status)
+        fetch_status(client, probe);
+
+    /* Any other server would wait for a leader. */
+    const Kmw__Reply *reply = probe->status_reply;
+    if (reply && reply->cluster_status->leader == reply->cluster_status->answered_by)
+        fetch_policy(client, probe);
+
+    km_client_free(client);
+    return NULL;
+}
+
+static void *probe_peer_port(void *arg)
+{
+    const struct task *task = arg;
+    struct km_error error = {0};
+
+    if (km_sp_probe(task->probe->peer_address, task->timeout_ms, &error) != KM_OK)
+        task->probe->peer_error = error;
+    return NULL;
+}
+
+/* --- all servers --- */
+
+static void start_task(struct task *ret, struct task task, void *(*run)(void *))
+{
+    *ret = task;
+    cli_check_allocation(pthread_create(&ret->thread, NULL, run, ret) == 0);
+}
+
+/* Runs the probes of each view from index `done[role]` on, and advances that index. */
+static void run_probes(struct doctor *doctor, size_t done[DOCTOR_ROLES], unsigned timeout_ms)
+{
+    struct task tasks[2 * DOCTOR_ROLES * DOCTOR_PROBES_MAX];
+    size_t n = 0;
+
+    for (enum doctor_role role = 0; role < DOCTOR_ROLES; role++) {
+        struct doctor_view *view = &doctor->views[role];
+
+        for (; done[role] < view->n_probes; done[role]++) {
+            struct task task = {.view = view,
+                                .probe = &view->probes[done[role]],
+                                .timeout_ms = timeout_ms,
+                                .wants_status = role == DOCTOR_ADMIN};
+
+            start_task(&tasks[n++], task, probe_client_port);
+            if (task.probe->peer_address[0] != '\0')
+                start_task(&tasks[n++], task, probe_peer_port);
+        }
+    }
+
+    while (n > 0)
+        pthread_join(tasks[--n].thread, NULL);
+}
+
+const Kmw__Server *doctor_find_member(const struct doctor_view *view, const char *name)
+{
+    for (size_t i = 0; view->members && i < view->members->n_servers; i++)
+        if (strcmp(view->members->servers[i]->name, name) == 0)
+            return view->members->servers[i];
+    return NULL;
+}
+
+const struct doctor_probe *doctor_find_probe(const struct doctor_view *view, const char *name)
+{
+    const struct doctor_probe *found = NULL;
+
+    DOCTOR_EACH_PROBE (probe, view)
+        if (strcmp(probe->server.name, name) == 0 && (!found || !found->list))
+            found = probe;
+    return found;
+}
+
+bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe)
+{
+    const Kmw__Server *member = doctor_find_member(view, probe->server.name);
+
+    if (!view->members || view->dissenter)
+        return false;
+    if (!member)
+        return true;
+
+    /* Nothing updates [members] in server.conf when another server moves or is replaced. */
+    bool is_other_server = view->name && strcmp(view->name, member->name) != 0;
+    return is_other_server && !probe->list && strcmp(probe->server.address, member->address) != 0;
+}
+
+static void add_member(struct doctor_view *view, const Kmw__Server *member, bool with_peer_port)
+{
+    struct km_client_server server = cluster_address_of(member);
+    const struct doctor_probe *known = doctor_find_probe(view, member->name);
+
+    if (!known || doctor_is_former_member(view, known))
+        add_probe(view, &server, with_peer_port ? member->peer_address : "",
+                  false /* is_configured */);
+}
+
+static const Kmw__ClusterStatusReply *best_status(const struct doctor_view *view)
+{
+    const Kmw__ClusterStatusReply *best = NULL;
+
+    DOCTOR_EACH_PROBE (probe, view)
+        if (probe->status_reply &&
+            (!best || cluster_status_outranks(probe->status_reply->cluster_status, best)))
+            best = probe->status_reply->cluster_status;
+    return best;
+}
+
+static void add_other_members(struct doctor_view *view, enum doctor_role role)
+{
+    const Kmw__ClusterStatusReply *status = best_status(view);
+
+    DOCTOR_EACH_PROBE (probe, view)
+        if (!view->members && probe->list && probe->list->n_servers > 0)
+            view->members = probe->list;
+
+    for (size_t i = 0; view->members && i < view->members->n_servers; i++)
+        add_member(view, view->members->servers[i], role == DOCTOR_SERVER);
+
+    /* A server without a lease lists the members only in its status. */
+    for (size_t i = 0; status && !view->members && i < status->n_servers; i++)
+        add_member(view, status->servers[i], false /* with_peer_port */);
+}
+
+/* A server that does not know its history yet sends 0. */
+static void compare_histories(struct doctor_view *view)
+{
+    DOCTOR_EACH_PROBE (probe, view) {
+        if (!probe->list || probe->list_reply->history == 0)
+            continue;
+
+        if (!view->reference)
+            view->reference = probe;
+        if (probe->list_reply->history != view->reference->list_reply->history)
+            view->dissenter = probe;
+    }
+}
+
+static void make_report(struct doctor *doctor)
+{
+    const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
+    const Kmw__ClusterStatusReply *status = best_status(admin);
+
+    doctor->report = (struct cluster_report){status, doctor->report_replies};
+    for (size_t i = 0; status && i < status->n_servers; i++) {
+        const struct doctor_probe *probe = doctor_find_probe(admin, status->servers[i]->name);
+
+        doctor->report_replies[i] = probe ? probe->status_reply : NULL;
+    }
+}
+
+void doctor_probe_all(struct doctor *doctor, unsigned timeout_ms)
+{
+    size_t done[DOCTOR_ROLES] = {0};
+
+    run_probes(doctor, done, timeout_ms);
+    for (enum doctor_role role = 0; role < DOCTOR_ROLES; role++)
+        add_other_members(&doctor->views[role], role);
+    run_probes(doctor, done, timeout_ms);
+    for (enum doctor_role role = 0; role < DOCTOR_ROLES; role++)
+        compare_histories(&doctor->views[role]);
+
+    DOCTOR_EACH_VIEW (view, doctor)
+        DOCTOR_EACH_PROBE (probe, view)
+            if (probe->list && !doctor->best)
+                doctor->best = view;
+
+    make_report(doctor);
+}

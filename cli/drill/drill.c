@@ -1,0 +1,386 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot drill NAME, drill restore and drill all. Without --go or --yes, a command that injects
+ * faults only prints what it would run. Main thread.
+ */
+#include "cli/drill/drill.h"
+
+#include "common/util/clock.h"
+#include "common/util/log.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define RESTORE "restore"
+#define RESTORE_DESCRIPTION "all servers are lost, and the keys are restored from a backup"
+
+static const struct drill drills[] = {
+#define DRILL(...) {__VA_ARGS__},
+#include "cli/drill/drill.def"
+#undef DRILL
+};
+#define N_DRILLS (sizeof(drills) / sizeof(drills[0]))
+
+volatile sig_atomic_t drill_interrupts;
+
+/* The connection to the cluster, and its status when that was last fetched. */
+struct session {
+    struct drill_options options;
+    struct km_client *client;
+    Kmw__Reply *status;
+};
+
+/* --- common steps --- */
+
+static const struct drill *find_drill(const char *name)
+{
+    for (size_t i = 0; i < N_DRILLS; i++)
+        if (strcmp(drills[i].name, name) == 0)
+            return &drills[i];
+    return NULL;
+}
+
+static void on_signal(int number)
+{
+    if (number != SIGPIPE)
+        drill_interrupts++;
+}
+
+/* Ctrl-C also ends a reader of the output, such as tee. Writing to it must not end the drill
+ * before the fault is undone. */
+static void catch_signals(void)
+{
+    static const int numbers[] = {SIGINT, SIGTERM, SIGHUP, SIGPIPE};
+
+    for (size_t i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++)
+        sigaction(numbers[i], &(struct sigaction){.sa_handler = on_signal}, NULL);
+}
+
+static enum cli_exit refresh_status(struct session *session)
+{
+    enum cli_exit code = CLI_OK;
+
+    kmw__reply__free_unpacked(session->status, NULL);
+    session->status = NULL;
+
+    if (!session->client)
+        code = cluster_open(session->options.config, 0, &session->client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(session->client, session->options.config, &session->status);
+    return code == CLI_OK ? drill_check_status(session->status->cluster_status) : code;
+}
+
+static void session_fini(struct session *session)
+{
+    kmw__reply__free_unpacked(session->status, NULL);
+    km_client_free(session->client);
+    free(session->options.skip.items);
+}
+
+/* `target` is a server or zone, if the drill takes one. */
+static enum km_err prepare_fault(const struct session *session, const struct drill *drill,
+                                 const char *target, struct drill_fault *ret,
+                                 struct km_error *error)
+{
+    *ret = (struct drill_fault){
+        .drill = drill, .options = &session->options, .status = session->status->cluster_status};
+
+    enum km_err err = drill_choose_targets(ret, target, error);
+    if (!err && drill->target == TARGET_CERTIFICATE)
+        err = drill_issue_expired(ret, error);
+    return err;
+}
+
+static enum cli_exit confirm(struct drill_options *options, const char *question)
+{
+    if (!options->go && !options->confirm.yes) {
+        fputs("Add --go to run this.\n", stderr);
+        options->confirm.dry_run = true;
+    }
+
+    return cli_confirm(&options->confirm, question);
+}
+
+static struct drill_report new_report(size_t n, bool is_all)
+{
+    struct drill_result *results = calloc(n, sizeof(*results));
+
+    cli_check_allocation(results != NULL);
+    return (struct drill_report){.results = results, .n = n, .is_all = is_all};
+}
+
+static void free_report(struct drill_report *report)
+{
+    for (size_t i = 0; i < report->n; i++)
+        drill_result_fini(&report->results[i]);
+    free(report->results);
+}
+
+static enum cli_exit publish(const struct drill_report *report, const struct drill_options *options)
+{
+    drill_print(report, options->is_json);
+    if (options->html && !drill_write_page(report, options->html))
+        return CLI_FAILED;
+    return drill_report_is_met(report) ? CLI_OK : CLI_FAILED;
+}
+
+/* --- one drill --- */
+
+static enum cli_exit run_one(struct session *session, const struct drill *drill)
+{
+    struct km_error error = {0};
+    struct drill_fault fault;
+
+    enum cli_exit code = refresh_status(session);
+    if (code != CLI_OK)
+        return code;
+
+    enum km_err err = prepare_fault(session, drill, session->options.target, &fault, &error);
+    if (err)
+        return KM_LOG_FAILURE(err == KM_ERR_DENIED ? CLI_REFUSED : CLI_FAILED, "drill: %s",
+                              error.reason);
+
+    drill_print_commands(&fault);
+    code = confirm(&session->options, "Run the drill?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    catch_signals();
+    if (drill_check_restart(&fault, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_REFUSED, "drill: %s", error.reason);
+
+    struct drill_report report = new_report(1, false /* is_all */);
+    drill_result_init(report.results, drill->name, drill->description);
+    drill_run_fault(&fault, session->client, report.results);
+
+    code = publish(&report, &session->options);
+    free_report(&report);
+    return code;
+}
+
+enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
+{
+    const struct drill *drill = find_drill(self->name);
+    struct session session = {0};
+
+    enum cli_exit code = drill_parse_fault(self, drill, argc, argv, &session.options);
+    if (code == CLI_PROCEED)
+        code = run_one(&session, drill);
+
+    session_fini(&session);
+    return code;
+}
+
+enum cli_exit cli_drill_restore(const struct cli_command *self, int argc, char **argv)
+{
+    struct drill_options options = {0};
+
+    enum cli_exit code = drill_parse_restore(self, argc, argv, &options);
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct drill_report report = new_report(1, false /* is_all */);
+    drill_result_init(report.results, RESTORE, RESTORE_DESCRIPTION);
+    catch_signals();
+    drill_run_restore(&options, report.results);
+
+    code = publish(&report, &options);
+    free_report(&report);
+    return code;
+}
+
+/* --- all drills --- */
+
+/* The report has the restore rehearsal first, so that the custodians need not wait, and then the
+ * rows of `drills`. */
+struct plan {
+    struct drill_report report;
+    char targets[N_DRILLS][KM_NAME_MAX + 1]; /* servers or zones */
+};
+
+static void skip(struct drill_result *result, const char *reason)
+{
+    snprintf(result->skipped, sizeof(result->skipped), "%.*s", DRILL_TEXT_SIZE - 1, reason);
+}
+
+static bool is_left_out(const struct drill_options *options, const char *name)
+{
+    for (size_t i = 0; i < options->skip.n; i++)
+        if (strcmp(options->skip.items[i], name) == 0)
+            return true;
+    return false;
+}
+
+static enum km_err prepare_safe_fault(const struct session *session, const struct drill *drill,
+                                      const char *target, struct drill_fault *ret,
+                                      struct km_error *error)
+{
+    enum km_err err = prepare_fault(session, drill, target, ret, error);
+
+    return err ? err : drill_check_hsms(ret, error);
+}
+
+/* Returns the position of the server that drill `i` tries first. Each drill starts at a different
+ * server. The drill after kill-leader needs a follower, so it starts at the present leader, which
+ * will be a follower by then, or at the next server if kill-leader is skipped. */
+static size_t first_candidate(const Kmw__ClusterStatusReply *status, const struct plan *plan,
+                              size_t i)
+{
+    if (i == 0 || drills[i - 1].target != TARGET_LEADER)
+        return i;
+
+    size_t leader = 0;
+    while (leader < status->n_servers && !status->servers[leader]->is_leader)
+        leader++;
+
+    const struct drill_result *previous = &plan->report.results[i];
+    return previous->skipped[0] == '\0' ? leader : leader + 1;
+}
+
+/* Chooses a safe target for drill `i`, and describes the drill. */
+static enum km_err plan_fault(const struct session *session, struct plan *plan, size_t i,
+                              struct km_error *error)
+{
+    const Kmw__ClusterStatusReply *status = session->status->cluster_status;
+    const struct drill *drill = &drills[i];
+    const size_t first = first_candidate(status, plan, i);
+    struct drill_fault fault;
+
+    if (drill->danger)
+        return km_fail(error, KM_ERR_DENIED, "%s", drill->danger);
+    if (is_left_out(&session->options, drill->name))
+        return km_fail(error, KM_ERR_DENIED, "left out with --skip");
+    if (drill->target == TARGET_CERTIFICATE && !session->options.ca_dir)
+        return km_fail(error, KM_ERR_DENIED, "it needs the CA; name it with --ca-dir");
+
+    for (size_t j = 0; j < status->n_servers; j++) {
+        const Kmw__Server *server = status->servers[(first + j) % status->n_servers];
+
+        snprintf(plan->targets[i], sizeof(plan->targets[i]), "%s",
+                 drill->target == TARGET_ZONE ? server->zone : server->name);
+        if (prepare_safe_fault(session, drill, plan->targets[i], &fault, error) == KM_OK) {
+            fprintf(stderr, "%s, on server %s%s: %s.\n", drill->name, fault.targets[0]->name,
+                    fault.n_targets > 1 ? " and the rest of its zone" : "", drill->description);
+            return KM_OK;
+        }
+    }
+
+    return KM_ERR_DENIED;
+}
+
+static void make_plan(const struct session *session, struct plan *ret)
+{
+    const struct drill_options *options = &session->options;
+    struct drill_result *results = ret->report.results;
+
+    drill_result_init(results, RESTORE, RESTORE_DESCRIPTION);
+    if (!options->from)
+        skip(results, "it needs a backup; name one with --from");
+    else if (is_left_out(options, RESTORE))
+        skip(results, "left out with --skip");
+    else
+        fprintf(stderr, RESTORE ": %s is restored in memory.\n", options->from);
+
+    for (size_t i = 0; i < N_DRILLS; i++) {
+        struct km_error error = {0};
+
+        drill_result_init(&results[i + 1], drills[i].name, drills[i].description);
+        if (plan_fault(session, ret, i, &error) != KM_OK)
+            skip(&results[i + 1], error.reason);
+    }
+
+    for (struct drill_result *at = results; at < results + ret->report.n; at++) {
+        snprintf(at->cluster, sizeof(at->cluster), "%s", session->status->cluster_status->cluster);
+        if (at->skipped[0] != '\0')
+            fprintf(stderr, "%s is skipped: %s.\n", at->drill, at->skipped);
+    }
+
+    fputs("To see a drill's shell commands, name it instead of `all`.\n", stderr);
+}
+
+/* Checks the fault again, because the leader or the members may have changed. Returns false if no
+ * further fault should be injected. */
+static bool run_planned(struct session *session, const struct drill *drill, const char *target,
+                        struct drill_result *result)
+{
+    struct km_error error = {0};
+    struct drill_fault fault;
+
+    result->time_ms = km_utc_ms();
+    if (refresh_status(session) != CLI_OK) {
+        drill_add_objective(result, "fault", "Fault", false, "", "not injected: a server is down");
+        return false;
+    }
+
+    if (prepare_safe_fault(session, drill, target, &fault, &error) != KM_OK ||
+        drill_check_restart(&fault, &error) != KM_OK) {
+        skip(result, error.reason);
+        return true;
+    }
+
+    return drill_run_fault(&fault, session->client, result);
+}
+
+static void run_plan(struct session *session, struct plan *plan)
+{
+    struct drill_report *report = &plan->report;
+
+    if (report->results[0].skipped[0] == '\0')
+        drill_run_restore(&session->options, &report->results[0]);
+
+    for (size_t i = 0; i < N_DRILLS; i++) {
+        struct drill_result *result = &report->results[i + 1];
+
+        if (result->skipped[0] != '\0')
+            continue;
+
+        if (drill_interrupts && report->stopped[0] == '\0')
+            snprintf(report->stopped, sizeof(report->stopped), "interrupted");
+
+        if (report->stopped[0] != '\0')
+            skip(result, report->stopped);
+        else if (!run_planned(session, &drills[i], plan->targets[i], result) && !drill_interrupts)
+            snprintf(report->stopped, sizeof(report->stopped), "stopped because %s failed",
+                     result->drill);
+    }
+}
+
+static enum cli_exit run_all(struct session *session)
+{
+    const struct km_option_list *skipped = &session->options.skip;
+
+    for (size_t i = 0; i < skipped->n; i++)
+        if (!find_drill(skipped->items[i]) && strcmp(skipped->items[i], RESTORE) != 0)
+            return KM_LOG_FAILURE(CLI_USAGE,
+                                  "--skip: there is no drill '%s'; see `keymoot drill --help`",
+                                  skipped->items[i]);
+
+    enum cli_exit code = refresh_status(session);
+    if (code != CLI_OK)
+        return code;
+
+    struct plan plan = {.report = new_report(N_DRILLS + 1, true /* is_all */)};
+    make_plan(session, &plan);
+
+    code = confirm(&session->options, "Run these drills?");
+    if (code == CLI_PROCEED) {
+        catch_signals();
+        run_plan(session, &plan);
+        code = publish(&plan.report, &session->options);
+    }
+
+    free_report(&plan.report);
+    return code;
+}
+
+enum cli_exit cli_drill_all(const struct cli_command *self, int argc, char **argv)
+{
+    struct session session = {0};
+
+    enum cli_exit code = drill_parse_all(self, argc, argv, &session.options);
+    if (code == CLI_PROCEED)
+        code = run_all(&session);
+
+    session_fini(&session);
+    return code;
+}

@@ -1,0 +1,250 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The options and help texts of the `keymoot drill` commands. Main thread.
+ */
+#include "config.h"
+
+#include "cli/drill/drill.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* A server that crashes repeatedly, as with a full disk, reaches the unit's start limit. */
+#define SYSTEMD_START "systemctl reset-failed keymootd; systemctl start keymootd"
+#define SYSTEMD_STOP "systemctl stop keymootd"
+
+#define LOAD_EXAMPLE                                                                 \
+    "--config operator.conf --client-config client.conf --token app --pin-file pin " \
+    "--run 'ssh root@{host}' --go"
+
+struct table {
+    struct km_option rows[KM_OPTIONS_MAX + 1];
+    size_t n;
+};
+
+/* `rows` ends with {0}. */
+static void add_rows(struct table *table, const struct km_option *rows)
+{
+    for (; rows->name; rows++) {
+        assert(table->n < KM_OPTIONS_MAX);
+        table->rows[table->n++] = *rows;
+    }
+}
+
+static void add_report_options(struct table *table, struct drill_options *opt)
+{
+    const struct km_option rows[] = {
+        CLUSTER_CONFIG_OPTION(&opt->config),
+        CLI_JSON_OPTION(&opt->is_json),
+        {"html", KM_OPT_TEXT, &opt->html, "FILE", .help = "also write an HTML report"},
+        {0},
+    };
+
+    add_rows(table, rows);
+}
+
+static void add_restore_options(struct table *table, struct drill_options *opt, bool is_required)
+{
+    const struct km_option rows[] = {
+        {"from", KM_OPT_TEXT, &opt->from, "FILE", .help = "backup file whose restore is rehearsed",
+         .is_required = is_required},
+        {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
+         .help = "master key file, if the backup does not include it"},
+        {"server-config", KM_OPT_TEXT, &opt->server_config, "FILE",
+         .help = "server.conf that names the CA, master key and HSM to restore with"},
+        {"ca", KM_OPT_TEXT, &opt->ca, "FILE",
+         .help =
+             "CA certificate of the backup's signer (default: from --server-config or --config)"},
+        {"fingerprint", KM_OPT_TEXT, &opt->fingerprint, "HEX",
+         .help = "trust the backup with this fingerprint, regardless of its signer"},
+        {"max-age", KM_OPT_DURATION, &opt->max_age_ms, "DURATION",
+         .help = "objective: greatest age of the backup, such as 26h (default: no limit)", .min = 1,
+         .max = 45u * 24 * 3600 * 1000},
+        {0},
+    };
+
+    add_rows(table, rows);
+}
+
+static void add_certificate_options(struct table *table, struct drill_options *opt,
+                                    bool is_required)
+{
+    const struct km_option rows[] = {
+        {"ca-dir", KM_OPT_TEXT, &opt->ca_dir, "DIR",
+         .help = "CA directory, used to issue the expired certificate", .is_required = is_required},
+        {"certificate", KM_OPT_TEXT, &opt->certificate, "PREFIX",
+         .help = "PREFIX.crt and PREFIX.key on the server (default: /etc/keymoot/server/server)"},
+        {0},
+    };
+
+    add_rows(table, rows);
+}
+
+static void add_fault_options(struct table *table, struct drill_options *opt, bool is_outage)
+{
+    const struct km_option rows[] = {
+        {"client-config", KM_OPT_TEXT, &opt->load.conf, "FILE",
+         .help = "client.conf for the application load", .is_required = true},
+        {"token", KM_OPT_TEXT, &opt->load.token, "LABEL",
+         .help = "token with an ECDSA or RSA signing key", .is_required = true},
+        {"pin-file", KM_OPT_TEXT, &opt->load.pin_file, "FILE",
+         .help = "file with the token's user PIN", .is_required = true},
+        {"module", KM_OPT_TEXT, &opt->load.module, "FILE",
+         .help = "PKCS#11 module (default: $KEYMOOT_MODULE, or the installed one)"},
+        {"threads", KM_OPT_NUMBER, &opt->load.threads, "N",
+         .help = "number of signing threads (default: 8)", .min = 1, .max = 64},
+        {"seconds", KM_OPT_NUMBER, &opt->seconds, "SECONDS",
+         .help = "duration of the fault (default: 5)", .min = 1, .max = 3600},
+        {"run", KM_OPT_TEXT, &opt->run, "COMMAND",
+         .help = "prefix that runs a command on a server, such as 'ssh root@{host}' (default: ask "
+                 "the operator to run it)"},
+        {"start", KM_OPT_TEXT, &opt->start, "COMMAND",
+         .help = "command that starts a server (default: start keymootd.service)"},
+        {"stop", KM_OPT_TEXT, &opt->stop, "COMMAND",
+         .help = "command that keeps a killed server from being restarted (default: stop "
+                 "keymootd.service; with --start, none)"},
+        {"check", KM_OPT_TEXT, &opt->check, "COMMAND",
+         .help = "command that must succeed on a server before it is killed or stopped (default: "
+                 "keymootd --config /etc/keymoot/server.conf --check)"},
+        {"pid-file", KM_OPT_TEXT, &opt->pid_file, "FILE",
+         .help = "file on a server with its process id (default: find the process by its port)"},
+        {"data-dir", KM_OPT_TEXT, &opt->data, "DIR",
+         .help = "data directory on the servers (default: /var/lib/keymoot)"},
+        {"errors", KM_OPT_NUMBER, &opt->limits.errors, "N",
+         .help = is_outage ? "objective: maximum failed calls (default: no limit)"
+                           : "objective: maximum failed calls (default: 0)",
+         .max = 1000000},
+        {"use-ms", KM_OPT_NUMBER, &opt->limits.ms[DRILL_USE], "MS",
+         .help = is_outage ? "objective: longest signing delay (default: the fault plus 5 s)"
+                           : "objective: longest signing delay (default: 1000)",
+         .min = 1, .max = 3600000},
+        {"change-ms", KM_OPT_NUMBER, &opt->limits.ms[DRILL_CHANGE], "MS",
+         .help = is_outage
+                     ? "objective: longest delay of a change (default: the fault, a failover and a "
+                       "lease)"
+                     : "objective: longest delay of a change (default: a failover and a lease)",
+         .min = 1, .max = 3600000},
+        {"timeout", KM_OPT_NUMBER, &opt->timeout_s, "SECONDS",
+         .help = "time to wait for each command, and for full health (default: 60)", .min = 1,
+         .max = 86400},
+        {"go", KM_OPT_FLAG, &opt->go, NULL,
+         .help = "run after confirmation; without --go or --yes, this is a dry run"},
+        CLI_CONFIRM_OPTIONS(&opt->confirm),
+        {0},
+    };
+    const char *module = getenv("KEYMOOT_MODULE");
+
+    add_rows(table, rows);
+    opt->load.module = module ? module : KM_MODULE_FILE;
+    opt->load.threads = 8;
+    opt->check = "keymootd --config /etc/keymoot/server.conf --check";
+    opt->data = "/var/lib/keymoot";
+    opt->certificate = "/etc/keymoot/server/server";
+    opt->seconds = 5;
+    opt->timeout_s = 60;
+    opt->limits.errors = is_outage ? DRILL_ERRORS_ANY : 0;
+}
+
+static enum cli_exit parse(const struct cli_command *self, struct table *table,
+                           struct cli_usage usage, int argc, char **argv, struct drill_options *opt)
+{
+    add_report_options(table, opt);
+    usage.options = table->rows;
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    /* A server that is started in another way must not make the drill stop the machine's unit. */
+    if (!opt->start) {
+        opt->start = SYSTEMD_START;
+        opt->stop = opt->stop ? opt->stop : SYSTEMD_STOP;
+    }
+
+    if (code == CLI_PROCEED && opt->html && !drill_may_write_page(opt->html))
+        return CLI_FAILED;
+    return code;
+}
+
+enum cli_exit drill_parse_fault(const struct cli_command *self, const struct drill *drill, int argc,
+                                char **argv, struct drill_options *ret)
+{
+    static const char *const examples[] = {
+        [TARGET_LEADER] = LOAD_EXAMPLE,
+        [TARGET_SERVER] = "--server b " LOAD_EXAMPLE,
+        [TARGET_ZONE] = "--zone b " LOAD_EXAMPLE,
+        [TARGET_MAJORITY] = LOAD_EXAMPLE,
+        [TARGET_DISK] = "--server b " LOAD_EXAMPLE,
+        [TARGET_HSM] = "--server b " LOAD_EXAMPLE,
+        [TARGET_CERTIFICATE] = "--server b --ca-dir pki " LOAD_EXAMPLE,
+    };
+    const struct km_option zone[] = {
+        {"zone", KM_OPT_TEXT, &ret->target, "NAME", .help = "zone to isolate", .is_required = true},
+        {0},
+    };
+    const struct km_option server[] = {
+        {"server", KM_OPT_TEXT, &ret->target, "NAME", .help = "target server", .is_required = true},
+        {0},
+    };
+    const struct cli_usage usage = {
+        .text = "The drill signs and updates an object continuously, as an application would, "
+                "while it injects the fault. It reports the recovery time (RTO), the number of "
+                "lost changes (RPO), elections, and which objectives were met. It requires an "
+                "operator certificate and root access to the servers.",
+        .example = examples[drill->target],
+    };
+    struct table table = {0};
+
+    if (drill->target == TARGET_ZONE)
+        add_rows(&table, zone);
+    else if (drill->target != TARGET_LEADER && drill->target != TARGET_MAJORITY)
+        add_rows(&table, server);
+    if (drill->target == TARGET_CERTIFICATE)
+        add_certificate_options(&table, ret, true /* is_required */);
+
+    add_fault_options(&table, ret, drill->target == TARGET_MAJORITY);
+    return parse(self, &table, usage, argc, argv, ret);
+}
+
+enum cli_exit drill_parse_restore(const struct cli_command *self, int argc, char **argv,
+                                  struct drill_options *ret)
+{
+    const struct km_option offline[] = {
+        {"offline", KM_OPT_FLAG, &ret->is_offline, NULL,
+         .help = "do not ask the cluster for its newer keys"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        .text = "The command reads the shares from standard input, one per line, restores the "
+                "backup in memory and tests every key. It reports how long that took, the "
+                "backup's age, and the keys that the cluster has gained since. It changes nothing "
+                "in the cluster, and writes no key to a file.",
+        .example = "--from monday.kmb --config operator.conf --max-age 26h --html restore.html",
+    };
+    struct table table = {0};
+
+    add_restore_options(&table, ret, true /* is_required */);
+    add_rows(&table, offline);
+    return parse(self, &table, usage, argc, argv, ret);
+}
+
+enum cli_exit drill_parse_all(const struct cli_command *self, int argc, char **argv,
+                              struct drill_options *ret)
+{
+    const struct km_option skip[] = {
+        {"skip", KM_OPT_LIST, &ret->skip, "DRILL", .help = "leave this drill out; may be repeated"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        .text = "The command skips drills that would cause an outage or leave no quorum, and says "
+                "why. It rehearses a restore if --from is given, and runs expire-cert if --ca-dir "
+                "is given. It waits for full health between drills, and stops if the cluster does "
+                "not recover. Ctrl-C ends the current fault and prints the report.",
+        .example = LOAD_EXAMPLE " --html drills.html",
+    };
+    struct table table = {0};
+
+    add_fault_options(&table, ret, false /* is_outage */);
+    add_rows(&table, skip);
+    add_certificate_options(&table, ret, false /* is_required */);
+    add_restore_options(&table, ret, false /* is_required */);
+    return parse(self, &table, usage, argc, argv, ret);
+}

@@ -1,0 +1,380 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The restore rehearsal. `keymootd --rehearse` restores the backup in its own memory, so shares and
+ * keys never reach this process or a file. This file reports its result, and asks the cluster, as a
+ * client, which keys the backup lacks. Main thread.
+ */
+#define _GNU_SOURCE /* memfd_create, pipe2 */
+#include "cli/client/key.h"
+#include "cli/core/daemon.h"
+#include "cli/drill/drill.h"
+
+#include "common/util/clock.h"
+#include "common/util/duration.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "server/store/store.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/param.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <termios.h>
+#include <unistd.h>
+
+#define ID_LEN 16
+#define NAMES_MAX 10 /* of newer keys, and of keys that do not work */
+#define ERROR_PREFIX "keymoot: error: "
+
+/* The result of keymootd; see km_rehearse_restore. */
+struct rehearsal {
+    json_t *json; /* owns the strings */
+    const char *cluster;
+    const char *fingerprint;
+    const char *history;
+    const char *ids_hex;
+    json_int_t index;
+    json_int_t time_ms;
+    json_int_t working;
+    json_int_t unusable;
+    json_int_t unchecked;
+    json_int_t restore_ms;
+    json_int_t shares_ms;
+
+    char error[DRILL_TEXT_SIZE]; /* its first error message */
+    size_t n_named;              /* keys that it named as not working */
+};
+
+/* The keys of the cluster that are not in the backup. */
+struct comparison {
+    struct drill_result *result;
+    uint8_t *ids; /* of the backup's keys, sorted */
+    size_t n_ids;
+    uint64_t n_newer;
+};
+
+/* --- running keymootd --- */
+
+/* Runs in the child. */
+static void exec_rehearsal(const struct drill_options *options, const char *ca, int output_fd,
+                           int result_fd)
+{
+    char fd_text[16];
+    const char *values[][2] = {
+        {"--result-fd", fd_text},
+        {"--from", options->from},
+        {"--ca", ca},
+        {"--fingerprint", options->fingerprint},
+        {"--master-key", options->master_key},
+        {"--config", options->server_config},
+    };
+    char *arguments[16] = {"keymootd", "--rehearse"};
+    size_t n = 2;
+
+    snprintf(fd_text, sizeof(fd_text), "%d", result_fd);
+    for (size_t i = 0; i < sizeof(values) / sizeof(values[0]); i++) {
+        if (values[i][1]) {
+            arguments[n++] = (char *)(uintptr_t)values[i][0];
+            arguments[n++] = (char *)(uintptr_t)values[i][1];
+        }
+    }
+
+    /* The process that holds the keys must not outlive the command. */
+    if (prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && dup2(output_fd, STDOUT_FILENO) >= 0 &&
+        dup2(output_fd, STDERR_FILENO) >= 0)
+        cli_exec_daemon(arguments);
+    _exit(CLI_FAILED);
+}
+
+static bool starts_with(const char *text, const char *prefix)
+{
+    return strncmp(text, prefix, strlen(prefix)) == 0;
+}
+
+static void note_line(const char *line, struct rehearsal *rehearsal, struct drill_result *result)
+{
+    bool names_key = starts_with(line, "unusable: ") || starts_with(line, "not in this HSM: ");
+
+    if (names_key && rehearsal->n_named++ < NAMES_MAX)
+        drill_add_fact(result, "Problem", "%s", line);
+    if (starts_with(line, ERROR_PREFIX) && rehearsal->error[0] == '\0')
+        snprintf(rehearsal->error, sizeof(rehearsal->error), "%s", line + strlen(ERROR_PREFIX));
+}
+
+/* Copies the child's messages and prompts to standard error, until it exits or the drill is
+ * interrupted. */
+static void relay_output(int fd, struct rehearsal *rehearsal, struct drill_result *result)
+{
+    char line[DRILL_TEXT_SIZE];
+    size_t len = 0;
+    char c;
+
+    while (!drill_interrupts && read(fd, &c, 1) == 1) {
+        fputc(c, stderr);
+        if (c == '\n') {
+            line[len] = '\0';
+            note_line(line, rehearsal, result);
+            len = 0;
+        } else if (len + 1 < sizeof(line)) {
+            line[len++] = c;
+        }
+    }
+}
+
+static bool read_result(int fd, struct rehearsal *ret)
+{
+    ret->json = lseek(fd, 0, SEEK_SET) == 0 ? json_loadfd(fd, 0, NULL) : NULL;
+
+    /* clang-format off */
+    return json_unpack(ret->json, "{s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I}",
+                       "cluster", &ret->cluster,
+                       "fingerprint", &ret->fingerprint,
+                       "history", &ret->history,
+                       "ids", &ret->ids_hex,
+                       "index", &ret->index,
+                       "time_ms", &ret->time_ms,
+                       "working", &ret->working,
+                       "unusable", &ret->unusable,
+                       "unchecked", &ret->unchecked,
+                       "restore_ms", &ret->restore_ms,
+                       "shares_ms", &ret->shares_ms) == 0;
+    /* clang-format on */
+}
+
+/* Returns false if keymootd did not get as far as testing the keys. */
+static bool rehearse(const struct drill_options *options, const char *ca, struct rehearsal *ret,
+                     struct drill_result *result)
+{
+    struct termios terminal;
+    const bool is_terminal = tcgetattr(STDIN_FILENO, &terminal) == 0;
+    const int result_fd = memfd_create("result", 0);
+    int output[2] = {-1, -1};
+
+    pid_t pid = result_fd >= 0 && pipe2(output, O_CLOEXEC) == 0 ? fork() : -1;
+    if (pid == 0)
+        exec_rehearsal(options, ca, output[1], result_fd);
+    if (pid < 0)
+        snprintf(ret->error, sizeof(ret->error), "cannot start keymootd: %s", strerror(errno));
+    close(output[1]);
+
+    if (pid > 0) {
+        relay_output(output[0], ret, result);
+        kill(pid, SIGKILL);
+        while (waitpid(pid, NULL, 0) < 0 && errno == EINTR)
+            ;
+    }
+
+    /* The prompt for a share turns the echo off. */
+    if (is_terminal && drill_interrupts)
+        tcsetattr(STDIN_FILENO, TCSAFLUSH, &terminal);
+
+    bool has_result = pid > 0 && read_result(result_fd, ret);
+    close(output[0]);
+    close(result_fd);
+    return has_result;
+}
+
+/* --- comparing the backup with the cluster --- */
+
+static int by_id(const void *a, const void *b)
+{
+    return memcmp(a, b, ID_LEN);
+}
+
+static void compare_key(struct comparison *comparison, const char *token, const Kmw__KeyInfo *key)
+{
+    if (key->class_ == CKO_PUBLIC_KEY || key->id.len != ID_LEN ||
+        bsearch(key->id.data, comparison->ids, comparison->n_ids, ID_LEN, by_id))
+        return;
+
+    if (comparison->n_newer++ < NAMES_MAX)
+        drill_add_fact(comparison->result, "Newer key", "'%.*s' on token '%s'",
+                       (int)MIN(key->label.len, 128),
+                       key->label.len > 0 ? (const char *)key->label.data : "", token);
+}
+
+static bool compare_token(struct comparison *comparison, struct km_client *client,
+                          const Kmw__TokenInfo *token)
+{
+    const struct key_selector keys = {0};
+    const struct key_selector secrets = {.wants_secrets = true};
+    struct key_list list = {0};
+
+    bool is_listed = key_find_in(client, token->id, &keys, &list) == CLI_OK &&
+                     key_find_in(client, token->id, &secrets, &list) == CLI_OK;
+    for (size_t i = 0; i < list.n; i++)
+        compare_key(comparison, token->label, list.keys[i]);
+
+    key_list_free(&list);
+    return is_listed;
+}
+
+static bool compare_tokens(struct comparison *comparison, struct km_client *client)
+{
+    Kmw__Reply *reply = NULL;
+    bool is_complete = cluster_list_tokens(client, &reply) == CLI_OK;
+
+    for (size_t i = 0; is_complete && i < reply->token_list->n_tokens; i++)
+        if (reply->token_list->tokens[i]->objects > 0)
+            is_complete = !drill_interrupts &&
+                          compare_token(comparison, client, reply->token_list->tokens[i]);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return is_complete;
+}
+
+/* The cluster's own count includes what the policy hides from the caller, but it refers to the
+ * last backup. Returns that count if this backup is no newer, and otherwise 0. */
+static uint64_t count_by_status(const Kmw__ClusterStatusReply *status,
+                                const struct rehearsal *rehearsal)
+{
+    char history[KM_HEX_SIZE(ID_LEN)];
+
+    km_hex_encode(status->history.data, status->history.len, history, sizeof(history));
+    if (strcmp(history, rehearsal->history) != 0 ||
+        status->backup_index < (uint64_t)rehearsal->index)
+        return 0;
+    return status->keys_since_backup;
+}
+
+/* Returns the number of newer keys, or -1 if that is not known. */
+static json_int_t count_newer_keys(const char *config, const struct rehearsal *rehearsal,
+                                   struct drill_result *result)
+{
+    struct comparison comparison = {result, .n_ids = strlen(rehearsal->ids_hex) / 2 / ID_LEN};
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+    json_int_t n = -1;
+
+    comparison.ids = calloc(comparison.n_ids + 1, ID_LEN);
+    cli_check_allocation(comparison.ids != NULL);
+
+    bool is_ready = km_hex_decode(rehearsal->ids_hex, comparison.ids, comparison.n_ids * ID_LEN) &&
+                    cluster_open(config, 0, &client) == CLI_OK &&
+                    cluster_fetch_status(client, config, &reply) == CLI_OK;
+    if (is_ready && strcmp(reply->cluster_status->cluster, rehearsal->cluster) != 0)
+        is_ready = KM_LOG_FAILURE(false, "drill: this is a backup of cluster %s, not of %s",
+                                  rehearsal->cluster, reply->cluster_status->cluster);
+
+    qsort(comparison.ids, comparison.n_ids, ID_LEN, by_id);
+    if (is_ready && compare_tokens(&comparison, client))
+        n = (json_int_t)MAX(comparison.n_newer, count_by_status(reply->cluster_status, rehearsal));
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    free(comparison.ids);
+    return n;
+}
+
+/* --- the report --- */
+
+static const char *format_age(uint64_t age_ms, char ret[32])
+{
+    const uint64_t minutes = age_ms / 60000;
+
+    if (minutes < 2)
+        snprintf(ret, 32, "%" PRIu64 " s", age_ms / 1000);
+    else if (minutes < 120)
+        snprintf(ret, 32, "%" PRIu64 " minutes", minutes);
+    else if (minutes < 48 * 60)
+        snprintf(ret, 32, "%" PRIu64 " hours", minutes / 60);
+    else
+        snprintf(ret, 32, "%" PRIu64 " days", minutes / 60 / 24);
+    return ret;
+}
+
+static void report_loss(const struct drill_options *options, const struct rehearsal *rehearsal,
+                        struct drill_result *result)
+{
+    const uint64_t age_ms = km_utc_ms() - MIN(km_utc_ms(), (uint64_t)rehearsal->time_ms);
+    const bool is_future = (uint64_t)rehearsal->time_ms > km_utc_ms() + KM_CLOCK_TOLERANCE_MS;
+    char limit[KM_DURATION_TEXT_MAX];
+    char age[32];
+
+    format_age(age_ms, age);
+    if (options->max_age_ms != 0)
+        drill_add_objective(result, "max_age", "Age of the backup (RPO)",
+                            !is_future && age_ms <= options->max_age_ms,
+                            km_duration_text(options->max_age_ms, limit), "%s",
+                            is_future ? "unknown: dated in the future" : age);
+
+    json_int_t n_newer = -1;
+    if (!options->is_offline)
+        n_newer = count_newer_keys(options->config, rehearsal, result);
+
+    if (n_newer >= 0)
+        drill_add_fact(result, "Would lose",
+                       "the changes of the last %s; newer keys and secrets: %lld", age,
+                       (long long)n_newer);
+    else
+        drill_add_fact(result, "Would lose",
+                       "the changes of the last %s; newer keys and secrets: unknown", age);
+
+    json_object_update_new(result->details,
+                           json_pack("{s:I, s:o?}", "age_s", (json_int_t)(age_ms / 1000),
+                                     "newer_keys", n_newer >= 0 ? json_integer(n_newer) : NULL));
+}
+
+static void report_restore(const struct rehearsal *rehearsal, struct drill_result *result)
+{
+    char time[CLI_TIME_SIZE];
+
+    cli_format_time((uint64_t)rehearsal->time_ms, time);
+    snprintf(result->cluster, sizeof(result->cluster), "%s", rehearsal->cluster);
+    drill_add_fact(result, "Taken", "%s (index %lld, fingerprint %.16s)", time,
+                   (long long)rehearsal->index, rehearsal->fingerprint);
+    drill_add_fact(result, "Duration",
+                   "%.2f s to restore and test the keys, and %.0f s waiting for shares",
+                   (double)rehearsal->restore_ms / 1000, (double)rehearsal->shares_ms / 1000);
+    drill_add_objective(
+        result, "keys", "Every key works", rehearsal->unusable == 0 && rehearsal->unchecked == 0,
+        "", "%lld working, %lld unusable, %lld not checked%s", (long long)rehearsal->working,
+        (long long)rehearsal->unusable, (long long)rehearsal->unchecked,
+        rehearsal->unchecked > 0 ? "; name their HSM with --server-config" : "");
+
+    /* clang-format off */
+    json_object_update_new(result->details,
+        json_pack("{s:{s:s, s:I, s:s}, s:{s:I, s:I, s:I}, s:I, s:I}",
+            "backup",
+                "time", time,
+                "index", rehearsal->index,
+                "fingerprint", rehearsal->fingerprint,
+            "keys",
+                "working", rehearsal->working,
+                "unusable", rehearsal->unusable,
+                "unchecked", rehearsal->unchecked,
+            "restore_ms", rehearsal->restore_ms,
+            "shares_ms", rehearsal->shares_ms));
+    /* clang-format on */
+}
+
+void drill_run_restore(const struct drill_options *options, struct drill_result *ret)
+{
+    struct rehearsal rehearsal = {0};
+    struct km_client_conf conf = {0};
+    const char *ca = options->ca;
+
+    if (!ca && !options->fingerprint && !options->server_config &&
+        cluster_read_conf(options->config, &conf) == CLI_OK)
+        ca = conf.ca;
+
+    drill_add_fact(ret, "Backup", "%s", options->from);
+    if (rehearse(options, ca, &rehearsal, ret)) {
+        drill_add_objective(ret, "restore", "The backup restores", true, "", "yes");
+        report_restore(&rehearsal, ret);
+        report_loss(options, &rehearsal, ret);
+    } else {
+        const char *reason = rehearsal.error[0] != '\0' ? rehearsal.error : "keymootd failed";
+
+        drill_add_objective(ret, "restore", "The backup restores", false, "", "%s",
+                            drill_interrupts ? "interrupted" : reason);
+    }
+
+    json_decref(rehearsal.json);
+    km_client_conf_fini(&conf);
+}

@@ -1,0 +1,258 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The application load of a drill: threads that call the PKCS#11 module. Each thread records its
+ * calls in its own log, which the main thread reads only after joining it.
+ */
+#include "cli/drill/workload.h"
+
+#include "common/util/log.h"
+#include "common/util/secret.h"
+
+#include <errno.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define THREADS_MAX 64
+#define PAUSE_US 2000 /* between a thread's calls; a drill is not a stress test */
+#define PIN_MAX 255
+#define LABEL "keymoot drill"
+
+struct worker {
+    pthread_t thread;
+    struct drill_load *load;
+    CK_SESSION_HANDLE session;
+    struct load_log log;
+};
+struct drill_load {
+    CK_FUNCTION_LIST *p11;
+    CK_SLOT_ID slot;
+    CK_OBJECT_HANDLE key;
+    CK_OBJECT_HANDLE object;
+    CK_MECHANISM_TYPE mechanism;
+    atomic_bool stop;
+    atomic_ulong calls[DRILL_KINDS];
+    uint64_t acked; /* last acknowledged value; the writing thread owns it until it ends */
+    unsigned long lost;
+    unsigned n;
+    struct worker workers[THREADS_MAX + 1]; /* the last one makes the changes */
+};
+
+static void record_call(struct worker *w, enum drill_kind kind, uint64_t start_ns, CK_RV rv)
+{
+    load_record(&w->log, (struct load_call){.start_ns = start_ns, .kind = kind, .rv = rv});
+    if (rv == CKR_OK)
+        atomic_fetch_add(&w->load->calls[kind], 1);
+}
+
+static CK_RV sign(struct drill_load *load, CK_SESSION_HANDLE session)
+{
+    CK_BYTE digest[32] = {1};
+    CK_BYTE signature[1024];
+    CK_ULONG len = sizeof(signature);
+    CK_MECHANISM mechanism = {load->mechanism, NULL, 0};
+    CK_RV rv = load->p11->C_SignInit(session, &mechanism, load->key);
+
+    return rv == CKR_OK ? load->p11->C_Sign(session, digest, sizeof(digest), signature, &len) : rv;
+}
+
+static void *run_signer(void *arg)
+{
+    struct worker *w = arg;
+
+    while (!atomic_load(&w->load->stop)) {
+        uint64_t start = load_now_ns();
+        record_call(w, DRILL_USE, start, sign(w->load, w->session));
+        usleep(PAUSE_US);
+    }
+
+    return NULL;
+}
+
+static void *run_writer(void *arg)
+{
+    struct worker *w = arg;
+
+    for (uint64_t value = 1; !atomic_load(&w->load->stop); value++) {
+        CK_ATTRIBUTE t = {CKA_VALUE, &value, sizeof(value)};
+        uint64_t start = load_now_ns();
+        CK_RV rv = w->load->p11->C_SetAttributeValue(w->session, w->load->object, &t, 1);
+        record_call(w, DRILL_CHANGE, start, rv);
+        if (rv == CKR_OK)
+            w->load->acked = value;
+        usleep(PAUSE_US);
+    }
+
+    return NULL;
+}
+
+static enum cli_exit failed(const char *what, CK_RV rv)
+{
+    km_log(KM_LOG_ERROR, "drill: %s: CKR 0x%lx", what, rv);
+    return CLI_FAILED;
+}
+
+static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
+                            const char *pin_file)
+{
+    struct km_secret pin = KM_SECRET_EMPTY;
+    FILE *in = fopen(pin_file, "r");
+
+    if (!in) {
+        km_log(KM_LOG_ERROR, "drill: cannot read %s: %s", pin_file, strerror(errno));
+        return CLI_FAILED;
+    }
+
+    setvbuf(in, NULL, _IONBF, 0);
+    size_t len = km_secret_new(&pin, PIN_MAX) == KM_OK ? fread(pin.data, 1, PIN_MAX, in) : 0;
+    fclose(in);
+
+    while (len > 0 && (pin.data[len - 1] == '\n' || pin.data[len - 1] == '\r'))
+        len--;
+
+    CK_RV rv = load->p11->C_Login(session, CKU_USER, pin.data, len);
+    km_secret_free(&pin);
+    return rv == CKR_OK ? CLI_OK : failed("cannot log in with the PIN in --pin-file", rv);
+}
+
+/* Finds any private key of the token that can sign a digest. */
+static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session)
+{
+    CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
+    CK_BBOOL yes = CK_TRUE;
+    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_SIGN, &yes, 1}};
+    CK_OBJECT_HANDLE found[64];
+    CK_ULONG n = 0;
+    CK_RV rv = load->p11->C_FindObjectsInit(session, t, 2);
+
+    if (rv == CKR_OK)
+        rv = load->p11->C_FindObjects(session, found, 64, &n);
+    load->p11->C_FindObjectsFinal(session);
+
+    for (CK_ULONG i = 0; rv == CKR_OK && i < n; i++) {
+        static const CK_MECHANISM_TYPE mechanisms[] = {CKM_ECDSA, CKM_RSA_PKCS};
+        load->key = found[i];
+        for (int j = 0; j < 2; j++) {
+            load->mechanism = mechanisms[j];
+            if (sign(load, session) == CKR_OK)
+                return CLI_OK;
+        }
+    }
+
+    km_log(KM_LOG_ERROR, "drill: the token has no private key that signs with ECDSA or RSA");
+    return CLI_FAILED;
+}
+
+static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE session)
+{
+    CK_OBJECT_CLASS class = CKO_DATA;
+    CK_BBOOL yes = CK_TRUE;
+    uint64_t value = 0;
+    CK_ULONG n = 0;
+    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
+                        {CKA_TOKEN, &yes, 1},
+                        {CKA_PRIVATE, &yes, 1},
+                        {CKA_LABEL, LABEL, strlen(LABEL)},
+                        {CKA_VALUE, &value, sizeof(value)}};
+    CK_RV rv = load_find(load->p11, session, LABEL, &load->object, &n);
+
+    if (rv == CKR_OK && n > 0) /* left over from an aborted drill */
+        rv = load->p11->C_DestroyObject(session, load->object);
+    if (rv == CKR_OK)
+        rv = load->p11->C_CreateObject(session, t, 5, &load->object);
+    return rv == CKR_OK ? CLI_OK : failed("cannot create the data object '" LABEL "'", rv);
+}
+
+enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret)
+{
+    struct drill_load *load = calloc(1, sizeof(*load));
+    struct km_error error = {0};
+
+    cli_check_allocation(load != NULL);
+    if (options->conf)
+        setenv("KEYMOOT_CONF", options->conf, true /* overwrite */);
+
+    if (load_module(options->module, &load->p11, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "drill: --module: %s", error.reason);
+
+    if (!load_slot(load->p11, options->token, &load->slot))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "drill: the identity in --client-config sees no token '%s'; "
+                              "see `keymoot token list`",
+                              options->token);
+
+    load->n = options->threads + 1;
+    for (unsigned i = 0; i < load->n; i++) {
+        CK_RV rv = load->p11->C_OpenSession(load->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL,
+                                            NULL, &load->workers[i].session);
+        if (rv != CKR_OK)
+            return failed("cannot open a session", rv);
+
+        load->workers[i].load = load;
+    }
+
+    CK_SESSION_HANDLE session = load->workers[0].session;
+    enum cli_exit code = log_in(load, session, options->pin_file);
+    if (code == CLI_OK)
+        code = find_key(load, session);
+    if (code == CLI_OK)
+        code = create_object(load, session);
+    if (code != CLI_OK)
+        return code;
+
+    for (unsigned i = 0; i < load->n; i++)
+        if (pthread_create(&load->workers[i].thread, NULL,
+                           i + 1 < load->n ? run_signer : run_writer, &load->workers[i]) != 0)
+            return KM_LOG_FAILURE(CLI_FAILED, "drill: cannot start a thread");
+
+    *ret = load;
+    return CLI_OK;
+}
+
+unsigned long drill_load_calls(const struct drill_load *load, enum drill_kind kind)
+{
+    return atomic_load(&load->calls[kind]);
+}
+
+void drill_load_stop(struct drill_load *load)
+{
+    uint64_t value = 0;
+    CK_ATTRIBUTE t = {CKA_VALUE, &value, sizeof(value)};
+
+    atomic_store(&load->stop, true);
+    for (unsigned i = 0; i < load->n; i++)
+        pthread_join(load->workers[i].thread, NULL);
+
+    CK_SESSION_HANDLE session = load->workers[0].session;
+    CK_RV rv = load->p11->C_GetAttributeValue(session, load->object, &t, 1);
+    if (rv != CKR_OK)
+        km_log(KM_LOG_ERROR,
+               "drill: cannot read the data object (CKR 0x%lx); its changes count as lost", rv);
+
+    load->lost = value < load->acked ? (unsigned long)(load->acked - value) : 0;
+    load->p11->C_DestroyObject(session, load->object);
+}
+
+void drill_load_free(struct drill_load *load)
+{
+    if (!load)
+        return;
+
+    load->p11->C_Finalize(NULL);
+    for (unsigned i = 0; i < load->n; i++)
+        free(load->workers[i].log.calls);
+    free(load);
+}
+
+const struct load_log *drill_load_log(const struct drill_load *load, unsigned i)
+{
+    return i < load->n ? &load->workers[i].log : NULL;
+}
+
+unsigned long drill_load_lost(const struct drill_load *load)
+{
+    return load->lost;
+}

@@ -1,0 +1,205 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot encrypt and keymoot decrypt. The data is processed here, with a data key for each file;
+ * only that key goes to the cluster. Main thread.
+ */
+#include "cli/envelope/io.h"
+#include "cli/envelope/key.h"
+
+#include "common/util/log.h"
+
+#include <stdlib.h>
+
+struct arguments {
+    struct login_options login;
+    struct envelope_io_options io;
+    const char *key;
+    const char *context;
+};
+
+/* Does the work of a command between opening and closing its files. If it fails without a reason in
+ * `error`, it has logged one. */
+typedef enum cli_exit (*convert_fn)(const struct arguments *arguments, struct envelope_io *io,
+                                    struct km_error *error);
+
+static enum cli_exit run(const char *verb, convert_fn convert, const struct arguments *arguments)
+{
+    struct km_error error = {0};
+    struct envelope_io io;
+    enum cli_exit code = envelope_io_open(&io, &arguments->io);
+
+    if (code == CLI_OK)
+        code = convert(arguments, &io, &error);
+    if (code == CLI_OK && envelope_io_commit(&io, &error) != KM_OK)
+        code = CLI_FAILED;
+
+    envelope_io_close(&io);
+    if (code != CLI_OK && error.reason[0] != '\0')
+        km_log(KM_LOG_ERROR, "cannot %s %s: %s", verb, io.input_name, error.reason);
+    return code;
+}
+
+/* --- encrypt --- */
+
+/* Makes the header of a new file, and the state of its cipher. */
+static enum cli_exit create_header(const struct arguments *arguments, struct envelope_header *ret,
+                                   struct km_secret *ret_state, struct km_error *error)
+{
+    struct km_secret data_key = KM_SECRET_EMPTY;
+    struct envelope_token token;
+    struct envelope_key key;
+    enum cli_exit code = envelope_open_token(&arguments->login, &token);
+
+    if (code == CLI_OK)
+        code = envelope_find_key(&token, arguments->key, &key, error);
+    if (code == CLI_OK && envelope_create(arguments->context, ret, &data_key, ret_state, error))
+        code = CLI_FAILED;
+    if (code == CLI_OK)
+        code = envelope_wrap(&token, &key, arguments->context, &data_key, ret, error);
+
+    km_secret_free(&data_key);
+    login_close(token.login);
+    return code;
+}
+
+static enum cli_exit encrypt_file(const struct arguments *arguments, struct envelope_io *io,
+                                  struct km_error *error)
+{
+    struct km_secret state = KM_SECRET_EMPTY;
+    struct envelope_header header;
+    enum cli_exit code = create_header(arguments, &header, &state, error);
+
+    if (code == CLI_OK) {
+        struct envelope_stream stream = envelope_io_start(io, "encrypting");
+
+        if (envelope_io_write_header(io, &header, error) ||
+            envelope_encrypt(&state, &stream, error))
+            code = CLI_FAILED;
+    }
+
+    km_secret_free(&state);
+    return code;
+}
+
+enum cli_exit cli_encrypt(const struct cli_command *self, int argc, char **argv)
+{
+    struct arguments arguments = {.io.writes_ciphertext = true};
+    const struct km_option options[] = {
+        LOGIN_TOKEN_OPTION(&arguments.login),
+        {"key", KM_OPT_TEXT, &arguments.key, "LABEL", .help = "label of an AES key",
+         .is_required = true},
+        {"context", KM_OPT_TEXT, &arguments.context, "TEXT",
+         .help = "text that `keymoot decrypt` must be given too; it is not stored"},
+        ENVELOPE_IO_OPTIONS(&arguments.io),
+        LOGIN_OPTIONS(&arguments.login),
+        {NULL, KM_OPT_TEXT, &arguments.io.input, "FILE",
+         .help = "file to encrypt (default: standard input)"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The data is encrypted on this machine with a new data key. The cluster encrypts that key "
+        "with the current version of --key, and the result is stored in the file's header.",
+        "--token files --key backups --out db.sql.enc db.sql",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    return code == CLI_PROCEED ? run("encrypt", encrypt_file, &arguments) : code;
+}
+
+/* --- decrypt --- */
+
+/* A file must not choose where a stored PIN is sent: wrong PINs lock the caller out of a token. A
+ * prompt names the token, so there the user decides. */
+static enum cli_exit choose_token(struct login_options *login, const struct envelope_key *named,
+                                  struct km_error *error)
+{
+    if (login->token)
+        return CLI_OK;
+
+    if (login_pin_file(login)) {
+        km_error_set(error,
+                     "it needs a key of token '%s'; add --token to say which token the PIN file "
+                     "is for",
+                     named->token);
+        return CLI_USAGE;
+    }
+
+    login->token = named->token;
+    return CLI_OK;
+}
+
+static enum cli_exit unwrap(const struct arguments *arguments, const struct envelope_header *header,
+                            struct km_secret *ret_data_key, struct km_error *error)
+{
+    const struct envelope_key named = envelope_get_key(header);
+    struct login_options login = arguments->login;
+    struct envelope_token token = {0};
+    struct envelope_key required;
+    struct envelope_key key;
+    enum cli_exit code = choose_token(&login, &named, error);
+
+    if (code == CLI_OK)
+        code = envelope_open_token(&login, &token);
+    if (code == CLI_OK && arguments->key)
+        code = envelope_find_key(&token, arguments->key, &required, error);
+    if (code == CLI_OK)
+        code = envelope_choose_key(header, token.label, arguments->key ? &required : NULL, &key,
+                                   error);
+    if (code == CLI_OK)
+        code = envelope_unwrap(&token, &key, arguments->context, header, ret_data_key, error);
+
+    login_close(token.login);
+    return code;
+}
+
+static enum cli_exit decrypt_file(const struct arguments *arguments, struct envelope_io *io,
+                                  struct km_error *error)
+{
+    struct km_secret data_key = KM_SECRET_EMPTY;
+    struct envelope_header header;
+
+    if (envelope_io_read_header(io->input_fd, &header, error) != KM_OK)
+        return CLI_FAILED;
+
+    enum cli_exit code = unwrap(arguments, &header, &data_key, error);
+    if (code != CLI_OK)
+        return code;
+
+    struct envelope_stream stream = envelope_io_start(io, "decrypting");
+    enum km_err err = envelope_decrypt(&header, &data_key, &stream, error);
+
+    km_secret_free(&data_key);
+    return err ? CLI_FAILED : CLI_OK;
+}
+
+enum cli_exit cli_decrypt(const struct cli_command *self, int argc, char **argv)
+{
+    struct arguments arguments = {.io.reads_ciphertext = true};
+    const struct km_option options[] = {
+        {"token", KM_OPT_TEXT, &arguments.login.token, "LABEL",
+         .help = "token label; required with a PIN file, and with --key"},
+        {"key", KM_OPT_TEXT, &arguments.key, "LABEL", .help = "refuse a file of any other key"},
+        ENVELOPE_CONTEXT_OPTION(&arguments.context),
+        ENVELOPE_IO_OPTIONS(&arguments.io),
+        LOGIN_OPTIONS(&arguments.login),
+        {NULL, KM_OPT_TEXT, &arguments.io.input, "FILE",
+         .help = "file to decrypt (default: standard input)"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The file names its key and version. A truncated, extended or modified file is an error. "
+        "The file that --out names gets mode 0600, and appears only if the whole input is intact. "
+        "A reader of standard output must check the exit status before it uses the data.",
+        "--token files --out db.sql db.sql.enc",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if (arguments.key && !arguments.login.token)
+        return KM_LOG_FAILURE(CLI_USAGE, "--key needs --token; see `keymoot decrypt --help`");
+
+    return run("decrypt", decrypt_file, &arguments);
+}

@@ -1,0 +1,234 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads and writes encrypted files. The header and the chunks have fixed sizes, so no value in a
+ * file decides how much is read or allocated. Any thread.
+ */
+#include "config.h"
+
+#include "cli/envelope/format.h"
+
+#include "cli/core/cli.h"
+#include "common/util/file.h"
+#include "common/util/sanitize.h"
+
+#include <assert.h>
+#include <endian.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define MAGIC "KMCIPHER"
+#define FORMAT 2
+
+#define OVERHEAD crypto_secretstream_xchacha20poly1305_ABYTES
+#define TAG_MESSAGE crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
+#define TAG_FINAL crypto_secretstream_xchacha20poly1305_TAG_FINAL
+
+static_assert(sizeof(struct envelope_header) == 256, "the header has the documented size");
+static_assert(ENVELOPE_KEY_LEN == DATA_KEY_LEN, "the data key fits the cipher");
+
+struct chunk {
+    uint8_t plaintext[ENVELOPE_CHUNK_LEN];
+    uint8_t ciphertext[ENVELOPE_CHUNK_LEN + OVERHEAD];
+    size_t plaintext_len; /* the ciphertext is longer by OVERHEAD */
+    uint64_t number;      /* from 0 */
+};
+
+/* Reads the next chunk, and encrypts or decrypts it. */
+typedef enum km_err (*convert_fn)(void *state, const struct envelope_stream *stream,
+                                  struct chunk *chunk, struct km_error *error);
+
+/* --- the header --- */
+
+enum km_err envelope_new_secret(struct km_secret *ret, size_t len, struct km_error *error)
+{
+    if (km_secret_new(ret, len) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
+    return KM_OK;
+}
+
+enum km_err envelope_create(bool has_context, struct envelope_header *ret_header,
+                            struct km_secret *ret_data_key, struct km_secret *ret_state,
+                            struct km_error *error)
+{
+    if (envelope_new_secret(ret_data_key, ENVELOPE_KEY_LEN, error) ||
+        envelope_new_secret(ret_state, crypto_secretstream_xchacha20poly1305_statebytes(), error))
+        return KM_ERR_NOMEM;
+
+    *ret_header = (struct envelope_header){.format = FORMAT, .has_context = has_context};
+    memcpy(ret_header->magic, MAGIC, sizeof(ret_header->magic));
+
+    crypto_secretstream_xchacha20poly1305_keygen(ret_data_key->data);
+    crypto_secretstream_xchacha20poly1305_init_push((void *)ret_state->data, ret_header->stream,
+                                                    ret_data_key->data);
+    return KM_OK;
+}
+
+enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_error *error)
+{
+    struct envelope_header header = {0};
+    ssize_t len = km_file_read_all(fd, &header, sizeof(header));
+
+    if (len < 0)
+        return km_fail(error, KM_ERR_IO, "%s", strerror(errno));
+    if (len == 0)
+        return km_fail(error, KM_ERR_CORRUPT, "it is empty");
+    if (memcmp(header.magic, MAGIC, sizeof(header.magic)) != 0)
+        return km_fail(error, KM_ERR_CORRUPT, "it was not written by `keymoot encrypt`");
+    if (len != sizeof(header))
+        return km_fail(error, KM_ERR_CORRUPT, "its header is truncated; use another copy");
+    if (header.format != FORMAT)
+        return km_fail(
+            error, KM_ERR_VERSION,
+            "it has the unknown format %u; it is damaged or needs another version of keymoot",
+            header.format);
+
+    /* In a request, version 0 would leave the choice to the server. */
+    if (header.has_context > 1 || envelope_get_key(&header).version == 0)
+        return km_fail(error, KM_ERR_CORRUPT, "its header is damaged; use another copy");
+
+    *ret = header;
+    return KM_OK;
+}
+
+struct envelope_key envelope_get_key(const struct envelope_header *header)
+{
+    struct envelope_key key = {0};
+
+    memcpy(key.token, header->token, sizeof(header->token));
+    memcpy(key.label, header->label, sizeof(header->label));
+    memcpy(key.series, header->series, sizeof(header->series));
+    memcpy(&key.version, header->version, sizeof(header->version));
+
+    km_sanitize_text(key.token);
+    km_sanitize_text(key.label);
+    key.version = le32toh(key.version);
+    return key;
+}
+
+static void set_label(uint8_t *field, size_t size, const char *label)
+{
+    memset(field, 0, size);
+    memcpy(field, label, strnlen(label, size));
+}
+
+void envelope_set_key(struct envelope_header *header, const struct envelope_key *key)
+{
+    uint32_t version = htole32(key->version);
+
+    set_label(header->token, sizeof(header->token), key->token);
+    set_label(header->label, sizeof(header->label), key->label);
+    memcpy(header->series, key->series, sizeof(header->series));
+    memcpy(header->version, &version, sizeof(header->version));
+}
+
+/* --- the data --- */
+
+static ssize_t read_input(const struct envelope_stream *stream, uint8_t *data, size_t len_max,
+                          struct km_error *error)
+{
+    ssize_t len = km_file_read_all(stream->input_fd, data, len_max);
+
+    if (len < 0)
+        km_error_set(error, "%s", strerror(errno));
+    else
+        progress_add(stream->progress, (size_t)len);
+    return len;
+}
+
+/* The last chunk is never full, so reading it also shows that nothing follows it. */
+static bool is_last(const struct chunk *chunk)
+{
+    return chunk->plaintext_len < ENVELOPE_CHUNK_LEN;
+}
+
+static uint8_t tag_of(const struct chunk *chunk)
+{
+    return is_last(chunk) ? TAG_FINAL : TAG_MESSAGE;
+}
+
+static enum km_err encrypt_chunk(void *state, const struct envelope_stream *stream,
+                                 struct chunk *chunk, struct km_error *error)
+{
+    ssize_t len = read_input(stream, chunk->plaintext, sizeof(chunk->plaintext), error);
+
+    if (len < 0)
+        return KM_ERR_IO;
+
+    chunk->plaintext_len = (size_t)len;
+    crypto_secretstream_xchacha20poly1305_push(state, chunk->ciphertext, NULL, chunk->plaintext,
+                                               chunk->plaintext_len, NULL, 0, tag_of(chunk));
+    return KM_OK;
+}
+
+static enum km_err decrypt_chunk(void *state, const struct envelope_stream *stream,
+                                 struct chunk *chunk, struct km_error *error)
+{
+    ssize_t len = read_input(stream, chunk->ciphertext, sizeof(chunk->ciphertext), error);
+    uint8_t tag;
+
+    if (len < 0)
+        return KM_ERR_IO;
+    if ((size_t)len < OVERHEAD)
+        return km_fail(error, KM_ERR_CORRUPT, "it is truncated; use another copy");
+
+    chunk->plaintext_len = (size_t)len - OVERHEAD;
+    if (crypto_secretstream_xchacha20poly1305_pull(state, chunk->plaintext, NULL, &tag,
+                                                   chunk->ciphertext, (size_t)len, NULL, 0) == 0 &&
+        tag == tag_of(chunk))
+        return KM_OK;
+
+    uint64_t offset = sizeof(struct envelope_header) + chunk->number * sizeof(chunk->ciphertext);
+    return km_fail(error, KM_ERR_CORRUPT, "it is %s after byte %" PRIu64 "; use another copy",
+                   is_last(chunk) ? "truncated, extended or modified" : "modified", offset);
+}
+
+static enum km_err convert_all(convert_fn convert, struct km_secret *state,
+                               const struct envelope_stream *stream, struct km_error *error)
+{
+    struct chunk *chunk = calloc(1, sizeof(*chunk));
+    enum km_err err;
+
+    if (!chunk)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    do {
+        err = convert(state->data, stream, chunk, error);
+        if (!err && stream->write_plaintext)
+            err =
+                stream->write_plaintext(stream->arg, chunk->plaintext, chunk->plaintext_len, error);
+        if (!err && stream->write_ciphertext)
+            err = stream->write_ciphertext(stream->arg, chunk->ciphertext,
+                                           chunk->plaintext_len + OVERHEAD, error);
+        chunk->number++;
+    } while (!err && !is_last(chunk));
+
+    km_wipe(chunk, sizeof(*chunk));
+    free(chunk);
+    return err;
+}
+
+enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stream *stream,
+                             struct km_error *error)
+{
+    return convert_all(encrypt_chunk, state, stream, error);
+}
+
+enum km_err envelope_decrypt(const struct envelope_header *header, const struct km_secret *data_key,
+                             const struct envelope_stream *stream, struct km_error *error)
+{
+    struct km_secret state = KM_SECRET_EMPTY;
+    enum km_err err =
+        envelope_new_secret(&state, crypto_secretstream_xchacha20poly1305_statebytes(), error);
+
+    if (err)
+        return err;
+
+    crypto_secretstream_xchacha20poly1305_init_pull((void *)state.data, header->stream,
+                                                    data_key->data);
+    err = convert_all(decrypt_chunk, &state, stream, error);
+
+    km_secret_free(&state);
+    return err;
+}

@@ -1,0 +1,95 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The format of encrypted files: a header with the wrapped data key, followed by the data as a
+ * libsodium secretstream. See PROTOCOL.md, "Encrypted files". Nothing here uses the cluster. The
+ * reasons of errors do not name the file, so the caller adds its name. Call sodium_init first.
+ */
+#ifndef KM_CLI_ENVELOPE_FORMAT_H
+#define KM_CLI_ENVELOPE_FORMAT_H
+
+#include "cli/client/wrapped_key.h"
+#include "cli/core/progress.h"
+
+#include "common/util/secret.h"
+
+#include <sodium.h>
+
+#define ENVELOPE_CHUNK_LEN (64 * 1024) /* bytes of plaintext in each chunk but the last */
+#define ENVELOPE_KEY_LEN crypto_secretstream_xchacha20poly1305_KEYBYTES
+#define ENVELOPE_SERIES_LEN 16
+#define ENVELOPE_TOKEN_LEN 32
+#define ENVELOPE_LABEL_LEN 105
+
+/* The header as it is stored. Labels are padded with zero bytes, and may contain anything. */
+struct envelope_header {
+    uint8_t magic[8];
+    uint8_t format;
+    uint8_t has_context;
+    uint8_t token[ENVELOPE_TOKEN_LEN];
+    uint8_t label[ENVELOPE_LABEL_LEN];
+    uint8_t series[ENVELOPE_SERIES_LEN];
+    uint8_t version[4];
+    uint8_t stream[crypto_secretstream_xchacha20poly1305_HEADERBYTES];
+    struct wrapped_key wrapped_key;
+};
+
+/* The length of the part of the header that is associated data of the wrapped key. */
+#define ENVELOPE_ASSOCIATED_LEN offsetof(struct envelope_header, wrapped_key)
+
+/* One version of a cluster key. The labels are printable. */
+struct envelope_key {
+    char token[ENVELOPE_TOKEN_LEN + 1];
+    char label[ENVELOPE_LABEL_LEN + 1]; /* only for messages; may be truncated or out of date */
+    uint8_t series[ENVELOPE_SERIES_LEN];
+    uint32_t version;
+    bool is_backed_up; /* false for a key that was read from a header */
+    bool is_current;   /* likewise; also false if the current version was destroyed */
+};
+
+/* Receives the next `len` bytes of a result. `data` is borrowed. */
+typedef enum km_err (*envelope_write_fn)(void *arg, const uint8_t *data, size_t len,
+                                         struct km_error *error);
+
+/* Where the data of a file comes from and goes to. */
+struct envelope_stream {
+    int input_fd;
+    struct progress *progress;          /* counts the input */
+    envelope_write_fn write_plaintext;  /* NULL: discard it */
+    envelope_write_fn write_ciphertext; /* NULL: discard it */
+    void *arg;                          /* of both */
+};
+
+/* As km_secret_new, with a reason. */
+enum km_err envelope_new_secret(struct km_secret *ret, size_t len,
+                                struct km_error *error) KM_CHECKED;
+
+/* Generates the data key of a new file, and the cipher state for envelope_encrypt. Fills in the
+ * header except for the cluster key and the wrapped key. The caller frees both secrets, also after
+ * a failure. Errors: KM_ERR_NOMEM. */
+enum km_err envelope_create(bool has_context, struct envelope_header *ret_header,
+                            struct km_secret *ret_data_key, struct km_secret *ret_state,
+                            struct km_error *error) KM_CHECKED;
+
+/* Reads a header and checks its form. Only unwrapping the data key authenticates it. Errors:
+ * KM_ERR_IO, KM_ERR_CORRUPT, KM_ERR_VERSION. */
+enum km_err envelope_read_header(int fd, struct envelope_header *ret,
+                                 struct km_error *error) KM_CHECKED;
+
+/* Returns the key that `header` names. */
+struct envelope_key envelope_get_key(const struct envelope_header *header);
+
+/* Makes `header` name `key`. */
+void envelope_set_key(struct envelope_header *header, const struct envelope_key *key);
+
+/* Encrypts the input up to its end. Errors: KM_ERR_IO, KM_ERR_NOMEM, those of the callbacks. */
+enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stream *stream,
+                             struct km_error *error) KM_CHECKED;
+
+/* Decrypts the input, which follows `header`, up to its end. Each chunk is written only after it is
+ * authenticated, but the result is complete only after success. Errors: KM_ERR_CORRUPT for
+ * truncated, extended or modified input; those of envelope_encrypt. */
+enum km_err envelope_decrypt(const struct envelope_header *header, const struct km_secret *data_key,
+                             const struct envelope_stream *stream,
+                             struct km_error *error) KM_CHECKED;
+
+#endif

@@ -1,0 +1,94 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot inspect: prints the headers of encrypted files, without the cluster. Main thread.
+ */
+#include "config.h"
+
+#include "cli/envelope/io.h"
+
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <stdlib.h>
+
+static const struct cli_column columns[] = {
+    {"FILE", "file"},
+    {"TOKEN", "token"},
+    {"KEY", "key"},
+    {"VERSION", "version"},
+    {"CONTEXT", "has_context"},
+    {"OBJECT", "object"},
+    {0},
+};
+
+static void add_row(struct cli_table *table, const char *path, const struct envelope_header *header)
+{
+    struct envelope_key key = envelope_get_key(header);
+    char id[KM_HEX_SIZE(sizeof(key.series))];
+
+    cli_table_cell(table, "%s", path);
+    cli_table_cell(table, "%s", key.token);
+    cli_table_cell(table, "%s", key.label);
+    cli_table_number(table, key.version);
+    cli_table_bool(table, header->has_context);
+    cli_table_cell(table, "%s", km_hex_encode(key.series, sizeof(key.series), id, sizeof(id)));
+}
+
+static enum cli_exit inspect_file(struct cli_table *table, const char *path)
+{
+    const struct envelope_io_options options = {.input = path, .reads_ciphertext = true};
+    struct km_error error = {0};
+    struct envelope_header header;
+    struct envelope_io io;
+    enum cli_exit code = envelope_io_open(&io, &options);
+
+    if (code == CLI_OK && envelope_io_read_header(io.input_fd, &header, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "cannot inspect %s: %s", io.input_name, error.reason);
+    if (code == CLI_OK)
+        add_row(table, path, &header);
+
+    envelope_io_close(&io);
+    return code;
+}
+
+static enum cli_exit inspect_files(const struct km_option_list *paths, bool is_json)
+{
+    struct cli_table *table = cli_table_new("files", columns, is_json);
+    size_t n_rows = 0;
+
+    for (size_t i = 0; i < paths->n; i++)
+        if (inspect_file(table, paths->items[i]) == CLI_OK)
+            n_rows++;
+
+    if (n_rows > 0 || is_json)
+        cli_table_print(table);
+
+    cli_table_free(table);
+    return n_rows == paths->n ? CLI_OK : CLI_FAILED;
+}
+
+enum cli_exit cli_inspect(const struct cli_command *self, int argc, char **argv)
+{
+    struct km_option_list paths = {0};
+    bool is_json = false;
+    const struct km_option options[] = {
+        CLI_JSON_OPTION(&is_json),
+        {NULL, KM_OPT_LIST, &paths, "FILE...",
+         .help = "files from `keymoot encrypt`; - is standard input", .is_required = true},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "KEY is the label that the key had when the header was written. OBJECT identifies the key "
+        "whatever its label: it is the object id of its first version. Nothing is authenticated, "
+        "so a forged file can show anything.",
+        "/srv/backups/*.enc",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code == CLI_PROCEED)
+        code = inspect_files(&paths, is_json);
+
+    free(paths.items);
+    return code;
+}

@@ -1,0 +1,260 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A data key is wrapped by an ordinary AES-GCM request, so the policy's actions are `encrypt` and
+ * `decrypt`. The associated data begins with the magic number, so a forged file cannot make these
+ * commands decrypt what another application encrypted with the same key. Main thread.
+ */
+#include "cli/envelope/key.h"
+
+#include "cli/client/key_request.h"
+#include "common/pkcs11/attr.h"
+#include "common/util/log.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+static enum cli_exit fail_reply(struct km_error *error)
+{
+    km_error_set(error, "the server's reply is malformed; check its version");
+    return CLI_FAILED;
+}
+
+enum cli_exit envelope_open_token(const struct login_options *options, struct envelope_token *ret)
+{
+    *ret = (struct envelope_token){.label = options->token};
+
+    if (sodium_init() < 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize libsodium");
+
+    enum cli_exit code = login_open(options, &ret->login);
+    if (code == CLI_OK && !login_is_client(ret->login))
+        return KM_LOG_FAILURE(CLI_REFUSED, "only clients can use keys; use --config with a "
+                                           "certificate of the role client");
+    return code;
+}
+
+/* --- finding keys --- */
+
+static void explain_missing_key(const struct envelope_key *key, struct km_error *error)
+{
+    if (error->rv != CKR_KEY_HANDLE_INVALID && error->rv != CKR_OBJECT_HANDLE_INVALID)
+        return;
+
+    km_error_set(error,
+                 "version %u of key '%s' is not in token '%s'; it was destroyed or lost in a "
+                 "restore, or the policy hides it; see `keymoot key list`",
+                 key->version, key->label, key->token);
+}
+
+static Kmw__Key reference_to(const struct envelope_key *key)
+{
+    ProtobufCBinaryData series = {sizeof(key->series), (uint8_t *)key->series};
+
+    return key_reference(series, key->version);
+}
+
+bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key)
+{
+    struct km_error error = {0};
+    Kmw__Reply *reply = NULL;
+
+    if (key_request_show(token->login, reference_to(key), &reply, &error) != CLI_OK)
+        return false;
+
+    const Kmw__KeyInfo *version = key_find_version(reply->key_show, key->version);
+    bool is_compromised = version && version->state == KMW__KEY_STATE__KEY_COMPROMISED;
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return is_compromised;
+}
+
+enum cli_exit envelope_find_current(const struct envelope_token *token,
+                                    const struct envelope_key *key, struct envelope_key *ret,
+                                    struct km_error *error)
+{
+    struct envelope_key found = *key;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = key_request_show(token->login, reference_to(key), &reply, error);
+    if (code != CLI_OK) {
+        explain_missing_key(key, error);
+        return code;
+    }
+
+    const Kmw__KeyInfo *current = reply->key_show->key;
+
+    snprintf(found.token, sizeof(found.token), "%s", token->label);
+    snprintf(found.label, sizeof(found.label), "%.*s", (int)current->label.len,
+             current->label.len > 0 ? (const char *)current->label.data : "");
+    found.version = current->key_version;
+    found.is_backed_up = current->is_backed_up;
+    found.is_current = current->is_current;
+    *ret = found;
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,
+                                struct envelope_key *ret, struct km_error *error)
+{
+    Kmw__Reply *reply = NULL;
+    Kmw__Object *object = NULL;
+
+    enum cli_exit code =
+        login_try_find(token->login, CKO_SECRET_KEY, label, &reply, &object, error);
+    if (error->rv == CKR_OBJECT_HANDLE_INVALID)
+        km_error_set(error,
+                     "token '%s' has no AES key '%s', or the policy hides it; see `keymoot "
+                     "key list`",
+                     token->label, label);
+    if (code != CLI_OK)
+        return code;
+
+    struct envelope_key key = {.version = object->key_version};
+    if (!km_attr_bool(object->attrs, object->n_attrs, CKA_DECRYPT, false /* absent */)) {
+        km_error_set(error,
+                     "key '%s' cannot decrypt (CKA_DECRYPT is false); use a key from "
+                     "`keymoot key create --usage encrypt`",
+                     label);
+        code = CLI_REFUSED;
+    } else if (object->series.len == sizeof(key.series)) {
+        snprintf(key.token, sizeof(key.token), "%s", token->label);
+        snprintf(key.label, sizeof(key.label), "%s", label);
+        memcpy(key.series, object->series.data, sizeof(key.series));
+        code = envelope_find_current(token, &key, ret, error);
+    } else {
+        code = fail_reply(error);
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+bool envelope_is_same_key(const struct envelope_key *a, const struct envelope_key *b)
+{
+    return memcmp(a->series, b->series, sizeof(a->series)) == 0;
+}
+
+enum cli_exit envelope_choose_key(const struct envelope_header *header, const char *token,
+                                  const struct envelope_key *required, struct envelope_key *ret,
+                                  struct km_error *error)
+{
+    struct envelope_key named = envelope_get_key(header);
+
+    if (!required && strcmp(named.token, token) != 0) {
+        km_error_set(error, "it needs a key of token '%s', not of --token '%s'", named.token,
+                     token);
+        return CLI_FAILED;
+    }
+
+    if (!required || envelope_is_same_key(&named, required)) {
+        *ret = named;
+        return CLI_OK;
+    }
+
+    if (strcmp(named.label, required->label) == 0) {
+        *ret = *required;
+        ret->version = 1; /* only the first version can have been imported */
+        return CLI_OK;
+    }
+
+    km_error_set(error, "it needs key '%s' of token '%s', not --key '%s'", named.label, named.token,
+                 required->label);
+    return CLI_FAILED;
+}
+
+/* --- using keys --- */
+
+/* Returns the header's fields followed by the context. The caller frees the data. */
+static ProtobufCBinaryData new_associated_data(const struct envelope_header *header,
+                                               const char *context)
+{
+    size_t context_len = context ? strlen(context) : 0;
+    uint8_t *data = malloc(ENVELOPE_ASSOCIATED_LEN + context_len);
+
+    cli_check_allocation(data != NULL);
+    memcpy(data, header, ENVELOPE_ASSOCIATED_LEN);
+    if (context)
+        memcpy(data + ENVELOPE_ASSOCIATED_LEN, context, context_len);
+
+    return (ProtobufCBinaryData){ENVELOPE_ASSOCIATED_LEN + context_len, data};
+}
+
+static void explain_failed_use(const struct envelope_key *key, struct km_error *error)
+{
+    if (!login_is_unavailable(error))
+        km_error_set(error, "version %u of key '%s': %s", key->version, key->label, error->reason);
+    explain_missing_key(key, error);
+}
+
+enum cli_exit envelope_wrap(const struct envelope_token *token, const struct envelope_key *key,
+                            const char *context, const struct km_secret *data_key,
+                            struct envelope_header *header, struct km_error *error)
+{
+    struct wrapping_key wrapping = {.key = reference_to(key)};
+
+    envelope_set_key(header, key);
+    wrapping.aad = new_associated_data(header, context);
+
+    enum cli_exit code =
+        key_request_wrap(token->login, &wrapping, data_key, &header->wrapped_key, error);
+    free(wrapping.aad.data);
+    if (code == CLI_OK)
+        return CLI_OK;
+
+    explain_failed_use(key, error);
+    if (error->rv == CKR_KEY_TYPE_INCONSISTENT || error->rv == CKR_MECHANISM_INVALID)
+        km_error_set(error, "%s; use an AES key that allows CKM_AES_GCM", error->reason);
+    return code;
+}
+
+static enum cli_exit check_context(const struct envelope_header *header, const char *context,
+                                   struct km_error *error)
+{
+    if (header->has_context && !context)
+        km_error_set(error, "it was encrypted with a context; add --context");
+    else if (!header->has_context && context)
+        km_error_set(error, "it was encrypted without a context, so --context does not match");
+    else
+        return CLI_OK;
+
+    return CLI_FAILED;
+}
+
+static const char *explain_wrong_tag(const struct envelope_header *header,
+                                     const struct envelope_key *key)
+{
+    if (memcmp(header->series, key->series, sizeof(key->series)) != 0)
+        return "it needs another key with the same label as --key";
+    if (header->has_context)
+        return "--context is wrong, or the header was modified";
+    return "its header was modified; use another copy";
+}
+
+enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct envelope_key *key,
+                              const char *context, const struct envelope_header *header,
+                              struct km_secret *ret, struct km_error *error)
+{
+    struct wrapping_key wrapping = {.key = reference_to(key)};
+    enum cli_exit code = check_context(header, context, error);
+
+    if (code != CLI_OK)
+        return code;
+    if (envelope_new_secret(ret, ENVELOPE_KEY_LEN, error) != KM_OK)
+        return CLI_FAILED;
+
+    wrapping.aad = new_associated_data(header, context);
+    code = key_request_unwrap(token->login, &wrapping, &header->wrapped_key, ret, error);
+    free(wrapping.aad.data);
+    if (code == CLI_OK)
+        return CLI_OK;
+
+    km_secret_free(ret);
+    explain_failed_use(key, error);
+    if (error->rv != CKR_ENCRYPTED_DATA_INVALID && error->rv != CKR_AEAD_DECRYPT_FAILED)
+        return code;
+
+    km_error_set(error, "%s", explain_wrong_tag(header, key));
+    return CLI_FAILED;
+}

@@ -1,0 +1,420 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot rewrap: replaces the header of encrypted files and leaves their data as it is. A file is
+ * changed in place, so it keeps its owner, mode and links, and no copy needs space. Main thread.
+ */
+#include "config.h"
+
+#include "cli/envelope/io.h"
+#include "cli/envelope/key.h"
+
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+/* One token, and the key in it that the command line names. */
+struct side {
+    struct login_options options;
+    const char *key_label; /* NULL: none */
+    struct envelope_token token;
+    struct envelope_key key; /* its current version */
+};
+
+struct rewrap {
+    struct side from;
+    struct side to;
+    const char *context;
+    bool is_header_only;
+    bool is_quiet;
+    bool is_forced;
+};
+
+/* The move of one file. */
+struct move {
+    const struct envelope_token *old_token;
+    struct envelope_key old_key;
+    struct envelope_key new_key;
+    struct envelope_header old_header;
+    struct envelope_header new_header;
+    struct km_secret data_key;
+};
+
+/* --- the steps for one input --- */
+
+/* Reads the header, and chooses the old and the new key. */
+static enum cli_exit choose_keys(const struct rewrap *rewrap, int fd, struct move *move,
+                                 struct km_error *error)
+{
+    const struct side *from = &rewrap->from;
+    const struct side *to = &rewrap->to;
+
+    if (envelope_io_read_header(fd, &move->old_header, error) != KM_OK)
+        return CLI_FAILED;
+
+    /* An earlier run may have moved the file already. */
+    move->old_key = envelope_get_key(&move->old_header);
+    move->new_key = to->key;
+    move->old_token = &to->token;
+    if (to->key_label && envelope_is_same_key(&move->old_key, &to->key))
+        return CLI_OK;
+
+    move->old_token = &from->token;
+    enum cli_exit code =
+        envelope_choose_key(&move->old_header, from->token.label,
+                            from->key_label ? &from->key : NULL, &move->old_key, error);
+    if (code != CLI_OK || to->key_label)
+        return code;
+
+    code = envelope_find_current(&from->token, &move->old_key, &move->new_key, error);
+    if (code != CLI_OK || move->new_key.is_current)
+        return code;
+
+    km_error_set(error,
+                 "the current version of key '%s' was destroyed; name another key with --to-key",
+                 move->new_key.label);
+    return CLI_REFUSED;
+}
+
+/* Chooses the keys and unwraps the data key, which authenticates the header. */
+static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move,
+                          struct km_error *error)
+{
+    enum cli_exit code = choose_keys(rewrap, fd, move, error);
+
+    if (code != CLI_OK)
+        return code;
+
+    return envelope_unwrap(move->old_token, &move->old_key, rewrap->context, &move->old_header,
+                           &move->data_key, error);
+}
+
+static void warn_if_compromised(const char *name, const struct move *move)
+{
+    if (envelope_is_compromised(move->old_token, &move->old_key))
+        km_log(KM_LOG_WARN,
+               "%s: version %u of key '%s' is compromised, and a rewrap keeps the data key; "
+               "decrypt the file and encrypt it again",
+               name, move->old_key.version, move->old_key.label);
+}
+
+/* Makes the new header. It will be the only copy of the data key, so the caller must be able to
+ * unwrap it, also after a restore. */
+static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
+                                 struct km_error *error)
+{
+    const struct envelope_token *new_token = &rewrap->to.token;
+    struct km_secret check = KM_SECRET_EMPTY;
+
+    if (!move->new_key.is_backed_up && !rewrap->is_forced) {
+        km_error_set(error,
+                     "no backup contains version %u of key '%s', so a restore would lose the data; "
+                     "repeat this command after the next `keymoot backup`",
+                     move->new_key.version, move->new_key.label);
+        return CLI_REFUSED;
+    }
+
+    move->new_header = move->old_header;
+
+    enum cli_exit code = envelope_wrap(new_token, &move->new_key, rewrap->context, &move->data_key,
+                                       &move->new_header, error);
+    if (code == CLI_OK)
+        code = envelope_unwrap(new_token, &move->new_key, rewrap->context, &move->new_header,
+                               &check, error);
+
+    km_secret_free(&check);
+    return code;
+}
+
+/* --- a pipe --- */
+
+static enum cli_exit rewrap_pipe(const struct rewrap *rewrap, struct envelope_io *io)
+{
+    struct km_error error = {0};
+    struct move move = {0};
+    enum cli_exit code = plan(rewrap, io->input_fd, &move, &error);
+
+    if (code == CLI_OK)
+        code = make_header(rewrap, &move, &error);
+
+    if (code == CLI_OK) {
+        struct envelope_stream stream = envelope_io_start(io, "copying");
+
+        if (envelope_io_write_header(io, &move.new_header, &error) ||
+            envelope_decrypt(&move.old_header, &move.data_key, &stream, &error))
+            code = CLI_FAILED;
+        progress_end(&io->progress);
+    }
+
+    km_secret_free(&move.data_key);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "cannot rewrap standard input: %s", error.reason);
+
+    warn_if_compromised("standard input", &move);
+    return CLI_OK;
+}
+
+/* --- files --- */
+
+static bool is_up_to_date(const struct move *move)
+{
+    struct envelope_key named = envelope_get_key(&move->old_header);
+
+    return envelope_is_same_key(&named, &move->new_key) && named.version == move->new_key.version;
+}
+
+static enum km_err check_data(const struct rewrap *rewrap, int fd, const struct move *move,
+                              struct km_error *error)
+{
+    struct progress progress = {0};
+    const struct envelope_stream stream = {.input_fd = fd, .progress = &progress};
+
+    if (!rewrap->is_quiet)
+        progress_start(&progress, "checking", fd);
+
+    enum km_err err = envelope_decrypt(&move->old_header, &move->data_key, &stream, error);
+    progress_end(&progress);
+    return err;
+}
+
+/* Returns CLI_PROCEED if another process has changed the header meanwhile. */
+static enum cli_exit try_move(const struct rewrap *rewrap, int fd, struct move *move,
+                              struct km_error *error)
+{
+    enum cli_exit code = plan(rewrap, fd, move, error);
+
+    if (code == CLI_OK && !is_up_to_date(move))
+        code = make_header(rewrap, move, error);
+    if (code != CLI_OK)
+        return code;
+    if (!rewrap->is_header_only && check_data(rewrap, fd, move, error) != KM_OK)
+        return CLI_FAILED;
+    if (is_up_to_date(move))
+        return CLI_OK;
+
+    enum km_err err = envelope_io_replace_header(fd, &move->old_header, &move->new_header, error);
+    if (err == KM_ERR_BUSY)
+        return CLI_PROCEED;
+    return err ? CLI_FAILED : CLI_OK;
+}
+
+static void print_result(const char *path, const struct move *move)
+{
+    char name[PATH_MAX];
+
+    snprintf(name, sizeof(name), "%s", path);
+    km_sanitize_text(name);
+
+    printf("%s: %s version %u of key '%s'\n", name, is_up_to_date(move) ? "already at" : "moved to",
+           move->new_key.version, move->new_key.label);
+    fflush(stdout);
+}
+
+static enum cli_exit rewrap_open_file(const struct rewrap *rewrap, const char *path, int fd,
+                                      struct km_error *error)
+{
+    struct move move = {0};
+    enum cli_exit code;
+
+    do {
+        lseek(fd, 0, SEEK_SET);
+        code = try_move(rewrap, fd, &move, error);
+        km_secret_free(&move.data_key);
+    } while (code == CLI_PROCEED);
+
+    if (code != CLI_OK)
+        return code;
+
+    /* Also for a file that is up to date: an interrupted run may not have reached this point. */
+    if (fdatasync(fd) != 0) {
+        km_error_set(error, "cannot write its header: %s", strerror(errno));
+        return CLI_FAILED;
+    }
+
+    warn_if_compromised(path, &move);
+    if (!rewrap->is_quiet)
+        print_result(path, &move);
+    return CLI_OK;
+}
+
+static enum cli_exit rewrap_file(const struct rewrap *rewrap, const char *path,
+                                 struct km_error *error)
+{
+    int fd = open(path, O_RDWR | O_CLOEXEC | O_NOCTTY | O_NONBLOCK | O_NOFOLLOW);
+    enum cli_exit code = CLI_FAILED;
+    struct stat st;
+
+    if (fd < 0) {
+        km_error_set(error, "cannot open it for writing: %s",
+                     errno == ELOOP ? "it is a symbolic link; name the file itself"
+                                    : strerror(errno));
+        return CLI_FAILED;
+    }
+
+    if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode))
+        code = rewrap_open_file(rewrap, path, fd, error);
+    else
+        km_error_set(error, "it is not a regular file; pass it as standard input");
+
+    close(fd);
+    return code;
+}
+
+/* Continues after a file that fails, unless the cluster or the login is the cause. */
+static enum cli_exit rewrap_files(const struct rewrap *rewrap, const struct km_option_list *paths)
+{
+    enum cli_exit result = CLI_OK;
+    size_t n_done = 0;
+
+    for (size_t i = 0; i < paths->n; i++) {
+        struct km_error error = {0};
+        enum cli_exit code = rewrap_file(rewrap, paths->items[i], &error);
+
+        if (code == CLI_OK) {
+            n_done++;
+            continue;
+        }
+
+        result = KM_LOG_FAILURE(code, "cannot rewrap %s: %s", paths->items[i], error.reason);
+        if (login_is_unavailable(&error))
+            break;
+    }
+
+    if (result != CLI_OK && paths->n > 1)
+        km_log(KM_LOG_ERROR, "%zu of %zu files %s not rewrapped", paths->n - n_done, paths->n,
+               paths->n - n_done == 1 ? "was" : "were");
+    return result;
+}
+
+/* --- the command --- */
+
+static bool has_two_tokens(const struct rewrap *rewrap)
+{
+    const char *to = rewrap->to.options.token;
+
+    return to && strcmp(to, rewrap->from.options.token) != 0;
+}
+
+static enum cli_exit fail_usage(const char *problem)
+{
+    return KM_LOG_FAILURE(CLI_USAGE, "%s; see `keymoot rewrap --help`", problem);
+}
+
+static enum cli_exit check_usage(const struct rewrap *rewrap, const struct km_option_list *paths)
+{
+    const struct login_options *to = &rewrap->to.options;
+
+    if (to->token && !rewrap->to.key_label)
+        return fail_usage("--to-token needs --to-key");
+    if (to->pin_file && !to->token)
+        return fail_usage("--to-pin-file needs --to-token");
+    if (has_two_tokens(rewrap) && !to->pin_file && login_pin_file(to))
+        return fail_usage("--to-token needs --to-pin-file; $KEYMOOT_PIN_FILE is for --token");
+    if (rewrap->is_header_only && paths->n == 0)
+        return fail_usage("--header-only needs a FILE");
+    return CLI_PROCEED;
+}
+
+static enum cli_exit find_key(struct side *side)
+{
+    struct km_error error = {0};
+
+    if (!side->key_label)
+        return CLI_OK;
+
+    enum cli_exit code = envelope_find_key(&side->token, side->key_label, &side->key, &error);
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+static enum cli_exit open_tokens(struct rewrap *rewrap)
+{
+    struct side *from = &rewrap->from;
+    struct side *to = &rewrap->to;
+    enum cli_exit code = envelope_open_token(&from->options, &from->token);
+
+    to->options.config = from->options.config;
+    to->options.timeout_s = from->options.timeout_s;
+
+    if (!has_two_tokens(rewrap))
+        to->token = from->token;
+    else if (code == CLI_OK)
+        code = envelope_open_token(&to->options, &to->token);
+
+    if (code == CLI_OK)
+        code = find_key(from);
+    return code == CLI_OK ? find_key(to) : code;
+}
+
+static enum cli_exit run(struct rewrap *rewrap, const struct km_option_list *paths)
+{
+    const struct envelope_io_options pipe_options = {
+        .is_quiet = rewrap->is_quiet,
+        .reads_ciphertext = true,
+        .writes_ciphertext = true,
+    };
+    struct envelope_io io = {0};
+    enum cli_exit code = paths->n == 0 ? envelope_io_open(&io, &pipe_options) : CLI_OK;
+
+    if (code == CLI_OK)
+        code = open_tokens(rewrap);
+    if (code == CLI_OK)
+        code = paths->n == 0 ? rewrap_pipe(rewrap, &io) : rewrap_files(rewrap, paths);
+
+    if (has_two_tokens(rewrap))
+        login_close(rewrap->to.token.login);
+    login_close(rewrap->from.token.login);
+    envelope_io_close(&io);
+    return code;
+}
+
+enum cli_exit cli_rewrap(const struct cli_command *self, int argc, char **argv)
+{
+    struct rewrap rewrap = {0};
+    struct km_option_list paths = {0};
+    const struct km_option options[] = {
+        LOGIN_TOKEN_OPTION(&rewrap.from.options),
+        {"key", KM_OPT_TEXT, &rewrap.from.key_label, "LABEL",
+         .help = "refuse files of any other key"},
+        ENVELOPE_CONTEXT_OPTION(&rewrap.context),
+        {"to-key", KM_OPT_TEXT, &rewrap.to.key_label, "LABEL",
+         .help = "the new key (default: each file keeps its key)"},
+        {"to-token", KM_OPT_TEXT, &rewrap.to.options.token, "LABEL",
+         .help = "the token of the new key (default: --token)"},
+        {"to-pin-file", KM_OPT_TEXT, &rewrap.to.options.pin_file, "FILE",
+         .help = "user PIN of that token (default: a prompt)"},
+        {"header-only", KM_OPT_FLAG, &rewrap.is_header_only, NULL,
+         .help = "do not read the data to check that it is intact"},
+        {"force", KM_OPT_FLAG, &rewrap.is_forced, NULL,
+         .help = "use a version that no backup contains; a restore then loses the data"},
+        {"quiet", KM_OPT_FLAG, &rewrap.is_quiet, NULL, .help = "print only errors"},
+        LOGIN_OPTIONS(&rewrap.from.options),
+        {NULL, KM_OPT_LIST, &paths, "FILE...",
+         .help = "files to change (default: copy standard input to standard output)"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Encrypts each file's data key with the current version of its key, or of --to-key, and "
+        "replaces the file's header in one write. The data is not encrypted again. Files that are "
+        "up to date are only checked, so an interrupted command can be repeated.",
+        "--token files /srv/backups/*.enc",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (paths.n == 1 && strcmp(paths.items[0], "-") == 0)
+        paths.n = 0;
+
+    if (code == CLI_PROCEED)
+        code = check_usage(&rewrap, &paths);
+    if (code == CLI_PROCEED)
+        code = run(&rewrap, &paths);
+
+    free(paths.items);
+    return code;
+}

@@ -1,0 +1,155 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot alerts, keymoot alerts clear: lists and clears the alerts that the policy's rules have
+ * raised. Main thread.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <stdlib.h>
+
+static const struct cli_column columns[] = {
+    {"ID", "id"},           {"RULE", "rule"},
+    {"KIND", "kind"},       {"IDENTITY", "identity"},
+    {"BLOCKED", "blocked"}, {"COUNT", "count"},
+    {"FIRST", "first"},     {"LAST", "last"},
+    {"SOURCE", "source"},   {"TOKEN", "token"},
+    {"KEY", "key_label"},   {NULL, "key"},
+    {NULL, "operation"},    {0},
+};
+
+static int compare_ids(const void *a, const void *b)
+{
+    uint64_t first = (*(Kmw__Alert *const *)a)->id;
+    uint64_t second = (*(Kmw__Alert *const *)b)->id;
+
+    return (first > second) - (first < second);
+}
+
+static void add_row(struct cli_table *table, const Kmw__Alert *alert)
+{
+    char key[KM_HEX_SIZE(16)];
+
+    cli_table_number(table, (json_int_t)alert->id);
+    cli_table_cell(table, "%s", alert->rule);
+    cli_table_cell(table, "%s", alert->kind);
+    cli_table_cell(table, "%s", alert->who);
+    cli_table_bool(table, alert->blocks);
+    cli_table_number(table, (json_int_t)alert->count);
+    cli_table_time(table, alert->first_ms);
+    cli_table_time(table, alert->last_ms);
+    cli_table_cell(table, "%s", alert->source);
+    cli_table_cell(table, "%s", alert->token);
+    cli_table_cell(table, "%s", alert->key_label);
+
+    cli_table_cell(table, "%s", km_hex_encode(alert->key.data, alert->key.len, key, sizeof(key)));
+    cli_table_cell(table, "%s", alert->operation);
+}
+
+static void print_alerts(Kmw__AlertListReply *list, bool is_json)
+{
+    if (list->n_alerts == 0 && !is_json) {
+        puts("no open alerts");
+        return;
+    }
+
+    if (list->n_alerts > 1)
+        qsort(list->alerts, list->n_alerts, sizeof(*list->alerts), compare_ids);
+
+    struct cli_table *table = cli_table_new("alerts", columns, is_json);
+    for (size_t i = 0; i < list->n_alerts; i++)
+        add_row(table, list->alerts[i]);
+
+    cli_table_print(table);
+    cli_table_free(table);
+}
+
+enum cli_exit cli_alerts(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    unsigned timeout_s = 0;
+    bool is_json = false;
+    const struct km_option options[] = {
+        CLUSTER_CONFIG_OPTION(&config),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        CLI_JSON_OPTION(&is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The rules are in the `alerts` section of the policy. There is one alert for each rule and "
+        "identity; SOURCE, TOKEN and KEY describe its last event. It stays open until an officer "
+        "runs `keymoot alerts clear ID`.",
+        "--config auditor.conf",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+    Kmw__AlertList list = KMW__ALERT_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    request.op_case = KMW__REQUEST__OP_ALERT_LIST;
+    request.alert_list = &list;
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_call(client, &request, &reply);
+    if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_ALERT_LIST)
+        code = KM_LOG_FAILURE(CLI_FAILED,
+                              "the server's reply is not a list of alerts; check its version");
+    if (code == CLI_OK)
+        print_alerts(reply->alert_list, is_json);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+enum cli_exit cli_alerts_clear(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    unsigned timeout_s = 0;
+    unsigned id = 0;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_NUMBER, &id, "ID", .help = "the alert's id, as in `keymoot alerts`",
+         .is_required = true, .min = 1, .max = UINT_MAX},
+        CLUSTER_CONFIG_OPTION(&config),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command requires an officer certificate. If the alert blocks its identity, that block "
+        "ends. If the certificate may be stolen, run `keymoot identity revoke` first.",
+        "3 --config officer.conf",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+    Kmw__AlertClear clear = KMW__ALERT_CLEAR__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    clear.id = id;
+    request.op_case = KMW__REQUEST__OP_ALERT_CLEAR;
+    request.alert_clear = &clear;
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_call_once(client, &request, &reply);
+    if (code == CLI_OK)
+        printf("alert %u was cleared\n", id);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}

@@ -1,0 +1,415 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot approval list, show, approve and reject. The server writes the description of a change,
+ * and it never changes, so a vote is for exactly what was shown. Main thread.
+ */
+#include "cli/client/cluster.h"
+#include "cli/core/diff.h"
+
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <endian.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define ID_DIGITS 16
+#define ID_FORMAT "%016" PRIx64
+
+/* clang-format off */
+#define COMMON_OPTIONS(opt) \
+    CLUSTER_CONFIG_OPTION(&(opt)->config), \
+    CLUSTER_TIMEOUT_OPTION(&(opt)->timeout_s)
+#define ID_OPERAND(opt) \
+    {NULL, KM_OPT_TEXT, &(opt)->id, "ID", .help = "the approval, from `keymoot approval list`", \
+     .is_required = true}
+/* clang-format on */
+
+struct options {
+    const char *id;
+    const char *config;
+    unsigned timeout_s;
+    bool is_json;
+    bool shows_all;
+    struct km_confirm_options confirm;
+};
+
+typedef enum cli_exit action_fn(struct km_client *client, const struct options *opt, uint64_t id);
+
+/* --- requests --- */
+
+/* Sends a request about the approval `id` (0: all). Ownership and errors are as for cluster_call.
+ */
+static enum cli_exit call(struct km_client *client, Kmw__Request__OpCase op, uint64_t id,
+                          Kmw__Reply **ret)
+{
+    Kmw__ApprovalList list = KMW__APPROVAL_LIST__INIT;
+    Kmw__ApprovalVote vote = KMW__APPROVAL_VOTE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    list.id = vote.id = id;
+    request.op_case = op;
+    if (op == KMW__REQUEST__OP_APPROVAL_LIST)
+        request.approval_list = &list;
+    else if (op == KMW__REQUEST__OP_APPROVAL_APPROVE)
+        request.approval_approve = &vote;
+    else
+        request.approval_reject = &vote;
+
+    enum cli_exit code = cluster_call(client, &request, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    if (reply->result_case != KMW__REPLY__RESULT_APPROVALS ||
+        (id != 0 && reply->approvals->n_approvals != 1)) {
+        kmw__reply__free_unpacked(reply, NULL);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the server's reply is not an approval; check its version");
+    }
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+static enum cli_exit run(const struct cli_command *self, const struct cli_usage *usage, int argc,
+                         char **argv, const struct options *opt, action_fn *action)
+{
+    struct km_client *client = NULL;
+    uint64_t id = 0;
+
+    enum cli_exit code = cli_parse(self, usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    if (opt->id && (strlen(opt->id) != ID_DIGITS ||
+                    !km_hex_decode(opt->id, (uint8_t *)&id, sizeof(id)) || id == 0))
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "'%s' is not an approval's id, which has 16 hexadecimal digits; see "
+                              "`keymoot approval list`",
+                              opt->id);
+
+    code = cluster_open(opt->config, opt->timeout_s, &client);
+    if (code == CLI_OK)
+        code = action(client, opt, be64toh(id));
+
+    km_client_free(client);
+    return code;
+}
+
+/* --- output --- */
+
+static bool is_open(const Kmw__ApprovalInfo *approval)
+{
+    return approval->n_quorums > 0;
+}
+
+static unsigned votes_missing(const Kmw__ApprovalInfo *approval)
+{
+    unsigned most = 0;
+
+    for (size_t i = 0; i < approval->n_quorums; i++) {
+        const Kmw__ApprovalQuorum *quorum = approval->quorums[i];
+
+        if (quorum->need > quorum->n_approved_by + most)
+            most = quorum->need - (unsigned)quorum->n_approved_by;
+    }
+
+    return most;
+}
+
+static struct cli_table *table_of(Kmw__ApprovalInfo *const *approvals, size_t n, bool is_json)
+{
+    static const struct cli_column columns[] = {
+        {"ID", "id"},
+        {"STATE", "state"},
+        {"MISSING", "votes_missing"},
+        {"REQUESTER", "requester"},
+        {"REQUESTED", "requested"},
+        {"CHANGE", "change"},
+        {NULL, "source"},
+        {NULL, "expires"},
+        {NULL, "rejected_by"},
+        {0},
+    };
+    struct cli_table *table = cli_table_new("approvals", columns, is_json);
+
+    for (size_t i = 0; i < n; i++) {
+        const Kmw__ApprovalInfo *approval = approvals[i];
+
+        cli_table_cell(table, ID_FORMAT, approval->id);
+        cli_table_cell(table, "%s", approval->state);
+        cli_table_number(table, votes_missing(approval));
+        cli_table_cell(table, "%s", approval->requester);
+        cli_table_time(table, approval->created_ms);
+        cli_table_cell(table, "%s", approval->n_description > 0 ? approval->description[0] : "");
+        cli_table_cell(table, "%s", approval->source);
+        cli_table_time(table, is_open(approval) ? approval->expires_ms : 0);
+        cli_table_cell(table, "%s", approval->rejected_by);
+    }
+
+    return table;
+}
+
+static json_t *json_of_texts(char *const *texts, size_t n)
+{
+    json_t *array = json_array();
+
+    for (size_t i = 0; i < n; i++)
+        cli_check_allocation(json_array_append_new(array, json_string(texts[i])) == 0);
+    return array;
+}
+
+/* The parser accepts only UTF-8, so anything else comes from a faulty server and becomes null. */
+static json_t *json_of_policy(ProtobufCBinaryData text)
+{
+    json_t *value = text.len > 0 ? json_stringn((const char *)text.data, text.len) : NULL;
+
+    return value ? value : json_null();
+}
+
+static void print_json(Kmw__ApprovalInfo *approval)
+{
+    struct cli_table *table = table_of(&approval, 1, true /* is_json */);
+    json_t *object = json_incref(json_array_get(cli_table_get_json(table), 0));
+    json_t *quorums = json_array();
+
+    for (size_t i = 0; i < approval->n_quorums; i++) {
+        const Kmw__ApprovalQuorum *quorum = approval->quorums[i];
+        json_t *row = json_pack(
+            "{s:s, s:I, s:o, s:o}", "rule", quorum->rule, "need", (json_int_t)quorum->need,
+            "approved_by", json_of_texts(quorum->approved_by, quorum->n_approved_by), "may_approve",
+            json_of_texts(quorum->may_approve, quorum->n_may_approve));
+
+        cli_check_allocation(json_array_append_new(quorums, row) == 0);
+    }
+
+    json_t *details = json_pack("{s:o, s:o, s:o, s:o}", "description",
+                                json_of_texts(approval->description, approval->n_description),
+                                "voters", json_of_texts(approval->voters, approval->n_voters),
+                                "quorums", quorums, "policy", json_of_policy(approval->new_policy));
+
+    cli_check_allocation(json_object_update(object, details) == 0);
+    json_decref(details);
+    cli_table_free(table);
+    cli_json_print(object);
+}
+
+static void print_names(const char *heading, char *const *names, size_t n)
+{
+    for (size_t i = 0; i < n; i++)
+        printf("%s%s%s", i == 0 ? heading : ", ", names[i], i + 1 == n ? "\n" : "");
+}
+
+static enum cli_exit print_text(const Kmw__ApprovalInfo *approval)
+{
+    char time[CLI_TIME_SIZE];
+
+    printf("approval    " ID_FORMAT "\n", approval->id);
+    printf("state       %s%s%s\n", approval->state,
+           approval->rejected_by[0] != '\0' ? "; rejected by " : "", approval->rejected_by);
+    printf("requester   %s, from %s\n", approval->requester, approval->source);
+    printf("requested   %s\n", cli_format_time(approval->created_ms, time));
+    if (is_open(approval))
+        printf("expires     %s\n", cli_format_time(approval->expires_ms, time));
+    else
+        print_names("approved by ", approval->voters, approval->n_voters);
+
+    for (size_t i = 0; i < approval->n_quorums; i++) {
+        const Kmw__ApprovalQuorum *quorum = approval->quorums[i];
+
+        printf("rule        %s: %zu of %u votes\n", quorum->rule, quorum->n_approved_by,
+               quorum->need);
+        print_names("approved by ", quorum->approved_by, quorum->n_approved_by);
+        print_names("may approve ", quorum->may_approve, quorum->n_may_approve);
+    }
+
+    for (size_t i = 0; i < approval->n_description; i++)
+        printf("%-12s%s\n", i == 0 ? "change" : "", approval->description[i]);
+
+    if (approval->new_policy.len == 0)
+        return CLI_OK;
+
+    putchar('\n');
+    return cli_print_diff((struct cli_text){"old policy", approval->old_policy},
+                          (struct cli_text){"new policy", approval->new_policy});
+}
+
+/* --- list --- */
+
+static int compare_age(const void *a, const void *b)
+{
+    const Kmw__ApprovalInfo *left = *(Kmw__ApprovalInfo *const *)a;
+    const Kmw__ApprovalInfo *right = *(Kmw__ApprovalInfo *const *)b;
+
+    return (left->created_ms > right->created_ms) - (left->created_ms < right->created_ms);
+}
+
+static enum cli_exit list(struct km_client *client, const struct options *opt, uint64_t id)
+{
+    Kmw__Reply *reply = NULL;
+    size_t n = 0;
+
+    enum cli_exit code = call(client, KMW__REQUEST__OP_APPROVAL_LIST, id, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    const Kmw__ApprovalListReply *all = reply->approvals;
+    Kmw__ApprovalInfo **shown = calloc(all->n_approvals + 1, sizeof(*shown));
+    cli_check_allocation(shown != NULL);
+
+    for (size_t i = 0; i < all->n_approvals; i++)
+        if (opt->shows_all || is_open(all->approvals[i]))
+            shown[n++] = all->approvals[i];
+    qsort(shown, n, sizeof(*shown), compare_age);
+
+    struct cli_table *table = table_of(shown, n, opt->is_json);
+    if (n > 0 || opt->is_json)
+        cli_table_print(table);
+    else
+        puts(opt->shows_all ? "there are no approvals" : "no approval is pending");
+
+    cli_table_free(table);
+    free(shown);
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit cli_approval_list(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {
+        {"all", KM_OPT_FLAG, &opt.shows_all, NULL,
+         .help = "also list recent approvals that are used, rejected, expired or void"},
+        COMMON_OPTIONS(&opt),
+        CLI_JSON_OPTION(&opt.is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "A command or PKCS#11 call that the policy makes subject to approval is refused and "
+        "appears here. MISSING is the number of votes that it still needs. Once it is approved, "
+        "the requester repeats it.",
+        "--config officer.conf",
+    };
+
+    return run(self, &usage, argc, argv, &opt, list);
+}
+
+/* --- show --- */
+
+static enum cli_exit show(struct km_client *client, const struct options *opt, uint64_t id)
+{
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = call(client, KMW__REQUEST__OP_APPROVAL_LIST, id, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    if (opt->is_json)
+        print_json(reply->approvals->approvals[0]);
+    else
+        code = print_text(reply->approvals->approvals[0]);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+enum cli_exit cli_approval_show(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {
+        ID_OPERAND(&opt), COMMON_OPTIONS(&opt), CLI_JSON_OPTION(&opt.is_json), {0}};
+    const struct cli_usage usage = {
+        options,
+        "The server writes the description; a policy change is shown as a diff. Labels and lines "
+        "that begin with \"the requester states\" are not verified.",
+        "5f0c2a91d3e8b746",
+    };
+
+    return run(self, &usage, argc, argv, &opt, show);
+}
+
+/* --- approve and reject --- */
+
+static enum cli_exit approve(struct km_client *client, const struct options *opt, uint64_t id)
+{
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = show(client, opt, id);
+    if (code != CLI_OK)
+        return code;
+
+    code = cli_confirm(&opt->confirm, "Approve this change?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = call(client, KMW__REQUEST__OP_APPROVAL_APPROVE, id, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
+    unsigned missing = votes_missing(approval);
+
+    printf("\napproval " ID_FORMAT " is %s", id, approval->state);
+    if (missing > 0)
+        printf("; it needs %u more vote%s", missing, missing == 1 ? "" : "s");
+    else if (is_open(approval))
+        printf("; %s can now repeat the change", approval->requester);
+    putchar('\n');
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit cli_approval_approve(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {
+        ID_OPERAND(&opt), CLI_CONFIRM_OPTIONS(&opt.confirm), COMMON_OPTIONS(&opt), {0}};
+    const struct cli_usage usage = {
+        options,
+        "The command shows the change and asks for confirmation. It requires the certificate key "
+        "that the policy pins under `approvers`. The last vote does not make the change: the "
+        "requester repeats the command or call.",
+        "5f0c2a91d3e8b746 --config officer.conf",
+    };
+
+    return run(self, &usage, argc, argv, &opt, approve);
+}
+
+static enum cli_exit reject(struct km_client *client, const struct options *opt, uint64_t id)
+{
+    Kmw__Reply *reply = NULL;
+
+    (void)opt;
+    enum cli_exit code = call(client, KMW__REQUEST__OP_APPROVAL_REJECT, id, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    if (strcmp(reply->approvals->approvals[0]->state, "used") == 0)
+        code = KM_LOG_FAILURE(CLI_REFUSED,
+                              "approval " ID_FORMAT " was already used; it now allows no retries, "
+                              "but the change has probably been made",
+                              id);
+    else
+        printf("approval " ID_FORMAT " is rejected\n", id);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+enum cli_exit cli_approval_reject(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {ID_OPERAND(&opt), COMMON_OPTIONS(&opt), {0}};
+    const struct cli_usage usage = {
+        options,
+        "One rejection, by an approver or by the requester, ends the approval whatever votes it "
+        "has. If the requester repeats the change, it gets a new approval without votes.",
+        "5f0c2a91d3e8b746 --config officer.conf",
+    };
+
+    return run(self, &usage, argc, argv, &opt, reject);
+}

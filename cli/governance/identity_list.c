@@ -1,0 +1,202 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot identity list: prints a line for each key, invitation and revoked name. Main thread.
+ */
+#include "config.h"
+
+#include "cli/pki/identity.h"
+
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define ENTRIES_MAX 1000000 /* more than a cluster can have */
+#define SHORT_KEY_LEN 8     /* bytes of a fingerprint that a text table shows */
+
+static const struct cli_column columns[] = {
+    {"IDENTITY", "identity"},
+    {"STATE", "state"},
+    {"ISSUER", "issuer"},
+    {"KEY", "key"},
+    {"EXPIRES", "expires"},
+    {"INVITED BY", "invited_by"},
+    {"REVOKED BY", "revoked_by"},
+    {"REASON", "reason"},
+    {NULL, "revoked"},
+    {NULL, "serial"},
+    {0},
+};
+
+/* The entries of all pages. They borrow from the replies. */
+struct listing {
+    Kmw__Reply **pages;
+    size_t n_pages;
+    const Kmw__IdentityInfo **entries;
+    size_t n;
+};
+
+static void listing_fini(struct listing *listing)
+{
+    for (size_t i = 0; i < listing->n_pages; i++)
+        kmw__reply__free_unpacked(listing->pages[i], NULL);
+    free(listing->pages);
+    free(listing->entries);
+}
+
+static enum cli_exit fetch(struct km_client *client, const char *only, struct listing *listing)
+{
+    Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    body.only = (char *)(uintptr_t)(only ? only : "");
+    request.op_case = KMW__REQUEST__OP_IDENTITY_LIST;
+    request.identity_list = &body;
+
+    for (;;) {
+        Kmw__Reply *reply = NULL;
+        enum cli_exit code = cluster_call(client, &request, &reply);
+        if (code != CLI_OK)
+            return code;
+
+        listing->pages = reallocarray(listing->pages, listing->n_pages + 1, sizeof(reply));
+        cli_check_allocation(listing->pages != NULL);
+        listing->pages[listing->n_pages++] = reply;
+
+        const Kmw__IdentityListReply *page = reply->identity_list;
+        if (reply->result_case != KMW__REPLY__RESULT_IDENTITY_LIST || !page ||
+            listing->n > ENTRIES_MAX)
+            return KM_LOG_FAILURE(CLI_FAILED,
+                                  "the server's reply is not an identity list; check its version");
+
+        listing->entries =
+            reallocarray(listing->entries, listing->n + page->n_entries + 1, sizeof(void *));
+        cli_check_allocation(listing->entries != NULL);
+        for (size_t i = 0; i < page->n_entries; i++)
+            listing->entries[listing->n++] = page->entries[i];
+
+        if (!page->has_more || page->n_entries == 0)
+            return CLI_OK;
+        body.after = page->entries[page->n_entries - 1]->who;
+    }
+}
+
+static int compare_entries(const void *left, const void *right)
+{
+    const Kmw__IdentityInfo *a = *(const Kmw__IdentityInfo *const *)left;
+    const Kmw__IdentityInfo *b = *(const Kmw__IdentityInfo *const *)right;
+    int order = strcmp(a->who, b->who);
+
+    if (order == 0)
+        order = strcmp(a->state, b->state);
+    return order != 0 ? order : (a->expires_s < b->expires_s) - (a->expires_s > b->expires_s);
+}
+
+static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool is_json)
+{
+    char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+    bool is_name = info->key.len == 0 && !info->is_enrolled;
+
+    km_hex_encode(info->key.data, info->key.len, key,
+                  is_json ? sizeof(key) : KM_HEX_SIZE(SHORT_KEY_LEN));
+
+    cli_table_cell(table, "%s", info->who);
+    cli_table_cell(table, "%s", info->state);
+    cli_table_cell(table, "%s", info->is_enrolled ? "cluster" : "ca");
+    cli_table_cell(table, "%s", is_name ? "all" : key);
+    cli_table_time(table, info->expires_s * 1000);
+    cli_table_cell(table, "%s", info->invited_by);
+    cli_table_cell(table, "%s", info->revoked_by);
+    cli_table_cell(table, "%s", info->reason);
+    cli_table_time(table, info->revoked_s * 1000);
+    cli_table_cell(table, "%s", info->serial);
+}
+
+enum cli_exit identity_print(struct km_client *client, const char *only, bool is_json,
+                             size_t *ret_n)
+{
+    struct listing listing = {0};
+    enum cli_exit code = fetch(client, only, &listing);
+
+    if (code == CLI_OK && (listing.n > 0 || is_json)) {
+        struct cli_table *table = cli_table_new("identities", columns, is_json);
+
+        qsort(listing.entries, listing.n, sizeof(listing.entries[0]), compare_entries);
+        for (size_t i = 0; i < listing.n; i++)
+            add_row(table, listing.entries[i], is_json);
+
+        cli_table_print(table);
+        cli_table_free(table);
+    }
+
+    *ret_n = listing.n;
+    listing_fini(&listing);
+    return code;
+}
+
+enum cli_exit identity_print_active_keys(struct km_client *client, const char *who)
+{
+    struct listing listing = {0};
+    char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+    size_t n = 0;
+
+    enum cli_exit code = fetch(client, who, &listing);
+
+    for (size_t i = 0; code == CLI_OK && i < listing.n; i++) {
+        const Kmw__IdentityInfo *info = listing.entries[i];
+
+        if (strcmp(info->state, "active") == 0) {
+            km_hex_encode(info->key.data, info->key.len, key, sizeof(key));
+            printf("its key %s remains active\n", key);
+            n++;
+        }
+    }
+
+    if (code == CLI_OK && n == 0)
+        puts("the cluster has seen no other active key of it");
+
+    listing_fini(&listing);
+    return code;
+}
+
+enum cli_exit cli_identity_list(const struct cli_command *self, int argc, char **argv)
+{
+    const char *only = NULL;
+    const char *config = NULL;
+    unsigned timeout_s = 0;
+    bool is_json = false;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &only, "ROLE/NAME", .help = "list only this identity"},
+        CLUSTER_CONFIG_OPTION(&config),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        CLI_JSON_OPTION(&is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Each line is a certificate key, an invitation or a revoked name. A certificate of the "
+        "offline CA appears about a second after its first use. KEY is the start of the key's "
+        "fingerprint; --json has all of it, and the serial number. `keymoot cluster status` lists "
+        "the servers.",
+        "--config officer.conf",
+    };
+    struct km_identity identity;
+    struct km_client *client = NULL;
+    size_t n = 0;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = only ? identity_parse(only, &identity) : CLI_OK;
+    if (code == CLI_OK)
+        code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = identity_print(client, only, is_json, &n);
+    if (code == CLI_OK && n == 0 && !is_json)
+        printf("the cluster has not seen %s\n", only ? only : "any identity");
+
+    km_client_free(client);
+    return code;
+}

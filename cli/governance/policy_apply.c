@@ -1,0 +1,285 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot policy diff, apply and rollback. A change names the version that it replaces, so it fails
+ * if the policy has changed since its differences were shown. Main thread.
+ */
+#include "cli/core/diff.h"
+#include "cli/governance/policy_fetch.h"
+#include "cli/governance/policy_file.h"
+
+#include "common/util/log.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* The state of one command. */
+struct change {
+    const char *config;
+    unsigned timeout_s;
+    const char *comment;
+    bool is_trial;
+    struct km_confirm_options confirm;
+
+    struct km_client *client;
+    Kmw__Reply *in_force;
+};
+
+/* clang-format off */
+#define CHANGE_OPTIONS(change) \
+    {"comment", KM_OPT_TEXT, &(change)->comment, "TEXT", .help = "a note for the history"}, \
+    CLI_CONFIRM_OPTIONS(&(change)->confirm), \
+    CLUSTER_CONFIG_OPTION(&(change)->config), \
+    CLUSTER_TIMEOUT_OPTION(&(change)->timeout_s)
+/* clang-format on */
+
+static enum cli_exit begin(struct change *change)
+{
+    enum cli_exit code = cluster_open(change->config, change->timeout_s, &change->client);
+
+    if (code != CLI_OK)
+        return code;
+    return policy_fetch(change->client, POLICY_IN_FORCE, &change->in_force);
+}
+
+static void end(struct change *change)
+{
+    kmw__reply__free_unpacked(change->in_force, NULL);
+    km_client_free(change->client);
+}
+
+static enum cli_exit check_text(struct cli_text text)
+{
+    struct km_document *document = NULL;
+    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &document);
+
+    if (code == CLI_OK)
+        code = policy_check(text.name, document);
+    km_document_free(document);
+    return code;
+}
+
+/* Follows the differences, so that a long list of them does not hide the warnings. */
+static enum cli_exit print_warnings(struct cli_text text)
+{
+    struct km_document *document = NULL;
+
+    fflush(stdout);
+    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &document);
+    if (code == CLI_OK)
+        policy_warn(text.name, document);
+
+    km_document_free(document);
+    return code;
+}
+
+static bool is_in_force(const struct change *change, ProtobufCBinaryData text)
+{
+    ProtobufCBinaryData current = change->in_force->policy->text;
+
+    return current.len == text.len && text.len > 0 && !memcmp(current.data, text.data, text.len);
+}
+
+static enum cli_exit print_diff(const struct change *change, struct cli_text text)
+{
+    const Kmw__PolicyReply *policy = change->in_force->policy;
+    char name[48];
+
+    snprintf(name, sizeof(name), "version %" PRIu64 " (in force)", policy->version);
+    return cli_print_diff((struct cli_text){name, policy->text}, text);
+}
+
+static enum cli_exit send_change(const struct change *change, ProtobufCBinaryData text)
+{
+    Kmw__PolicyApply apply = KMW__POLICY_APPLY__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    apply.text = text;
+    apply.expect_version = change->in_force->policy->version;
+    apply.is_trial = change->is_trial;
+    if (change->comment)
+        apply.comment = (char *)(uintptr_t)change->comment;
+    request.op_case = KMW__REQUEST__OP_POLICY_APPLY;
+    request.policy_apply = &apply;
+
+    enum cli_exit code = cluster_call_once(change->client, &request, &reply);
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+static enum cli_exit apply_text(const struct change *change, struct cli_text text)
+{
+    uint64_t version = change->in_force->policy->version;
+
+    if (is_in_force(change, text.data)) {
+        printf("This policy is already in force, as version %" PRIu64 ".\n", version);
+        return CLI_OK;
+    }
+
+    enum cli_exit code = print_diff(change, text);
+    if (code == CLI_OK)
+        code = print_warnings(text);
+    if (code != CLI_OK)
+        return code;
+
+    struct km_confirm_options confirm = change->confirm;
+    confirm.yes |= change->is_trial;
+    code = cli_confirm(&confirm, "Apply this policy?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = send_change(change, text.data);
+    if (code != CLI_OK)
+        return code;
+
+    if (change->is_trial)
+        printf("The policy is in report-only mode, and version %" PRIu64 " stays in force.\n"
+               "`keymoot audit search --would-deny` lists the requests that it would deny.\n",
+               version);
+    else
+        printf("Version %" PRIu64 " of the policy is in force on all servers.\n", version + 1);
+    return CLI_OK;
+}
+
+enum cli_exit cli_policy_diff(const struct cli_command *self, int argc, char **argv)
+{
+    struct change change = {0};
+    struct cli_text text = {0};
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &text.name, "FILE", .help = "policy file", .is_required = true},
+        CLUSTER_CONFIG_OPTION(&change.config),
+        CLUSTER_TIMEOUT_OPTION(&change.timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command prints a unified diff from the policy in force to the file. The exit status "
+        "is 0 if they are the same and 1 if they differ.",
+        "policy.yaml",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = policy_file_read(text.name, &text.data.data, &text.data.len);
+    if (code == CLI_OK)
+        code = begin(&change);
+    if (code == CLI_OK)
+        code = print_diff(&change, text);
+    if (code == CLI_OK && !is_in_force(&change, text.data))
+        code = CLI_FAILED;
+
+    free(text.data.data);
+    end(&change);
+    return code;
+}
+
+enum cli_exit cli_policy_apply(const struct cli_command *self, int argc, char **argv)
+{
+    struct change change = {0};
+    struct cli_text text = {0};
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &text.name, "FILE", .help = "policy file", .is_required = true},
+        {"report-only", KM_OPT_FLAG, &change.is_trial, NULL,
+         .help = "keep the policy in force, and audit what this one would deny"},
+        CHANGE_OPTIONS(&change),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command requires an officer certificate. It shows the differences, asks for "
+        "confirmation, and returns when no server uses the old policy any more. If the change "
+        "needs approval, repeat the command once it has been approved.",
+        "policy.yaml --comment 'add the payments team'",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = policy_file_read(text.name, &text.data.data, &text.data.len);
+    if (code == CLI_OK)
+        code = check_text(text);
+    if (code == CLI_OK)
+        code = begin(&change);
+    if (code == CLI_OK)
+        code = apply_text(&change, text);
+
+    free(text.data.data);
+    end(&change);
+    return code;
+}
+
+static enum cli_exit end_trial(const struct change *change)
+{
+    if (!change->in_force->policy->trial) {
+        puts("No policy is in report-only mode.");
+        return CLI_OK;
+    }
+
+    const struct km_confirm_options confirm = {.yes = true, .dry_run = change->confirm.dry_run};
+    enum cli_exit code = cli_confirm(&confirm, "End report-only mode?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = send_change(change, (ProtobufCBinaryData){0});
+    if (code == CLI_OK)
+        puts("Report-only mode has ended.");
+    return code;
+}
+
+static enum cli_exit roll_back(struct change change, unsigned version)
+{
+    Kmw__Reply *old = NULL;
+    char name[32];
+    char comment[48];
+
+    enum cli_exit code = policy_fetch(change.client, version, &old);
+    if (code != CLI_OK)
+        return code;
+
+    snprintf(name, sizeof(name), "version %u", version);
+    snprintf(comment, sizeof(comment), "rollback to %s", name);
+    if (!change.comment)
+        change.comment = comment;
+
+    code = apply_text(&change, (struct cli_text){name, old->policy->text});
+    kmw__reply__free_unpacked(old, NULL);
+    return code;
+}
+
+enum cli_exit cli_policy_rollback(const struct cli_command *self, int argc, char **argv)
+{
+    struct change change = {0};
+    unsigned version = POLICY_IN_FORCE;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_NUMBER, &version, "VERSION", .help = "version to return to",
+         .max = POLICY_VERSION_MAX},
+        {"report-only", KM_OPT_FLAG, &change.is_trial, NULL,
+         .help = "instead, remove the policy that is in report-only mode"},
+        CHANGE_OPTIONS(&change),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command applies the text of an earlier version as a new version, with the same checks "
+        "and approvals as `keymoot policy apply`. `keymoot policy history` lists the versions.",
+        "3",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+    if (change.is_trial == (version != POLICY_IN_FORCE))
+        return KM_LOG_FAILURE(CLI_USAGE, "give either a version from `keymoot policy history` or "
+                                         "--report-only");
+
+    code = begin(&change);
+    if (code == CLI_OK)
+        code = change.is_trial ? end_trial(&change) : roll_back(change, version);
+
+    end(&change);
+    return code;
+}

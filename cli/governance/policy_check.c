@@ -1,0 +1,120 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot policy check, and the reading of policy files. Main thread.
+ */
+#include "cli/governance/policy_file.h"
+
+#include "common/policy/document_check.h"
+#include "common/util/clock.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+
+#include <stdlib.h>
+
+/* A km_finding_fn. `name` points to the name of the text. */
+static void print_finding(void *name, const char *message)
+{
+    fprintf(stderr, "%s:%s\n", *(const char **)name, message);
+}
+
+enum cli_exit policy_file_read(const char *path, uint8_t **ret, size_t *ret_len)
+{
+    struct km_error error = {0};
+
+    if (km_file_read(path, KM_DOCUMENT_MAX, ret, ret_len, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    return CLI_OK;
+}
+
+enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
+                           struct km_document **ret)
+{
+    struct km_error error = {0};
+
+    if (km_document_parse((const char *)text, len, ret, &error) == KM_OK)
+        return CLI_OK;
+
+    print_finding(&name, error.reason);
+    return CLI_CONF;
+}
+
+enum cli_exit policy_file_load(const char *path, struct km_document **ret)
+{
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    enum cli_exit code = policy_file_read(path, &text, &len);
+    if (code == CLI_OK)
+        code = policy_parse(path, text, len, ret);
+
+    free(text);
+    return code;
+}
+
+enum cli_exit policy_check(const char *name, const struct km_document *document)
+{
+    uint64_t now_ms = km_utc_ms();
+
+    return km_document_report_errors(document, now_ms, print_finding, &name) ? CLI_FAILED : CLI_OK;
+}
+
+size_t policy_warn(const char *name, const struct km_document *document)
+{
+    return km_document_report_warnings(document, km_utc_ms(), print_finding, &name);
+}
+
+void policy_print_custodians(const struct km_document *document)
+{
+    if (document->custodians.n > 0)
+        printf("A backup for pinned custodians needs no approval if its quorum is at least %u.\n",
+               document->custodians.quorum);
+}
+
+static const char *plural(size_t n)
+{
+    return n == 1 ? "" : "s";
+}
+
+static enum cli_exit check(const char *path, const struct km_document *document)
+{
+    size_t n_tests = km_document_count_tests(document);
+    size_t n_warnings = policy_warn(path, document);
+
+    if (policy_check(path, document) != CLI_OK)
+        return CLI_FAILED;
+
+    policy_print_custodians(document);
+    printf("%s is valid: %zu rule%s, %zu test%s passed, %zu warning%s\n", path, document->n_rules,
+           plural(document->n_rules), n_tests, plural(n_tests), n_warnings, plural(n_warnings));
+    return CLI_OK;
+}
+
+enum cli_exit cli_policy_check(const struct cli_command *self, int argc, char **argv)
+{
+    const char *path = NULL;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &path, "FILE", .help = "policy file", .is_required = true},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command needs no cluster and no certificate. It parses the file, runs its tests, and "
+        "checks that the officers could still change the policy. It warns of entries that have "
+        "expired or can never apply, and of approvals that one officer can remove.\n"
+        "The exit status is 5 if the file cannot be parsed, and 1 if a test or the check fails. "
+        "Warnings do not affect it.",
+        "policy.yaml",
+    };
+    struct km_document *document = NULL;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = policy_file_load(path, &document);
+    if (code == CLI_OK)
+        code = check(path, document);
+
+    km_document_free(document);
+    return code;
+}

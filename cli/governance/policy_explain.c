@@ -1,0 +1,361 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot policy explain: decides a hypothetical request with the servers' code, and shows why the
+ * rules that come close do not match. Main thread.
+ */
+#include "cli/governance/policy_fetch.h"
+#include "cli/governance/policy_file.h"
+
+#include "common/policy/document_check.h"
+#include "common/policy/permission.h"
+#include "common/policy/selector.h"
+#include "common/policy/syntax.h"
+#include "common/util/clock.h"
+#include "common/util/duration.h"
+#include "common/util/log.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+#define NEAR_RULES_MAX 10
+#define CAUSES_SIZE 512
+
+struct arguments {
+    const char *action;
+    const char *from;
+    const char *at;
+    const char *file;
+    const char *config;
+    unsigned timeout_s;
+    bool is_json;
+
+    struct km_query query;
+    uint8_t address[KM_ADDRESS_LEN];
+};
+
+/* A rule that does not decide, although one might expect it to. */
+struct near_rule {
+    const struct km_rule *rule;
+    char causes[CAUSES_SIZE];
+};
+
+struct explanation {
+    char source[48]; /* of the cluster's policy */
+    struct km_verdict verdict;
+    struct near_rule near[NEAR_RULES_MAX];
+    size_t n_near;
+    json_t *further; /* the effects of some such requests that change the decision */
+};
+
+/* --- the query --- */
+
+static enum cli_exit complete_query(struct arguments *arguments)
+{
+    struct km_query *query = &arguments->query;
+    struct km_error error = {0};
+    enum km_role role;
+
+    if (!km_parse_who(query->who, &role))
+        return KM_LOG_FAILURE(CLI_USAGE, "--who: expected ROLE/NAME, such as client/web-1");
+    if (role == KM_ROLE_SERVER)
+        return KM_LOG_FAILURE(CLI_USAGE, "--who: servers are not subject to the rules");
+    if (!km_parse_permission(arguments->action, &query->permission))
+        return KM_LOG_FAILURE(CLI_USAGE, "--action: expected one action, such as sign or "
+                                         "create-token; docs/policy.md lists them");
+
+    if (arguments->from && !km_parse_address(arguments->from, arguments->address))
+        return KM_LOG_FAILURE(CLI_USAGE, "--from: expected one address, such as 192.0.2.7");
+    if (arguments->from)
+        query->address = arguments->address;
+
+    query->now_ms = km_utc_ms();
+    if (arguments->at && !km_parse_time(arguments->at, &query->now_ms))
+        return KM_LOG_FAILURE(CLI_USAGE, "--at: expected " KM_TIME_SYNTAX);
+
+    if (km_query_complete(query, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+    return CLI_OK;
+}
+
+static enum cli_exit load_from_cluster(const struct arguments *arguments,
+                                       struct explanation *explanation, struct km_document **ret)
+{
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = cluster_open(arguments->config, arguments->timeout_s, &client);
+    if (code == CLI_OK)
+        code = policy_fetch(client, POLICY_IN_FORCE, &reply);
+    if (code == CLI_OK) {
+        const Kmw__PolicyReply *policy = reply->policy;
+
+        snprintf(explanation->source, sizeof(explanation->source), "version %" PRIu64,
+                 policy->version);
+        code = policy_parse(explanation->source, policy->text.data, policy->text.len, ret);
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+/* Keys keep a class that the policy no longer has, so this is not an error. */
+static void warn_of_unknown_class(const struct km_document *document, const char *class)
+{
+    if (!class || class[0] == '\0')
+        return;
+
+    for (size_t i = 0; i < document->n_classes; i++)
+        if (strcmp(document->classes[i].name, class) == 0)
+            return;
+    km_log(KM_LOG_WARN, "the policy has no class %s; check the spelling", class);
+}
+
+/* --- rules that come close --- */
+
+static const char *cause_of(enum km_condition condition, const struct km_query *query)
+{
+    static const char *const causes[KM_N_CONDITIONS] = {
+        [KM_CONDITION_ACTION] = "it is for other actions",
+        [KM_CONDITION_OWNER] = "it is only for the token's owner (see --owner)",
+        [KM_CONDITION_UNTIL] = "it has expired",
+        [KM_CONDITION_TOKEN] = "it is for other tokens",
+        [KM_CONDITION_CLASS] = "it is for other classes",
+        [KM_CONDITION_WHO] = "it is for other identities",
+        [KM_CONDITION_EXCEPT] = "it excepts this identity",
+        [KM_CONDITION_FROM] = "it is for other networks",
+        [KM_CONDITION_HOURS] = "it is for other hours",
+    };
+
+    if (condition == KM_CONDITION_FROM && !query->address)
+        return "it needs a source address (see --from)";
+    if (condition == KM_CONDITION_CLASS && query->class && query->class[0] == '\0')
+        return "it needs a class (see --class)";
+    return causes[condition];
+}
+
+/* Fills `near`, and returns the number of conditions that do not hold. */
+static unsigned compare_rule(const struct km_rule *rule, const struct km_query *query,
+                             struct near_rule *near)
+{
+    unsigned n = 0;
+
+    *near = (struct near_rule){.rule = rule};
+    for (enum km_condition each = 0; each < KM_N_CONDITIONS; each++) {
+        size_t len = strlen(near->causes);
+
+        if (!km_condition_holds(each, &rule->selector, query))
+            snprintf(near->causes + len, CAUSES_SIZE - len, "%s%s", n++ > 0 ? "; " : "",
+                     cause_of(each, query));
+    }
+
+    if (n == 0)
+        snprintf(near->causes, CAUSES_SIZE, "it matches, but is overridden");
+    return n;
+}
+
+/* Adds the rules that could reverse the decision, among those whose `who` includes the caller or
+ * among the others. Each names caller and action, or fails only one condition. */
+static void add_near_rules(const struct km_document *document, const struct km_query *query,
+                           bool names_caller, struct explanation *explanation)
+{
+    bool is_denied = explanation->verdict.outcome == KM_VERDICT_DENY;
+
+    for (size_t i = 0; i < document->n_rules && explanation->n_near < NEAR_RULES_MAX; i++) {
+        const struct km_rule *rule = &document->rules[i];
+
+        if (rule->forbids == is_denied ||
+            km_condition_holds(KM_CONDITION_WHO, &rule->selector, query) != names_caller)
+            continue;
+        if (!(km_who_permissions(&rule->selector.who) & KM_PERMISSION_BIT(query->permission)))
+            continue;
+
+        bool names_action = km_condition_holds(KM_CONDITION_ACTION, &rule->selector, query);
+        unsigned n_unmet = compare_rule(rule, query, &explanation->near[explanation->n_near]);
+        if ((names_caller && names_action) || (is_denied && n_unmet == 1))
+            explanation->n_near++;
+    }
+}
+
+/* Returns a new array of the further effects that would make the decision stricter. */
+static json_t *list_further_effects(const struct km_document *document,
+                                    const struct km_query *query, enum km_verdict_kind outcome)
+{
+    json_t *rows = json_array();
+
+    for (const struct km_further_effect *each = km_further_effects; each->actions; each++) {
+        struct km_verdict verdict = km_document_evaluate_with(document, query, each);
+        if (verdict.outcome == outcome)
+            continue;
+
+        json_t *row =
+            json_pack("{s:s, s:s, s:s, s:s}", "action", km_permission_name(each->permission),
+                      "condition", each->condition, "decision", km_verdict_names[verdict.outcome],
+                      "rule", verdict.approval ? verdict.approval->id : verdict.rule_id);
+        cli_check_allocation(json_array_append_new(rows, row) == 0);
+    }
+
+    return rows;
+}
+
+static void explain(const struct km_document *document, const struct km_query *query,
+                    struct explanation *explanation)
+{
+    explanation->verdict = km_document_evaluate(document, query);
+    explanation->further = list_further_effects(document, query, explanation->verdict.outcome);
+    if (strcmp(explanation->verdict.rule_id, KM_RULE_ROLE) == 0 ||
+        strcmp(explanation->verdict.rule_id, KM_RULE_DESTRUCTION) == 0)
+        return;
+
+    add_near_rules(document, query, true /* names_caller */, explanation);
+    if (explanation->n_near == 0)
+        add_near_rules(document, query, false /* names_caller */, explanation);
+}
+
+/* --- output; the parser has refused all text that is not printable --- */
+
+static void print_approval(const struct km_document *document, const struct km_approval_rule *rule)
+{
+    char within[KM_DURATION_TEXT_MAX];
+
+    printf("Approval:  %s (line %u): within %s, by %u of", rule->id, rule->position.line,
+           km_duration_text(rule->within_ms, within), rule->need);
+
+    for (size_t i = 0; i < document->n_approvers; i++)
+        if (km_patterns_match(&rule->by, document->approvers[i].who))
+            printf(" %s", document->approvers[i].who);
+    putchar('\n');
+}
+
+static void print_further_effects(const json_t *rows)
+{
+    if (json_array_size(rows) > 0)
+        printf("\nThe decision differs if the request also counts as (see docs/policy.md):\n");
+
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const json_t *row = json_array_get(rows, i);
+
+        printf("  %s %s: %s (%s)\n", json_string_value(json_object_get(row, "action")),
+               json_string_value(json_object_get(row, "condition")),
+               json_string_value(json_object_get(row, "decision")),
+               json_string_value(json_object_get(row, "rule")));
+    }
+}
+
+static void print_text(const struct km_document *document, const char *source,
+                       const struct explanation *explanation)
+{
+    const struct km_verdict *verdict = &explanation->verdict;
+    char actions[KM_PERMISSIONS_TEXT_SIZE];
+
+    printf("Policy:    %s\n", source);
+    if (strchr(km_permissions_text(verdict->permissions, actions), ' '))
+        printf("Counts as: %s\n", actions);
+    printf("Decision:  %s\n",
+           verdict->approval ? "allow, once approved" : km_verdict_names[verdict->outcome]);
+
+    int column = printf("Rule:      %s", verdict->rule_id);
+    if (verdict->rule)
+        column += printf(" (line %u)", verdict->rule->position.line);
+    if (verdict->cause)
+        column += printf(":");
+    cli_print_wrapped(column, "\n           ", verdict->cause ? verdict->cause : "");
+
+    if (verdict->rule && verdict->rule->reason)
+        printf("Reason:    %s\n", verdict->rule->reason);
+    if (verdict->approval)
+        print_approval(document, verdict->approval);
+    if (verdict->approval && (verdict->permissions & KM_PERMISSION_BIT(KM_PERMISSION_BACKUP)))
+        policy_print_custodians(document);
+    print_further_effects(explanation->further);
+
+    if (explanation->n_near > 0)
+        printf("\nRules that could %s this request:\n",
+               verdict->outcome == KM_VERDICT_DENY ? "allow" : "forbid");
+    for (const struct near_rule *near = explanation->near;
+         near < explanation->near + explanation->n_near; near++)
+        printf("  %s (line %u): %s\n", near->rule->id, near->rule->position.line, near->causes);
+}
+
+static void print_json(const struct explanation *explanation)
+{
+    const struct km_verdict *verdict = &explanation->verdict;
+    json_t *near_rules = json_array();
+
+    for (const struct near_rule *near = explanation->near;
+         near < explanation->near + explanation->n_near; near++) {
+        json_t *row = json_pack("{s:s, s:i, s:s}", "rule", near->rule->id, "line",
+                                (int)near->rule->position.line, "cause", near->causes);
+
+        cli_check_allocation(json_array_append_new(near_rules, row) == 0);
+    }
+
+    cli_json_print(json_pack("{s:s, s:s, s:s?, s:s?, s:o, s:O}", "decision",
+                             km_verdict_names[verdict->outcome], "rule", verdict->rule_id, "cause",
+                             verdict->cause, "approval",
+                             verdict->approval ? verdict->approval->id : NULL, "near_rules",
+                             near_rules, "further_actions", explanation->further));
+}
+
+static enum cli_exit run(const struct arguments *arguments)
+{
+    struct explanation explanation = {0};
+    struct km_document *document = NULL;
+
+    enum cli_exit code = arguments->file ? policy_file_load(arguments->file, &document)
+                                         : load_from_cluster(arguments, &explanation, &document);
+    if (code != CLI_OK)
+        return code;
+
+    warn_of_unknown_class(document, arguments->query.class);
+    explain(document, &arguments->query, &explanation);
+
+    if (arguments->is_json)
+        print_json(&explanation);
+    else
+        print_text(document, arguments->file ? arguments->file : explanation.source, &explanation);
+
+    json_decref(explanation.further);
+    km_document_free(document);
+    return CLI_OK;
+}
+
+enum cli_exit cli_policy_explain(const struct cli_command *self, int argc, char **argv)
+{
+    struct arguments arguments = {0};
+    struct km_query *query = &arguments.query;
+    const struct km_option options[] = {
+        {"who", KM_OPT_TEXT, &query->who, "ROLE/NAME", .help = "the caller", .is_required = true},
+        {"action", KM_OPT_TEXT, &arguments.action, "ACTION",
+         .help = "an action of the policy, such as sign", .is_required = true},
+        {"token", KM_OPT_TEXT, &query->token, "LABEL",
+         .help = "the token; required for actions on tokens and keys"},
+        {"owner", KM_OPT_FLAG, &query->is_owner, NULL, .help = "the caller owns the token"},
+        {"class", KM_OPT_TEXT, &query->class, "CLASS", .help = "the key's class (default: none)"},
+        {"from", KM_OPT_TEXT, &arguments.from, "ADDRESS", .help = "the source address"},
+        {"at", KM_OPT_TEXT, &arguments.at, "TIME",
+         .help = "a UTC time such as 2027-01-15T18:00:00Z (default: now)"},
+        {"file", KM_OPT_TEXT, &arguments.file, "FILE",
+         .help = "use this policy file instead of the cluster's policy"},
+        CLI_JSON_OPTION(&arguments.is_json),
+        CLUSTER_CONFIG_OPTION(&arguments.config),
+        CLUSTER_TIMEOUT_OPTION(&arguments.timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command prints the decision, the deciding rule, any approval that is needed, further "
+        "actions that such a request can count as, and why similar rules do not match. It covers "
+        "roles, rules, waiting periods and approvals, but not algorithms, limits, PINs or the "
+        "attributes and states of keys. It assumes that a token holds keys of each of its classes. "
+        "The exit status is 0 for any decision.",
+        "--who client/web-1 --action sign --token web --from 192.0.2.7",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = complete_query(&arguments);
+    return code == CLI_OK ? run(&arguments) : code;
+}

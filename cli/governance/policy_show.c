@@ -1,0 +1,155 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot policy show and history. Main thread.
+ */
+#include "cli/core/diff.h"
+#include "cli/governance/policy_fetch.h"
+
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <string.h>
+
+enum cli_exit policy_fetch(struct km_client *client, unsigned version, Kmw__Reply **ret)
+{
+    Kmw__PolicyGet get = KMW__POLICY_GET__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    get.has_version = version <= POLICY_VERSION_MAX;
+    get.version = get.has_version ? version : 0;
+    get.is_trial = version == POLICY_TRIAL;
+    request.op_case = KMW__REQUEST__OP_POLICY_GET;
+    request.policy_get = &get;
+
+    enum cli_exit code = cluster_call(client, &request, &reply);
+    if (code != CLI_OK)
+        return code;
+    if (reply->result_case != KMW__REPLY__RESULT_POLICY) {
+        kmw__reply__free_unpacked(reply, NULL);
+        return KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a policy; check its version");
+    }
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+enum cli_exit cli_policy_show(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    unsigned version = POLICY_IN_FORCE;
+    unsigned timeout_s = 0;
+    bool is_trial = false;
+    const struct km_option options[] = {
+        {"version", KM_OPT_NUMBER, &version, "N",
+         .help = "an earlier version; 0 is the starter policy", .max = POLICY_VERSION_MAX},
+        {"report-only", KM_OPT_FLAG, &is_trial, NULL, .help = "the policy in report-only mode"},
+        CLUSTER_CONFIG_OPTION(&config),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The output is the file that was applied, with its comments.",
+        ">policy.yaml",
+    };
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+    if (is_trial && version != POLICY_IN_FORCE)
+        return KM_LOG_FAILURE(CLI_USAGE, "give either --version or --report-only");
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = policy_fetch(client, is_trial ? POLICY_TRIAL : version, &reply);
+    if (code == CLI_OK)
+        cli_print_text(stdout, reply->policy->text);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+static void add_row(struct cli_table *table, const Kmw__PolicyVersion *version, const char *state,
+                    bool is_json)
+{
+    char hash[65];
+
+    if (strcmp(state, "report-only") == 0)
+        cli_table_cell(table, "%s", "");
+    else
+        cli_table_number(table, (json_int_t)version->version);
+    cli_table_cell(table, "%s", state);
+    cli_table_time(table, version->time_ms);
+    cli_table_cell(table, "%s", version->author);
+    km_hex_encode(version->sha256.data, version->sha256.len, hash, sizeof(hash));
+    cli_table_cell(table, "%.*s", is_json ? 64 : 12, hash);
+    cli_table_cell(table, "%s", version->comment);
+}
+
+static void print_history(const Kmw__PolicyReply *policy, bool is_json)
+{
+    static const struct cli_column columns[] = {
+        {"VERSION", "version"},
+        {"STATE", "state"},
+        {"APPLIED", "applied"},
+        {"BY", "author"},
+        {"SHA-256", "sha256"},
+        {"COMMENT", "comment"},
+        {0},
+    };
+    struct cli_table *table = cli_table_new("policies", columns, is_json);
+    Kmw__PolicyVersion starter = KMW__POLICY_VERSION__INIT;
+
+    starter.comment = "starter policy";
+    add_row(table, &starter, policy->version == 0 ? "in force" : "replaced", is_json);
+
+    for (size_t i = 0; i < policy->n_history; i++) {
+        bool is_in_force = policy->history[i]->version == policy->version;
+
+        add_row(table, policy->history[i], is_in_force ? "in force" : "replaced", is_json);
+    }
+
+    if (policy->trial)
+        add_row(table, policy->trial, "report-only", is_json);
+
+    cli_table_print(table);
+    cli_table_free(table);
+}
+
+enum cli_exit cli_policy_history(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    unsigned timeout_s = 0;
+    bool is_json = false;
+    const struct km_option options[] = {
+        CLI_JSON_OPTION(&is_json),
+        CLUSTER_CONFIG_OPTION(&config),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The cluster keeps the last 64 versions. The audit log has the SHA-256 of each one.",
+        "--json",
+    };
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = policy_fetch(client, POLICY_IN_FORCE, &reply);
+    if (code == CLI_OK)
+        print_history(reply->policy, is_json);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}

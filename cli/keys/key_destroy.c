@@ -1,0 +1,399 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot key destroy: destroys a key or one of its versions, or cancels that during the waiting
+ * period. The request names an object that was shown, and never a label. Main thread.
+ */
+#include "cli/client/key.h"
+#include "cli/client/key_request.h"
+
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/duration.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "server/object/metadata.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define NAME_SIZE 160
+
+struct options {
+    struct login_options login;
+    struct key_selector selector;
+    unsigned version; /* 0: all */
+    bool cancels;
+    struct km_confirm_options confirm;
+};
+
+/* The key that the options select. */
+struct target {
+    const Kmw__KeyInfo *listed;
+    const Kmw__KeyShowReply *show;
+    char name[NAME_SIZE]; /* such as "version 2 of key 'tls'" */
+};
+
+static void name_target(const struct options *opt, struct target *target)
+{
+    const Kmw__KeyInfo *key = target->listed;
+    char version[32] = "";
+
+    if (opt->version > 0)
+        snprintf(version, sizeof(version), "version %u of ", opt->version);
+
+    snprintf(target->name, sizeof(target->name), "%s%s '%.*s'", version,
+             key->class_ == CKO_PUBLIC_KEY ? "public key" : "key",
+             (int)(key->label.len < 100 ? key->label.len : 100),
+             key->label.len > 0 ? (const char *)key->label.data : "");
+    km_sanitize_text(target->name);
+}
+
+static bool is_selected(const struct options *opt, const Kmw__KeyInfo *version)
+{
+    return version->state != KMW__KEY_STATE__KEY_DESTROYED &&
+           (opt->version == 0 || version->key_version == opt->version);
+}
+
+/* The numbers of versions that are not destroyed. */
+struct counts {
+    size_t selected;
+    size_t waiting;   /* of the selected ones */
+    size_t remaining; /* neither selected nor waiting */
+};
+
+static struct counts count_versions(const struct options *opt, const Kmw__KeyShowReply *show)
+{
+    struct counts counts = {0};
+
+    for (size_t i = 0; i < show->n_versions; i++) {
+        const Kmw__KeyInfo *version = show->versions[i];
+
+        if (is_selected(opt, version)) {
+            counts.selected++;
+            counts.waiting += version->erase_ms != 0;
+        } else if (version->state != KMW__KEY_STATE__KEY_DESTROYED) {
+            counts.remaining += version->erase_ms == 0;
+        }
+    }
+
+    return counts;
+}
+
+static void print_selected(const struct options *opt, const Kmw__KeyShowReply *show)
+{
+    struct cli_table *table = key_versions_new(false /* is_json */);
+
+    for (size_t i = 0; i < show->n_versions; i++)
+        if (is_selected(opt, show->versions[i]))
+            key_versions_add(table, show->versions[i], false /* is_json */);
+
+    cli_table_print(table);
+    cli_table_free(table);
+}
+
+/* Sets `*ret_erase_ms` to the last time at which something will be erased, or to 0. */
+static enum cli_exit send_request(struct login *login, const struct options *opt,
+                                  const struct target *target, uint64_t *ret_erase_ms)
+{
+    struct km_error error = {0};
+    Kmw__Key key = key_reference(target->listed->id, opt->version);
+    enum cli_exit code = key_request_destroy(login, key, opt->cancels, ret_erase_ms, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+/* --- destroying --- */
+
+/* The servers refuse these too, but the user should know before being asked. */
+static enum cli_exit check_version(const struct options *opt, const struct target *target)
+{
+    const Kmw__KeyShowReply *show = target->show;
+
+    if (opt->version == 0 || count_versions(opt, show).remaining == 0)
+        return CLI_OK;
+
+    if (show->mode == KMW__ROTATION_MODE__ROTATION_TRANSPARENT && opt->version == 1)
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "%s is destroyed only with the whole key, because applications use all versions "
+            "through version 1; an officer can disable it with `keymoot key revoke --version 1`",
+            target->name);
+    if (show->key->is_current && show->key->key_version == opt->version)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "%s is the current one; rotate the key first, or leave out --version "
+                              "to destroy all versions",
+                              target->name);
+
+    return CLI_OK;
+}
+
+/* A user who gives the id of an old version is unlikely to mean the current one too. */
+static enum cli_exit check_whole_key(const struct options *opt, const struct target *target)
+{
+    if (opt->version > 0 || target->listed->is_current ||
+        (!opt->selector.id && !opt->selector.object))
+        return CLI_OK;
+
+    return KM_LOG_FAILURE(CLI_REFUSED,
+                          "this names version %u of %s; add --version %u to destroy only that, or "
+                          "name the current version to destroy all",
+                          target->listed->key_version, target->name, target->listed->key_version);
+}
+
+static bool is_copy(const struct options *opt, const struct target *target,
+                    const Kmw__KeyInfo *other)
+{
+    if (other->class_ != target->listed->class_ || other->erase_ms != 0 ||
+        other->fingerprint.len == 0 || km_bytes_are_equal(&other->series, &target->listed->series))
+        return false;
+
+    for (size_t i = 0; i < target->show->n_versions; i++)
+        if (is_selected(opt, target->show->versions[i]) &&
+            km_bytes_are_equal(&other->fingerprint, &target->show->versions[i]->fingerprint))
+            return true;
+
+    return false;
+}
+
+static bool is_its_certificate(const struct options *opt, const struct target *target,
+                               const Kmw__KeyInfo *certificate)
+{
+    if (opt->version == 0 && certificate->label.len > 0 &&
+        km_bytes_are_equal(&certificate->label, &target->listed->label))
+        return true;
+
+    for (size_t i = 0; i < target->show->n_versions && certificate->cka_id.len > 0; i++)
+        if (is_selected(opt, target->show->versions[i]) &&
+            km_bytes_are_equal(&certificate->cka_id, &target->show->versions[i]->cka_id))
+            return true;
+
+    return false;
+}
+
+/* Prints the key's certificates, or its copies, if it has any. */
+static enum cli_exit print_remaining(struct login *login, const struct options *opt,
+                                     const struct target *target, bool wants_certificates)
+{
+    const struct key_selector selector = {.wants_certificates = wants_certificates};
+    struct key_list list = {0};
+    size_t n = 0;
+
+    enum cli_exit code = key_find_with_login(login, &selector, &list);
+    for (size_t i = 0; i < list.n; i++)
+        if (wants_certificates ? is_its_certificate(opt, target, list.keys[i])
+                               : is_copy(opt, target, list.keys[i]))
+            list.keys[n++] = list.keys[i];
+
+    if (n > 0) {
+        puts(wants_certificates
+                 ? "\nThese certificates remain. Remove them with a PKCS#11 tool, such as\n"
+                   "`pkcs11-tool --delete-object --type cert --id ID`:\n"
+                 : "\nThese copies of the key remain. Remove each with `keymoot key destroy "
+                   "--object`:\n");
+        key_print(list.keys, n, false /* is_json */);
+    }
+
+    key_list_free(&list);
+    return code;
+}
+
+static bool has_backend(const struct options *opt, const Kmw__KeyShowReply *show,
+                        const char *backend)
+{
+    for (size_t i = 0; i < show->n_versions; i++)
+        if (is_selected(opt, show->versions[i]) && !strcmp(show->versions[i]->backend, backend))
+            return true;
+
+    return false;
+}
+
+static void explain(const struct options *opt, const struct target *target)
+{
+    const Kmw__KeyShowReply *show = target->show;
+    char wait[KM_DURATION_TEXT_MAX];
+
+    printf("This destroys %s in token '%s'%s:\n\n", target->name, opt->login.token,
+           target->listed->class_ == CKO_PRIVATE_KEY ? ", with its public key" : "");
+    print_selected(opt, show);
+    puts("\nThe last use is a hint: a recent use may not be recorded yet.");
+    puts("Without the key, data that it has encrypted cannot be decrypted.");
+
+    if (show->destruction_wait_ms > 0)
+        printf("It is disabled at once and erased after %s. Until then, --cancel restores it.\n",
+               km_duration_text(show->destruction_wait_ms, wait));
+    else if (count_versions(opt, show).waiting > 0)
+        puts("A waiting period has begun, and nothing is erased before it ends.");
+    else
+        puts("It is erased at once. This cannot be undone.");
+
+    if (has_backend(opt, show, "adopted"))
+        puts("Of an adopted key, only the record is erased. The key itself stays in the HSMs until "
+             "you\ndelete it with the vendor's tools.");
+    if (has_backend(opt, show, "hsm"))
+        puts("If the HSMs are in native mode, no keymoot backup can bring the key back.");
+}
+
+static enum cli_exit destroy(struct login *login, const struct options *opt,
+                             const struct target *target)
+{
+    char time[CLI_TIME_SIZE];
+    uint64_t erase_ms;
+
+    enum cli_exit code = check_whole_key(opt, target);
+    if (code == CLI_OK)
+        code = check_version(opt, target);
+    if (code != CLI_OK)
+        return code;
+
+    explain(opt, target);
+    code = print_remaining(login, opt, target, false /* wants_certificates */);
+    if (code == CLI_OK)
+        code = print_remaining(login, opt, target, true /* wants_certificates */);
+    if (code != CLI_OK)
+        return code;
+
+    code = cli_confirm(&opt->confirm, "Destroy it?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = send_request(login, opt, target, &erase_ms);
+    if (code != CLI_OK)
+        return code;
+
+    if (erase_ms == 0)
+        printf("Destroyed %s.\n", target->name);
+    else
+        printf("Disabled %s. It will be erased at %s.\n", target->name,
+               cli_format_time(erase_ms, time));
+    return CLI_OK;
+}
+
+/* --- canceling --- */
+
+/* The servers do not refuse a label that is in use, because any application could then keep a key
+ * from being saved. Returns CLI_PROCEED or the exit status. */
+static enum cli_exit confirm_label(struct login *login, const struct options *opt,
+                                   const struct target *target)
+{
+    const Kmw__KeyInfo *key = target->listed;
+    struct key_list list = {0};
+    char *label = strndup(key->label.len > 0 ? (const char *)key->label.data : "", key->label.len);
+    size_t n = 0;
+
+    cli_check_allocation(label != NULL);
+
+    enum cli_exit code = key_find_with_login(
+        login, &(struct key_selector){.label = label, .is_by_key = true}, &list);
+    free(label);
+    if (code != CLI_OK)
+        return code;
+
+    for (size_t i = 0; i < list.n; i++) {
+        Kmw__KeyInfo *other = list.keys[i];
+
+        if (other->erase_ms == 0 && other->class_ == key->class_ &&
+            !key_bytes_equal(other->series, key->series))
+            list.keys[n++] = other;
+    }
+
+    if (n > 0) {
+        puts("\nAnother key has this label now:\n");
+        key_print(list.keys, n, false /* is_json */);
+        puts("\nApplications that search by label will find both keys, and may use either.");
+    }
+
+    key_list_free(&list);
+    return n > 0 || opt->confirm.dry_run ? cli_confirm(&opt->confirm, "Restore it?") : CLI_PROCEED;
+}
+
+static enum cli_exit cancel(struct login *login, const struct options *opt,
+                            const struct target *target)
+{
+    uint64_t erase_ms;
+
+    if (count_versions(opt, target->show).waiting == 0) {
+        printf("No destruction of %s is scheduled.\n", target->name);
+        return CLI_OK;
+    }
+
+    printf("This restores %s in token '%s':\n\n", target->name, opt->login.token);
+    print_selected(opt, target->show);
+
+    enum cli_exit code = confirm_label(login, opt, target);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = send_request(login, opt, target, &erase_ms);
+    if (code == CLI_OK)
+        printf("Canceled the destruction of %s.\n", target->name);
+    return code;
+}
+
+/* --- the command --- */
+
+static enum cli_exit run(struct login *login, const struct options *opt)
+{
+    struct key_list list = {0};
+    struct target target = {0};
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = key_find_one(login, &opt->selector, &list);
+    if (code == CLI_OK)
+        code = key_fetch_versions(login, list.keys[0]->id, &reply);
+    if (code != CLI_OK)
+        goto out;
+
+    target.listed = list.keys[0];
+    target.show = reply->key_show;
+    name_target(opt, &target);
+
+    if (count_versions(opt, target.show).selected == 0)
+        code = KM_LOG_FAILURE(
+            CLI_REFUSED, "%s does not exist or was erased; see `keymoot key show`", target.name);
+    else if (opt->cancels)
+        code = cancel(login, opt, &target);
+    else
+        code = destroy(login, opt, &target);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    key_list_free(&list);
+    return code;
+}
+
+enum cli_exit cli_key_destroy(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {
+        LOGIN_TOKEN_OPTION(&opt.login),
+        KEY_NAME_OPTIONS(&opt.selector),
+        {"version", KM_OPT_NUMBER, &opt.version, "N", .help = "only this version (default: all)",
+         .min = 1, .max = INT_MAX},
+        {"cancel", KM_OPT_FLAG, &opt.cancels, NULL,
+         .help = "restore a key during its waiting period"},
+        CLI_CONFIRM_OPTIONS(&opt.confirm),
+        LOGIN_OPTIONS(&opt.login),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command destroys all versions of the key, and both keys of a pair. It leaves copies "
+        "and certificates, and an adopted key stays in its HSMs. Older backups still hold the "
+        "key, unless it is an adopted or native HSM key. If the key's class has a waiting "
+        "period, the key is disabled at once and erased when that ends.\n"
+        "A client needs the token's user PIN. An officer needs none.",
+        "--token pay --label card-2019 --dry-run",
+    };
+    struct login *login = NULL;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    opt.selector.prefers_waiting = opt.cancels;
+    code = login_open(&opt.login, &login);
+    if (code == CLI_OK)
+        code = run(login, &opt);
+
+    login_close(login);
+    return code;
+}

@@ -1,0 +1,256 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot key list: prints the keys of one token or of all, or those that do not comply with the
+ * policy. The servers decide on compliance. Main thread.
+ */
+#include "cli/client/key.h"
+
+#include "common/util/log.h"
+
+static const struct cli_column violation_columns[] = {
+    {"TOKEN", "token"},
+    {"ID", "id"},
+    {"LABEL", "label"},
+    {"ALGORITHM", "algorithm"},
+    {"VERSION", "version"},
+    {"POLICY CLASS", "policy_class"},
+    {"ROTATION DUE", "next_rotation"},
+    {"REASON", "reason"},
+    {NULL, "object"},
+    {0},
+};
+
+struct listing {
+    struct login_options login;
+    struct key_selector selector;
+    bool has_all_versions;
+    bool is_noncompliant;
+    bool is_json;
+    bool is_json_lines;
+
+    const char *token; /* the label of the one that is being listed */
+    struct cli_table *table;
+    size_t n_matches; /* of the selector */
+    size_t n_rows;
+};
+
+static bool shows_tokens(const struct listing *listing)
+{
+    return listing->is_json || !listing->login.token;
+}
+
+static void add_violations(struct cli_table *table, const char *token, const Kmw__KeyInfo *key)
+{
+    cli_table_cell(table, "%s", token);
+    key_hex_cell(table, &key->cka_id);
+    cli_table_label(table, key->label.data, key->label.len);
+    cli_table_cell(table, "%s", key->algorithm);
+    cli_table_number(table, key->key_version);
+    cli_table_cell(table, "%s", key->key_class);
+    cli_table_time(table, key->next_rotation_ms);
+    cli_table_list(table, "; ", key->violations, key->n_violations);
+    key_hex_cell(table, &key->id);
+}
+
+static struct cli_table *new_table(const struct listing *listing)
+{
+    if (listing->is_noncompliant)
+        return cli_table_new("keys", violation_columns, listing->is_json);
+    return key_table_new(shows_tokens(listing), listing->is_json);
+}
+
+static void add_rows(struct listing *listing, struct cli_table *table, Kmw__KeyInfo *const *keys,
+                     size_t n)
+{
+    listing->n_matches += n;
+
+    for (size_t i = 0; i < n; i++) {
+        if (!listing->is_noncompliant)
+            key_table_add(table, shows_tokens(listing) ? listing->token : NULL, keys[i],
+                          listing->is_json);
+        else if (keys[i]->n_violations > 0)
+            add_violations(table, listing->token, keys[i]);
+        else
+            continue;
+
+        listing->n_rows++;
+    }
+}
+
+static void print_page(void *listing, Kmw__KeyInfo *const *keys, size_t n)
+{
+    struct cli_table *table = new_table(listing);
+
+    add_rows(listing, table, keys, n);
+    cli_table_print_lines(table);
+    cli_table_free(table);
+}
+
+static struct key_list begin_token(struct listing *listing, const char *token)
+{
+    listing->token = token;
+    return (struct key_list){.consume = listing->is_json_lines ? print_page : NULL, .arg = listing};
+}
+
+/* Frees `list`. */
+static void end_token(struct listing *listing, struct key_list *list)
+{
+    key_list_sort(list);
+    add_rows(listing, listing->table, list->keys, list->n);
+    key_list_free(list);
+}
+
+static struct key_selector select_secrets(const struct listing *listing)
+{
+    struct key_selector selector = listing->selector;
+
+    selector.wants_secrets = true;
+    return selector;
+}
+
+static enum cli_exit list_with_login(struct listing *listing, const char *token)
+{
+    struct login_options options = listing->login;
+    const struct key_selector secrets = select_secrets(listing);
+    struct login *login = NULL;
+    struct key_list list = begin_token(listing, token);
+
+    options.token = token;
+
+    enum cli_exit code = login_open(&options, &login);
+    if (code == CLI_OK)
+        code = key_find_with_login(login, &listing->selector, &list);
+    if (code == CLI_OK && listing->is_noncompliant)
+        code = key_find_with_login(login, &secrets, &list);
+
+    end_token(listing, &list);
+    login_close(login);
+    return code;
+}
+
+static enum cli_exit list_token(struct listing *listing, struct km_client *client,
+                                const Kmw__TokenInfo *token)
+{
+    const struct key_selector secrets = select_secrets(listing);
+    struct key_list list = begin_token(listing, token->label);
+
+    if (token->objects == 0)
+        return CLI_OK;
+    if (cluster_has_role(client, KM_ROLE_CLIENT))
+        return list_with_login(listing, token->label);
+
+    enum cli_exit code = key_find_in(client, token->id, &listing->selector, &list);
+    if (code == CLI_OK && listing->is_noncompliant)
+        code = key_find_in(client, token->id, &secrets, &list);
+
+    end_token(listing, &list);
+    return code;
+}
+
+/* A token that refuses the request does not keep the others from being listed. */
+static enum cli_exit list_tokens(struct listing *listing, struct km_client *client,
+                                 const Kmw__TokenListReply *tokens)
+{
+    enum cli_exit result = CLI_OK;
+
+    /* Trying one PIN on every token would lock this identity out of the others. */
+    if (tokens->n_tokens > 1 && cluster_has_role(client, KM_ROLE_CLIENT) &&
+        login_pin_file(&listing->login))
+        return KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens; use --token to name "
+                                         "the one that the PIN file is for");
+
+    for (size_t i = 0; i < tokens->n_tokens; i++) {
+        enum cli_exit code = list_token(listing, client, tokens->tokens[i]);
+
+        if (code == CLI_OK)
+            continue;
+        if (code != CLI_REFUSED)
+            return code;
+
+        result =
+            KM_LOG_FAILURE(code, "the keys of token '%s' are not listed", tokens->tokens[i]->label);
+    }
+
+    return result;
+}
+
+static enum cli_exit list_all_tokens(struct listing *listing)
+{
+    Kmw__Reply *reply = NULL;
+    struct km_client *client = NULL;
+
+    enum cli_exit code = cluster_open(listing->login.config, listing->login.timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_list_tokens(client, &reply);
+    if (code == CLI_OK)
+        code = list_tokens(listing, client, reply->token_list);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+static void print_table(const struct listing *listing, enum cli_exit code)
+{
+    if (listing->n_rows > 0 || (code == CLI_OK && listing->is_json))
+        cli_table_print(listing->table);
+    else if (code == CLI_OK)
+        puts(listing->is_noncompliant
+                 ? "no noncompliant keys among the keys that this identity can see"
+                 : "no keys");
+}
+
+static enum cli_exit run(struct listing *listing)
+{
+    listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object;
+    listing->is_json |= listing->is_json_lines;
+    listing->table = new_table(listing);
+
+    enum cli_exit code = listing->login.token ? list_with_login(listing, listing->login.token)
+                                              : list_all_tokens(listing);
+
+    /* A mistyped name must not pass the check. */
+    const struct key_selector *selector = &listing->selector;
+    if (code == CLI_OK && listing->is_noncompliant && listing->n_matches == 0 &&
+        (selector->label || selector->id || selector->object))
+        code = KM_LOG_FAILURE(CLI_REFUSED, "no key or secret that this identity can see matches; "
+                                           "see `keymoot key list`");
+
+    if (!listing->is_json_lines)
+        print_table(listing, code);
+
+    cli_table_free(listing->table);
+    if (code == CLI_OK && listing->is_noncompliant && listing->n_rows > 0)
+        return CLI_NONCOMPLIANT;
+    return code;
+}
+
+enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv)
+{
+    struct listing listing = {0};
+    const struct km_option options[] = {
+        {"token", KM_OPT_TEXT, &listing.login.token, "LABEL",
+         .help = "token label (default: all visible tokens)"},
+        KEY_NAME_OPTIONS(&listing.selector),
+        {"versions", KM_OPT_FLAG, &listing.has_all_versions, NULL,
+         .help = "list every version, not only the current one"},
+        {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,
+         .help = "list only keys and secrets that violate the policy"},
+        LOGIN_OPTIONS(&listing.login),
+        CLI_JSON_OPTION(&listing.is_json),
+        {"json-lines", KM_OPT_FLAG, &listing.is_json_lines, NULL,
+         .help = "print a line of JSON for each key as it arrives, unsorted"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "A key pair has one row for its private key and one for its public key.\n"
+        "A key is noncompliant if its rotation is overdue, or if its algorithm is retiring or no "
+        "longer allowed. If --noncompliant finds one, the exit status is 6.\n"
+        "A client needs the user PIN of each token. Operators, officers and auditors need none.",
+        "--noncompliant --config auditor.conf",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    return code == CLI_PROCEED ? run(&listing) : code;
+}

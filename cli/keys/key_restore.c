@@ -1,0 +1,563 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot key restore: decrypts a backup with the custodians' shares, and sends the selected
+ * objects to the cluster in sealed form. The cluster verifies them, so the backup's signer does not
+ * matter. Main thread.
+ */
+#include "cli/client/key.h"
+#include "cli/core/daemon.h"
+
+#include "common/backup/shares.h"
+#include "common/util/log.h"
+#include "server/backend/builtin/builtin.h"
+#include "server/backend/secret_source.h"
+#include "server/object/metadata.h"
+#include "server/recovery/backup_object.h"
+#include "server/recovery/contents.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+/* A request ends at the first opportunity after one of these, well below the limits of a command.
+ */
+#define REQUEST_OBJECTS 32
+#define REQUEST_BYTES (256 * 1024)
+
+/* The order in which the versions of a key are sent. The others depend on the first two. */
+enum rank { CURRENT, FIRST, OTHER };
+
+struct object {
+    ProtobufCBinaryData packed; /* a kml.BackupObject */
+    Kml__Metadata *metadata;
+    uint8_t key[KM_ID_LEN]; /* equal for the versions of a key, and for both halves of a pair */
+    enum rank rank;
+    uint32_t number;
+    bool is_missing;
+    bool is_refused; /* it, or another object of its key, cannot return */
+};
+
+struct job {
+    /* The options: */
+    struct key_selector selector;
+    const char *secret;
+    const char *from;
+    const char *new_label;
+    const char *reseal;
+    const char *master_key;
+    const char *server_config;
+    const char *config;
+    unsigned version;
+    unsigned timeout_s;
+    bool takes_all;
+    struct km_confirm_options confirm;
+
+    uint8_t id[KEY_ID_MAX]; /* from --id */
+    size_t id_len;
+    struct cluster_token token;
+    struct km_backup backup;
+    struct km_secret old_key;       /* the backup's master key, for --reseal */
+    struct km_backend *old_backend; /* likewise */
+    struct km_backend *new_backend;
+    struct object *objects;
+    size_t n;
+};
+
+/* --- master keys, for --reseal --- */
+
+static enum km_err read_master_keys(struct job *job)
+{
+    const Kmw__BackupHeader *header = job->backup.header;
+    struct km_secret key = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+    char source[PATH_MAX + 8];
+
+    if (!job->master_key && !header->has_master_key)
+        return KM_LOG_FAILURE(
+            KM_ERR_NOT_FOUND,
+            "%s does not include its master key; name that file with --master-key", job->from);
+
+    snprintf(source, sizeof(source), "file:%s", job->reseal);
+    cli_prepare_key_file(job->reseal, job->server_config);
+    if (km_master_key_read(source, header->cluster, &key, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "--reseal: %s", error.reason);
+
+    cli_check_allocation(km_builtin_open(&key, &job->new_backend) == KM_OK);
+    km_secret_free(&key);
+    if (!job->master_key)
+        return KM_OK;
+    return km_contents_read_master_key(header, job->master_key, &job->old_key, NULL);
+}
+
+static enum km_err open_old_backend(struct job *job, struct km_store *store,
+                                    ProtobufCBinaryData included)
+{
+    Kml__ClusterState *cluster = km_store_cluster(store);
+
+    if (!job->old_key.data && included.len > 0 &&
+        km_secret_new(&job->old_key, included.len) == KM_OK)
+        memcpy(job->old_key.data, included.data, included.len);
+
+    enum km_err err = km_builtin_open(&job->old_key, &job->old_backend);
+    if (!err)
+        err = km_keyring_load(job->old_backend->keyring, NULL, cluster->master_key);
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    return err;
+}
+
+/* Seals the value of `record` under the current master key. The caller frees `ret->data`. */
+static enum km_err reseal(const struct job *job, const Kml__Object *record,
+                          ProtobufCBinaryData *ret)
+{
+    struct km_secret value = KM_SECRET_EMPTY;
+
+    enum km_err err =
+        km_keyring_unseal(job->old_backend->keyring, &record->metadata, &record->seal, &value);
+    if (!err)
+        err = km_keyring_seal(job->new_backend->keyring, &record->metadata, &value, ret);
+
+    km_secret_free(&value);
+    return err;
+}
+
+/* --- selecting --- */
+
+static bool has_value(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *data,
+                      size_t len)
+{
+    return km_attr_is(km_metadata_find(metadata, type),
+                      &(ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)data});
+}
+
+static bool is_selected(const struct job *job, const Kml__Metadata *metadata, uint32_t number)
+{
+    const char *label = job->secret ? job->secret : job->selector.label;
+    const char *object = job->selector.object;
+
+    if (job->version > 0 && (number != job->version || metadata->class_ == CKO_CERTIFICATE))
+        return false;
+    if (label && (km_metadata_is_named_secret(metadata) != (job->secret != NULL) ||
+                  !has_value(metadata, CKA_LABEL, label, strlen(label))))
+        return false;
+    if (object && !has_value(metadata, CKA_UNIQUE_ID, object, strlen(object)))
+        return false;
+    return !job->selector.id || has_value(metadata, CKA_ID, job->id, job->id_len);
+}
+
+/* Takes `metadata`. */
+static void add_object(struct job *job, const Kml__BackupObject *source, Kml__Metadata *metadata)
+{
+    const struct km_fingerprint fingerprint = km_fingerprint_of_metadata(metadata);
+    const Kml__VersionPlace *place = source->place;
+    struct object object = {.metadata = metadata, .rank = OTHER, .number = place->number};
+
+    memcpy(object.key, place->series.data, KM_ID_LEN);
+    if (place->mode == KML__SERIES__MODE__NONE && fingerprint.len > 0)
+        memcpy(object.key, fingerprint.data, KM_ID_LEN);
+
+    if (place->number == place->current)
+        object.rank = CURRENT;
+    else if (place->number == 1)
+        object.rank = FIRST;
+
+    object.packed.data = malloc(kml__backup_object__get_packed_size(source));
+    job->objects = reallocarray(job->objects, job->n + 1, sizeof(object));
+    cli_check_allocation(object.packed.data && job->objects);
+    object.packed.len = kml__backup_object__pack(source, object.packed.data);
+    job->objects[job->n++] = object;
+}
+
+static enum km_err select_object(void *arg, const Kml__BackupObject *found)
+{
+    struct job *job = arg;
+    Kml__BackupObject source = *found;
+    Kml__Object record = *found->record;
+    ProtobufCBinaryData seal = {0};
+    enum km_err err = KM_OK;
+
+    if (strcmp(source.token, job->selector.token) != 0)
+        return KM_OK;
+
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, record.metadata.len, record.metadata.data);
+    cli_check_allocation(metadata != NULL);
+    if (!is_selected(job, metadata, source.place->number)) {
+        kml__metadata__free_unpacked(metadata, NULL);
+        return KM_OK;
+    }
+
+    if (job->reseal && km_seal_master_check(record.seal.data, record.seal.len)) {
+        err = reseal(job, &record, &seal);
+        record.seal = seal;
+    }
+
+    source.record = &record;
+    add_object(job, &source, metadata);
+    free(seal.data);
+    return err;
+}
+
+static int compare_objects(const void *left, const void *right)
+{
+    const struct object *a = left;
+    const struct object *b = right;
+    int order = memcmp(a->key, b->key, KM_ID_LEN);
+
+    if (order != 0)
+        return order;
+    if (a->rank != b->rank)
+        return a->rank < b->rank ? -1 : 1;
+    if (a->number != b->number)
+        return a->number < b->number ? -1 : 1;
+    return memcmp(a->metadata->id.data, b->metadata->id.data, KM_ID_LEN);
+}
+
+static enum km_err select_objects(struct job *job, const struct km_backup_payload *payload)
+{
+    struct km_store *store = NULL;
+
+    enum km_err err = km_contents_load(payload->snapshot, &store);
+    if (err)
+        return err;
+
+    if (job->reseal)
+        err = open_old_backend(job, store, payload->master_key);
+    if (!err)
+        err = km_backup_each_object(payload->snapshot, store, select_object, job);
+    km_store_free(store);
+
+    if (err)
+        return KM_LOG_FAILURE(err, "cannot open the objects in %s: %s; run `keymoot backup verify`",
+                              job->from, km_err_text(err));
+    if (job->n == 0)
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "%s has no such object in token '%s'; --all --dry-run lists what it "
+                              "can restore",
+                              job->from, job->selector.token);
+
+    qsort(job->objects, job->n, sizeof(*job->objects), compare_objects);
+    return KM_OK;
+}
+
+static enum km_err read_backup(struct job *job)
+{
+    struct km_secret key = KM_SECRET_EMPTY;
+    struct km_backup_payload payload;
+
+    enum km_err err = km_backup_read(job->from, &job->backup);
+    if (!err && job->reseal)
+        err = read_master_keys(job);
+    if (!err)
+        err = km_shares_ask(job->backup.header->quorum, km_backup_key_len(&job->backup), &key);
+    if (!err)
+        err = km_backup_decrypt(&job->backup, &key, &payload);
+    if (!err)
+        err = select_objects(job, &payload);
+
+    km_secret_free(&key);
+    km_backup_fini(&job->backup);
+    return err;
+}
+
+/* --- requests --- */
+
+static bool continues_key(const struct job *job, const struct object *object)
+{
+    return object > job->objects && memcmp(object->key, object[-1].key, KM_ID_LEN) == 0;
+}
+
+/* Returns the number of objects in the request that begins with `first`. It does not depend on
+ * which of them are missing, so that a repeated command finds its approvals. */
+static size_t request_len(const struct job *job, const struct object *first, bool takes_one_key)
+{
+    size_t bytes = first->packed.len;
+    size_t n = 1;
+
+    for (; first + n < job->objects + job->n && n < KM_OBJECTS_PER_COMMAND; n++) {
+        bool begins_key = !continues_key(job, &first[n]);
+        bool may_end =
+            begins_key || (first[n].rank == OTHER && first[n].number != first[n - 1].number);
+
+        if ((begins_key && takes_one_key) ||
+            (may_end && (n >= REQUEST_OBJECTS || bytes >= REQUEST_BYTES)))
+            break;
+        bytes += first[n].packed.len;
+    }
+
+    return n;
+}
+
+static size_t count_missing(const struct object *objects, size_t n)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i < n; i++)
+        count += objects[i].is_missing;
+    return count;
+}
+
+/* Restores or checks `n` objects, and updates their `is_missing`. */
+static enum cli_exit send_request(const struct job *job, struct object *objects, size_t n,
+                                  bool is_dry_run)
+{
+    ProtobufCBinaryData packed[KM_OBJECTS_PER_COMMAND];
+    Kmw__KeyRestore body = KMW__KEY_RESTORE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    for (size_t i = 0; i < n; i++)
+        if (!objects[i].is_refused)
+            packed[body.n_objects++] = objects[i].packed;
+
+    body.objects = packed;
+    body.new_label = (char *)(uintptr_t)job->new_label;
+    body.dry_run = is_dry_run;
+    body.is_continuation = continues_key(job, objects);
+    request.token = job->token.info->id;
+    request.op_case = KMW__REQUEST__OP_KEY_RESTORE;
+    request.key_restore = &body;
+
+    enum cli_exit code = is_dry_run ? cluster_call(job->token.client, &request, &reply)
+                                    : cluster_call_once(job->token.client, &request, &reply);
+    for (size_t i = 0; code == CLI_OK && i < n; i++)
+        objects[i].is_missing = reply->result_case == KMW__REPLY__RESULT_KEY_RESTORE &&
+                                i < reply->key_restore->n_is_missing &&
+                                reply->key_restore->is_missing[i];
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+static void leave_out_key(struct job *job, const struct object *object)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(object->metadata, CKA_LABEL);
+
+    for (struct object *each = job->objects; each < job->objects + job->n; each++) {
+        if (memcmp(each->key, object->key, KM_ID_LEN) == 0) {
+            each->is_refused = true;
+            each->is_missing = false;
+        }
+    }
+
+    if (job->takes_all && label && label->len > 0)
+        km_log(KM_LOG_WARN, "leaving out '%.*s'", (int)label->len, (const char *)label->data);
+}
+
+/* Continues after a refusal, so that one key does not hold up the others, and one run asks for all
+ * approvals. A dry run checks each key by itself. */
+static enum cli_exit send_all(struct job *job, bool is_dry_run)
+{
+    enum cli_exit result = CLI_OK;
+
+    for (size_t at = 0, n; at < job->n && (result == CLI_OK || result == CLI_REFUSED); at += n) {
+        struct object *first = &job->objects[at];
+
+        n = request_len(job, first, is_dry_run /* takes_one_key */);
+        if (is_dry_run ? first->is_refused : count_missing(first, n) == 0)
+            continue;
+
+        enum cli_exit code = send_request(job, first, n, is_dry_run);
+        if (code == CLI_REFUSED && is_dry_run)
+            leave_out_key(job, first);
+        if (code != CLI_OK)
+            result = code;
+    }
+
+    return result;
+}
+
+/* --- output --- */
+
+static void print_missing(const struct job *job)
+{
+    static const struct cli_column columns[] = {
+        {"LABEL", "label"},     {"CLASS", "class"},
+        {"VERSION", "version"}, {"EXTRACTABLE", "extractable"},
+        {"OBJECT", "object"},   {0},
+    };
+    struct cli_table *table = cli_table_new("objects", columns, false /* is_json */);
+
+    for (const struct object *each = job->objects; each < job->objects + job->n; each++) {
+        const ProtobufCBinaryData *label = km_metadata_value(each->metadata, CKA_LABEL);
+
+        if (!each->is_missing)
+            continue;
+
+        cli_table_label(table, label ? label->data : NULL, label ? label->len : 0);
+        cli_table_cell(table, "%s", object_class_name(each->metadata->class_));
+        cli_table_number(table, each->number);
+        cli_table_bool(table, km_metadata_bool(each->metadata, CKA_EXTRACTABLE, false));
+        key_hex_cell(table, &each->metadata->id);
+    }
+
+    printf("This restores to token '%s':\n\n", job->selector.token);
+    cli_table_print(table);
+    puts("\nThey get the attributes that they had in the backup, without later restrictions.");
+    if (job->new_label[0] != '\0')
+        printf("Their label will be '%s'.\n", job->new_label);
+    cli_table_free(table);
+}
+
+/* Says why applications may still not get `key`, one of `list`. */
+static void print_obstacles(const struct key_list *list, const Kmw__KeyInfo *key, bool was_current)
+{
+    uint32_t current = 0;
+    char name[128];
+
+    snprintf(name, sizeof(name), "version %u of '%.*s'", key->key_version, (int)key->label.len,
+             key->label.len > 0 ? (const char *)key->label.data : "");
+    if (key->erase_ms != 0)
+        km_log(KM_LOG_WARN, "%s waits to be erased; `keymoot %s --cancel` ends that", name,
+               key->class_ == CKO_DATA ? "secret delete" : "key destroy");
+    else if (key->state != KMW__KEY_STATE__KEY_ACTIVE)
+        km_log(KM_LOG_WARN, "%s is in the state %s", name, key_state_name(key->state));
+
+    for (size_t i = 0; i < list->n; i++)
+        if (list->keys[i]->is_current && key_bytes_equal(list->keys[i]->series, key->series))
+            current = list->keys[i]->key_version;
+
+    if (current == 0)
+        km_log(KM_LOG_WARN,
+               "%s is not found by its name until a current version is restored or made", name);
+    else if (was_current && !key->is_current)
+        km_log(KM_LOG_WARN, "%s is not current as in the backup; version %u is", name, current);
+
+    for (size_t i = 0; key->is_current && key->label.len > 0 && i < list->n; i++) {
+        const Kmw__KeyInfo *other = list->keys[i];
+
+        if (other != key && other->is_current && other->class_ == key->class_ &&
+            key_bytes_equal(other->label, key->label)) {
+            km_log(KM_LOG_WARN, "%s shares its label with another key; see `keymoot key list`",
+                   name);
+            return;
+        }
+    }
+}
+
+static void print_all_obstacles(const struct job *job)
+{
+    const struct key_selector kinds[] = {{0}, {.wants_secrets = true}};
+    struct key_list list = {0};
+
+    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++)
+        if (key_find_in(job->token.client, job->token.info->id, &kinds[i], &list) != CLI_OK)
+            break;
+
+    for (size_t i = 0; i < list.n; i++)
+        for (size_t j = 0; j < job->n && list.keys[i]->class_ != CKO_PUBLIC_KEY; j++)
+            if (key_bytes_equal(list.keys[i]->id, job->objects[j].metadata->id))
+                print_obstacles(&list, list.keys[i], job->objects[j].rank == CURRENT);
+
+    key_list_free(&list);
+}
+
+/* --- the command --- */
+
+static enum cli_exit restore_missing(struct job *job)
+{
+    enum cli_exit check = send_all(job, true /* is_dry_run */);
+    size_t n = count_missing(job->objects, job->n);
+
+    if (check == CLI_OK && n == 0)
+        printf("Token '%s' has these objects already.\n", job->selector.token);
+    if (n == 0 || (check != CLI_OK && check != CLI_REFUSED))
+        return check;
+
+    print_missing(job);
+    enum cli_exit code = cli_confirm(&job->confirm, "Restore these objects?");
+    if (code == CLI_PROCEED)
+        code = send_all(job, false /* is_dry_run */);
+
+    size_t n_restored = n - count_missing(job->objects, job->n);
+    if (n_restored > 0)
+        printf("Restored %zu of %zu objects. Keep %s until you have a newer backup.\n", n_restored,
+               n, job->from);
+    return code != CLI_OK ? code : check;
+}
+
+static enum cli_exit run(struct job *job)
+{
+    const struct key_selector *selector = &job->selector;
+    bool names_key = selector->label || selector->id || selector->object;
+
+    if (names_key + (job->secret != NULL) + job->takes_all != 1)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "give either --label, --id or --object, or --secret, or --all");
+    if ((job->new_label[0] != '\0' && !names_key) || (job->version > 0 && job->takes_all))
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--new-label needs one key, and --version one key or secret");
+    if (job->master_key && !job->reseal)
+        return KM_LOG_FAILURE(CLI_USAGE, "--master-key is needed only with --reseal");
+    if (selector->id && !key_read_id(selector->id, job->id, &job->id_len))
+        return CLI_USAGE;
+
+    /* Check the token and the role before the custodians are asked for their shares. */
+    enum cli_exit code = cli_disable_core_dumps();
+    if (code == CLI_OK)
+        code = cluster_open_token(job->config, job->timeout_s, selector->token, &job->token);
+    if (code != CLI_OK)
+        return code;
+    if (!cluster_has_role(job->token.client, KM_ROLE_OFFICER))
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "restoring a key needs the role officer; check --config");
+    if (read_backup(job) != KM_OK)
+        return CLI_FAILED;
+
+    code = restore_missing(job);
+    if (code == CLI_OK || code == CLI_REFUSED)
+        print_all_obstacles(job);
+    return code;
+}
+
+enum cli_exit cli_key_restore(const struct cli_command *self, int argc, char **argv)
+{
+    struct job job = {.new_label = ""};
+    const struct km_option options[] = {
+        {"from", KM_OPT_TEXT, &job.from, "FILE", .help = "backup file", .is_required = true},
+        KEY_SELECTOR_OPTIONS(&job.selector),
+        {"secret", KM_OPT_TEXT, &job.secret, "NAME", .help = "select a secret"},
+        {"all", KM_OPT_FLAG, &job.takes_all, NULL, .help = "select every object of the token"},
+        {"version", KM_OPT_NUMBER, &job.version, "N", .help = "only this version (default: all)",
+         .min = 1, .max = INT_MAX},
+        {"new-label", KM_OPT_TEXT, &job.new_label, "LABEL",
+         .help = "restore the key under this label"},
+        {"reseal", KM_OPT_TEXT, &job.reseal, "FILE",
+         .help = "the current master key; needed if the backup's is retired"},
+        CLI_KEY_CONFIG_OPTION(&job.server_config),
+        {"master-key", KM_OPT_TEXT, &job.master_key, "FILE",
+         .help = "with --reseal: the backup's master key, unless it includes that"},
+        CLI_CONFIRM_OPTIONS(&job.confirm),
+        CLUSTER_CONFIG_OPTION(&job.config),
+        CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command reads the custodians' shares from standard input, one per line, and adds the "
+        "selected objects that the token lacks. A suspended or revoked key stays so. If the token "
+        "was deleted, first create one with the same label.\n"
+        "It requires an officer, the action resume, and any approval for that. Repeat it if it is "
+        "interrupted.",
+        "--from monday.kmb --token pay --label card-2019",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = run(&job);
+
+    for (size_t i = 0; i < job.n; i++) {
+        free(job.objects[i].packed.data);
+        kml__metadata__free_unpacked(job.objects[i].metadata, NULL);
+    }
+
+    if (job.old_backend)
+        job.old_backend->ops->close(job.old_backend);
+    if (job.new_backend)
+        job.new_backend->ops->close(job.new_backend);
+    free(job.objects);
+    km_secret_free(&job.old_key);
+    cluster_close_token(&job.token);
+    return code;
+}

@@ -1,0 +1,457 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot key rotate, promote and retire. Each sends one change, and then reports the state of the
+ * version and the next step. Repeating an interrupted command is safe. Main thread.
+ */
+#include "cli/client/key.h"
+#include "cli/client/key_request.h"
+
+#include "common/policy/document.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <string.h>
+
+#define ROLE_TEXT "A client needs the token's user PIN. An officer needs none."
+
+struct command {
+    struct login_options login_options;
+    struct key_selector selector;
+    unsigned version; /* 0: none is selected */
+    bool is_json;
+    struct km_confirm_options confirm;
+
+    /* For `rotate`: */
+    Kmw__RotationMode mode;
+    bool is_compromised;
+
+    struct login *login;
+    Kmw__Reply *before; /* the key's versions */
+    Kmw__Reply *after;
+};
+
+/* --- common steps --- */
+
+static enum cli_exit fetch_key(struct command *command)
+{
+    const struct key_selector *selector = &command->selector;
+    struct key_list list = {0};
+
+    enum cli_exit code = key_find_one(command->login, selector, &list);
+    if (code == CLI_OK)
+        code = key_fetch_versions(command->login, list.keys[0]->id, &command->before);
+    if (code == CLI_OK && command->version == 0 && (selector->id || selector->object))
+        command->version = list.keys[0]->key_version;
+
+    key_list_free(&list);
+    if (code == CLI_OK && command->version > 0 &&
+        !key_find_version(command->before->key_show, command->version))
+        return KM_LOG_FAILURE(CLI_REFUSED, "the key has no version %u; see `keymoot key show`",
+                              command->version);
+    return code;
+}
+
+static enum cli_exit run(struct command *command, enum cli_exit (*step)(struct command *command))
+{
+    enum cli_exit code = login_open(&command->login_options, &command->login);
+
+    if (code == CLI_OK)
+        code = fetch_key(command);
+    if (code == CLI_OK)
+        code = step(command);
+
+    kmw__reply__free_unpacked(command->before, NULL);
+    kmw__reply__free_unpacked(command->after, NULL);
+    login_close(command->login);
+    return code;
+}
+
+static Kmw__Key reference_to(const struct command *command, uint32_t number)
+{
+    return key_reference(command->before->key_show->key->series, number);
+}
+
+/* Sends the change. `*ret` is then the version that it made, or else command->version. */
+static enum cli_exit change(struct command *command, Kmw__Request *request,
+                            const Kmw__KeyInfo **ret)
+{
+    uint32_t number = command->version;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = login_call(command->login, request, true /* is_change */, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    if (reply->result_case == KMW__REPLY__RESULT_OBJECTS && reply->objects->n_objects > 0)
+        number = reply->objects->objects[0]->key_version;
+    kmw__reply__free_unpacked(reply, NULL);
+
+    code = key_fetch_versions(command->login, command->before->key_show->key->id, &command->after);
+    *ret = code == CLI_OK ? key_find_version(command->after->key_show, number) : NULL;
+    if (*ret)
+        return CLI_OK;
+
+    return KM_LOG_FAILURE(code == CLI_OK ? CLI_FAILED : code,
+                          "the change was made, but version %u cannot be shown; see `keymoot key "
+                          "show`",
+                          number);
+}
+
+static const char *mode_name(const Kmw__Reply *versions)
+{
+    return km_rotation_mode_name((enum km_rotation_mode)versions->key_show->mode);
+}
+
+static const char *id_text(const Kmw__KeyInfo *version, char ret[KM_HEX_SIZE(KEY_ID_MAX)])
+{
+    return km_hex_encode(version->cka_id.data, version->cka_id.len, ret, KM_HEX_SIZE(KEY_ID_MAX));
+}
+
+static json_t *version_json(const struct command *command, const Kmw__KeyInfo *version)
+{
+    char id[KM_HEX_SIZE(KEY_ID_MAX)];
+
+    return json_pack("{s:I, s:s, s:s, s:s, s:b, s:b}", "version", (json_int_t)version->key_version,
+                     "id", id_text(version, id), "mode", mode_name(command->after), "state",
+                     key_state_name(version->state), "is_current", version->is_current,
+                     "may_process", version->may_process);
+}
+
+static bool has_usage(const struct command *command, const char *name)
+{
+    const Kmw__KeyShowReply *show = command->before->key_show;
+
+    for (size_t i = 0; i < show->n_usages; i++)
+        if (strcmp(show->usages[i], name) == 0)
+            return true;
+
+    return false;
+}
+
+static void warn_of_derivation(const struct command *command)
+{
+    if (has_usage(command, "derive"))
+        fputs("It will no longer derive keys, not even those that protect existing data.\n",
+              stderr);
+}
+
+/* --- rotate --- */
+
+static enum cli_exit confirm_replacement(const struct command *command)
+{
+    if (command->confirm.yes && !command->confirm.dry_run)
+        return CLI_PROCEED;
+
+    fprintf(stderr,
+            "Version %u and its copies would be revoked as compromised, and the key would get a "
+            "new version. This cannot be undone.\n",
+            command->version);
+    warn_of_derivation(command);
+    return cli_confirm(&command->confirm, "Revoke and replace this version?");
+}
+
+static void print_new_version(const struct command *command, const Kmw__KeyInfo *version)
+{
+    const Kmw__KeyShowReply *show = command->after->key_show;
+    bool is_new = !key_find_version(command->before->key_show, version->key_version);
+    bool replaces_current =
+        is_new && command->is_compromised && command->version == show->key->key_version;
+    bool needs_promotion = show->mode == KMW__ROTATION_MODE__ROTATION_STAGED && !replaces_current;
+    bool is_found_by_id = show->mode != KMW__ROTATION_MODE__ROTATION_TRANSPARENT;
+    char id[KM_HEX_SIZE(KEY_ID_MAX)];
+
+    printf("Version %u %s (%s rotation", version->key_version,
+           is_new ? "was created" : "exists already", mode_name(command->after));
+    if (is_found_by_id)
+        printf(", CKA_ID %s", id_text(version, id));
+    puts(").");
+
+    if (version->is_current) {
+        puts("It is the current version.");
+        return;
+    }
+
+    /* If the current version has this state too, the cause is the key's CKA_START_DATE. */
+    bool awaits_backup = version->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION &&
+                         show->key->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+
+    if (awaits_backup)
+        printf("Its class demands a backup first. It becomes %s when an operator has run `keymoot "
+               "backup`.\n",
+               needs_promotion ? "usable" : "the current version");
+    if (needs_promotion)
+        puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
+    else if (!awaits_backup)
+        puts("Run `keymoot key promote` to make it the current version.");
+
+    printf("Version %u is still the current version.\n", show->key->key_version);
+    if (is_found_by_id && show->key->cka_id.len == 0)
+        km_log(KM_LOG_WARN,
+               "version %u has no CKA_ID, so applications cannot find it again after a promotion, "
+               "not even in a new worker process; first switch them to the new version's id, or "
+               "stop them and give this version an id (see docs/rotation.md)",
+               show->key->key_version);
+}
+
+static void print_revoked_version(const Kmw__KeyInfo *version)
+{
+    printf("Version %u is compromised. ", version->key_version);
+
+    if (version->may_process)
+        printf("It still decrypts and unwraps. Decrypt its data and encrypt it again; `keymoot "
+               "rewrap` is not enough. Then disable it with `keymoot key revoke "
+               "--version %u`.\n",
+               version->key_version);
+    else
+        puts("It cannot be used, not even to decrypt or verify.");
+
+    if (version->is_current)
+        puts("The key cannot protect new data until the new version is current.");
+}
+
+static void print_rotation(const struct command *command, const Kmw__KeyInfo *version)
+{
+    const Kmw__KeyInfo *revoked = command->is_compromised
+                                      ? key_find_version(command->after->key_show, command->version)
+                                      : NULL;
+
+    if (!command->is_json) {
+        print_new_version(command, version);
+        if (revoked)
+            print_revoked_version(revoked);
+        return;
+    }
+
+    json_t *result = version_json(command, version);
+    bool is_new = !key_find_version(command->before->key_show, version->key_version);
+
+    cli_check_allocation(json_object_set_new(result, "is_new", json_boolean(is_new)) == 0);
+    if (revoked)
+        cli_check_allocation(
+            json_object_set_new(result, "revoked", version_json(command, revoked)) == 0);
+    cli_json_print(result);
+}
+
+static enum cli_exit rotate(struct command *command)
+{
+    uint32_t current = command->before->key_show->key->key_version;
+    Kmw__Key key = reference_to(command, current);
+    Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    const Kmw__KeyInfo *version = NULL;
+
+    if (command->is_compromised) {
+        if (command->version == 0)
+            command->version = current;
+
+        enum cli_exit answer = confirm_replacement(command);
+        if (answer != CLI_PROCEED)
+            return answer;
+
+        body.compromised_version = command->version;
+    }
+
+    body.key = &key;
+    body.mode = command->mode;
+    request.op_case = KMW__REQUEST__OP_KEY_ROTATE;
+    request.key_rotate = &body;
+
+    enum cli_exit code = change(command, &request, &version);
+    if (code == CLI_OK)
+        print_rotation(command, version);
+    return code;
+}
+
+static bool read_mode(const char *text, Kmw__RotationMode *ret)
+{
+    for (int mode = KM_ROTATION_TRANSPARENT; mode <= KM_ROTATION_STAGED; mode++) {
+        if (strcmp(text, km_rotation_mode_name((enum km_rotation_mode)mode)) == 0) {
+            *ret = (Kmw__RotationMode)mode;
+            return true;
+        }
+    }
+
+    return false;
+}
+
+/* clang-format off */
+#define COMMON_OPTIONS(command, version_help) \
+    LOGIN_TOKEN_OPTION(&(command)->login_options), \
+    KEY_NAME_OPTIONS(&(command)->selector), \
+    {"version", KM_OPT_NUMBER, &(command)->version, "N", .help = version_help, .min = 1, \
+     .max = INT32_MAX}, \
+    LOGIN_OPTIONS(&(command)->login_options), \
+    CLI_JSON_OPTION(&(command)->is_json)
+/* clang-format on */
+
+enum cli_exit cli_key_rotate(const struct cli_command *self, int argc, char **argv)
+{
+    struct command command = {0};
+    const char *mode = NULL;
+    const struct km_option options[] = {
+        COMMON_OPTIONS(&command, "the compromised version (default: the current one)"),
+        {"mode", KM_OPT_TEXT, &mode, "MODE",
+         .help = "transparent, versioned or staged, for a key that has no mode yet"},
+        {"compromised", KM_OPT_FLAG, &command.is_compromised, NULL,
+         .help = "revoke a version in the same step (officers only)"},
+        CLI_CONFIRM_OPTIONS(&command.confirm),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The new version is generated like the current one, and no version is destroyed. The mode "
+        "is that of the key's earlier versions or of its class. Otherwise it is transparent if "
+        "that is safe, and else staged. A staged version becomes current with `keymoot key "
+        "promote`.\n" ROLE_TEXT,
+        "--token web --label tls",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    if (mode && !read_mode(mode, &command.mode))
+        return KM_LOG_FAILURE(CLI_USAGE, "--mode takes transparent, versioned or staged, not '%s'",
+                              mode);
+    if (!command.is_compromised && (command.version > 0 || command.confirm.dry_run))
+        return KM_LOG_FAILURE(CLI_USAGE, "--version and --dry-run need --compromised");
+
+    return run(&command, rotate);
+}
+
+/* --- promote --- */
+
+/* Returns the newest version, unless the key has gone back to an older one or abandoned it. */
+static uint32_t version_to_promote(const Kmw__KeyShowReply *show)
+{
+    const Kmw__KeyInfo *newest = show->versions[show->n_versions - 1];
+    bool is_waiting = newest->is_prepared && newest->state != KMW__KEY_STATE__KEY_DESTROYED;
+
+    return is_waiting || newest->is_current ? newest->key_version : 0;
+}
+
+static enum cli_exit promote(struct command *command)
+{
+    Kmw__KeyPromote body = KMW__KEY_PROMOTE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    const Kmw__KeyInfo *version = NULL;
+
+    if (command->version == 0)
+        command->version = version_to_promote(command->before->key_show);
+    if (command->version == 0)
+        return KM_LOG_FAILURE(CLI_REFUSED, "the key has no prepared version; run `keymoot key "
+                                           "rotate`, or name a version with --version");
+
+    Kmw__Key key = reference_to(command, command->version);
+
+    body.key = &key;
+    request.op_case = KMW__REQUEST__OP_KEY_PROMOTE;
+    request.key_promote = &body;
+
+    enum cli_exit code = change(command, &request, &version);
+    if (code != CLI_OK)
+        return code;
+
+    uint32_t previous = command->before->key_show->key->key_version;
+
+    if (command->is_json)
+        cli_json_print(version_json(command, version));
+    else if (previous == command->version)
+        printf("Version %u is already the current version.\n", previous);
+    else
+        printf("Version %u is now the current version. Version %u is unchanged; retire it when "
+               "nothing signs or encrypts with it any more.\n",
+               command->version, previous);
+    return CLI_OK;
+}
+
+enum cli_exit cli_key_promote(const struct cli_command *self, int argc, char **argv)
+{
+    struct command command = {0};
+    const struct km_option options[] = {
+        COMMON_OPTIONS(&command, "the version (default: the prepared one)"),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Applications that search by label then find this version. To go back, promote a previous "
+        "version that is still active.\n" ROLE_TEXT,
+        "--token web --label tls",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    return code != CLI_PROCEED ? code : run(&command, promote);
+}
+
+/* --- retire --- */
+
+static enum cli_exit confirm_retirement(const struct command *command)
+{
+    const Kmw__KeyInfo *version = key_find_version(command->before->key_show, command->version);
+    char time[CLI_TIME_SIZE];
+
+    if (command->confirm.yes && !command->confirm.dry_run)
+        return CLI_PROCEED;
+
+    fprintf(stderr,
+            "Version %u and its copies would no longer sign, encrypt or wrap. This cannot be "
+            "undone. Its last recorded use: %s.\n",
+            command->version,
+            version->last_use_ms > 0 ? cli_format_time(version->last_use_ms, time) : "none");
+    warn_of_derivation(command);
+    return cli_confirm(&command->confirm, "Retire this version?");
+}
+
+static enum cli_exit retire(struct command *command)
+{
+    Kmw__Key key = reference_to(command, command->version);
+    Kmw__KeyRetire body = KMW__KEY_RETIRE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    const Kmw__KeyInfo *version = NULL;
+
+    if (command->version == 0)
+        return KM_LOG_FAILURE(CLI_USAGE, "name the version with --version; see `keymoot key show`");
+    if (key_find_version(command->before->key_show, command->version)->is_current)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "version %u is the current version; rotate the key or promote "
+                              "another version first",
+                              command->version);
+
+    enum cli_exit answer = confirm_retirement(command);
+    if (answer != CLI_PROCEED)
+        return answer;
+
+    body.key = &key;
+    request.op_case = KMW__REQUEST__OP_KEY_RETIRE;
+    request.key_retire = &body;
+
+    enum cli_exit code = change(command, &request, &version);
+    if (code != CLI_OK)
+        return code;
+
+    if (command->is_json)
+        cli_json_print(version_json(command, version));
+    else
+        printf("Version %u is deactivated.%s\n", command->version,
+               version->may_process ? " It still decrypts, unwraps and verifies." : "");
+    return CLI_OK;
+}
+
+enum cli_exit cli_key_retire(const struct cli_command *self, int argc, char **argv)
+{
+    struct command command = {0};
+    const struct km_option options[] = {
+        COMMON_OPTIONS(&command, "the version, which must not be the current one"),
+        CLI_CONFIRM_OPTIONS(&command.confirm),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The version no longer signs, encrypts, wraps or derives. It still decrypts, unwraps and "
+        "verifies. This cannot be undone.\n" ROLE_TEXT,
+        "--token web --label tls --version 1",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    return code != CLI_PROCEED ? code : run(&command, retire);
+}

@@ -1,0 +1,381 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot key suspend, resume and revoke. These commands return once the new state is in effect
+ * on every server. Main thread.
+ */
+#include "cli/client/key.h"
+
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/log.h"
+
+#define FINGERPRINT_LEN 16
+#define KEYS_MAX 64 /* object ids in one request */
+
+#define ROLE_TEXT "The command requires an officer certificate."
+#define STATE_TEXT                                                                              \
+    "All objects on the token with the same key material are affected and listed: both halves " \
+    "of a key pair, and any copies. Session keys derived from the key stop working too. The "   \
+    "command returns once no server uses the key.\n"                                            \
+    "With --process, the key can still process data that it protected earlier (NIST SP "        \
+    "800-57): it can verify, decrypt and unwrap, but not sign, encrypt, wrap or "               \
+    "derive. Adding --process to a key's current state counts as resuming it.\n"                \
+    "For a key that has been rotated, all versions are affected unless --version selects one.\n"
+
+struct options {
+    struct key_selector selector;
+    const char *secret; /* a name, instead of the options that select a key */
+    const char *config;
+    unsigned timeout_s;
+    unsigned version; /* 0: all */
+    bool may_process;
+    bool is_json;
+    struct km_confirm_options confirm;
+};
+
+static void swap_keys(struct key_list *list, size_t i, size_t j)
+{
+    Kmw__KeyInfo *key = list->keys[i];
+
+    list->keys[i] = list->keys[j];
+    list->keys[j] = key;
+}
+
+static const Kmw__KeyInfo *newest_version(const struct key_list *list)
+{
+    const Kmw__KeyInfo *newest = list->keys[0];
+
+    for (size_t i = 1; i < list->n; i++)
+        if (list->keys[i]->key_version > newest->key_version)
+            newest = list->keys[i];
+    return newest;
+}
+
+/* Without a fingerprint, nothing shows that two objects hold the same key. */
+static bool is_same_key(const Kmw__KeyInfo *a, const Kmw__KeyInfo *b)
+{
+    return a->fingerprint.len > 0 && key_bytes_equal(a->fingerprint, b->fingerprint);
+}
+
+/* Moves version `number` of `series`, or all versions if that is 0, to the front of the list, and
+ * then their copies. Returns the number of both. */
+static size_t gather_versions(struct key_list *list, ProtobufCBinaryData series, unsigned number)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < list->n; i++) {
+        const Kmw__KeyInfo *key = list->keys[i];
+
+        if (key_bytes_equal(key->series, series) && (number == 0 || key->key_version == number))
+            swap_keys(list, n++, i);
+    }
+
+    size_t n_versions = n;
+    for (size_t i = n_versions; i < list->n; i++) {
+        bool is_copy = false;
+
+        for (size_t j = 0; j < n_versions; j++)
+            is_copy |= is_same_key(list->keys[i], list->keys[j]);
+        if (is_copy)
+            swap_keys(list, n++, i);
+    }
+
+    return n;
+}
+
+static bool is_one_key(struct key_list *list)
+{
+    return gather_versions(list, newest_version(list)->series, 0) == list->n;
+}
+
+static bool has_only_public_keys(const struct key_list *list)
+{
+    for (size_t i = 0; i < list->n; i++)
+        if (list->keys[i]->class_ != CKO_PUBLIC_KEY)
+            return false;
+    return true;
+}
+
+/* Refuses a selection that a client may have steered to another key. */
+static enum cli_exit check_selection(const struct key_selector *selector, struct key_list *list,
+                                     bool is_json)
+{
+    const char *problem = NULL;
+
+    if (list->n == 0 && selector->wants_secrets)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "token '%s' has no such secret; see `keymoot secret list`",
+                              selector->token);
+    if (list->n == 0) {
+        km_log(KM_LOG_ERROR,
+               "token '%s' has no such key; see `keymoot key list`, or use --fingerprint if the "
+               "key's objects may have been renamed or destroyed",
+               selector->token);
+        return CLI_REFUSED;
+    }
+
+    if (!is_one_key(list))
+        problem = "this names more than one key";
+    else if (!selector->object && has_only_public_keys(list))
+        problem = "this names only a public key";
+    if (!problem)
+        return CLI_OK;
+
+    key_print(list->keys, list->n, is_json);
+    km_log(KM_LOG_ERROR,
+           "%s, so nothing was changed; use --fingerprint or --object with the value that "
+           "`keymoot key list` shows for the private or secret key (any client can relabel a "
+           "public key without a PIN)",
+           problem);
+    return CLI_REFUSED;
+}
+
+static bool is_rotated(const Kmw__KeyInfo *key)
+{
+    return key->key_version > 1 || !key->is_current;
+}
+
+/* Returns an object of the key that the server will select, or NULL. Of several objects with the
+ * fingerprint, that is the oldest one that has other versions. */
+static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__KeySetState *body)
+{
+    const Kmw__KeyInfo *named = NULL;
+
+    for (size_t i = 0; i < list->n; i++) {
+        const Kmw__KeyInfo *key = list->keys[i];
+
+        if (body->n_ids > 0 &&
+            (key_bytes_equal(key->id, body->ids[0]) || key_bytes_equal(key->series, body->ids[0])))
+            return key;
+        if (body->fingerprint.len == 0 || !key_bytes_equal(key->fingerprint, body->fingerprint))
+            continue;
+
+        if (!named || is_rotated(key) > is_rotated(named) ||
+            (is_rotated(key) == is_rotated(named) && key->created_ms < named->created_ms))
+            named = key;
+    }
+
+    return named;
+}
+
+/* Shows every object that a revocation would affect, copies included, and asks. That takes a
+ * listing of the whole token, which must not delay a revocation with --yes; its result names the
+ * same objects. */
+static enum cli_exit confirm_revocation(struct km_client *client, const struct options *opt,
+                                        const Kmw__KeySetState *body)
+{
+    const struct key_selector all = {.token = opt->selector.token,
+                                     .wants_secrets = opt->selector.wants_secrets};
+    struct key_list list = {0};
+    uint8_t token[16];
+    size_t n = 0;
+
+    if (opt->confirm.yes && !opt->confirm.dry_run)
+        return CLI_PROCEED;
+
+    enum cli_exit code = key_find(client, &all, token, &list);
+    if (code != CLI_OK)
+        return code;
+
+    const Kmw__KeyInfo *named = find_named(&list, body);
+    if (named)
+        n = gather_versions(&list, named->series, opt->version);
+
+    fprintf(stderr,
+            "These objects on token '%s' would be revoked. This cannot be undone; "
+            "to disable a key temporarily, use `keymoot key suspend`.\n",
+            opt->selector.token);
+    key_print(list.keys, n, opt->is_json);
+    key_list_free(&list);
+    return cli_confirm(&opt->confirm, "Revoke this key?");
+}
+
+static enum cli_exit change(struct km_client *client, const struct options *opt, uint8_t token[16],
+                            Kmw__KeySetState body)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    if (body.state == KMW__KEY_STATE__KEY_DEACTIVATED ||
+        body.state == KMW__KEY_STATE__KEY_COMPROMISED) {
+        enum cli_exit answer = confirm_revocation(client, opt, &body);
+        if (answer != CLI_PROCEED)
+            return answer;
+    }
+
+    request.op_case = KMW__REQUEST__OP_KEY_STATE;
+    request.key_state = &body;
+    request.token = (ProtobufCBinaryData){16, token};
+
+    enum cli_exit code = cluster_call_once(client, &request, &reply);
+    if (code != CLI_OK)
+        return code;
+    if (reply->key_list) {
+        const Kmw__KeyListReply *done = reply->key_list;
+        key_print(done->keys, done->n_keys, opt->is_json);
+        if (!opt->is_json && done->n_keys > 0)
+            printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "",
+                   done->n_keys, done->n_keys == 1 ? "" : "s");
+
+        /* A mistyped fingerprint must not look like a success. */
+        if (done->n_keys == 0 && body.n_ids == 0) {
+            km_log(KM_LOG_ERROR,
+                   "the state is recorded, but no object on the token has this fingerprint now; "
+                   "check it against `keymoot key list`");
+            code = CLI_FAILED;
+        }
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+static enum cli_exit change_by_attributes(struct km_client *client, const struct options *opt,
+                                          Kmw__KeySetState body)
+{
+    const struct key_selector *selector = &opt->selector;
+    ProtobufCBinaryData ids[KEYS_MAX];
+    struct key_list list = {0};
+    uint8_t token[16];
+
+    enum cli_exit code = key_find(client, selector, token, &list);
+
+    if (code == CLI_OK)
+        code = check_selection(selector, &list, opt->is_json);
+
+    if (code == CLI_OK) {
+        const Kmw__KeyInfo *key = newest_version(&list);
+
+        body.fingerprint = key->fingerprint;
+        body.ids = ids;
+        for (size_t i = 0; i < list.n && i < KEYS_MAX; i++)
+            ids[body.n_ids++] = list.keys[i]->id;
+        code = change(client, opt, token, body);
+    }
+
+    key_list_free(&list);
+    return code;
+}
+
+static enum cli_exit change_by_fingerprint(struct km_client *client, const struct options *opt,
+                                           Kmw__KeySetState body)
+{
+    const struct key_selector *selector = &opt->selector;
+    uint8_t fingerprint[FINGERPRINT_LEN];
+    uint8_t token[16];
+    size_t len = 0;
+
+    if (!key_read_hex(selector->fingerprint, fingerprint, sizeof(fingerprint), &len) ||
+        len != sizeof(fingerprint)) {
+        km_log(KM_LOG_ERROR, "--fingerprint takes 32 hexadecimal digits, not '%s'",
+               selector->fingerprint);
+        return CLI_USAGE;
+    }
+
+    body.fingerprint = (ProtobufCBinaryData){len, fingerprint};
+
+    enum cli_exit code = key_find_token(client, selector->token, token);
+    return code == CLI_OK ? change(client, opt, token, body) : code;
+}
+
+static enum cli_exit run(struct options *opt, Kmw__KeyState state)
+{
+    struct key_selector *selector = &opt->selector;
+    Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
+    struct km_client *client = NULL;
+    bool has_attributes = selector->id || selector->label || selector->object;
+
+    if (has_attributes + (selector->fingerprint != NULL) + (opt->secret != NULL) != 1) {
+        km_log(KM_LOG_ERROR,
+               "select a key either with --id, --label or --object, or with --fingerprint alone, "
+               "or a secret with --secret alone; see `keymoot key list`");
+        return CLI_USAGE;
+    }
+
+    if (opt->secret) {
+        selector->label = opt->secret;
+        selector->wants_secrets = true;
+    }
+
+    enum cli_exit code = cluster_open(opt->config, opt->timeout_s, &client);
+    if (code != CLI_OK)
+        return code;
+
+    if (cluster_has_role(client, KM_ROLE_CLIENT)) {
+        km_client_free(client);
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the role client may not change a key's state; use "
+                              "--config with an officer's certificate, or `keymoot key retire`");
+    }
+
+    body.state = state;
+    body.may_process = opt->may_process;
+    body.version = opt->version;
+    if (!selector->fingerprint)
+        code = change_by_attributes(client, opt, body);
+    else
+        code = change_by_fingerprint(client, opt, body);
+
+    km_client_free(client);
+    return code;
+}
+
+/* clang-format off */
+#define STATE_OPTIONS \
+    KEY_SELECTOR_OPTIONS(&opt.selector), \
+    {"fingerprint", KM_OPT_TEXT, &opt.selector.fingerprint, "HEX", \
+     .help = "select by fingerprint, from `keymoot key list`"}, \
+    {"secret", KM_OPT_TEXT, &opt.secret, "NAME", .help = "select a secret instead of a key"}, \
+    {"version", KM_OPT_NUMBER, &opt.version, "N", .min = 1, .max = INT32_MAX, \
+     .help = "change only this version of a rotated key"}, \
+    CLUSTER_CONFIG_OPTION(&opt.config), \
+    CLUSTER_TIMEOUT_OPTION(&opt.timeout_s), \
+    CLI_JSON_OPTION(&opt.is_json)
+#define PROCESS_OPTION \
+    {"process", KM_OPT_FLAG, &opt.may_process, NULL, \
+     .help = "still allow old data to be verified, decrypted and unwrapped"}
+/* clang-format on */
+
+enum cli_exit cli_key_suspend(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {STATE_OPTIONS, PROCESS_OPTION, {0}};
+    const struct cli_usage usage = {options,
+                                    "Undo this with `keymoot key resume`.\n" STATE_TEXT
+                                    "The command requires an operator or officer certificate.",
+                                    "--token web --label tls"};
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    return code != CLI_PROCEED ? code : run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
+}
+
+enum cli_exit cli_key_resume(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {STATE_OPTIONS, {0}};
+    const struct cli_usage usage = {options, "A revoked key cannot be resumed. " ROLE_TEXT,
+                                    "--token web --label tls"};
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    return code != CLI_PROCEED ? code : run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
+}
+
+enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    bool is_deactivated = false;
+    const struct km_option options[] = {
+        STATE_OPTIONS,
+        PROCESS_OPTION,
+        {"deactivated", KM_OPT_FLAG, &is_deactivated, NULL,
+         .help = "mark the key as deactivated instead of compromised"},
+        CLI_CONFIRM_OPTIONS(&opt.confirm),
+        {0},
+    };
+    const struct cli_usage usage = {options, "This cannot be undone.\n" STATE_TEXT ROLE_TEXT,
+                                    "--token web --label tls"};
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    Kmw__KeyState state =
+        is_deactivated ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
+
+    return code != CLI_PROCEED ? code : run(&opt, state);
+}

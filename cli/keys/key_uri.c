@@ -1,0 +1,218 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot key uri: prints the PKCS#11 URI of a key (RFC 7512), as text or in the PEM form of
+ * OpenSSL's pkcs11-provider. The URI can name a PIN file, but never has the PIN. Main thread.
+ */
+#include "cli/client/key.h"
+
+#include "cli/core/pin.h"
+#include "cli/pki/identity.h"
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "server/backend/secret_source.h"
+
+#include <ctype.h>
+#include <openssl/pem.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#define PEM_TYPE "PKCS#11 PROVIDER URI"
+#define PEM_DESCRIPTION "PKCS#11 Provider URI v1.0"
+
+/* RFC 7512 allows more characters, but shells and configuration files give them a meaning. */
+#define UNRESERVED "-._~"
+
+struct uri_options {
+    struct login_options login;
+    struct key_selector selector;
+    unsigned version;
+    const char *pin_source;
+    bool is_pem;
+    const char *out;
+};
+
+/* Percent-encodes all bytes except letters, digits and those in `plain`. */
+static void put_text(FILE *uri, const void *data, size_t len, const char *plain)
+{
+    for (const uint8_t *c = data; len > 0; c++, len--)
+        if (*c != '\0' && isascii(*c) && (isalnum(*c) || strchr(plain, *c)))
+            fputc(*c, uri);
+        else
+            fprintf(uri, "%%%02X", *c);
+}
+
+/* A label alone follows the current version, and a CKA_ID stays with one. `pin_path` may be empty.
+ * The caller frees the result. */
+static char *format_uri(const char *token, const Kmw__KeyInfo *key, bool has_id,
+                        const char *pin_path)
+{
+    char *text = NULL;
+    size_t len = 0;
+    FILE *uri = open_memstream(&text, &len);
+
+    cli_check_allocation(uri != NULL);
+    fputs("pkcs11:token=", uri);
+    put_text(uri, token, strlen(token), UNRESERVED);
+
+    if (key->label.len > 0) {
+        fputs(";object=", uri);
+        put_text(uri, key->label.data, key->label.len, UNRESERVED);
+    }
+    if (has_id) {
+        fputs(";id=", uri);
+        for (size_t i = 0; i < key->cka_id.len; i++)
+            fprintf(uri, "%%%02X", key->cka_id.data[i]);
+    }
+    fprintf(uri, ";type=%s",
+            key->class_ == CKO_SECRET_KEY ? "secret-key" : object_class_name(key->class_));
+
+    if (pin_path[0] != '\0') {
+        fputs("?pin-source=file:", uri);
+        put_text(uri, pin_path, strlen(pin_path), UNRESERVED "/");
+    }
+
+    cli_check_allocation(fclose(uri) == 0);
+    return text;
+}
+
+static int der_string_size(const char *text, int tag)
+{
+    return ASN1_object_size(0 /* constructed */, (int)strlen(text), tag);
+}
+
+static void put_der_string(uint8_t **end, const char *text, int tag)
+{
+    size_t len = strlen(text);
+
+    ASN1_put_object(end, 0 /* constructed */, (int)len, tag, V_ASN1_UNIVERSAL);
+    memcpy(*end, text, len);
+    *end += len;
+}
+
+/* The content is a SEQUENCE of the description and the URI; see provider-pkcs11(7). */
+static enum cli_exit write_pem(const char *path, const char *uri)
+{
+    int content_len = der_string_size(PEM_DESCRIPTION, V_ASN1_VISIBLESTRING) +
+                      der_string_size(uri, V_ASN1_UTF8STRING);
+    int len = ASN1_object_size(1 /* constructed */, content_len, V_ASN1_SEQUENCE);
+    uint8_t *der = malloc((size_t)len);
+    uint8_t *end = der;
+    BIO *pem = BIO_new(BIO_s_mem());
+
+    cli_check_allocation(der && pem);
+    ASN1_put_object(&end, 1 /* constructed */, content_len, V_ASN1_SEQUENCE, V_ASN1_UNIVERSAL);
+    put_der_string(&end, PEM_DESCRIPTION, V_ASN1_VISIBLESTRING);
+    put_der_string(&end, uri, V_ASN1_UTF8STRING);
+    cli_check_allocation(PEM_write_bio(pem, PEM_TYPE, "", der, len) > 0);
+
+    enum cli_exit code = key_write_pem(path, identity_bio_bytes(pem), PEM_TYPE);
+
+    BIO_free(pem);
+    free(der);
+    return code;
+}
+
+static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo *key,
+                               const char *pin_path)
+{
+    bool has_id = opt->version != 0 || opt->selector.id || opt->selector.object;
+    enum cli_exit code = CLI_OK;
+
+    if (has_id && key->cka_id.len == 0)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "version %u has no CKA_ID, so no URI names only that version; select "
+                              "the current version with --label alone",
+                              key->key_version);
+    if (opt->is_pem && key->class_ != CKO_PRIVATE_KEY)
+        return KM_LOG_FAILURE(CLI_REFUSED, "--pem is for private keys, but this is a %s key",
+                              object_class_name(key->class_));
+
+    char *uri = format_uri(opt->login.token, key, has_id, pin_path);
+    if (opt->is_pem)
+        code = write_pem(opt->out, uri);
+    else
+        puts(uri);
+
+    free(uri);
+    return code;
+}
+
+/* A truncated PIN would lock the application out of its token. */
+static void warn_of_long_pin(const char *path)
+{
+    struct km_secret pin = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+    char source[PATH_MAX + 8];
+
+    snprintf(source, sizeof(source), "file:%s", path);
+    if (km_pin_read(source, &pin, &error) == KM_OK && pin.len > PIN_PORTABLE_LEN_MAX)
+        km_log(KM_LOG_WARN,
+               "pkcs11-provider 1.0 reads only %d bytes of the PIN in %s; set a shorter one with "
+               "`keymoot token reset-pin`",
+               PIN_PORTABLE_LEN_MAX, path);
+
+    km_secret_free(&pin);
+}
+
+static enum cli_exit run(struct uri_options *opt)
+{
+    char pin_path[PATH_MAX] = "";
+    struct stat status;
+    struct login *login = NULL;
+    Kmw__Reply *versions = NULL;
+    const Kmw__KeyInfo *key = NULL;
+
+    if (opt->out && !opt->is_pem)
+        return KM_LOG_FAILURE(CLI_USAGE, "--out writes a key file; add --pem");
+
+    /* The message leaves out the value, which may be the PIN itself. */
+    if (opt->pin_source &&
+        (stat(opt->pin_source, &status) != 0 || !km_path_absolute(opt->pin_source, pin_path)))
+        return KM_LOG_FAILURE(CLI_USAGE, "--pin-source takes the path of an existing PIN file");
+    if (opt->pin_source)
+        warn_of_long_pin(pin_path);
+    if (!login_pin_file(&opt->login))
+        opt->login.pin_file = opt->pin_source;
+
+    enum cli_exit code = login_open(&opt->login, &login);
+    if (code == CLI_OK)
+        code = key_select_version(login, &opt->selector, opt->version, &versions, &key);
+    if (code == CLI_OK)
+        code = print_uri(opt, key, pin_path);
+
+    kmw__reply__free_unpacked(versions, NULL);
+    login_close(login);
+    return code;
+}
+
+enum cli_exit cli_key_uri(const struct cli_command *self, int argc, char **argv)
+{
+    struct uri_options opt = {0};
+    const struct km_option options[] = {
+        LOGIN_TOKEN_OPTION(&opt.login),
+        KEY_NAME_OPTIONS(&opt.selector),
+        {"version", KM_OPT_NUMBER, &opt.version, "N",
+         .help = "name this version (default: whichever is current when the URI is used)", .min = 1,
+         .max = INT_MAX},
+        {"pin-source", KM_OPT_TEXT, &opt.pin_source, "FILE",
+         .help = "let the application read the user PIN from this file"},
+        {"pem", KM_OPT_FLAG, &opt.is_pem, NULL,
+         .help = "wrap the URI as a key file for OpenSSL's pkcs11-provider"},
+        KEY_OUT_OPTION(&opt.out),
+        LOGIN_OPTIONS(&opt.login),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Applications such as nginx and PostgreSQL accept only key files; give them the output of "
+        "--pem. Neither form contains the key or the PIN.\n"
+        "The command checks that the key exists. For that, a client needs the user PIN, which it "
+        "can also read from the file of --pin-source.",
+        "--token web --label tls --pin-source /etc/keymoot/web.pin --pem --out tls.pem",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    return code == CLI_PROCEED ? run(&opt) : code;
+}

@@ -1,0 +1,159 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot secret get: writes a value to standard output or a file. Main thread.
+ */
+#include "cli/keys/secret_command.h"
+
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+struct get_options {
+    struct login_options login;
+    const char *name;
+    const char *field;
+    const char *out;
+    unsigned version;
+};
+
+/* Someone else may have stored the value, and control characters could misuse the terminal. */
+static bool is_safe_for_terminal(const char *data, size_t len)
+{
+    struct km_secret text = KM_SECRET_EMPTY;
+
+    if (memchr(data, '\0', len) || km_secret_new(&text, len + 1) != KM_OK)
+        return false;
+
+    for (size_t i = 0; i < len; i++)
+        text.data[i] = data[i] == '\n' || data[i] == '\t' ? ' ' : (uint8_t)data[i];
+
+    bool is_safe = km_is_printable((const char *)text.data);
+    km_secret_free(&text);
+    return is_safe;
+}
+
+static enum cli_exit write_standard_output(const char *data, size_t len)
+{
+    bool is_terminal = isatty(STDOUT_FILENO);
+
+    if (is_terminal && !is_safe_for_terminal(data, len))
+        return KM_LOG_FAILURE(CLI_FAILED, "the value is not printable text; use --out or a pipe");
+    if (!km_file_write_all(STDOUT_FILENO, data, len))
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot write to standard output: %s", strerror(errno));
+
+    if (is_terminal && (len == 0 || data[len - 1] != '\n'))
+        putchar('\n');
+    return CLI_OK;
+}
+
+static enum cli_exit write_value(const char *path, const char *data, size_t len)
+{
+    struct km_error error = {0};
+    struct stat st;
+
+    if (!path)
+        return write_standard_output(data, len);
+
+    if (lstat(path, &st) == 0 && !S_ISREG(st.st_mode))
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot replace %s: not a regular file", path);
+    if (km_file_write(path, 0600, data, len, KM_FILE_REPLACE, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    return CLI_OK;
+}
+
+/* Writes a string as it is, and any other field as JSON. */
+static enum cli_exit write_field(const char *path, const json_t *field)
+{
+    if (json_is_string(field))
+        return write_value(path, json_string_value(field), json_string_length(field));
+
+    char *text = json_dumps(field, JSON_COMPACT | JSON_ENCODE_ANY);
+    cli_check_allocation(text != NULL);
+
+    enum cli_exit code = write_value(path, text, strlen(text));
+    km_wipe(text, strlen(text));
+    free(text);
+    return code;
+}
+
+static enum cli_exit select_field(const struct get_options *options,
+                                  const struct secret_value *value)
+{
+    if (!value->has_fields)
+        return KM_LOG_FAILURE(CLI_FAILED, "secret '%s' has no fields; leave out --field",
+                              options->name);
+
+    json_t *fields =
+        json_loadb((const char *)value->bytes.data, value->bytes.len, JSON_ALLOW_NUL, NULL);
+    const json_t *field = json_object_get(fields, options->field);
+    enum cli_exit code;
+
+    if (field)
+        code = write_field(options->out, field);
+    else
+        code = KM_LOG_FAILURE(CLI_FAILED, "version %u of secret '%s' has no field '%s'",
+                              value->version, options->name, options->field);
+
+    json_decref(fields);
+    return code;
+}
+
+static enum cli_exit get(struct login *login, const struct get_options *options)
+{
+    struct secret_value value = {0};
+    struct km_error error = {0};
+    enum cli_exit code;
+
+    enum km_err err = secret_get(login, options->name, options->version, &value, &error);
+    if (err)
+        return secret_log_failure(options->name, err, &error);
+
+    if (options->field)
+        code = select_field(options, &value);
+    else
+        code = write_value(options->out, (const char *)value.bytes.data, value.bytes.len);
+
+    km_secret_free(&value.bytes);
+    return code;
+}
+
+enum cli_exit cli_secret_get(const struct cli_command *self, int argc, char **argv)
+{
+    struct get_options wanted = {.version = SECRET_CURRENT};
+    const struct km_option options[] = {
+        SECRET_NAME_OPERAND(&wanted.name),
+        LOGIN_TOKEN_OPTION(&wanted.login),
+        SECRET_VERSION_OPTION(&wanted.version, "version to read (default: the current one)"),
+        {"field", KM_OPT_TEXT, &wanted.field, "FIELD",
+         .help = "read only this field of a secret that has fields"},
+        {"out", KM_OPT_TEXT, &wanted.out, "FILE",
+         .help = "create or replace this file, with mode 0600 (default: standard output)"},
+        LOGIN_OPTIONS(&wanted.login),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command requires a client certificate and the action `export`. Each read is audited.",
+        "db/password --token web --pin-file web.pin",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct login *login = NULL;
+
+    code = login_open(&wanted.login, &login);
+    if (code == CLI_OK)
+        code = get(login, &wanted);
+
+    login_close(login);
+    return code;
+}

@@ -1,0 +1,184 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot secret history and delete, which both show the versions of a secret. Main thread.
+ */
+#include "cli/client/key.h"
+#include "cli/client/key_request.h"
+#include "cli/keys/secret_command.h"
+
+#include "common/util/log.h"
+
+static const struct cli_column columns[] = {
+    {"VERSION", "version"},
+    {"STATE", "state"},
+    {"CURRENT", "current"},
+    {"CREATED", "created"},
+    {"CREATOR", "creator"},
+    {NULL, "erase_at"},
+    {0},
+};
+
+struct delete_options {
+    struct login_options login;
+    struct km_confirm_options confirm;
+    const char *name;
+    unsigned version; /* 0: all */
+    bool cancels;
+};
+
+static enum cli_exit fetch_versions(struct login *login, const char *name, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    enum km_err err = secret_show(login, name, ret, &error);
+
+    return err ? secret_log_failure(name, err, &error) : CLI_OK;
+}
+
+/* Prints version `number`, or all versions if that is 0. */
+static void print_versions(const Kmw__KeyShowReply *shown, uint32_t number, bool is_json)
+{
+    struct cli_table *table = cli_table_new("versions", columns, is_json);
+
+    for (size_t i = 0; i < shown->n_versions; i++) {
+        const Kmw__KeyInfo *version = shown->versions[i];
+
+        if (number != 0 && version->key_version != number)
+            continue;
+
+        cli_table_number(table, version->key_version);
+        if (is_json)
+            cli_table_cell(table, "%s", key_state_name(version->state));
+        else
+            key_state_cell(table, version);
+
+        cli_table_bool(table, version->is_current);
+        cli_table_time(table, version->created_ms);
+        cli_table_cell(table, "%s", version->creator);
+        cli_table_time(table, version->erase_ms);
+    }
+
+    cli_table_print(table);
+    cli_table_free(table);
+}
+
+/* --- history --- */
+
+enum cli_exit cli_secret_history(const struct cli_command *self, int argc, char **argv)
+{
+    struct login_options login_options = {0};
+    const char *name = NULL;
+    bool is_json = false;
+    const struct km_option options[] = {
+        SECRET_NAME_OPERAND(&name),
+        LOGIN_TOKEN_OPTION(&login_options),
+        LOGIN_OPTIONS(&login_options),
+        CLI_JSON_OPTION(&is_json),
+        {0},
+    };
+    const struct cli_usage usage = {options, NULL, "db/password --token web"};
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct login *login = NULL;
+    Kmw__Reply *reply = NULL;
+
+    code = login_open(&login_options, &login);
+    if (code == CLI_OK)
+        code = fetch_versions(login, name, &reply);
+    if (code == CLI_OK)
+        print_versions(reply->key_show, 0 /* number */, is_json);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    login_close(login);
+    return code;
+}
+
+/* --- delete --- */
+
+/* Returns CLI_PROCEED or the exit status. */
+static enum cli_exit confirm_deletion(struct login *login, const struct delete_options *options)
+{
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = fetch_versions(login, options->name, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    if (options->version != 0 && !key_find_version(reply->key_show, options->version)) {
+        code = KM_LOG_FAILURE(CLI_REFUSED,
+                              "secret '%s' has no version %u; see `keymoot secret "
+                              "history`",
+                              options->name, options->version);
+    } else {
+        print_versions(reply->key_show, options->version, false /* is_json */);
+        code = cli_confirm(&options->confirm, "Delete the versions shown?");
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+static enum cli_exit delete_versions(struct login *login, const struct delete_options *options)
+{
+    struct km_error error = {0};
+    uint64_t erase_ms = 0;
+    char time[CLI_TIME_SIZE];
+    char subject[32] = "all versions";
+
+    enum km_err err =
+        secret_delete(login, options->name, options->version, options->cancels, &erase_ms, &error);
+    if (err)
+        return secret_log_failure(options->name, err, &error);
+
+    if (options->version != 0)
+        snprintf(subject, sizeof(subject), "version %u", options->version);
+
+    if (options->cancels)
+        printf("Canceled the deletion; see `keymoot secret history`.\n");
+    else if (erase_ms == 0)
+        printf("Deleted %s of secret '%s'.\n", subject, options->name);
+    else
+        printf("Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",
+               subject, options->name, cli_format_time(erase_ms, time));
+    return CLI_OK;
+}
+
+enum cli_exit cli_secret_delete(const struct cli_command *self, int argc, char **argv)
+{
+    struct delete_options wanted = {0};
+    const struct km_option options[] = {
+        SECRET_NAME_OPERAND(&wanted.name),
+        LOGIN_TOKEN_OPTION(&wanted.login),
+        SECRET_VERSION_OPTION(&wanted.version, "delete only this version (default: all)"),
+        {"cancel", KM_OPT_FLAG, &wanted.cancels, NULL,
+         .help = "undo a deletion during its waiting period"},
+        CLI_CONFIRM_OPTIONS(&wanted.confirm),
+        LOGIN_OPTIONS(&wanted.login),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "If the secret's class has a waiting period, the versions are disabled now and erased when "
+        "it ends. The command requires a client or officer certificate.",
+        "db/password --token web --version 1",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if (wanted.cancels && wanted.confirm.dry_run)
+        return KM_LOG_FAILURE(CLI_USAGE, "--cancel cannot be combined with --dry-run");
+
+    struct login *login = NULL;
+
+    code = login_open(&wanted.login, &login);
+    if (code == CLI_OK)
+        code = wanted.cancels ? CLI_PROCEED : confirm_deletion(login, &wanted);
+    if (code == CLI_PROCEED)
+        code = delete_versions(login, &wanted);
+
+    login_close(login);
+    return code;
+}

@@ -1,0 +1,101 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot secret list: prints the names of a token's secrets. Main thread.
+ */
+#include "cli/keys/secret_command.h"
+
+#include "cli/client/key.h"
+
+#include <string.h>
+
+static const struct cli_column columns[] = {
+    {"NAME", "name"}, {"VERSION", "version"}, {"UPDATED", "updated"}, {"STATUS", "status"}, {0},
+};
+
+static const char *status_of(const struct secret_entry *entry, const struct secret_list *deleted)
+{
+    for (size_t i = 0; i < deleted->n; i++)
+        if (deleted->entries[i].version > 0 && strcmp(deleted->entries[i].name, entry->name) == 0)
+            return "deleted";
+
+    return entry->is_overdue ? "overdue" : "ok";
+}
+
+static void status_cell(struct cli_table *table, const struct secret_entry *entry,
+                        const struct secret_list *deleted)
+{
+    char text[KEY_ERASURE_TEXT_SIZE];
+    const char *erasure = key_erasure_text(entry->erase_ms, text);
+
+    if (entry->is_destroyed)
+        cli_table_cell(table, "%s", erasure);
+    else if (entry->erase_ms != 0)
+        cli_table_cell(table, "%s; a version: %s", status_of(entry, deleted), erasure);
+    else
+        cli_table_cell(table, "%s", status_of(entry, deleted));
+}
+
+static enum cli_exit print_list(struct login *login, const char *prefix, bool is_json)
+{
+    struct km_error error = {0};
+    struct secret_list list = {0};
+    struct secret_list deleted = {0};
+
+    enum km_err err = secret_list(login, prefix, &list, &error);
+    if (!err)
+        err = secret_list_deleted(login, prefix, &deleted, &error);
+    if (err) {
+        secret_list_fini(&list);
+        return secret_log_failure(NULL, err, &error);
+    }
+
+    struct cli_table *table = cli_table_new("secrets", columns, is_json);
+
+    for (size_t i = 0; i < list.n; i++) {
+        cli_table_cell(table, "%s", list.entries[i].name);
+        if (list.entries[i].version > 0)
+            cli_table_number(table, list.entries[i].version);
+        else
+            cli_table_cell(table, "%s", "");
+        cli_table_time(table, list.entries[i].created_ms);
+        status_cell(table, &list.entries[i], &deleted);
+    }
+
+    if (list.n > 0 || is_json)
+        cli_table_print(table);
+    else
+        puts("no secrets");
+
+    cli_table_free(table);
+    secret_list_fini(&deleted);
+    secret_list_fini(&list);
+    return CLI_OK;
+}
+
+enum cli_exit cli_secret_list(const struct cli_command *self, int argc, char **argv)
+{
+    struct login_options login_options = {0};
+    const char *prefix = "";
+    bool is_json = false;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &prefix, "PREFIX", .help = "list only names that begin with this"},
+        LOGIN_TOKEN_OPTION(&login_options),
+        LOGIN_OPTIONS(&login_options),
+        CLI_JSON_OPTION(&is_json),
+        {0},
+    };
+    const struct cli_usage usage = {options, NULL, "db/ --token web"};
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct login *login = NULL;
+
+    code = login_open(&login_options, &login);
+    if (code == CLI_OK)
+        code = print_list(login, prefix, is_json);
+
+    login_close(login);
+    return code;
+}

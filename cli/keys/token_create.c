@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot token create: creates a token with both PINs, ready for its owner to log in. Main thread.
+ */
+#include "cli/client/cluster.h"
+#include "cli/core/pin.h"
+
+#include "common/util/log.h"
+
+#include <inttypes.h>
+
+struct options {
+    const char *label;
+    const char *owner;
+    const char *so_pin_file;
+    const char *user_pin_file;
+    bool generates;
+    const char *config;
+    unsigned timeout_s;
+};
+
+static enum cli_exit send_request(struct km_client *client, const struct options *opt,
+                                  const struct km_secret *so_pin, const struct km_secret *user_pin)
+{
+    Kmw__TokenCreate body = KMW__TOKEN_CREATE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.label = (char *)(uintptr_t)opt->label;
+    body.owner = (char *)(uintptr_t)opt->owner;
+    body.so_pin = (ProtobufCBinaryData){so_pin->len, so_pin->data};
+    body.user_pin = (ProtobufCBinaryData){user_pin->len, user_pin->data};
+    request.op_case = KMW__REQUEST__OP_TOKEN_CREATE;
+    request.token_create = &body;
+
+    enum cli_exit code = cluster_call_once(client, &request, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    if (reply->result_case == KMW__REPLY__RESULT_TOKEN_INIT && reply->token_init->token)
+        printf("Created token '%s' for %s in slot %" PRIu64 ".\n", opt->label, opt->owner,
+               reply->token_init->token->slot);
+    else
+        code = KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a token; check its version");
+
+    if (code == CLI_OK && reply->token_init->is_owner_revoked)
+        km_log(KM_LOG_WARN,
+               "%s is revoked, and cannot use the token until it has enrolled again; see `keymoot "
+               "identity invite`",
+               opt->owner);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+static enum cli_exit create(const struct options *opt)
+{
+    struct km_client *client = NULL;
+    struct km_secret so_pin = KM_SECRET_EMPTY;
+    struct km_secret user_pin = KM_SECRET_EMPTY;
+
+    enum cli_exit code = cluster_open(opt->config, opt->timeout_s, &client);
+    if (code == CLI_OK)
+        code = pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin);
+    if (code == CLI_OK)
+        code = pin_obtain("user PIN", opt->user_pin_file, opt->generates, &user_pin);
+
+    /* The application could otherwise erase the token. */
+    if (code == CLI_OK && km_secret_equal(&so_pin, &user_pin))
+        code = KM_LOG_FAILURE(CLI_FAILED, "the user PIN equals the SO PIN; choose two PINs");
+    if (code == CLI_OK)
+        code = send_request(client, opt, &so_pin, &user_pin);
+
+    km_secret_free(&so_pin);
+    km_secret_free(&user_pin);
+    km_client_free(client);
+    return code;
+}
+
+enum cli_exit cli_token_create(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &opt.label, "LABEL", .help = "token label, at most 32 bytes",
+         .is_required = true},
+        {"owner", KM_OPT_TEXT, &opt.owner, "IDENTITY", .help = "the application, as client/NAME",
+         .is_required = true},
+        {"so-pin-file", KM_OPT_TEXT, &opt.so_pin_file, "FILE",
+         .help = "file with the SO PIN (default: ask on the terminal)"},
+        {"user-pin-file", KM_OPT_TEXT, &opt.user_pin_file, "FILE",
+         .help = "file with the user PIN (default: ask on the terminal)"},
+        PIN_GENERATE_OPTION(&opt.generates),
+        CLUSTER_CONFIG_OPTION(&opt.config),
+        CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command requires an officer certificate. Give the application only the user PIN: the "
+        "SO PIN can erase the token. The policy decides what the owner and others may do in it.",
+        "web --owner client/web-1 --generate --so-pin-file web.so-pin --user-pin-file web.pin",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    return code == CLI_PROCEED ? create(&opt) : code;
+}

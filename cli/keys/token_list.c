@@ -1,0 +1,171 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot token list: prints the tokens that the caller's identity may see. An application with
+ * the same identity sees them as its PKCS#11 slots. Main thread.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/pkcs11/cryptoki.h"
+
+#include <inttypes.h>
+
+static const struct cli_column columns[] = {
+    {"SLOT", "slot"},         {"LABEL", "label"},
+    {"SERIAL", "serial"},     {"OBJECTS", "objects"},
+    {"USER PIN", "user_pin"}, {"SO PIN", "so_pin"},
+    {"INSTANCE", "instance"}, {"CONSISTENCY", "consistency"},
+    {"OWNER", "owner"},       {0},
+};
+
+static const struct cli_column failure_columns[] = {
+    {"TOKEN", "token"},   {"IDENTITY", "identity"},
+    {"PIN", "pin"},       {"FAILED ATTEMPTS", "failed"},
+    {"LOCKED", "locked"}, {0},
+};
+
+/* An administrator never tries a PIN, and sees the worst state among the identities that do. */
+static uint64_t flags_of(const Kmw__TokenInfo *token)
+{
+    uint64_t flags = token->flags;
+
+    for (size_t i = 0; i < token->n_pin_failures; i++) {
+        const Kmw__PinFailures *failures = token->pin_failures[i];
+
+        if (failures->user_type == CKU_SO)
+            flags |= failures->is_locked ? CKF_SO_PIN_LOCKED : CKF_SO_PIN_COUNT_LOW;
+        else
+            flags |= failures->is_locked ? CKF_USER_PIN_LOCKED : CKF_USER_PIN_COUNT_LOW;
+    }
+
+    return flags;
+}
+
+static const char *pin_state(uint64_t flags, CK_FLAGS locked, CK_FLAGS final_try, CK_FLAGS low)
+{
+    if (flags & locked)
+        return "locked";
+    if (flags & final_try)
+        return "one try left";
+    return flags & low ? "failed attempts" : "set";
+}
+
+static void add_row(struct cli_table *table, const Kmw__TokenInfo *token)
+{
+    uint64_t flags = flags_of(token);
+    const char *so_pin =
+        pin_state(flags, CKF_SO_PIN_LOCKED, CKF_SO_PIN_FINAL_TRY, CKF_SO_PIN_COUNT_LOW);
+    const char *user_pin =
+        pin_state(flags, CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY, CKF_USER_PIN_COUNT_LOW);
+
+    cli_table_number(table, token->slot);
+    cli_table_cell(table, "%s", token->label);
+    cli_table_cell(table, "%s", token->serial);
+    cli_table_number(table, token->objects);
+    cli_table_cell(table, "%s", token->flags & CKF_USER_PIN_INITIALIZED ? user_pin : "not set");
+    cli_table_cell(table, "%s", so_pin);
+    cli_table_number(table, token->instance);
+    cli_table_cell(table, "%s", token->is_strict ? "strict" : "lease");
+    cli_table_cell(table, "%s", token->owner);
+}
+
+static void add_failure_rows(struct cli_table *table, const Kmw__TokenInfo *token)
+{
+    for (size_t i = 0; i < token->n_pin_failures; i++) {
+        const Kmw__PinFailures *failures = token->pin_failures[i];
+
+        cli_table_cell(table, "%s", token->label);
+        cli_table_cell(table, "%s", failures->identity);
+        cli_table_cell(table, "%s", failures->user_type == CKU_SO ? "so" : "user");
+        cli_table_number(table, failures->failed);
+        cli_table_bool(table, failures->is_locked);
+    }
+}
+
+static void print_json(const Kmw__TokenListReply *list, struct cli_table *tokens,
+                       struct cli_table *failures)
+{
+    json_t *slot = list->free_slot != 0 ? json_integer((json_int_t)list->free_slot) : json_null();
+
+    cli_json_print(json_pack("{s:o, s:O, s:O}", "free_slot", slot, "tokens",
+                             cli_table_get_json(tokens), "pin_failures",
+                             cli_table_get_json(failures)));
+}
+
+static void print_text(const Kmw__TokenListReply *list, struct cli_table *tokens,
+                       struct cli_table *failures)
+{
+    size_t n_failures = 0;
+
+    for (size_t i = 0; i < list->n_tokens; i++)
+        n_failures += list->tokens[i]->n_pin_failures;
+
+    if (list->n_tokens > 0)
+        cli_table_print(tokens);
+    else
+        puts("no tokens are visible to this identity");
+
+    if (n_failures > 0) {
+        putchar('\n');
+        cli_table_print(failures);
+        puts("\nAn officer can clear failed attempts with `keymoot token unlock`.");
+    }
+
+    if (list->free_slot != 0)
+        printf("\nThis identity may create a token in slot %" PRIu64
+               " (C_InitToken, or pkcs11-tool --init-token --slot %" PRIu64 ").\n",
+               list->free_slot, list->free_slot);
+}
+
+enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    unsigned timeout_s = 0;
+    bool is_json = false;
+    const struct km_option options[] = {
+        CLUSTER_CONFIG_OPTION(&config),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        CLI_JSON_OPTION(&is_json),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "INSTANCE increases each time the token is initialized (C_InitToken). `keymoot token set` "
+        "changes CONSISTENCY. Administrators also see each token's owner, and the identities "
+        "that have entered wrong PINs or are locked out.",
+        "--config client.conf",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_list_tokens(client, &reply);
+    if (code != CLI_OK)
+        goto out;
+
+    struct cli_table *tokens = cli_table_new("tokens", columns, is_json);
+    struct cli_table *failures = cli_table_new("pin_failures", failure_columns, is_json);
+
+    for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
+        add_row(tokens, reply->token_list->tokens[i]);
+        add_failure_rows(failures, reply->token_list->tokens[i]);
+    }
+
+    if (is_json)
+        print_json(reply->token_list, tokens, failures);
+    else
+        print_text(reply->token_list, tokens, failures);
+
+    cli_table_free(tokens);
+    cli_table_free(failures);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}

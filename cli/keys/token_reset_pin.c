@@ -1,0 +1,88 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot token reset-pin: sets the user PIN or the SO PIN without the old one. Main thread.
+ */
+#include "cli/client/cluster.h"
+#include "cli/core/pin.h"
+
+#include "common/pkcs11/cryptoki.h"
+
+struct options {
+    const char *label;
+    bool is_so;
+    const char *pin_file;
+    bool generates;
+    const char *config;
+    unsigned timeout_s;
+    struct km_confirm_options confirm;
+};
+
+static enum cli_exit reset(struct km_client *client, const struct options *opt,
+                           const Kmw__TokenInfo *token)
+{
+    const char *name = opt->is_so ? "SO PIN" : "user PIN";
+    Kmw__PinReset body = KMW__PIN_RESET__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    struct km_secret pin = KM_SECRET_EMPTY;
+
+    printf("This logs out every application that uses the %s of token '%s'. The keys are kept.\n",
+           name, opt->label);
+
+    enum cli_exit code = cli_confirm(&opt->confirm, "Reset the PIN?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = pin_obtain(name, opt->pin_file, opt->generates, &pin);
+
+    body.user_type = opt->is_so ? CKU_SO : CKU_USER;
+    body.pin = (ProtobufCBinaryData){pin.len, pin.data};
+    body.instance = token->instance;
+    request.op_case = KMW__REQUEST__OP_PIN_RESET;
+    request.pin_reset = &body;
+    request.token = token->id;
+
+    if (code == CLI_OK)
+        code = cluster_call_once(client, &request, &reply);
+    if (code == CLI_OK)
+        printf("Reset the %s of token '%s'.\n", name, opt->label);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_secret_free(&pin);
+    return code;
+}
+
+enum cli_exit cli_token_reset_pin(const struct cli_command *self, int argc, char **argv)
+{
+    struct options opt = {0};
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &opt.label, "LABEL", .help = "token label", .is_required = true},
+        {"so", KM_OPT_FLAG, &opt.is_so, NULL, .help = "reset the SO PIN instead of the user PIN"},
+        {"pin-file", KM_OPT_TEXT, &opt.pin_file, "FILE",
+         .help = "file with the new PIN (default: ask on the terminal)"},
+        PIN_GENERATE_OPTION(&opt.generates),
+        CLI_CONFIRM_OPTIONS(&opt.confirm),
+        CLUSTER_CONFIG_OPTION(&opt.config),
+        CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command requires an officer certificate, and returns once no server accepts the old "
+        "PIN or a login with it. It also clears the failed attempts at that PIN. If an application "
+        "is only locked out, use `keymoot token unlock`.",
+        "web --so --generate --pin-file web.new-so-pin",
+    };
+    struct cluster_token token;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = cluster_open_token(opt.config, opt.timeout_s, opt.label, &token);
+    if (code == CLI_OK)
+        code = reset(token.client, &opt, token.info);
+
+    cluster_close_token(&token);
+    return code;
+}

@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot token unlock: clears failed PIN attempts. Main thread.
+ */
+#include "cli/client/cluster.h"
+
+#include "common/util/log.h"
+
+#include <string.h>
+
+/* `identity` is empty for all identities. */
+static bool has_failures(const Kmw__TokenInfo *token, const char *identity)
+{
+    for (size_t i = 0; i < token->n_pin_failures; i++)
+        if (identity[0] == '\0' || strcmp(token->pin_failures[i]->identity, identity) == 0)
+            return true;
+    return false;
+}
+
+static enum cli_exit unlock(struct km_client *client, const char *label,
+                            const Kmw__TokenInfo *token, const char *identity)
+{
+    Kmw__TokenUnlock body = KMW__TOKEN_UNLOCK__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    const char *whose = identity[0] != '\0' ? identity : "all identities";
+
+    body.identity = (char *)(uintptr_t)identity;
+    request.op_case = KMW__REQUEST__OP_TOKEN_UNLOCK;
+    request.token_unlock = &body;
+    request.token = token->id;
+
+    enum cli_exit code = cluster_call_once(client, &request, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    if (has_failures(token, identity))
+        printf("Cleared the failed attempts of %s on token '%s'.\n", whose, label);
+    else
+        printf("Token '%s' had no such failed attempts; see `keymoot token list`.\n", label);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return CLI_OK;
+}
+
+enum cli_exit cli_token_unlock(const struct cli_command *self, int argc, char **argv)
+{
+    const char *label = NULL;
+    const char *identity = NULL;
+    bool is_for_all = false;
+    const char *config = NULL;
+    unsigned timeout_s = 0;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &label, "LABEL", .help = "token label", .is_required = true},
+        {"identity", KM_OPT_TEXT, &identity, "IDENTITY",
+         .help = "the application to unlock, as client/NAME"},
+        {"all", KM_OPT_FLAG, &is_for_all, NULL, .help = "unlock all identities"},
+        CLUSTER_CONFIG_OPTION(&config),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command requires an officer certificate. It applies to the user PIN and the SO PIN. "
+        "The PINs do not change, so running applications stay logged in. `keymoot token list` "
+        "shows who is locked out.",
+        "web --identity client/web-1",
+    };
+    struct cluster_token token;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    if (is_for_all == (identity != NULL))
+        return KM_LOG_FAILURE(CLI_USAGE, "give either --identity or --all");
+
+    code = cluster_open_token(config, timeout_s, label, &token);
+    if (code == CLI_OK)
+        code = unlock(token.client, label, token.info, is_for_all ? "" : identity);
+
+    cluster_close_token(&token);
+    return code;
+}

@@ -1,0 +1,212 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Finds the certificates of a machine. The servers are reached through a command such as ssh and
+ * not through the cluster, so that this also works after their certificates have expired. Main
+ * thread.
+ */
+#include "config.h"
+
+#include "cli/pki/credentials.h"
+
+#include "cli/pki/identity.h"
+
+#include "cli/client/server_list.h"
+#include "common/util/log.h"
+#include "server/config/conf.h"
+
+#include <glob.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define OUTPUT_MAX (1024 * 1024) /* bytes from one server */
+
+static enum km_err add(struct credentials *list, const char *cert, const char *key, const char *ca,
+                       struct km_error *error)
+{
+    struct credential item = {0};
+
+    enum km_err err = pki_read_certs(cert, &item.chain, error);
+    if (!err && km_identity_of(sk_X509_value(item.chain, 0), &item.identity) != KM_OK)
+        err = km_fail(error, KM_ERR_IDENTITY, "%s has no spiffe:// URI", cert);
+    if (err || item.identity.is_enrolled) {
+        sk_X509_pop_free(item.chain, X509_free);
+        return err;
+    }
+
+    snprintf(item.paths.cert, PKI_PATH_MAX, "%s", cert);
+    snprintf(item.paths.key, PKI_PATH_MAX, "%s", key);
+    snprintf(item.ca, PKI_PATH_MAX, "%s", ca);
+
+    list->items = reallocarray(list->items, list->n + 1, sizeof(item));
+    cli_check_allocation(list->items != NULL);
+    list->items[list->n++] = item;
+    return KM_OK;
+}
+
+static enum km_err add_server(struct credentials *list, const char *path, struct km_error *error)
+{
+    struct km_server_conf conf;
+
+    enum km_err err = km_server_conf_read(path, &conf, error);
+    if (err)
+        return err;
+
+    err = add(list, conf.certificate, conf.key, conf.ca, error);
+    km_server_conf_fini(&conf);
+    return err;
+}
+
+static enum km_err add_client(struct credentials *list, const char *path, struct km_error *error)
+{
+    struct km_client_conf conf;
+
+    /* Skip the other kinds of files, such as backup.conf. */
+    if (km_client_conf_read(path, &conf, NULL) != KM_OK)
+        return KM_OK;
+
+    if (list->updates_servers) {
+        list->updates_servers = false;
+        km_client_conf_fini(&conf);
+        (void)server_list_update(path, false /* is_new */);
+        return add_client(list, path, error);
+    }
+
+    enum km_err err = add(list, conf.certificate, conf.key, conf.ca, error);
+    if (list->conf.cluster)
+        km_client_conf_fini(&conf);
+    else
+        list->conf = conf;
+    return err;
+}
+
+static void add_custodians(struct credentials *list)
+{
+    struct km_error error = {0};
+    char pattern[PATH_MAX];
+    glob_t paths = {0};
+
+    snprintf(pattern, sizeof(pattern), "%s/custodians/*.crt", list->dir);
+    cli_check_allocation(glob(pattern, 0, NULL, &paths) != GLOB_NOSPACE);
+
+    for (size_t i = 0; i < paths.gl_pathc; i++)
+        if (add(list, paths.gl_pathv[i], "", list->conf.ca, &error) != KM_OK)
+            km_log(KM_LOG_WARN, "%s", error.reason);
+    globfree(&paths);
+}
+
+enum cli_exit credentials_read(struct credentials *list)
+{
+    struct km_error error = {0};
+    char pattern[PATH_MAX];
+    glob_t paths = {0};
+    enum km_err err = KM_OK;
+
+    if (!list->dir)
+        list->dir = CLI_CONF_DIR;
+    if (!list->server_dir)
+        list->server_dir = CLI_CONF_DIR;
+    if (strpbrk(list->server_dir, "'\"\\$`"))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid --server-dir: avoid $ \\ and quotes");
+
+    snprintf(pattern, sizeof(pattern), "%s/{admin/,}*.conf", list->dir);
+    cli_check_allocation(glob(pattern, GLOB_BRACE, NULL, &paths) != GLOB_NOSPACE);
+
+    for (size_t i = 0; i < paths.gl_pathc && !err; i++) {
+        if (strcmp(basename(paths.gl_pathv[i]), "server.conf") == 0)
+            err = add_server(list, paths.gl_pathv[i], &error);
+        else
+            err = add_client(list, paths.gl_pathv[i], &error);
+
+        if (err)
+            km_log(KM_LOG_ERROR, "%s; correct %s, or move it away", error.reason,
+                   paths.gl_pathv[i]);
+    }
+
+    globfree(&paths);
+    if (list->conf.cluster)
+        add_custodians(list);
+    if (!err && list->run && !list->conf.cluster)
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s has no configuration that lists the servers for --run; name an "
+                              "administrator's directory with --dir",
+                              list->dir);
+    return err ? CLI_CONF : cli_disable_core_dumps();
+}
+
+void credentials_fini(struct credentials *list)
+{
+    for (size_t i = 0; i < list->n; i++)
+        sk_X509_pop_free(list->items[i].chain, X509_free);
+    free(list->items);
+    km_client_conf_fini(&list->conf);
+}
+
+/* Names and addresses need no quoting, because they were validated with the configuration. */
+static void expand(FILE *out, const char *text, const struct km_client_server *server)
+{
+    char host[CLUSTER_HOST_SIZE];
+
+    while (*text != '\0') {
+        if (strncmp(text, "{host}", strlen("{host}")) == 0) {
+            fputs(cluster_host_of(server->address, host), out);
+            text += strlen("{host}");
+        } else if (strncmp(text, "{server}", strlen("{server}")) == 0) {
+            fputs(server->name, out);
+            text += strlen("{server}");
+        } else {
+            fputc(*text++, out);
+        }
+    }
+}
+
+static bool exchange(FILE *pipe, BIO *input, BIO *output)
+{
+    char buffer[4096];
+    size_t len;
+
+    if (input) {
+        ProtobufCBinaryData text = identity_bio_bytes(input);
+
+        return km_file_write_all(fileno(pipe), text.data, text.len);
+    }
+
+    do {
+        len = fread(buffer, 1, sizeof(buffer), pipe);
+        cli_check_allocation(len == 0 || BIO_write(output, buffer, (int)len) > 0);
+    } while (len == sizeof(buffer) && BIO_pending(output) < OUTPUT_MAX);
+
+    return feof(pipe);
+}
+
+enum cli_exit credentials_run(const struct credentials *list, size_t i, const char *arguments,
+                              BIO *input, BIO *output)
+{
+    const struct km_client_server *server = &list->conf.servers[i];
+    enum cli_exit code = CLI_OK;
+    char *line = NULL;
+    size_t len = 0;
+    FILE *text = open_memstream(&line, &len);
+
+    cli_check_allocation(text != NULL);
+    expand(text, list->run, server);
+    fprintf(text, " 'keymoot pki %s --dir \"", arguments);
+    expand(text, list->server_dir, server);
+    fputs("\"'", text);
+    cli_check_allocation(fclose(text) == 0);
+
+    /* A server that cannot be reached closes the pipe, and must not keep the others from their
+     * turn. */
+    signal(SIGPIPE, SIG_IGN);
+    fflush(stdout);
+
+    FILE *pipe = popen(line, input ? "we" : "re");
+    bool is_complete = pipe && exchange(pipe, input, output);
+    if (!pipe || pclose(pipe) != 0 || !is_complete)
+        code = KM_LOG_FAILURE(CLI_FAILED,
+                              "this failed for server %s; fix the cause and repeat the command: %s",
+                              server->name, line);
+
+    free(line);
+    return code;
+}

@@ -1,0 +1,43 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * What `keymoot identity`, `enroll` and `renew` share. Functions that return enum cli_exit log the
+ * reason for a failure. All exit the process if memory runs out. Main thread only.
+ */
+#ifndef KM_CLI_PKI_IDENTITY_H
+#define KM_CLI_PKI_IDENTITY_H
+
+#include "cli/client/cluster.h"
+
+#include <openssl/x509.h>
+
+/* Parses ROLE/NAME. The cluster's name in `ret` is a placeholder. */
+enum cli_exit identity_parse(const char *who, struct km_identity *ret);
+
+/* Returns the SubjectPublicKeyInfo of `key` in DER. Free its data with OPENSSL_free. */
+ProtobufCBinaryData identity_public_key(EVP_PKEY *key);
+
+/* Decodes the certificate in `reply`, and checks that it is of `who` and for `key`. Free `*ret`
+ * with X509_free. */
+enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who, EVP_PKEY *key,
+                                        X509 **ret);
+
+/* Does what `keymoot renew` does, but leaves a certificate from the offline CA alone. The arguments
+ * are those of cluster_open. */
+enum cli_exit identity_renew_if_due(const char *config, unsigned timeout_s);
+
+/* Return a memory BIO with the PEM text of their argument. Free it with BIO_free. */
+BIO *identity_certificate_pem(X509 *cert);
+BIO *identity_key_pem(EVP_PKEY *key);
+
+/* Returns the content of a memory BIO (borrowed). */
+ProtobufCBinaryData identity_bio_bytes(BIO *bio);
+
+/* Prints what the cluster knows of the identity `only`, or of all if it is NULL. `*ret_n` is the
+ * number of entries; a text table without any is not printed. */
+enum cli_exit identity_print(struct km_client *client, const char *only, bool is_json,
+                             size_t *ret_n);
+
+/* Prints the fingerprint of each key of `who` that is neither revoked nor expired. */
+enum cli_exit identity_print_active_keys(struct km_client *client, const char *who);
+
+#endif

@@ -1,0 +1,78 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot pki init: creates the certificate authority (CA) of one cluster. Main thread.
+ */
+#include "cli/core/cli.h"
+#include "cli/pki/pki.h"
+
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+static enum km_err create_ca(const char *dir, const char *cluster, const struct pki_paths *paths,
+                             bool is_forced, struct km_error *error)
+{
+    struct km_issuer ca = {0};
+
+    enum km_err err = km_directory_create(dir, error);
+    if (!err)
+        err = km_issuer_init(&ca, cluster, PKI_CA_DAYS, error);
+    if (!err)
+        err = pki_pair_write(paths, ca.cert, ca.key, is_forced, error);
+
+    km_issuer_fini(&ca);
+    return err;
+}
+
+enum cli_exit cli_pki_init(const struct cli_command *self, int argc, char **argv)
+{
+    const char *dir = NULL;
+    const char *cluster = NULL;
+    bool is_forced = false;
+    struct km_confirm_options confirm = {0};
+    const struct km_option options[] = {
+        {"dir", KM_OPT_TEXT, &dir, "DIR",
+         .help = "directory for ca.crt and ca.key; created if necessary", .is_required = true},
+        {"cluster", KM_OPT_TEXT, &cluster, "NAME", .help = "cluster name: " KM_NAME_SYNTAX,
+         .is_required = true},
+        {"force", KM_OPT_FLAG, &is_forced, NULL,
+         .help = "replace an existing CA; all certificates must then be reissued"},
+        CLI_CONFIRM_OPTIONS(&confirm),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The CA is valid for ten years. Keep ca.key where neither servers nor applications can "
+        "read it.",
+        "--dir pki --cluster prod",
+    };
+    struct km_error error = {0};
+    struct pki_paths paths;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    if (!km_is_name(cluster))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
+                              cluster);
+    if (pki_paths_init(&paths, dir, "ca", &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+
+    bool replaces_key = is_forced && km_file_exists(paths.key);
+    if (replaces_key)
+        printf("This destroys the CA key %s. The new CA accepts none of its certificates.\n",
+               paths.key);
+    if (replaces_key || confirm.dry_run)
+        code = cli_confirm(&confirm, "Replace the CA?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    if (create_ca(dir, cluster, &paths, is_forced, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    printf("Created the CA of cluster %s.\n"
+           "  certificate: %s (install it on all servers and clients)\n"
+           "  private key: %s (keep it secret)\n",
+           cluster, paths.cert, paths.key);
+    return CLI_OK;
+}

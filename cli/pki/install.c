@@ -1,0 +1,385 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot pki install: puts each of a CA's answers where its private key is. A certificate replaces
+ * another only if it has the same identity and the machine's CA file accepts it. The certificate of
+ * a new identity also gets a configuration, which is written last. Main thread.
+ */
+#include "config.h"
+
+#include "cli/client/server_list.h"
+#include "cli/pki/credentials.h"
+#include "cli/pki/invitation.h"
+
+#include "cli/pki/pki.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <assert.h>
+#include <glob.h>
+#include <openssl/pem.h>
+#include <openssl/x509v3.h>
+#include <stdlib.h>
+#include <string.h>
+
+struct job {
+    /* The options: */
+    struct credentials list;
+    const char *source;
+    const char *ca;
+    const char *server;
+    bool ignores_others;
+
+    STACK_OF(X509) * answers; /* with their intermediate CAs */
+};
+
+/* --- the answers --- */
+
+/* Takes `file`, which may be NULL. */
+static void add_answers(struct job *job, BIO *file)
+{
+    STACK_OF(X509) *certs = pki_parse_certs(file);
+
+    cli_check_allocation(
+        X509_add_certs(job->answers, certs, X509_ADD_FLAG_UP_REF | X509_ADD_FLAG_NO_DUP) == 1);
+    sk_X509_pop_free(certs, X509_free);
+    BIO_free(file);
+}
+
+static void read_answers(struct job *job)
+{
+    char pattern[PATH_MAX];
+    glob_t paths = {0};
+
+    assert(job->source); /* the operand is required */
+    snprintf(pattern, sizeof(pattern), "%s/*", job->source);
+    cli_check_allocation((job->answers = sk_X509_new_null()) != NULL);
+    if (strcmp(job->source, "-") == 0)
+        add_answers(job, BIO_new_fp(stdin, BIO_NOCLOSE));
+    else if (glob(pattern, 0, NULL, &paths) != 0)
+        add_answers(job, BIO_new_file(job->source, "re"));
+
+    for (size_t i = 0; i < paths.gl_pathc; i++)
+        add_answers(job, BIO_new_file(paths.gl_pathv[i], "re"));
+    globfree(&paths);
+}
+
+/* True if the answers also have a newer certificate for the identity and key `id`. */
+static bool is_superseded(const struct job *job, const struct km_identity *id)
+{
+    struct km_identity other;
+
+    for (int i = 0; i < sk_X509_num(job->answers); i++)
+        if (km_identity_of(sk_X509_value(job->answers, i), &other) == KM_OK &&
+            strcmp(other.uri, id->uri) == 0 &&
+            memcmp(other.tls_key, id->tls_key, KM_TLS_KEY_LEN) == 0 &&
+            other.not_before > id->not_before)
+            return true;
+
+    return false;
+}
+
+/* Writes `cert` and its chain to `path`. An existing file keeps its owner and mode. */
+static enum km_err write_chain(const struct job *job, X509 *cert, const char *ca, const char *path,
+                               struct km_error *error)
+{
+    struct km_file_edit edit;
+    char expiry[PKI_TIME_SIZE];
+    uint8_t *old = NULL;
+    size_t len = 0;
+    BIO *pem = NULL;
+
+    if (pki_build_chain(ca, cert, job->answers, &pem, error) != KM_OK)
+        return km_fail(error, KM_ERR_IDENTITY,
+                       "%s; the CA must be in %s, and must keep the request's extensions; see "
+                       "docs/certificates.md",
+                       error->reason, ca);
+
+    ProtobufCBinaryData text = identity_bio_bytes(pem);
+    enum km_err err = km_file_edit_begin(&edit, path, CLI_PEM_FILE_MAX, &old, &len, error);
+    if (err == KM_ERR_NOT_FOUND)
+        err = km_file_edit_create(&edit, 0644, text.data, text.len, error);
+    else if (!err && memmem(old, len, "PRIVATE KEY", strlen("PRIVATE KEY")))
+        err = km_fail(error, KM_ERR_EXISTS,
+                      "%s also contains a private key; move it to its own file", path);
+    else if (!err)
+        err = km_file_edit_commit(&edit, text.data, text.len, error);
+
+    if (!err)
+        printf("Installed %s, valid until %s.\n", path,
+               pki_format_time(X509_get0_notAfter(cert), expiry));
+
+    km_wipe(old, len);
+    free(old);
+    km_file_edit_end(&edit);
+    BIO_free(pem);
+    return err;
+}
+
+/* --- a new identity --- */
+
+static bool has_key(const struct pki_paths *paths, X509 *cert)
+{
+    struct km_error error = {0};
+    EVP_PKEY *key = NULL;
+
+    if (km_file_exists(paths->key) && pki_read_key(paths->key, &key, &error) != KM_OK)
+        km_log(KM_LOG_WARN, "%s", error.reason);
+
+    bool is_match = key && X509_check_private_key(cert, key) == 1;
+    EVP_PKEY_free(key);
+    return is_match;
+}
+
+static enum km_err copy_file(const char *from, const char *to, struct km_error *error)
+{
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    enum km_err err = km_file_read(from, CLI_PEM_FILE_MAX, &text, &len, error);
+    if (!err)
+        err = km_file_write(to, 0644, text, len, KM_FILE_CREATE, error);
+
+    free(text);
+    return err;
+}
+
+static enum km_err write_conf(const char *path, const struct km_identity *id,
+                              Kmw__Server *const *servers, size_t n, struct km_error *error)
+{
+    struct pki_paths names;
+
+    enum km_err err = pki_paths_init(&names, NULL, id->name, error);
+    if (err)
+        return err;
+
+    BIO *text = client_settings_format(&(struct client_settings){
+        .comment = "Written by `keymoot pki install`. `keymoot renew` updates the servers.",
+        .cluster = id->cluster,
+        .certificate = names.cert,
+        .key = names.key,
+        .ca = "ca.crt",
+        .servers = servers,
+        .n_servers = n,
+    });
+    ProtobufCBinaryData bytes = identity_bio_bytes(text);
+
+    err = km_file_write(path, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, error);
+    BIO_free(text);
+    return err;
+}
+
+/* Asks the server of --server for the members, with a configuration in the file `pending`. */
+static enum km_err fetch_members(const struct job *job, const struct km_identity *id,
+                                 const char *pending, Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Server server = KMW__SERVER__INIT;
+    struct km_client *client = NULL;
+    const char *sign = job->server ? strchr(job->server, '=') : NULL;
+    char name[KM_NAME_MAX + 2] = "";
+
+    if (sign)
+        snprintf(name, sizeof(name), "%.*s", (int)(sign - job->server), job->server);
+    if (!sign || !km_is_name(name) || !km_is_address(sign + 1))
+        return km_fail(error, KM_ERR_ARG,
+                       "its configuration needs a server; add --server NAME=HOST:PORT");
+
+    server.name = server.zone = name;
+    server.address = (char *)(uintptr_t)(sign + 1);
+    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
+    request.server_list = &body;
+
+    enum km_err err = write_conf(pending, id, (Kmw__Server *[]){&server}, 1, error);
+    if (!err && (cluster_open(pending, 0 /* timeout_s */, &client) != CLI_OK ||
+                 cluster_call(client, &request, ret) != CLI_OK ||
+                 (*ret)->result_case != KMW__REPLY__RESULT_SERVER_LIST ||
+                 (*ret)->server_list->n_servers == 0))
+        err = km_fail(error, KM_ERR_NET,
+                      "server %s did not list the members; repeat this with a --server that works",
+                      name);
+
+    km_client_free(client);
+    return err;
+}
+
+static enum km_err configure(const struct job *job, const struct km_identity *id,
+                             struct km_error *error)
+{
+    char path[PKI_PATH_MAX];
+    char pending[PKI_PATH_MAX + 16];
+    Kmw__Reply *reply = NULL;
+
+    snprintf(path, sizeof(path), "%s/%s.conf", job->list.dir, id->name);
+    snprintf(pending, sizeof(pending), "%s.pending", path);
+
+    enum km_err err = fetch_members(job, id, pending, &reply, error);
+    if (!err)
+        err = write_conf(pending, id, reply->server_list->servers, reply->server_list->n_servers,
+                         error);
+    kmw__reply__free_unpacked(reply, NULL);
+
+    /* This adds the keys of removed servers. It comes before `path` exists, because a repeated
+     * command leaves that file alone. */
+    if (!err && server_list_update(pending, true /* is_new */) != CLI_OK)
+        err = km_fail(error, KM_ERR_IO, "%s was not written; repeat this command", path);
+    if (!err)
+        err = copy_file(pending, path, error);
+    remove(pending);
+
+    if (!err)
+        printf("To act as %s:\n  export KEYMOOT_CONF=%s\n", id->who, path);
+    return err;
+}
+
+static enum km_err set_up(const struct job *job, X509 *cert, const struct km_identity *id,
+                          const struct pki_paths *paths, struct km_error *error)
+{
+    char ca[PKI_PATH_MAX];
+
+    snprintf(ca, sizeof(ca), "%s/ca.crt", job->list.dir);
+    bool has_ca = km_file_exists(ca);
+    if (!has_ca && !job->ca)
+        return km_fail(error, KM_ERR_NOT_FOUND,
+                       "%s does not exist; name the CA's certificate with --ca", ca);
+
+    enum km_err err = write_chain(job, cert, has_ca ? ca : job->ca, paths->cert, error);
+    if (!err && !has_ca)
+        err = copy_file(job->ca, ca, error);
+    if (!err && id->role != KM_ROLE_SERVER && id->role != KM_ROLE_CUSTODIAN)
+        err = configure(job, id, error);
+    return err;
+}
+
+/* --- the command --- */
+
+/* True if --run takes the certificate to where it may belong. */
+static bool is_for_listed_server(const struct credentials *list, const struct km_identity *id)
+{
+    for (size_t i = 0; list->run && i < list->conf.n_servers; i++)
+        if (id->role == KM_ROLE_CUSTODIAN ||
+            (id->role == KM_ROLE_SERVER && strcmp(list->conf.servers[i].name, id->name) == 0))
+            return true;
+
+    return false;
+}
+
+static enum km_err install_answer(const struct job *job, X509 *cert, const struct km_identity *id,
+                                  struct km_error *error)
+{
+    const struct credentials *list = &job->list;
+    struct pki_paths paths;
+    bool is_installed = false;
+    bool is_own_server = false;
+    bool is_key_in_use = false;
+
+    for (size_t i = 0; i < list->n; i++) {
+        const struct credential *item = &list->items[i];
+        bool has_same_key = memcmp(item->identity.tls_key, id->tls_key, KM_TLS_KEY_LEN) == 0;
+        bool has_same_name = strcmp(item->identity.uri, id->uri) == 0;
+
+        is_key_in_use |= has_same_key;
+        is_own_server |= has_same_name && id->role == KM_ROLE_SERVER;
+        is_installed |= has_same_key && has_same_name;
+        if (has_same_key && has_same_name &&
+            write_chain(job, cert, item->ca, item->paths.cert, error) != KM_OK)
+            return KM_ERR_IO;
+    }
+
+    if (is_installed)
+        return KM_OK;
+    if (is_key_in_use)
+        return km_fail(error, KM_ERR_IDENTITY,
+                       "its key belongs to another identity; the CA must keep the request's URI");
+    if (pki_paths_init(&paths, list->dir, id->name, error) == KM_OK && has_key(&paths, cert))
+        return set_up(job, cert, id, &paths, error);
+    if (!is_own_server && (job->ignores_others || is_for_listed_server(list, id)))
+        return KM_OK;
+
+    return km_fail(error, KM_ERR_NOT_FOUND,
+                   "its private key is not in %s; use the --dir and --run of `keymoot pki request`",
+                   list->dir);
+}
+
+/* Continues after a failure, so that one certificate or server does not hold up the others. */
+static enum cli_exit install_all(const struct job *job)
+{
+    enum cli_exit code = CLI_OK;
+    BIO *text = BIO_new(BIO_s_mem());
+    size_t n = 0;
+
+    for (int i = 0; i < sk_X509_num(job->answers); i++) {
+        X509 *cert = sk_X509_value(job->answers, i);
+        struct km_error error = {0};
+        struct km_identity id;
+        char subject[256];
+
+        cli_check_allocation(text && PEM_write_bio_X509(text, cert) == 1);
+        if (X509_check_ca(cert) != 0 && km_identity_of(cert, &id) != KM_OK)
+            continue;
+
+        n++;
+        if (km_identity_of(cert, &id) != KM_OK || X509_check_ca(cert) != 0)
+            code = KM_LOG_FAILURE(
+                CLI_FAILED,
+                "cannot install %s: it must have the request's spiffe:// URI, and must not be a "
+                "CA; ask for another",
+                X509_NAME_oneline(X509_get_subject_name(cert), subject, sizeof(subject)));
+        else if (!is_superseded(job, &id) && install_answer(job, cert, &id, &error) != KM_OK)
+            code = KM_LOG_FAILURE(CLI_FAILED, "cannot install %s: %s", id.who, error.reason);
+    }
+
+    if (n == 0)
+        code = KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot read the certificate of an identity from %s; check the name, "
+                              "and ask the CA for PEM files",
+                              job->source);
+
+    for (size_t i = 0; n > 0 && job->list.run && i < job->list.conf.n_servers; i++) {
+        printf("On server %s:\n", job->list.conf.servers[i].name);
+        if (credentials_run(&job->list, i, "install - --ignore-others", text, NULL) != CLI_OK)
+            code = CLI_FAILED;
+    }
+
+    BIO_free(text);
+    return code;
+}
+
+enum cli_exit cli_pki_install(const struct cli_command *self, int argc, char **argv)
+{
+    struct job job = {0};
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &job.source, "FILE",
+         .help = "the CA's answers: a PEM file, a directory of them, or - for standard input",
+         .is_required = true},
+        CREDENTIALS_OPTIONS(&job.list),
+        {"ignore-others", KM_OPT_FLAG, &job.ignores_others, NULL,
+         .help = "skip certificates whose keys are on other machines"},
+        {"ca", KM_OPT_TEXT, &job.ca, "FILE",
+         .help = "for a new identity: the CA's certificate, unless DIR/ca.crt exists"},
+        {"server", KM_OPT_TEXT, &job.server, "NAME=ADDRESS",
+         .help = "for a new identity: any server of the cluster"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command checks each certificate, and installs it with its intermediate CAs wherever "
+        "its key is in use. No process needs a restart. For a key from `keymoot pki request "
+        "ROLE/NAME`, it also writes the configuration DIR/NAME.conf. Repeat the command if it is "
+        "interrupted.",
+        "dora.crt --dir ~/keymoot --ca ca.crt --server a=192.0.2.1:7000",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    read_answers(&job);
+    code = credentials_read(&job.list);
+    if (code == CLI_OK)
+        code = install_all(&job);
+
+    sk_X509_pop_free(job.answers, X509_free);
+    credentials_fini(&job.list);
+    return code;
+}

@@ -1,0 +1,401 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Writes and reads invitations.
+ *
+ * An approval binds a key, so that key is kept in a pending file until the invitation is written.
+ * The file is then gone, so that no later invitation has the same key. Main thread.
+ */
+#include "config.h"
+
+#include "cli/pki/invitation.h"
+
+#include "common/util/log.h"
+#include "server/backend/keyring.h"
+#include "server/backend/seal.h"
+
+#include <byteswap.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <openssl/pem.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#define CA_FILE_MAX (KM_INVITATION_TEXT_MAX / 2)
+
+/* --- inviting --- */
+
+static bool is_to_stdout(const struct invitation_draft *draft)
+{
+    return strcmp(draft->out, "-") == 0;
+}
+
+static enum cli_exit choose_paths(struct invitation_draft *draft, const char *name, const char *out,
+                                  bool is_forced)
+{
+    char usual[KM_NAME_MAX + sizeof(".invitation")];
+
+    snprintf(usual, sizeof(usual), "%s.invitation", name);
+    snprintf(draft->out, PKI_PATH_MAX, "%s", out ? out : usual);
+    draft->messages = is_to_stdout(draft) ? stderr : stdout;
+
+    if (snprintf(draft->pending, PKI_PATH_MAX, "%s.pending",
+                 is_to_stdout(draft) ? usual : draft->out) >= PKI_PATH_MAX)
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --out is too long");
+    if (!is_to_stdout(draft) && !is_forced && km_file_exists(draft->out))
+        return KM_LOG_FAILURE(CLI_FAILED, "%s exists already; use --out, or --force to replace it",
+                              draft->out);
+    return CLI_OK;
+}
+
+/* Copies only the certificates, because the CA file might also hold a private key. */
+static enum cli_exit read_ca(struct invitation_draft *draft)
+{
+    BIO *file = BIO_new_file(draft->conf.ca, "re");
+    X509 *cert = NULL;
+
+    draft->ca = BIO_new(BIO_s_mem());
+    cli_check_allocation(draft->ca != NULL);
+
+    while (file && (cert = PEM_read_bio_X509_AUX(file, NULL, NULL, NULL))) {
+        cli_check_allocation(PEM_write_bio_X509(draft->ca, cert) == 1);
+        X509_free(cert);
+    }
+
+    BIO_free(file);
+    draft->file.ca = identity_bio_bytes(draft->ca);
+    if (draft->file.ca.len == 0 || draft->file.ca.len > CA_FILE_MAX)
+        return KM_LOG_FAILURE(CLI_CONF, "%s has no certificate, or too many", draft->conf.ca);
+    return CLI_OK;
+}
+
+enum cli_exit invitation_draft_open(struct invitation_draft *draft, const char *name,
+                                    const char *out, bool is_forced, const char *config,
+                                    unsigned timeout_s)
+{
+    *draft = (struct invitation_draft){.file = KMW__INVITATION_FILE__INIT};
+
+    enum cli_exit code = choose_paths(draft, name, out, is_forced);
+    if (code == CLI_OK)
+        code = cluster_read_conf(config, &draft->conf);
+    if (code == CLI_OK)
+        code = cluster_open(config, timeout_s, &draft->client);
+    if (code != CLI_OK)
+        return code;
+
+    draft->file.cluster = draft->conf.cluster;
+    return read_ca(draft);
+}
+
+enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft, EVP_PKEY **ret)
+{
+    struct km_error error = {0};
+    struct stat st;
+
+    /* Another user could have put a key of their own into a shared directory. */
+    if (lstat(draft->pending, &st) == 0 && st.st_uid == geteuid() &&
+        pki_read_key(draft->pending, ret, NULL) == KM_OK)
+        return CLI_OK;
+
+    enum km_err err = km_issuer_generate_key(ret, &error);
+    if (!err)
+        err = km_pem_write_key(draft->pending, *ret, KM_FILE_REPLACE, &error);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+/* The addresses in the inviter's own configuration may be forwarded ports. */
+static enum cli_exit fetch_servers(struct invitation_draft *draft)
+{
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
+    request.server_list = &body;
+
+    enum cli_exit code = cluster_call(draft->client, &request, &draft->servers);
+    if (code != CLI_OK)
+        return code;
+
+    const Kmw__ServerListReply *list = draft->servers->server_list;
+    if (draft->servers->result_case != KMW__REPLY__RESULT_SERVER_LIST || !list ||
+        list->n_servers == 0)
+        return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                              "the server has lost contact with the others; repeat this command");
+
+    draft->file.servers = list->servers;
+    draft->file.n_servers = list->n_servers;
+    return CLI_OK;
+}
+
+static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBinaryData text,
+                              struct km_error *error)
+{
+    if (!is_to_stdout(draft)) {
+        enum km_err err =
+            km_file_write(draft->pending, 0600, text.data, text.len, KM_FILE_REPLACE, error);
+
+        return err ? err : km_file_rename(draft->pending, draft->out, error);
+    }
+
+    if (unlink(draft->pending) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot remove %s: %s", draft->pending, strerror(errno));
+    if (!km_file_write_all(STDOUT_FILENO, text.data, text.len))
+        return km_fail(error, KM_ERR_IO, "cannot write to standard output: %s", strerror(errno));
+    return KM_OK;
+}
+
+enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert, EVP_PKEY *key)
+{
+    struct km_error error = {0};
+
+    enum cli_exit code = fetch_servers(draft);
+    if (code != CLI_OK)
+        return code;
+
+    draft->certificate = identity_certificate_pem(cert);
+    draft->key = identity_key_pem(key);
+    draft->file.certificate = identity_bio_bytes(draft->certificate);
+    draft->file.key = identity_bio_bytes(draft->key);
+
+    BIO *text = BIO_new(BIO_s_mem());
+    cli_check_allocation(text && km_invitation_encode(&draft->file, text) == KM_OK);
+
+    ProtobufCBinaryData bytes = identity_bio_bytes(text);
+    enum km_err err = write_text(draft, bytes, &error);
+
+    km_wipe(bytes.data, bytes.len);
+    BIO_free(text);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason) : CLI_OK;
+}
+
+void invitation_draft_close(struct invitation_draft *draft)
+{
+    BIO_free(draft->key);
+    BIO_free(draft->certificate);
+    BIO_free(draft->ca);
+    kmw__reply__free_unpacked(draft->servers, NULL);
+    km_client_free(draft->client);
+    km_client_conf_fini(&draft->conf);
+}
+
+/* --- using an invitation --- */
+
+static enum km_err decode(FILE *file, Kmw__InvitationFile **ret, struct km_identity *ret_holder)
+{
+    char *text = malloc(KM_INVITATION_TEXT_MAX);
+    cli_check_allocation(text != NULL);
+
+    setbuf(file, NULL);
+    size_t len = fread(text, 1, KM_INVITATION_TEXT_MAX, file);
+    enum km_err err = km_invitation_decode(text, len, ret);
+
+    km_wipe(text, len);
+    free(text);
+    if (err)
+        return err;
+
+    BIO *bio = BIO_new_mem_buf((*ret)->certificate.data, (int)(*ret)->certificate.len);
+    X509 *cert = bio ? PEM_read_bio_X509(bio, NULL, NULL, (char *)"") : NULL;
+
+    err = cert ? km_identity_of(cert, ret_holder) : KM_ERR_PROTO;
+    X509_free(cert);
+    BIO_free(bio);
+    return err;
+}
+
+enum cli_exit invitation_read(const char *source, bool is_for_server, Kmw__InvitationFile **ret,
+                              struct km_identity *ret_holder)
+{
+    bool is_stdin = strcmp(source, "-") == 0;
+    const char *name = is_stdin ? "standard input" : source;
+    FILE *file = is_stdin ? stdin : fopen(source, "re");
+
+    if (!file)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", name, strerror(errno));
+
+    enum km_err err = decode(file, ret, ret_holder);
+    if (!is_stdin)
+        fclose(file);
+
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s is not a complete invitation from `keymoot %s invite`", name,
+                              is_for_server ? "cluster" : "identity");
+    if (is_for_server && !(*ret)->invited)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s invites an application; use `keymoot enroll`", name);
+    if (!is_for_server && (*ret)->invited)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s invites a server; use `keymoot cluster join`", name);
+    if (ret_holder->not_after < (long long)time(NULL))
+        return KM_LOG_FAILURE(CLI_REFUSED, "the invitation has expired; ask %s for a new one",
+                              is_for_server ? "an operator" : "an officer");
+    return CLI_OK;
+}
+
+enum cli_exit memory_file_open(ProtobufCBinaryData content, struct memory_file *ret)
+{
+    ret->fd = memfd_create("keymoot", MFD_CLOEXEC);
+    snprintf(ret->path, sizeof(ret->path), "/proc/self/fd/%d", ret->fd);
+
+    if (ret->fd < 0 || fchmod(ret->fd, 0600) != 0 ||
+        !km_file_write_all(ret->fd, content.data, content.len))
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create a file in memory: %s", strerror(errno));
+    return CLI_OK;
+}
+
+void memory_file_close(struct memory_file *file)
+{
+    if (file->fd > 0)
+        close(file->fd);
+}
+
+enum cli_exit invitation_files_open(const Kmw__InvitationFile *invitation,
+                                    struct invitation_files *ret)
+{
+    enum cli_exit code = memory_file_open(invitation->key, &ret->key);
+    if (code == CLI_OK)
+        code = memory_file_open(invitation->certificate, &ret->certificate);
+    if (code == CLI_OK)
+        code = memory_file_open(invitation->ca, &ret->ca);
+    if (code != CLI_OK)
+        return code;
+
+    BIO *text = client_settings_format(&(struct client_settings){
+        .comment = "For an invitation.",
+        .cluster = invitation->cluster,
+        .certificate = ret->certificate.path,
+        .key = ret->key.path,
+        .ca = ret->ca.path,
+        .servers = invitation->servers,
+        .n_servers = invitation->n_servers,
+    });
+
+    code = memory_file_open(identity_bio_bytes(text), &ret->config);
+    BIO_free(text);
+    return code;
+}
+
+void invitation_files_close(struct invitation_files *files)
+{
+    memory_file_close(&files->config);
+    memory_file_close(&files->ca);
+    memory_file_close(&files->certificate);
+    memory_file_close(&files->key);
+}
+
+BIO *client_settings_format(const struct client_settings *settings)
+{
+    BIO *text = BIO_new(BIO_s_mem());
+
+    cli_check_allocation(text != NULL);
+    bool is_written = BIO_printf(text, "# %s\ncluster = %s\ncertificate = %s\nkey = %s\nca = %s\n",
+                                 settings->comment, settings->cluster, settings->certificate,
+                                 settings->key, settings->ca) > 0;
+
+    if (settings->history != 0)
+        is_written &=
+            BIO_printf(text, "history = %016" PRIx64 "\n", bswap_64(settings->history)) > 0;
+    if (settings->zone)
+        is_written &= BIO_printf(text, "zone = %s\n", settings->zone) > 0;
+
+    is_written &= BIO_puts(text, "\n[servers]\n") > 0;
+    for (size_t i = 0; i < settings->n_servers; i++) {
+        const Kmw__Server *server = settings->servers[i];
+
+        is_written &=
+            BIO_printf(text, "%s = %s %s\n", server->name, server->zone, server->address) > 0;
+    }
+
+    cli_check_allocation(is_written);
+    return text;
+}
+
+/* --- the secrets in a server's invitation --- */
+
+/* Returns a copy of `len` bytes, or an empty secret if there is no locked memory. */
+static struct km_secret secret_of(const void *data, size_t len)
+{
+    struct km_secret secret = KM_SECRET_EMPTY;
+
+    if (km_secret_new(&secret, len) == KM_OK)
+        memcpy(secret.data, data, len);
+    return secret;
+}
+
+/* Derives what a server's back end derives for the invitation's holder. */
+static enum km_err derive_seal_key(const struct km_algorithms *crypto,
+                                   const struct km_secret *master_key, ProtobufCBinaryData nonce,
+                                   struct km_secret *ret)
+{
+    struct km_keyring *keyring = NULL;
+
+    enum km_err err = km_keyring_new(crypto, master_key, &keyring);
+    if (!err)
+        err = km_secret_new(ret, KM_MASTER_KEY_LEN);
+    if (!err)
+        err = km_keyring_mac(keyring, KM_INVITATION_PURPOSE, KM_MAC_CURRENT, nonce.data, nonce.len,
+                             ret->data);
+
+    km_keyring_free(keyring);
+    return err;
+}
+
+enum cli_exit invitation_seal(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
+                              const struct km_secret *master_key, EVP_PKEY *tls_key)
+{
+    struct km_algorithms crypto = {0};
+    struct km_master_key seal_key = {0};
+    struct km_secret content = KM_SECRET_EMPTY;
+    BIO *pem = identity_key_pem(tls_key);
+    ProtobufCBinaryData text = identity_bio_bytes(pem);
+
+    enum km_err err = km_algorithms_open(&crypto);
+    if (!err)
+        err = derive_seal_key(&crypto, master_key, nonce, &seal_key.secret);
+    if (!err)
+        err = km_secret_new(&content, KM_MASTER_KEY_LEN + text.len);
+    if (!err) {
+        memcpy(content.data, master_key->data, KM_MASTER_KEY_LEN);
+        memcpy(content.data + KM_MASTER_KEY_LEN, text.data, text.len);
+        err = km_seal(&crypto, &seal_key, &file->server_certificate, &content, &file->sealed);
+    }
+
+    BIO_free(pem);
+    km_secret_free(&content);
+    km_secret_free(&seal_key.secret);
+    km_algorithms_close(&crypto);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "cannot seal the invitation: %s", km_err_text(err))
+               : CLI_OK;
+}
+
+enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
+                                struct km_secret *ret_master_key, struct km_secret *ret_tls_key)
+{
+    struct km_algorithms crypto = {0};
+    struct km_master_key key = {.secret = secret_of(seal_key.data, seal_key.len)};
+    struct km_secret content = KM_SECRET_EMPTY;
+
+    enum km_err err = key.secret.data ? km_algorithms_open(&crypto) : KM_ERR_NOMEM;
+    if (!err)
+        err = km_unseal(&crypto, &key, &file->server_certificate, &file->sealed, &content);
+    if (!err && content.len <= KM_MASTER_KEY_LEN)
+        err = KM_ERR_CORRUPT;
+    if (!err) {
+        *ret_master_key = secret_of(content.data, KM_MASTER_KEY_LEN);
+        *ret_tls_key = secret_of(content.data + KM_MASTER_KEY_LEN, content.len - KM_MASTER_KEY_LEN);
+        err = ret_master_key->data && ret_tls_key->data ? KM_OK : KM_ERR_NOMEM;
+    }
+
+    km_secret_free(&content);
+    km_secret_free(&key.secret);
+    km_algorithms_close(&crypto);
+
+    if (err == KM_ERR_NOMEM)
+        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot open the invitation: it is damaged, or the "
+                                          "master key was replaced since; ask for a new one");
+    return CLI_OK;
+}

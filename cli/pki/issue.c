@@ -1,0 +1,397 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot pki issue and renew: create a certificate whose only subject alternative name is the
+ * identity's URI, for a new key, or for that of a signing request or an earlier certificate. Main
+ * thread.
+ */
+#include "config.h"
+
+#include "cli/core/cli.h"
+#include "cli/pki/pki.h"
+
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "common/util/secret.h"
+
+#include <openssl/pem.h>
+#include <openssl/x509v3.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define ROLES_ROW(name, text) " " text
+#define ROLES_TEXT KM_ROLES(ROLES_ROW)
+
+#define DAYS_HELP "validity period (default: that of the CA; for a client, 365)"
+
+#define PEM_BEGIN "-----BEGIN CERTIFICATE-----"
+#define PEM_END "-----END CERTIFICATE-----"
+
+struct issue_options {
+    const char *dir;
+    const char *role;
+    const char *name;
+    const char *cluster;
+    const char *csr;
+    const char *out;
+    unsigned days;
+    bool is_forced;
+};
+
+/* For --force: refuses to replace the certificate at `path` if its key is still needed. */
+static enum km_err check_replaceable(const struct km_identity *id, const char *path,
+                                     bool *ret_is_custodian, struct km_error *error)
+{
+    struct km_identity old;
+
+    BIO *file = BIO_new_file(path, "re");
+    X509 *cert = file ? PEM_read_bio_X509(file, NULL, NULL, NULL) : NULL;
+    bool is_ca = cert && X509_check_ca(cert) == 1;
+    bool is_custodian =
+        cert && km_identity_of(cert, &old) == KM_OK && old.role == KM_ROLE_CUSTODIAN;
+
+    X509_free(cert);
+    BIO_free(file);
+
+    if (is_ca || (is_custodian && strcmp(old.uri, id->uri) != 0))
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s belongs to %s, whose key is still needed; choose another name", path,
+                       is_ca ? "a certificate authority" : old.uri);
+
+    *ret_is_custodian = is_custodian;
+    return KM_OK;
+}
+
+/* A custodian's key decrypts the shares of existing backups, so it is never overwritten. */
+static enum km_err keep_custodian_key(const struct km_identity *id, const char *path,
+                                      EVP_PKEY **ret, struct km_error *error)
+{
+    if (!km_file_exists(path)) {
+        km_log(KM_LOG_WARN, "%s gets a new key and must keep the old one to open earlier backups",
+               id->uri);
+        return km_issuer_generate_key(ret, error);
+    }
+
+    BIO *file = BIO_new_file(path, "re");
+    *ret = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, (char *)"") : NULL;
+    BIO_free(file);
+    if (!*ret)
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s; keep it, and use --out", path,
+                       km_openssl_reason());
+
+    printf("%s is kept, since it opens earlier backups; for a new key, use --out\n", path);
+    return KM_OK;
+}
+
+/* Chooses the lifetime, if `days` is 0, and checks it. Only clients get a deadline of their own;
+ * the others could stop the whole cluster with it, and are ended by revocation instead. */
+static enum km_err choose_days(const struct km_issuer *ca, enum km_role role, unsigned days,
+                               int *ret, struct km_error *error)
+{
+    char expiry[PKI_TIME_SIZE];
+    int days_left = pki_days_left(ca->cert);
+
+    if (days == 0 && role == KM_ROLE_CLIENT && days_left >= PKI_CLIENT_DAYS)
+        days = PKI_CLIENT_DAYS;
+
+    /* A certificate that outlives its CA would stop working before its stated expiry. */
+    if (days_left > 0 && (int)days <= days_left) {
+        *ret = days > 0 ? (int)days : KM_UNTIL_CA_EXPIRES;
+        return KM_OK;
+    }
+
+    pki_format_time(X509_get0_notAfter(ca->cert), expiry);
+    if (days_left > 0)
+        return km_fail(error, KM_ERR_CONF,
+                       "the CA expires on %s; use --days %d or fewer, or create a new CA", expiry,
+                       days_left);
+    return km_fail(error, KM_ERR_CONF,
+                   "the CA is valid only until %s; create a new one with `keymoot pki init --dir "
+                   "NEW_DIR --cluster NAME`, and install it as docs/certificates.md describes",
+                   expiry);
+}
+
+enum km_err pki_certify(const struct km_issuer *ca, const char *cluster, const char *role,
+                        const char *name, EVP_PKEY *key, X509 **ret, struct km_error *error)
+{
+    struct km_identity id;
+    char who[KM_WHO_MAX];
+    int days = 0;
+
+    snprintf(who, sizeof(who), "%s/%s", role, name);
+    if (km_identity_parse_who(cluster, who, &id) != KM_OK)
+        return km_fail(error, KM_ERR_IDENTITY, "invalid identity %s of cluster %s", who, cluster);
+
+    enum km_err err = choose_days(ca, id.role, 0, &days, error);
+    return err ? err : km_issuer_certify(ca, &id, key, days, ret, error);
+}
+
+static enum km_err make_identity(const struct issue_options *opt, const struct km_issuer *ca,
+                                 struct km_identity *ret, struct km_error *error)
+{
+    const char *cluster = opt->cluster ? opt->cluster : ca->cluster;
+    char uri[KM_IDENTITY_MAX];
+
+    if (cluster[0] == '\0')
+        return km_fail(error, KM_ERR_IDENTITY,
+                       "%s/ca.crt is not from `keymoot pki init`; name the cluster with --cluster",
+                       opt->dir);
+    if (ca->cluster[0] != '\0' && strcmp(cluster, ca->cluster) != 0)
+        return km_fail(error, KM_ERR_IDENTITY, "%s/ca.crt is not the CA of cluster %s", opt->dir,
+                       cluster);
+
+    snprintf(uri, sizeof(uri), "spiffe://%s/%s/%s", cluster, opt->role, opt->name);
+    if (km_identity_parse(uri, ret) != KM_OK)
+        return km_fail(error, KM_ERR_IDENTITY, "%s/ca.crt has an invalid cluster name", opt->dir);
+    return KM_OK;
+}
+
+static enum km_err get_key(const struct issue_options *opt, const struct km_identity *id,
+                           const struct pki_paths *paths, EVP_PKEY **ret, struct km_error *error)
+{
+    bool is_custodian = false;
+
+    if (opt->is_forced) {
+        enum km_err err = check_replaceable(id, paths->cert, &is_custodian, error);
+        if (err)
+            return err;
+    }
+
+    if (opt->csr)
+        return pki_csr_read_key(opt->csr, id->uri, ret, error);
+    if (is_custodian)
+        return keep_custodian_key(id, paths->key, ret, error);
+    return km_issuer_generate_key(ret, error);
+}
+
+static enum km_err write_files(const struct issue_options *opt, const struct pki_paths *paths,
+                               X509 *cert, EVP_PKEY *key, struct km_error *error)
+{
+    if (!opt->csr)
+        return pki_pair_write(paths, cert, key, opt->is_forced, error);
+
+    return km_pem_write_cert(paths->cert, cert, opt->is_forced ? KM_FILE_REPLACE : KM_FILE_CREATE,
+                             error);
+}
+
+static enum km_err issue(const struct issue_options *opt, const struct km_issuer *ca,
+                         struct km_error *error)
+{
+    char expiry[PKI_TIME_SIZE];
+    struct km_identity id;
+    struct pki_paths paths;
+    EVP_PKEY *key = NULL;
+    X509 *cert = NULL;
+    int days = 0;
+    enum km_err err;
+
+    if (opt->out)
+        err = pki_paths_init(&paths, NULL, opt->out, error);
+    else
+        err = pki_paths_init(&paths, opt->dir, opt->name, error);
+    if (!err)
+        err = make_identity(opt, ca, &id, error);
+    if (!err)
+        err = choose_days(ca, id.role, opt->days, &days, error);
+    if (!err)
+        err = get_key(opt, &id, &paths, &key, error);
+    if (!err)
+        err = km_issuer_certify(ca, &id, key, days, &cert, error);
+    if (!err)
+        err = write_files(opt, &paths, cert, key, error);
+
+    if (!err)
+        printf("Issued %s, valid until %s.\n  certificate: %s\n", id.uri,
+               pki_format_time(X509_get0_notAfter(cert), expiry), paths.cert);
+    if (!err && !opt->csr)
+        printf("  private key: %s (keep it secret)\n", paths.key);
+    if (!err && opt->csr)
+        printf("Send it and %s/ca.crt to its holder, for `keymoot pki install`.\n", opt->dir);
+
+    X509_free(cert);
+    EVP_PKEY_free(key);
+    return err;
+}
+
+enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **argv)
+{
+    struct issue_options opt = {0};
+    const struct km_option options[] = {
+        {"dir", KM_OPT_TEXT, &opt.dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
+         .is_required = true},
+        {"role", KM_OPT_TEXT, &opt.role, "ROLE", .help = "one of:" ROLES_TEXT, .is_required = true},
+        {"name", KM_OPT_TEXT, &opt.name, "NAME", .help = "name of the holder: " KM_NAME_SYNTAX,
+         .is_required = true},
+        {"cluster", KM_OPT_TEXT, &opt.cluster, "NAME",
+         .help = "cluster name; needed if the CA is not from `keymoot pki init`"},
+        {"csr", KM_OPT_TEXT, &opt.csr, "FILE",
+         .help = "certify the public key of this signing request, and write no key"},
+        {"days", KM_OPT_NUMBER, &opt.days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
+        {"out", KM_OPT_TEXT, &opt.out, "PREFIX",
+         .help = "write PREFIX.crt and PREFIX.key (default: DIR/NAME)"},
+        {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace existing files"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Use the role server for keymootd and client for an application. An operator administers "
+        "the servers, an officer governs policy, identities, tokens and keys, an auditor only "
+        "reads, and a custodian holds a share of each backup's key.",
+        "--dir pki --role client --name web-1 --days 90",
+    };
+    struct km_error error = {0};
+    struct km_issuer ca = {0};
+    enum km_role role;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    if (km_role_parse(opt.role, &role) != KM_OK)
+        return KM_LOG_FAILURE(CLI_USAGE, "unknown role '%s': expected one of" ROLES_TEXT, opt.role);
+    if (!km_is_name(opt.name))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX, opt.name);
+    if (opt.cluster && !km_is_name(opt.cluster))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
+                              opt.cluster);
+    if (!opt.out && strcmp(opt.name, "ca") == 0)
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "ca.crt and ca.key are the CA's own files; use another name or --out");
+
+    enum km_err err = pki_ca_read(opt.dir, &ca, &error);
+    if (!err)
+        err = issue(&opt, &ca, &error);
+
+    km_issuer_fini(&ca);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+/* A file whose first certificate is renewed. The rest of it may be a chain and a private key. */
+struct cert_file {
+    struct km_file_edit edit;
+    uint8_t *data;
+    size_t len;
+    size_t begin; /* the offset of PEM_BEGIN */
+    size_t end;   /* the offset after PEM_END */
+    X509 *cert;
+};
+
+/* The caller frees the content of `ret`, also after a failure. */
+static enum km_err read_cert_file(const char *path, struct cert_file *ret, struct km_error *error)
+{
+    enum km_err err =
+        km_file_edit_begin(&ret->edit, path, CLI_PEM_FILE_MAX, &ret->data, &ret->len, error);
+    if (err)
+        return err;
+
+    const char *text = (const char *)ret->data;
+    const char *begin = strstr(text, PEM_BEGIN);
+    const char *end = begin ? strchr(begin + strlen(PEM_BEGIN), '-') : NULL;
+
+    if (end && strncmp(end, PEM_END, strlen(PEM_END)) == 0) {
+        ret->begin = (size_t)(begin - text);
+        ret->end = (size_t)(end - text) + strlen(PEM_END);
+
+        BIO *pem = BIO_new_mem_buf(begin, (int)(ret->end - ret->begin));
+        ret->cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, NULL) : NULL;
+        BIO_free(pem);
+    }
+
+    if (!ret->cert)
+        return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate, or a damaged one",
+                       path);
+    return KM_OK;
+}
+
+static enum km_err replace_cert(const char *path, const struct cert_file *old, X509 *cert,
+                                struct km_error *error)
+{
+    /* OpenSSL ends the certificate with a newline. */
+    size_t rest = old->end + strspn((const char *)old->data + old->end, "\r");
+    rest += old->data[rest] == '\n';
+
+    BIO *pem = BIO_new(BIO_s_secmem());
+    enum km_err err;
+    char *text;
+
+    if (pem && BIO_write(pem, old->data, (int)old->begin) == (int)old->begin &&
+        PEM_write_bio_X509(pem, cert) == 1 &&
+        BIO_write(pem, old->data + rest, (int)(old->len - rest)) == (int)(old->len - rest)) {
+        long len = BIO_get_mem_data(pem, &text);
+        err = km_file_edit_commit(&old->edit, text, (size_t)len, error);
+    } else {
+        err = km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
+    }
+
+    BIO_free(pem);
+    return err;
+}
+
+/* The CA must have issued the old certificate, or its holder could choose any identity. */
+static enum km_err renew(const char *path, unsigned wanted_days, const struct km_issuer *ca,
+                         struct km_error *error)
+{
+    char expiry[PKI_TIME_SIZE];
+    struct km_identity id;
+    struct cert_file old = {0};
+    X509 *cert = NULL;
+    int days = 0;
+
+    if (!km_file_exists(path))
+        return km_fail(error, KM_ERR_IO, "%s does not exist; use `keymoot pki issue`", path);
+
+    enum km_err err = read_cert_file(path, &old, error);
+    if (!err && (X509_verify(old.cert, ca->key) != 1 || km_identity_of(old.cert, &id) != KM_OK))
+        err = km_fail(error, KM_ERR_IDENTITY,
+                      "%s is not a certificate that `keymoot pki issue` made with this CA", path);
+    if (!err)
+        err = choose_days(ca, id.role, wanted_days, &days, error);
+    if (!err)
+        err = km_issuer_certify(ca, &id, X509_get0_pubkey(old.cert), days, &cert, error);
+    if (!err)
+        err = replace_cert(path, &old, cert, error);
+
+    if (!err)
+        printf("Renewed %s with the same key, valid until %s.\n  certificate: %s\n", id.uri,
+               pki_format_time(X509_get0_notAfter(cert), expiry), path);
+
+    X509_free(cert);
+    X509_free(old.cert);
+    km_wipe(old.data, old.len);
+    free(old.data);
+    km_file_edit_end(&old.edit);
+    return err;
+}
+
+enum cli_exit cli_pki_renew(const struct cli_command *self, int argc, char **argv)
+{
+    const char *path = NULL;
+    const char *dir = NULL;
+    unsigned days = 0;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &path, "FILE", .help = "the certificate, which is replaced",
+         .is_required = true},
+        {"dir", KM_OPT_TEXT, &dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
+         .is_required = true},
+        {"days", KM_OPT_NUMBER, &days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The private key is not needed. Running servers and applications use the new certificate "
+        "once it is installed, even if they can no longer read their key file.",
+        "pki/web-1.crt --dir pki",
+    };
+    struct km_error error = {0};
+    struct km_issuer ca = {0};
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    enum km_err err = pki_ca_read(dir, &ca, &error);
+    if (!err)
+        err = renew(path, days, &ca, &error);
+
+    km_issuer_fini(&ca);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}

@@ -1,0 +1,249 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads a CA directory and writes certificate/key pairs. A key that may be in use is never
+ * overwritten without --force. Main thread.
+ */
+#include "cli/pki/pki.h"
+
+#include "cli/core/cli.h"
+
+#include <errno.h>
+#include <openssl/err.h>
+#include <openssl/pem.h>
+#include <openssl/x509v3.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <time.h>
+
+enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *name,
+                           struct km_error *error)
+{
+    const char *prefix = dir ? dir : "";
+    const char *slash = dir ? "/" : "";
+
+    if (snprintf(ret->cert, PKI_PATH_MAX, "%s%s%s.crt", prefix, slash, name) >= PKI_PATH_MAX ||
+        snprintf(ret->key, PKI_PATH_MAX, "%s%s%s.key", prefix, slash, name) >= PKI_PATH_MAX)
+        return km_fail(error, KM_ERR_ARG, "path too long: %s%s%s", prefix, slash, name);
+    return KM_OK;
+}
+
+const char *pki_format_time(const ASN1_TIME *time, char ret[PKI_TIME_SIZE])
+{
+    struct tm tm = {0};
+
+    snprintf(ret, PKI_TIME_SIZE, "?");
+    if (ASN1_TIME_to_tm(time, &tm) == 1)
+        strftime(ret, PKI_TIME_SIZE, "%Y-%m-%dT%H:%M:%SZ", &tm);
+    return ret;
+}
+
+int pki_days_left(const X509 *cert)
+{
+    int days = 0;
+    int seconds = 0;
+
+    (void)ASN1_TIME_diff(&days, &seconds, NULL, X509_get0_notAfter(cert));
+    return seconds < 0 ? days - 1 : days;
+}
+
+static FILE *open_pem(const char *path, bool is_private, struct km_error *error)
+{
+    struct stat st;
+    FILE *file = fopen(path, "re");
+
+    if (!file || fstat(fileno(file), &st) != 0)
+        km_error_set(error, "cannot read %s: %s%s", path, strerror(errno),
+                     errno == ENOENT && strstr(path, "/ca.")
+                         ? "; fetch the CA's files if they are offline; only a new "
+                           "cluster needs `keymoot pki init`"
+                         : "");
+    else if (is_private && (st.st_mode & (S_IRWXG | S_IRWXO)) != 0)
+        km_error_set(error, "cannot use %s: mode %04o is too open; run `chmod 600 %s`", path,
+                     (unsigned)st.st_mode & 0777, path);
+    else
+        return file;
+
+    if (file)
+        fclose(file);
+    return NULL;
+}
+
+static enum km_err read_cert(const char *path, X509 **ret, struct km_error *error)
+{
+    FILE *file = open_pem(path, false /* is_private */, error);
+    if (!file)
+        return KM_ERR_IO;
+
+    *ret = PEM_read_X509(file, NULL, NULL, NULL);
+    fclose(file);
+    if (!*ret)
+        return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate: %s", path,
+                       km_openssl_reason());
+    return KM_OK;
+}
+
+enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *error)
+{
+    FILE *file = open_pem(path, true /* is_private */, error);
+    if (!file)
+        return KM_ERR_IO;
+
+    *ret = PEM_read_PrivateKey(file, NULL, NULL, (char *)"");
+    fclose(file);
+    if (!*ret)
+        return km_fail(error, KM_ERR_CRYPTO, "%s contains no unencrypted PEM private key: %s", path,
+                       km_openssl_reason());
+    return KM_OK;
+}
+
+STACK_OF(X509) * pki_parse_certs(BIO *pem)
+{
+    STACK_OF(X509) *certs = sk_X509_new_null();
+    X509 *cert;
+
+    cli_check_allocation(certs != NULL);
+    while (pem && (cert = PEM_read_bio_X509(pem, NULL, NULL, (char *)"")))
+        cli_check_allocation(sk_X509_push(certs, cert) > 0);
+
+    ERR_clear_error();
+    return certs;
+}
+
+enum km_err pki_read_certs(const char *path, STACK_OF(X509) * *ret, struct km_error *error)
+{
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
+
+    BIO *pem = BIO_new_fp(file, BIO_NOCLOSE);
+    STACK_OF(X509) *certs = pki_parse_certs(pem);
+
+    BIO_free(pem);
+    fclose(file);
+    if (sk_X509_num(certs) == 0) {
+        sk_X509_free(certs);
+        return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate", path);
+    }
+
+    *ret = certs;
+    return KM_OK;
+}
+
+/* Leaves the chain in `context`. */
+static bool verify(X509_STORE_CTX *context, X509_STORE *trusted, X509 *cert,
+                   STACK_OF(X509) * others, int purpose)
+{
+    X509_STORE_CTX_cleanup(context);
+    return X509_STORE_CTX_init(context, trusted, cert, others) == 1 &&
+           X509_STORE_CTX_set_purpose(context, purpose) == 1 && X509_verify_cert(context) == 1;
+}
+
+enum km_err pki_build_chain(const char *ca, X509 *cert, STACK_OF(X509) * others, BIO **ret,
+                            struct km_error *error)
+{
+    X509_STORE *trusted = X509_STORE_new();
+    X509_STORE_CTX *context = X509_STORE_CTX_new();
+    struct km_identity id;
+    enum km_err err = KM_OK;
+
+    cli_check_allocation(trusted && context &&
+                         X509_STORE_set_flags(trusted, X509_V_FLAG_PARTIAL_CHAIN) == 1);
+    if (km_identity_of(cert, &id) != KM_OK)
+        err = km_fail(error, KM_ERR_IDENTITY, "it has no spiffe:// URI");
+    else if (X509_STORE_load_file(trusted, ca) != 1)
+        err = km_fail(error, KM_ERR_IDENTITY, "cannot read a CA certificate from %s", ca);
+    else if (!verify(context, trusted, cert, others, X509_PURPOSE_SSL_CLIENT) ||
+             (id.role == KM_ROLE_SERVER &&
+              !verify(context, trusted, cert, others, X509_PURPOSE_SSL_SERVER)))
+        err = km_fail(error, KM_ERR_IDENTITY, "%s",
+                      X509_verify_cert_error_string(X509_STORE_CTX_get_error(context)));
+
+    if (!err) {
+        STACK_OF(X509) *chain = X509_STORE_CTX_get0_chain(context);
+
+        /* Keep an intermediate even if it is trusted here, because others may trust only its root.
+         */
+        cli_check_allocation((*ret = BIO_new(BIO_s_mem())) != NULL);
+        for (int i = 0; i < sk_X509_num(chain); i++)
+            if (i == 0 || X509_self_signed(sk_X509_value(chain, i), 0 /* verify_signature */) != 1)
+                cli_check_allocation(PEM_write_bio_X509(*ret, sk_X509_value(chain, i)) == 1);
+    }
+
+    X509_STORE_CTX_free(context);
+    X509_STORE_free(trusted);
+    ERR_clear_error();
+    return err;
+}
+
+void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1])
+{
+    const X509_NAME *subject = X509_get_subject_name(cert);
+    char common_name[KM_NAME_MAX + 1];
+
+    ret[0] = '\0';
+    if (X509_NAME_get_text_by_NID(subject, NID_commonName, common_name, sizeof(common_name)) > 0 &&
+        strcmp(common_name, KM_CA_COMMON_NAME) == 0)
+        X509_NAME_get_text_by_NID(subject, NID_organizationName, ret, KM_NAME_MAX + 1);
+}
+
+enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error *error)
+{
+    struct pki_paths paths;
+
+    enum km_err err = pki_paths_init(&paths, dir, "ca", error);
+    if (!err)
+        err = read_cert(paths.cert, &ret->cert, error);
+    if (!err)
+        err = pki_read_key(paths.key, &ret->key, error);
+    if (err)
+        return err;
+
+    if (X509_check_private_key(ret->cert, ret->key) != 1) {
+        ERR_clear_error();
+        return km_fail(error, KM_ERR_CRYPTO, "%s does not belong to %s", paths.key, paths.cert);
+    }
+
+    if (X509_check_ca(ret->cert) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "%s is not a CA certificate", paths.cert);
+
+    pki_ca_cluster(ret->cert, ret->cluster);
+    return KM_OK;
+}
+
+static enum km_file_policy replace_if(bool exists)
+{
+    return exists ? KM_FILE_REPLACE : KM_FILE_CREATE;
+}
+
+/* The certificate is written first, under a pending name, and renamed last. A key that has only a
+ * pending certificate was therefore left by an interrupted run, was never in use, and can be
+ * replaced. */
+enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *key, bool is_forced,
+                           struct km_error *error)
+{
+    char pending[PKI_PATH_MAX + 16];
+
+    snprintf(pending, sizeof(pending), "%s.incomplete", paths->cert);
+
+    bool has_key = km_file_exists(paths->key);
+    bool has_cert = km_file_exists(paths->cert);
+    bool has_pending = km_file_exists(pending);
+
+    if (has_cert && !is_forced)
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s exists already and was left as it is; use it, or choose another name",
+                       has_key ? paths->key : paths->cert);
+    if (has_key && !has_cert && !has_pending)
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s exists already without a certificate, so it may be a master key; "
+                       "choose another name",
+                       paths->key);
+
+    enum km_err err = km_pem_write_cert(pending, cert, replace_if(has_pending), error);
+    if (!err)
+        err = km_pem_write_key(paths->key, key, replace_if(has_key), error);
+    if (!err && km_file_rename(pending, paths->cert, error) != KM_OK)
+        err = km_fail(error, KM_ERR_IO, "%s; run the command again", error->reason);
+    return err;
+}

@@ -1,0 +1,375 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot pki request: writes certificate signing requests (PKCS#10), for a new key or for the keys
+ * that are in use. A CA signs what an operator sends it, and any server may have been stolen. So a
+ * server can ask only for its own certificate, exactly as the CA has issued it before. Main thread.
+ */
+#include "cli/pki/credentials.h"
+#include "cli/pki/identity.h"
+
+#include "common/backup/file.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "common/wire/revocation.h"
+
+#include <openssl/pem.h>
+#include <openssl/x509v3.h>
+#include <string.h>
+
+struct collection {
+    const char *out;
+    const struct credential *own; /* names the cluster and the CA file */
+    const char *server;           /* whose requests are being saved; NULL: those of this machine */
+    json_t *written;              /* has the files' names as its keys */
+};
+
+/* --- one request --- */
+
+static bool add_extension(STACK_OF(X509_EXTENSION) * list, int nid, const char *value)
+{
+    X509_EXTENSION *extension = X509V3_EXT_nconf_nid(NULL, NULL, nid, value);
+
+    return extension && sk_X509_EXTENSION_push(list, extension) > 0;
+}
+
+static bool add_subject_entry(X509_REQ *request, int nid, const char *value)
+{
+    return X509_NAME_add_entry_by_NID(X509_REQ_get_subject_name(request), nid, MBSTRING_UTF8,
+                                      (const unsigned char *)value, -1, -1, 0) == 1;
+}
+
+/* Returns the unsigned request. Free it with X509_REQ_free. */
+static X509_REQ *draft_request(const struct km_identity *id, EVP_PKEY *key)
+{
+    STACK_OF(X509_EXTENSION) *extensions = sk_X509_EXTENSION_new_null();
+    X509_REQ *request = X509_REQ_new();
+    bool is_server = id->role == KM_ROLE_SERVER;
+    char names[KM_IDENTITY_MAX + sizeof("URI:,DNS:" KM_SERVER_DNS_NAME)];
+
+    snprintf(names, sizeof(names), "URI:%s%s", id->uri,
+             is_server ? ",DNS:" KM_SERVER_DNS_NAME : "");
+    cli_check_allocation(extensions && request && X509_REQ_set_pubkey(request, key) == 1 &&
+                         add_subject_entry(request, NID_organizationName, id->cluster) &&
+                         add_subject_entry(request, NID_commonName, id->name) &&
+                         add_extension(extensions, NID_ext_key_usage,
+                                       is_server ? "serverAuth,clientAuth" : "clientAuth") &&
+                         add_extension(extensions, NID_subject_alt_name, names) &&
+                         X509_REQ_add_extensions(request, extensions) == 1);
+
+    sk_X509_EXTENSION_pop_free(extensions, X509_EXTENSION_free);
+    return request;
+}
+
+/* Signs with the key in `key_path`. The caller frees `*ret`, also after a failure. */
+static enum km_err sign_request(const struct km_identity *id, const char *key_path, X509_REQ **ret,
+                                struct km_error *error)
+{
+    EVP_PKEY *key = NULL;
+
+    enum km_err err = pki_read_key(key_path, &key, error);
+    if (err)
+        return err;
+
+    *ret = draft_request(id, key);
+    if (X509_REQ_sign(*ret, key, NULL /* the default digest */) <= 0)
+        err =
+            km_fail(error, KM_ERR_CRYPTO, "cannot sign with %s: %s", key_path, km_openssl_reason());
+
+    EVP_PKEY_free(key);
+    return err;
+}
+
+static enum km_err write_request(const char *path, X509_REQ *request, struct km_error *error)
+{
+    BIO *pem = BIO_new(BIO_s_mem());
+
+    cli_check_allocation(pem && PEM_write_bio_X509_REQ(pem, request) == 1);
+    ProtobufCBinaryData text = identity_bio_bytes(pem);
+
+    enum km_err err = km_file_write(path, 0644, text.data, text.len, KM_FILE_REPLACE, error);
+    BIO_free(pem);
+    return err;
+}
+
+/* --- a new identity --- */
+
+/* An existing key is kept, so that the command can be repeated after its request was sent. */
+static enum km_err create_key(const struct km_identity *id, const struct pki_paths *paths,
+                              struct km_error *error)
+{
+    STACK_OF(X509) *chain = NULL;
+    struct km_identity old;
+    EVP_PKEY *key = NULL;
+
+    bool is_taken =
+        pki_read_certs(paths->cert, &chain, error) == KM_OK &&
+        (km_identity_of(sk_X509_value(chain, 0), &old) != KM_OK || strcmp(old.uri, id->uri) != 0);
+    sk_X509_pop_free(chain, X509_free);
+    if (is_taken || strcmp(id->name, "ca") == 0)
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s is the name of another certificate; choose another name or --dir",
+                       paths->cert);
+    if (km_file_exists(paths->key))
+        return KM_OK;
+
+    enum km_err err = km_issuer_generate_key(&key, error);
+    if (!err)
+        err = km_pem_write_key(paths->key, key, KM_FILE_CREATE, error);
+
+    EVP_PKEY_free(key);
+    return err;
+}
+
+static void print_new_request(const struct km_identity *id, X509_REQ *request, const char *path,
+                              const char *key_path)
+{
+    uint8_t digest[KM_TLS_KEY_LEN];
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+    const uint8_t *bits = NULL;
+    int len = 0;
+
+    cli_check_allocation(
+        X509_PUBKEY_get0_param(NULL, &bits, &len, NULL, X509_REQ_get_X509_PUBKEY(request)) == 1 &&
+        EVP_Digest(bits, (size_t)len, digest, NULL, EVP_sha256(), NULL) == 1);
+    printf("Wrote a signing request for %s. Send it to the CA.\n"
+           "  request:     %s\n"
+           "  private key: %s (keep it secret)\n"
+           "The key's fingerprint is:\n  sha256:%s\n",
+           id->uri, path, key_path, km_hex_encode(digest, sizeof(digest), hex, sizeof(hex)));
+}
+
+static enum cli_exit request_new(const char *cluster, const char *who, const char *dir)
+{
+    struct km_error error = {0};
+    struct km_identity id;
+    struct pki_paths paths;
+    char path[PKI_PATH_MAX];
+    X509_REQ *request = NULL;
+
+    if (identity_parse(who, &id) != CLI_OK)
+        return CLI_USAGE;
+    if (km_identity_parse_who(cluster, who, &id) != KM_OK)
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
+                              cluster);
+
+    snprintf(path, sizeof(path), "%s/%s.csr", dir, id.name);
+    enum km_err err = pki_paths_init(&paths, dir, id.name, &error);
+    if (!err)
+        err = km_directory_create(dir, &error);
+    if (!err)
+        err = create_key(&id, &paths, &error);
+    if (!err)
+        err = sign_request(&id, paths.key, &request, &error);
+    if (!err)
+        err = write_request(path, request, &error);
+    if (!err)
+        print_new_request(&id, request, path, paths.key);
+
+    X509_REQ_free(request);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+/* --- the certificates in use --- */
+
+/* Appends the request of each credential to `text`, with its present certificate. */
+static enum cli_exit format_requests(const struct credentials *list, BIO *text)
+{
+    enum cli_exit code = CLI_OK;
+
+    for (const struct credential *item = list->items; item < list->items + list->n; item++) {
+        struct km_error error = {0};
+        X509_REQ *request = NULL;
+
+        if (item->paths.key[0] == '\0')
+            continue;
+
+        if (sign_request(&item->identity, item->paths.key, &request, &error) == KM_OK)
+            cli_check_allocation(PEM_write_bio_X509_REQ(text, request) == 1);
+        else
+            code = KM_LOG_FAILURE(CLI_FAILED, "no request for %s: %s", item->identity.who,
+                                  error.reason);
+
+        for (int i = 0; i < sk_X509_num(item->chain); i++)
+            cli_check_allocation(PEM_write_bio_X509(text, sk_X509_value(item->chain, i)) == 1);
+        X509_REQ_free(request);
+    }
+
+    return code;
+}
+
+static bool has_same_content(X509_REQ *a, X509_REQ *b)
+{
+    uint8_t *left = NULL;
+    uint8_t *right = NULL;
+    int len = i2d_re_X509_REQ_tbs(a, &left);
+    bool is_same =
+        len > 0 && i2d_re_X509_REQ_tbs(b, &right) == len && memcmp(left, right, (size_t)len) == 0;
+
+    OPENSSL_free(left);
+    OPENSSL_free(right);
+    return is_same;
+}
+
+/* True if `request` renews `cert`, one of `certs`, and that is from the CA. It may have expired. */
+static bool renews(const struct collection *job, X509_REQ *request, X509 *cert,
+                   STACK_OF(X509) * certs, struct km_identity *ret)
+{
+    EVP_PKEY *key = X509_get0_pubkey(cert);
+
+    if (!key || km_identity_of(cert, ret) != KM_OK || X509_REQ_verify(request, key) != 1)
+        return false;
+
+    STACK_OF(X509) *chain = sk_X509_dup(certs);
+    X509_REQ *expected = draft_request(ret, key);
+
+    cli_check_allocation(chain && sk_X509_unshift(chain, cert) > 0);
+    bool is_valid = has_same_content(request, expected) &&
+                    km_backup_check_chain(chain, job->own->ca, job->own->identity.cluster,
+                                          ret->role, ret, &(struct km_error){0}) == KM_OK;
+
+    X509_REQ_free(expected);
+    sk_X509_free(chain);
+    return is_valid;
+}
+
+static enum cli_exit save_request(const struct collection *job, const char *source,
+                                  X509_REQ *request, STACK_OF(X509) * certs)
+{
+    struct km_error error = {0};
+    struct km_identity id;
+    char path[PKI_PATH_MAX];
+    char key[KM_HEX_SIZE(4)];
+    bool is_valid = false;
+
+    for (int i = 0; i < sk_X509_num(certs) && !is_valid; i++)
+        is_valid = renews(job, request, sk_X509_value(certs, i), certs, &id);
+    if (!is_valid)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "left out a request from %s, which renews no certificate of the CA "
+                              "in %s; run `keymoot doctor` there",
+                              source, job->own->ca);
+
+    /* Name the key too, because one identity can have a key on each of several machines. */
+    snprintf(path, sizeof(path), "%s/%s-%s-%s.csr", job->out, km_role_text(id.role), id.name,
+             km_hex_encode(id.tls_key, KM_TLS_KEY_LEN, key, sizeof(key)));
+    if (json_object_get(job->written, strrchr(path, '/')))
+        return CLI_OK;
+    if (km_is_revoked(id.name, id.tls_key))
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "left out a request from %s for a revoked key of %s; run `keymoot doctor`",
+            source, id.who);
+    if (job->server && (id.role != KM_ROLE_SERVER || strcmp(id.name, job->server) != 0))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "left out a request from %s for %s; if that key belongs there, run "
+                              "`keymoot pki request` and `install` on that server",
+                              source, id.who);
+    if (km_directory_create(job->out, &error) || write_request(path, request, &error))
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    cli_check_allocation(json_object_set_new(job->written, strrchr(path, '/'), json_true()) == 0);
+    printf("Wrote %s\n", path);
+    return CLI_OK;
+}
+
+/* Saves the requests in the output of format_requests. */
+static enum cli_exit save_requests(const struct collection *job, const char *source, BIO *text)
+{
+    enum cli_exit code = CLI_OK;
+    X509_REQ *request;
+    size_t n = 0;
+
+    /* Read the text twice: first the certificates, and then the requests. */
+    BIO_set_flags(text, BIO_FLAGS_NONCLEAR_RST);
+    STACK_OF(X509) *certs = pki_parse_certs(text);
+    cli_check_allocation(BIO_reset(text) == 1);
+
+    for (; (request = PEM_read_bio_X509_REQ(text, NULL, NULL, (char *)"")); n++) {
+        if (save_request(job, source, request, certs) != CLI_OK)
+            code = CLI_FAILED;
+        X509_REQ_free(request);
+    }
+
+    sk_X509_pop_free(certs, X509_free);
+    return n > 0 ? code : KM_LOG_FAILURE(CLI_FAILED, "got no request from %s", source);
+}
+
+/* Continues after a failure, so that one machine does not hold up the others. */
+static enum cli_exit request_existing(const struct credentials *list, const char *out)
+{
+    if (list->n == 0)
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s has no configuration with a certificate from the offline CA; "
+                              "check --dir, or give ROLE/NAME for a new one",
+                              list->dir);
+
+    struct collection job = {.out = out, .own = &list->items[0], .written = json_object()};
+    BIO *text = BIO_new(BIO_s_mem());
+
+    cli_check_allocation(text && job.written);
+    bool is_complete = format_requests(list, text) == CLI_OK;
+    if (strcmp(out, "-") == 0)
+        fwrite(identity_bio_bytes(text).data, 1, identity_bio_bytes(text).len, stdout);
+    else
+        is_complete &= save_requests(&job, list->dir, text) == CLI_OK;
+
+    for (size_t i = 0; list->run && i < list->conf.n_servers; i++) {
+        char source[KM_NAME_MAX + 16];
+
+        BIO_free(text);
+        cli_check_allocation((text = BIO_new(BIO_s_mem())) != NULL);
+        job.server = list->conf.servers[i].name;
+        snprintf(source, sizeof(source), "server %s", job.server);
+        is_complete &= credentials_run(list, i, "request --out -", NULL, text) == CLI_OK;
+        is_complete &= save_requests(&job, source, text) == CLI_OK;
+    }
+
+    BIO_free(text);
+    json_decref(job.written);
+    return is_complete ? CLI_OK : CLI_FAILED;
+}
+
+enum cli_exit cli_pki_request(const struct cli_command *self, int argc, char **argv)
+{
+    struct credentials list = {0};
+    const char *who = NULL;
+    const char *cluster = NULL;
+    const char *out = NULL;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &who, "ROLE/NAME", .help = "a new identity (default: those in use)"},
+        {"cluster", KM_OPT_TEXT, &cluster, "NAME", .help = "the cluster of a new identity"},
+        CREDENTIALS_OPTIONS(&list),
+        {"out", KM_OPT_TEXT, &out, "DIR",
+         .help = "for identities in use: where to write the requests, or - for standard output "
+                 "(default: requests)"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "With ROLE/NAME, run it on that person's machine. It writes the private key DIR/NAME.key, "
+        "unless that exists, and the request DIR/NAME.csr.\n"
+        "Otherwise it writes a request for each key that is configured in DIR and, with --run, for "
+        "each server. `keymoot pki install` takes the CA's answers.",
+        "officer/dora --cluster prod --dir ~/keymoot",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+    if ((who || cluster) && (!who || !cluster || !list.dir || list.run || out))
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "for a new identity, give only ROLE/NAME, --cluster and --dir");
+    if (list.run && out && strcmp(out, "-") == 0)
+        return KM_LOG_FAILURE(CLI_USAGE, "with --run, --out must be a directory");
+    if (who)
+        return request_new(cluster, who, list.dir);
+
+    /* A server that was just removed must not be asked, and one that has just joined must. */
+    list.updates_servers = list.run != NULL;
+    code = credentials_read(&list);
+    if (code == CLI_OK)
+        code = request_existing(&list, out ? out : "requests");
+
+    credentials_fini(&list);
+    return code;
+}

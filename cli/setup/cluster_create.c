@@ -1,0 +1,273 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster create: founds a cluster of one server, with its CA, its master key and the
+ * administrators' files. Each step keeps what an interrupted run has written. Main thread.
+ */
+#include "cli/pki/invitation.h"
+#include "cli/setup/setup.h"
+
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "server/backend/secret_source.h"
+#include "server/recovery/known_servers.h"
+
+#include <string.h>
+
+#define ADMIN_NAME "admin"
+
+static bool exists(const struct setup *setup, const char *name)
+{
+    return km_file_exists(setup_path(setup, name).text);
+}
+
+static enum km_err open_ca(const struct setup *setup, struct km_issuer *ret, struct km_error *error)
+{
+    struct setup_path dir = setup_path(setup, "admin/pki");
+    struct pki_paths paths;
+
+    enum km_err err = pki_paths_init(&paths, dir.text, "ca", error);
+    if (!err)
+        err = km_directory_create(setup_path(setup, "admin").text, error);
+    if (!err)
+        err = km_directory_create(dir.text, error);
+    if (err)
+        return err;
+
+    if (!km_file_exists(paths.cert)) {
+        err = km_issuer_init(ret, setup->cluster, PKI_CA_DAYS, error);
+        return err ? err
+                   : pki_pair_write(&paths, ret->cert, ret->key, false /* is_forced */, error);
+    }
+
+    err = pki_ca_read(dir.text, ret, error);
+    if (!err && strcmp(ret->cluster, setup->cluster) != 0)
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s is not the CA of cluster %s and was left as it is; choose another --dir",
+                       paths.cert, setup->cluster);
+    return err;
+}
+
+/* Writes the certificate and a new key of ROLE/NAME to `paths`, in place of any existing ones. */
+static enum km_err issue(const struct km_issuer *ca, const char *role, const char *name,
+                         const struct pki_paths *paths, struct km_error *error)
+{
+    EVP_PKEY *key = NULL;
+    X509 *cert = NULL;
+
+    enum km_err err = km_issuer_generate_key(&key, error);
+    if (!err)
+        err = pki_certify(ca, ca->cluster, role, name, key, &cert, error);
+    if (!err)
+        err = pki_pair_write(paths, cert, key, true /* is_forced */, error);
+
+    X509_free(cert);
+    EVP_PKEY_free(key);
+    return err;
+}
+
+/* The paths in the file are relative, so that the directory can be moved. */
+static enum km_err create_administrator(const struct setup *setup, const struct km_issuer *ca,
+                                        const char *role, struct km_error *error)
+{
+    struct pki_paths names;
+    struct pki_paths paths;
+    char conf[32];
+
+    enum km_err err = pki_paths_init(&names, NULL, role, error);
+    if (!err)
+        err = pki_paths_init(&paths, setup_path(setup, "admin").text, role, error);
+    if (!err && !km_file_exists(paths.cert))
+        err = issue(ca, role, ADMIN_NAME, &paths, error);
+    if (err)
+        return err;
+
+    BIO *text = client_settings_format(&(struct client_settings){
+        .comment = "Written by `keymoot cluster create`. `keymoot cluster invite` adds servers.",
+        .cluster = setup->cluster,
+        .certificate = names.cert,
+        .key = names.key,
+        .ca = "ca.crt",
+        .zone = setup->self->zone,
+        .servers = &setup->self,
+        .n_servers = 1,
+    });
+    ProtobufCBinaryData bytes = identity_bio_bytes(text);
+
+    snprintf(conf, sizeof(conf), "admin/%s.conf", role);
+    err = km_file_write(setup_path(setup, conf).text, 0644, bytes.data, bytes.len, KM_FILE_REPLACE,
+                        error);
+    BIO_free(text);
+    return err;
+}
+
+/* An existing TLS key is from an unfinished run, so no server has used it. */
+static enum km_err create_server_keys(const struct setup *setup, const struct km_issuer *ca,
+                                      struct km_error *error)
+{
+    struct pki_paths paths;
+
+    enum km_err err = pki_paths_init(&paths, setup_path(setup, "server").text, "server", error);
+    if (!err)
+        err = issue(ca, "server", setup->self->name, &paths, error);
+    return err;
+}
+
+static enum cli_exit create_credentials(const struct setup *setup, const struct km_issuer *ca)
+{
+    static const char *const roles[] = {"operator", "officer", "auditor"};
+    struct km_error error = {0};
+    BIO *ca_text = identity_certificate_pem(ca->cert);
+
+    enum cli_exit code = setup_write_file(setup, "admin/ca.crt", 0644, identity_bio_bytes(ca_text));
+    for (size_t i = 0; code == CLI_OK && i < sizeof(roles) / sizeof(roles[0]); i++)
+        if (create_administrator(setup, ca, roles[i], &error) != KM_OK)
+            code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    setup_act_as_server(setup, true);
+    if (code == CLI_OK)
+        code = setup_write_file(setup, "server/ca.crt", 0644, identity_bio_bytes(ca_text));
+    if (code == CLI_OK && create_server_keys(setup, ca, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    setup_act_as_server(setup, false);
+
+    BIO_free(ca_text);
+    return code;
+}
+
+/* Marks the run as unfinished. Only a marked run may continue with existing credentials. */
+static enum cli_exit mark_unfinished(const struct setup *setup)
+{
+    static const char *const credentials[] = {"server/server.key", "server/server.crt",
+                                              "server/ca.crt", "admin/operator.conf"};
+    const char *const claim = SETUP_PENDING_CLAIM;
+    struct km_error error = {0};
+
+    if (exists(setup, claim))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s shows an unfinished `keymoot cluster join`; repeat it",
+                              setup_path(setup, claim).text);
+    if (exists(setup, SETUP_PENDING_CONF))
+        return CLI_OK;
+
+    for (size_t i = 0; i < sizeof(credentials) / sizeof(credentials[0]); i++)
+        if (exists(setup, credentials[i]))
+            return setup_refuse_server(setup_path(setup, credentials[i]).text,
+                                       "shows that a server was set up here");
+
+    if (km_file_write(setup_path(setup, SETUP_PENDING_CONF).text, 0644, "", 0, KM_FILE_CREATE,
+                      &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    return CLI_OK;
+}
+
+static enum cli_exit create_files(struct setup *setup)
+{
+    struct km_issuer ca = {0};
+    struct km_error error = {0};
+    struct km_member self = {0};
+
+    /* Check first, because the administrators' files with the old servers are replaced below. */
+    snprintf(self.address, sizeof(self.address), "%s", setup->self->address);
+    if (km_known_servers_check_new(setup_path(setup, "server.conf").text, setup->cluster,
+                                   setup->self->name, &self, 1, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    enum cli_exit code = mark_unfinished(setup);
+    if (code != CLI_OK)
+        return code;
+
+    if (open_ca(setup, &ca, &error) == KM_OK)
+        code = create_credentials(setup, &ca);
+    else
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    km_issuer_fini(&ca);
+    return code == CLI_OK ? setup_finish(setup, NULL, 0) : code;
+}
+
+static void print_advice(const struct setup *setup)
+{
+    struct setup_path key = setup_path(setup, "server/master.key");
+    struct km_storage_key storage;
+
+    if (km_master_key_file_storage(key.text, &storage, NULL) == KM_OK &&
+        storage.protection != KM_PROTECTION_NONE)
+        printf("\n" CLUSTER_BACKUP_ADVICE, key.text);
+    else
+        printf("\nBack up the master key %s. Without it, the keys are lost.\n", key.text);
+
+    if (!exists(setup, "admin"))
+        return;
+
+    printf(
+        "Add two servers with `keymoot cluster invite`. Then run `keymoot doctor`, which says how\n"
+        "to take the CA's key in %s off this machine.\n",
+        setup_path(setup, "admin").text);
+    if (setup->options.hsm_library)
+        printf("Create the HSM's first key set with `keymoot hsm init --config %s`.\n",
+               setup_path(setup, "server.conf").text);
+}
+
+static enum cli_exit create(struct setup *setup)
+{
+    struct setup_path config = setup_path(setup, "admin/operator.conf");
+    bool is_started = false;
+    size_t n_members = 0;
+
+    if (setup->is_done && setup->self->id != 1)
+        return KM_LOG_FAILURE(CLI_FAILED, "server %s has joined cluster %s, which exists already",
+                              setup->self->name, setup->cluster);
+
+    enum cli_exit code = setup->is_done ? CLI_OK : create_files(setup);
+    if (code == CLI_OK)
+        code = setup_start(setup, &is_started);
+    if (code == CLI_OK && is_started && km_file_exists(config.text))
+        code = setup_await_serving(setup, config.text, &n_members);
+    if (code != CLI_OK)
+        return code;
+
+    if (n_members > 0)
+        printf("Server %s serves at %s.\n", setup->self->name, setup->self->address);
+    print_advice(setup);
+    return CLI_OK;
+}
+
+enum cli_exit cli_cluster_create(const struct cli_command *self, int argc, char **argv)
+{
+    struct setup setup = {0};
+    struct member_options member = {0};
+    const char *cluster = NULL;
+    const struct km_option options[] = {
+        {"cluster", KM_OPT_TEXT, &cluster, "NAME", .help = "name of the new cluster",
+         .is_required = true},
+        MEMBER_OPTIONS(&member, true),
+        SETUP_OPTIONS(&setup.options),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Run it as root on the first server. It creates the CA, the master key, server.conf, the "
+        "data directory, and configurations for an operator, an officer and an auditor in "
+        "DIR/admin. It then starts keymootd.service, or prints how to start the server. Repeat the "
+        "command if it is interrupted; it never replaces a CA, a master key or a server's data.",
+        "--cluster prod --name a --zone a --host 192.0.2.1",
+    };
+    Kmw__Server server;
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        goto out;
+
+    code = member_options_read(&member, &server);
+    if (code == CLI_OK && !km_is_name(cluster))
+        code = KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
+                              cluster);
+    if (code == CLI_OK)
+        code = setup_open(&setup, cluster, &server);
+    if (code == CLI_OK)
+        code = create(&setup);
+
+out:
+    setup_close(&setup);
+    return code;
+}

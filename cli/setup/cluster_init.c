@@ -1,0 +1,36 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster init: checks the options and executes `keymootd --init`, which creates the
+ * data directory. Main thread.
+ */
+#include "cli/core/cli.h"
+#include "cli/core/daemon.h"
+
+enum cli_exit cli_cluster_init(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    bool is_join = false;
+    const struct km_option options[] = {
+        CLI_SERVER_CONFIG_OPTION(&config),
+        {"join", KM_OPT_FLAG, &is_join, NULL,
+         .help = "prepare to join a running cluster with `keymoot cluster add`"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Run this once on each server. The initial servers, all listed under [members] in "
+        "server.conf, form a new cluster. Servers that are added later need --join.\n"
+        "The command runs `keymootd --init`. It looks for the program in $KEYMOOTD, next to "
+        "keymoot, and in PATH.",
+        "--config /etc/keymoot/server.conf",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+
+    char *arguments[] = {
+        "keymootd", "--init", "--config", (char *)config, is_join ? "--join" : NULL, NULL};
+    cli_exec_daemon(arguments);
+    return CLI_FAILED;
+}

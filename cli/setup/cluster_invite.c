@@ -1,0 +1,363 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster invite: writes a server's invitation. It holds the server's certificate, and its
+ * TLS key and the master key in sealed form. Neither key is sent to the cluster. Main thread.
+ */
+#include "cli/client/server_list.h"
+#include "cli/core/daemon.h"
+#include "cli/pki/invitation.h"
+#include "cli/setup/setup.h"
+
+#include "common/util/duration.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "server/backend/keyring.h"
+#include "server/backend/secret_source.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+struct invite {
+    /* The options: */
+    struct member_options member;
+    const char *config;
+    const char *pki;
+    const char *pair; /* PREFIX of --certified */
+    const char *master_key_source;
+    const char *server_config;
+    const char *out;
+    unsigned valid_ms;
+    unsigned timeout_s;
+    bool is_standby;
+    bool is_forced;
+    bool withdraws;
+
+    Kmw__Server server;
+    struct km_identity identity; /* in the server's certificate */
+    struct invitation_draft draft;
+    struct km_secret master_key;
+    EVP_PKEY *tls_key;
+    BIO *certificate;
+};
+
+/* Returns the path of `name`, relative to the directory of the operator's configuration. */
+static struct setup_path beside_config(const struct invite *job, const char *name)
+{
+    const char *slash = strrchr(job->config, '/');
+    struct setup_path path;
+
+    snprintf(path.text, sizeof(path.text), "%.*s%s", slash ? (int)(slash - job->config) + 1 : 0,
+             job->config, name);
+    return path;
+}
+
+/* --- the secrets --- */
+
+static enum cli_exit read_master_key(struct invite *job)
+{
+    struct setup_path usual = beside_config(job, "../server/master.key");
+    const char *given = job->master_key_source ? job->master_key_source : usual.text;
+    struct km_error error = {0};
+    char source[PATH_MAX + 8];
+    char path[PATH_MAX];
+
+    snprintf(source, sizeof(source), "%s%s", km_source_path(given, path) ? "" : "file:", given);
+    if (km_source_path(source, path))
+        cli_prepare_key_file(path, job->server_config);
+
+    if (km_master_key_read(source, job->draft.conf.cluster, &job->master_key, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s; the invitation needs the master key; run this on a working "
+                              "server, or name the key's file with --master-key",
+                              error.reason);
+    return CLI_OK;
+}
+
+/* Issues the server's certificate with the CA in `dir`. `*ret` gets the chain, leaf first. */
+static enum cli_exit issue_certificate(struct invite *job, const char *dir, STACK_OF(X509) * *ret)
+{
+    struct km_issuer ca = {0};
+    struct km_error error = {0};
+    X509 *cert = NULL;
+    enum cli_exit code;
+
+    if (!km_file_exists(dir))
+        code = KM_LOG_FAILURE(
+            CLI_FAILED, "%s does not exist; name the CA's directory with --pki, or use --certified",
+            dir);
+    else if (pki_ca_read(dir, &ca, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    else
+        code = invitation_draft_pending_key(&job->draft, &job->tls_key);
+
+    if (code == CLI_OK && pki_certify(&ca, job->draft.conf.cluster, "server", job->server.name,
+                                      job->tls_key, &cert, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    if (code == CLI_OK)
+        cli_check_allocation((*ret = sk_X509_new_null()) && sk_X509_push(*ret, cert) > 0 &&
+                             X509_add_cert(*ret, ca.cert, X509_ADD_FLAG_UP_REF) == 1);
+
+    km_issuer_fini(&ca);
+    return code;
+}
+
+static enum cli_exit read_pair(struct invite *job, STACK_OF(X509) * *ret)
+{
+    struct km_error error = {0};
+    struct pki_paths paths;
+
+    if (pki_paths_init(&paths, NULL, job->pair, &error) ||
+        pki_read_certs(paths.cert, ret, &error) || pki_read_key(paths.key, &job->tls_key, &error))
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; check --certified", error.reason);
+    return CLI_OK;
+}
+
+static enum cli_exit take_certificate(struct invite *job, const char *source,
+                                      STACK_OF(X509) * chain)
+{
+    const struct km_client_conf *conf = &job->draft.conf;
+    struct km_identity *id = &job->identity;
+    X509 *cert = sk_X509_value(chain, 0);
+    struct km_error error = {0};
+
+    if (km_identity_of(cert, id) != KM_OK || id->role != KM_ROLE_SERVER ||
+        strcmp(id->name, job->server.name) != 0 || strcmp(id->cluster, conf->cluster) != 0 ||
+        X509_check_private_key(cert, job->tls_key) != 1)
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s is not a certificate and key of server %s in cluster %s; check --certified", source,
+            job->server.name, conf->cluster);
+
+    enum km_err err = pki_build_chain(conf->ca, cert, chain, &job->certificate, &error);
+    if (err && job->pair)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cluster %s would refuse %s.crt: %s; ask the CA for another",
+                              conf->cluster, source, error.reason);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s is not the CA of cluster %s; check --pki", source,
+                              conf->cluster);
+
+    job->draft.file.server_certificate = identity_bio_bytes(job->certificate);
+    job->server.first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, id->tls_key};
+    return CLI_OK;
+}
+
+static enum cli_exit obtain_certificate(struct invite *job)
+{
+    struct setup_path usual = beside_config(job, "pki");
+    const char *dir = job->pki ? job->pki : usual.text;
+    STACK_OF(X509) *chain = NULL;
+
+    enum cli_exit code = job->pair ? read_pair(job, &chain) : issue_certificate(job, dir, &chain);
+    if (code == CLI_OK)
+        code = take_certificate(job, job->pair ? job->pair : dir, chain);
+
+    sk_X509_pop_free(chain, X509_free);
+    return code;
+}
+
+/* --- the administrators' configurations --- */
+
+/* Puts `server` (NULL: none) into the operator's configuration, and into the others that `cluster
+ * create` wrote beside it, so that they keep working without the first server. */
+static void edit_confs(const struct invite *job, const char *cluster,
+                       const struct km_client_server *server)
+{
+    static const char *const others[] = {"operator.conf", "officer.conf", "auditor.conf"};
+
+    server_list_set(job->config, job->server.name, server);
+
+    for (size_t i = 0; i < sizeof(others) / sizeof(others[0]); i++) {
+        struct setup_path path = beside_config(job, others[i]);
+        struct km_client_conf conf;
+
+        if (strcmp(path.text, job->config) == 0 ||
+            km_client_conf_read(path.text, &conf, NULL) != KM_OK)
+            continue;
+
+        if (strcmp(conf.cluster, cluster) == 0)
+            server_list_set(path.text, job->server.name, server);
+        km_client_conf_fini(&conf);
+    }
+}
+
+/* --- the requests --- */
+
+/* Registers the invitation of the holder of `key`, and seals the secrets. */
+static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509 **ret)
+{
+    Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    uint8_t check[KM_MASTER_CHECK_LEN];
+
+    cli_check_allocation(km_master_key_check(&job->master_key, check) == KM_OK);
+    body.server = &job->server;
+    body.public_key = identity_public_key(key);
+    body.valid_s = job->valid_ms / 1000;
+    body.master_key_check = (ProtobufCBinaryData){sizeof(check), check};
+    request.op_case = KMW__REQUEST__OP_CLUSTER_INVITE;
+    request.cluster_invite = &body;
+
+    enum cli_exit code = cluster_call_once(job->draft.client, &request, &reply);
+    if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_CLUSTER_INVITE) {
+        const uint8_t *der = reply->cluster_invite->certificate.data;
+
+        *ret = d2i_X509(NULL, &der, (long)reply->cluster_invite->certificate.len);
+    }
+
+    if (code == CLI_OK && (!*ret || reply->cluster_invite->nonce.len == 0))
+        code = KM_LOG_FAILURE(CLI_FAILED, "the server's reply is incomplete; check its version");
+    if (code == CLI_OK)
+        code = invitation_seal(&job->draft.file, reply->cluster_invite->nonce, &job->master_key,
+                               job->tls_key);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    OPENSSL_free(body.public_key.data);
+    return code;
+}
+
+static enum cli_exit write_invitation(struct invite *job)
+{
+    struct km_error error = {0};
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+    const struct km_client_server server = cluster_address_of(&job->server);
+    EVP_PKEY *key = NULL;
+    X509 *cert = NULL;
+
+    if (km_issuer_generate_key(&key, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    /* Approvers compare this with the key in the request. */
+    fprintf(job->draft.messages, "Key of server %s: %s\n", job->server.name,
+            km_hex_encode(job->identity.tls_key, KM_TLS_KEY_LEN, hex, sizeof(hex)));
+    fflush(job->draft.messages);
+
+    job->draft.file.invited = &job->server;
+    enum cli_exit code = register_invitation(job, key, &cert);
+    if (code == CLI_OK) {
+        edit_confs(job, job->draft.conf.cluster, &server);
+        code = invitation_draft_write(&job->draft, cert, key);
+    }
+
+    X509_free(cert);
+    EVP_PKEY_free(key);
+    return code;
+}
+
+static enum cli_exit invite(struct invite *job)
+{
+    struct invitation_draft *draft = &job->draft;
+    char duration[KM_DURATION_TEXT_MAX];
+
+    enum cli_exit code = member_options_read(&job->member, &job->server);
+    if (code != CLI_OK)
+        return code;
+
+    job->server.role = job->is_standby ? "standby" : "voter";
+    code = invitation_draft_open(draft, job->server.name, job->out, job->is_forced, job->config,
+                                 job->timeout_s);
+    if (code == CLI_OK)
+        code = cli_disable_core_dumps();
+    if (code == CLI_OK)
+        code = read_master_key(job);
+    if (code == CLI_OK)
+        code = obtain_certificate(job);
+    if (code == CLI_OK)
+        code = write_invitation(job);
+
+    if (code == CLI_OK)
+        fprintf(draft->messages,
+                "Invited server %s. The invitation works once, within %s. Keep it secret: its user "
+                "gets the\nmaster key.\n",
+                job->server.name, km_duration_text(job->valid_ms, duration));
+    if (code == CLI_OK && draft->messages == stdout)
+        printf("Copy %s to %s, and run `keymoot cluster join` with it there.\n", draft->out,
+               job->member.host);
+
+    free(draft->file.sealed.data);
+    BIO_free(job->certificate);
+    EVP_PKEY_free(job->tls_key);
+    km_secret_free(&job->master_key);
+    invitation_draft_close(draft);
+    return code;
+}
+
+static enum cli_exit withdraw(struct invite *job)
+{
+    Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+    Kmw__Reply *status = NULL;
+
+    kmw__server__init(&job->server);
+    job->server.name = (char *)(uintptr_t)job->member.name;
+    body.server = &job->server;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_INVITE;
+    request.cluster_invite = &body;
+
+    enum cli_exit code = cluster_open(job->config, job->timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_call_once(client, &request, &reply);
+    if (code == CLI_OK) {
+        printf("Withdrew the invitation of server %s.\n", job->server.name);
+        code = cluster_fetch_status(client, job->config, &status);
+    }
+
+    if (code == CLI_OK && cluster_is_member(status->cluster_status, job->server.name))
+        km_log(KM_LOG_WARN, "server %s is a member; see `keymoot cluster remove`",
+               job->server.name);
+    else if (code == CLI_OK)
+        edit_confs(job, status->cluster_status->cluster, NULL);
+
+    kmw__reply__free_unpacked(status, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char **argv)
+{
+    struct invite job = {.valid_ms = INVITATION_VALID_DEFAULT_MS};
+    const struct km_option options[] = {
+        MEMBER_OPTIONS(&job.member, false),
+        {"standby", KM_OPT_FLAG, &job.is_standby, NULL,
+         .help = "invite a standby, which serves clients but does not vote"},
+        INVITATION_OUT_OPTION(&job.out),
+        INVITATION_VALID_OPTION(&job.valid_ms),
+        {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace an existing file"},
+        {"withdraw", KM_OPT_FLAG, &job.withdraws, NULL,
+         .help = "withdraw the invitation for --name instead"},
+        {"pki", KM_OPT_TEXT, &job.pki, "DIR",
+         .help = "the CA's directory (default: pki, beside the configuration)"},
+        {"certified", KM_OPT_TEXT, &job.pair, "PREFIX",
+         .help = "give the server PREFIX.crt and PREFIX.key, instead of using the CA's key"},
+        {"master-key", KM_OPT_TEXT, &job.master_key_source, "FILE",
+         .help = "the master key (default: ../server/master.key, from the configuration)"},
+        CLI_KEY_CONFIG_OPTION(&job.server_config),
+        {"config", KM_OPT_TEXT, &job.config, "FILE",
+         .help = "client configuration (default: $KEYMOOT_CONF, or " CLI_OPERATOR_CONF ")"},
+        CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Whoever has the invitation can become this server, once, with `keymoot cluster join`, and "
+        "so gets the master key. A new invitation withdraws the previous one for the same name. "
+        "The command requires an operator certificate, the CA's key and the master key. It also "
+        "lists the server in the administrators' configurations.",
+        "--name b --zone b --host 192.0.2.2",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    if (!job.config)
+        job.config = getenv("KEYMOOT_CONF");
+    if (!job.config || job.config[0] == '\0')
+        job.config = CLI_OPERATOR_CONF;
+
+    return job.withdraws ? withdraw(&job) : invite(&job);
+}

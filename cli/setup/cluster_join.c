@@ -1,0 +1,346 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster join: uses a server's invitation, sets the server up and has it added.
+ *
+ * An invitation answers only the claim with which it was first used. So the claim is written to a
+ * file before it is sent, and a repeated command continues with it. That file also marks a join as
+ * unfinished, which a new invitation may complete. The cluster is asked to add the server only once
+ * that is running. Main thread.
+ */
+#include "cli/pki/invitation.h"
+#include "cli/setup/setup.h"
+
+#include "common/util/log.h"
+#include "server/backend/keyring.h"
+#include "server/backend/secret_source.h"
+
+#include <inttypes.h>
+#include <openssl/rand.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define CLAIM_LEN 32
+
+struct join {
+    struct setup setup;
+    Kmw__InvitationFile *invitation;
+    struct invitation_files files;
+    struct km_client *client;
+    struct setup_path claim_path;
+    uint8_t claim[CLAIM_LEN];
+};
+
+/* --- the claim --- */
+
+static enum km_err read_claim(struct join *job, struct km_error *error)
+{
+    uint8_t *data = NULL;
+    size_t len = 0;
+
+    enum km_err err = km_file_read(job->claim_path.text, CLAIM_LEN, &data, &len, error);
+    if (!err)
+        memcpy(job->claim, data, len);
+
+    km_wipe(data, len);
+    free(data);
+    return err;
+}
+
+static enum cli_exit choose_claim(struct join *job)
+{
+    struct km_error error = {0};
+    enum km_err err;
+
+    setup_act_as_server(&job->setup, true);
+    if (km_file_exists(job->claim_path.text))
+        err = read_claim(job, &error);
+    else if (RAND_priv_bytes(job->claim, CLAIM_LEN) != 1)
+        err = km_fail(&error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
+    else
+        err = km_file_write(job->claim_path.text, 0600, job->claim, CLAIM_LEN, KM_FILE_CREATE,
+                            &error);
+    setup_act_as_server(&job->setup, false);
+
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+static enum cli_exit send_claim(struct join *job, bool is_ready, Kmw__Reply **ret,
+                                struct km_error *error)
+{
+    Kmw__ClusterJoin body = KMW__CLUSTER_JOIN__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    body.claim = (ProtobufCBinaryData){CLAIM_LEN, job->claim};
+    body.is_ready = is_ready;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_JOIN;
+    request.cluster_join = &body;
+    return cluster_try_call(job->client, &request, ret, error);
+}
+
+/* --- the files --- */
+
+static bool has_invited_certificate(const struct join *job)
+{
+    return setup_has_file(&job->setup, "server/server.crt", job->invitation->server_certificate);
+}
+
+static enum cli_exit refuse_earlier_server(const struct setup *setup)
+{
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "an earlier server %s was set up here; to start afresh, stop it and move "
+                          "server.conf, server/ and its data directory to a safe place; if it has "
+                          "an HSM, give the --hsm- options too",
+                          setup->self->name);
+}
+
+/* Checked first, so that the invitation is not used up on the wrong machine. */
+static enum cli_exit check_existing_files(const struct join *job)
+{
+    const struct setup *setup = &job->setup;
+    const char *const ca = "server/ca.crt";
+
+    if (has_invited_certificate(job))
+        return CLI_OK;
+    if (km_file_exists(setup_path(setup, ca).text) &&
+        !setup_has_file(setup, ca, job->invitation->ca))
+        return setup_refuse_file(setup, ca);
+    if (km_file_exists(job->claim_path.text))
+        return CLI_OK;
+    if (setup->is_done)
+        return refuse_earlier_server(setup);
+    if (km_file_exists(setup_path(setup, "server/server.key").text))
+        return setup_refuse_file(setup, "server");
+    return CLI_OK;
+}
+
+/* An existing pair is from an unfinished join. The certificate comes last, and marks the end. */
+static enum cli_exit write_tls_pair(const struct join *job, const struct km_secret *key)
+{
+    ProtobufCBinaryData cert = job->invitation->server_certificate;
+    struct km_error error = {0};
+
+    enum km_err err = km_file_write(setup_path(&job->setup, "server/server.key").text, 0600,
+                                    key->data, key->len, KM_FILE_REPLACE, &error);
+    if (!err)
+        err = km_file_write(setup_path(&job->setup, "server/server.crt").text, 0644, cert.data,
+                            cert.len, KM_FILE_REPLACE, &error);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+static enum cli_exit check_existing_master_key(const struct setup *setup)
+{
+    struct setup_path path = setup_path(setup, "server/master.key");
+    struct km_secret existing = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+    char source[PATH_MAX + 8];
+
+    if (!km_file_exists(path.text))
+        return CLI_OK;
+
+    snprintf(source, sizeof(source), "file:%s", path.text);
+
+    enum km_err err = km_master_key_read(source, setup->cluster, &existing, &error);
+    if (err == KM_ERR_BUSY)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s; fix the cause or move the file away, and repeat this command",
+                              error.reason);
+
+    bool is_same = !err && km_secret_equal(&existing, &setup->master_key);
+    km_secret_free(&existing);
+    return is_same ? CLI_OK : setup_refuse_file(setup, "server/master.key");
+}
+
+static enum cli_exit write_credentials(struct join *job, ProtobufCBinaryData seal_key)
+{
+    struct setup *setup = &job->setup;
+    struct km_secret tls_key = KM_SECRET_EMPTY;
+
+    enum cli_exit code = invitation_unseal(job->invitation, seal_key, &setup->master_key, &tls_key);
+    if (code == CLI_OK)
+        code = check_existing_master_key(setup);
+    if (code == CLI_OK && setup->is_done) /* otherwise setup_finish stores it */
+        code = setup_store_master_key(setup);
+
+    setup_act_as_server(setup, true);
+    if (code == CLI_OK)
+        code = setup_write_file(setup, "server/ca.crt", 0644, job->invitation->ca);
+    if (code == CLI_OK)
+        code = write_tls_pair(job, &tls_key);
+    setup_act_as_server(setup, false);
+
+    km_secret_free(&tls_key);
+    return code;
+}
+
+static enum cli_exit create_files(struct join *job)
+{
+    struct km_error error = {0};
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = send_claim(job, false /* is_ready */, &reply, &error);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "%s", error.reason);
+
+    const Kmw__ClusterJoinReply *answer =
+        reply->result_case == KMW__REPLY__RESULT_CLUSTER_JOIN ? reply->cluster_join : NULL;
+    if (!answer || answer->seal_key.len != KM_MASTER_KEY_LEN || answer->n_members == 0) {
+        code = KM_LOG_FAILURE(CLI_FAILED, "the server's reply is incomplete; check its version");
+        goto out;
+    }
+
+    /* No server has been a member under the id that the cluster assigns. */
+    if (job->setup.is_done && job->setup.self->id != answer->id) {
+        code = refuse_earlier_server(&job->setup);
+        goto out;
+    }
+
+    job->setup.self->id = answer->id;
+    code = write_credentials(job, answer->seal_key);
+    km_wipe(answer->seal_key.data, answer->seal_key.len);
+    if (code == CLI_OK && job->setup.is_done)
+        code = setup_update_members(&job->setup, answer->members, answer->n_members);
+    else if (code == CLI_OK)
+        code = setup_finish(&job->setup, answer->members, answer->n_members);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+/* --- the membership --- */
+
+static void print_manual_addition(const struct join *job)
+{
+    const Kmw__Server *self = job->setup.self;
+
+    fprintf(stderr,
+            "The server is set up, so an operator can still add it, with a copy of its "
+            "certificate:\n  keymoot cluster add --id %" PRIu64 " --name %s --zone %s --address %s "
+            "--peer %s --certificate %s%s\n",
+            self->id, self->name, self->zone, self->address, self->peer_address,
+            setup_path(&job->setup, "server/server.crt").text,
+            strcmp(self->role, "standby") == 0 ? " --standby" : "");
+}
+
+/* Each request takes one step, and fails until the server has its role. */
+static enum cli_exit await_role(struct join *job)
+{
+    struct km_error error = {0};
+    enum cli_exit code;
+
+    do {
+        Kmw__Reply *reply = NULL;
+
+        code = send_claim(job, true /* is_ready */, &reply, &error);
+        kmw__reply__free_unpacked(reply, NULL);
+    } while (code == CLI_UNREACHABLE && setup_pause(&job->setup));
+
+    if (code == CLI_OK)
+        return CLI_OK;
+
+    km_log(KM_LOG_ERROR, "server %s has not joined: %s", job->setup.self->name, error.reason);
+    if (code == CLI_UNREACHABLE)
+        fprintf(stderr,
+                "Fix the cause and repeat this command. If the invitation is no longer at "
+                "hand and\n`keymoot cluster status` lists the server as a standby, run "
+                "`keymoot cluster promote --id %" PRIu64 "`.\n",
+                job->setup.self->id);
+    else
+        print_manual_addition(job);
+    return code;
+}
+
+static void print_outcome(const struct setup *setup, size_t n_members)
+{
+    const Kmw__Server *self = setup->self;
+
+    printf("Server %s (%" PRIu64 ") is a %s and serves at %s.\n", self->name, self->id, self->role,
+           self->address);
+    if (n_members == 2)
+        printf("Two servers do not survive the loss of a voter; invite a third.\n");
+    if (setup->options.hsm_library)
+        printf("Copy the key sets to its HSM with `keymoot hsm join --config %s`.\n",
+               setup_path(setup, "server.conf").text);
+}
+
+static enum cli_exit join(struct join *job)
+{
+    struct setup *setup = &job->setup;
+    bool is_started = false;
+    size_t n_members = 0;
+
+    job->claim_path = setup_path(setup, SETUP_PENDING_CLAIM);
+
+    enum cli_exit code = check_existing_files(job);
+    if (code == CLI_OK && setup->is_done && !km_file_exists(job->claim_path.text)) {
+        printf("Server %s has joined already.\n", setup->self->name);
+        return setup_start(setup, &is_started);
+    }
+
+    if (code == CLI_OK)
+        code = choose_claim(job);
+    if (code == CLI_OK)
+        code = invitation_files_open(job->invitation, &job->files);
+    if (code == CLI_OK)
+        code = cluster_open(job->files.config.path, 0 /* timeout_s */, &job->client);
+    if (code == CLI_OK && !(setup->is_done && has_invited_certificate(job)))
+        code = create_files(job);
+    if (code == CLI_OK)
+        code = setup_start(setup, &is_started);
+    if (code == CLI_OK && !is_started)
+        fprintf(stderr, "Waiting %u s for it; you can also start it and repeat this command.\n",
+                setup->options.timeout_s);
+    if (code == CLI_OK)
+        code = setup_await_listening(setup);
+    if (code == CLI_OK)
+        code = await_role(job);
+    if (code == CLI_OK)
+        code = setup_await_serving(setup, job->files.config.path, &n_members);
+    if (code != CLI_OK)
+        return code;
+
+    unlink(job->claim_path.text);
+    print_outcome(setup, n_members);
+    return CLI_OK;
+}
+
+enum cli_exit cli_cluster_join(const struct cli_command *self, int argc, char **argv)
+{
+    struct join job = {0};
+    struct km_identity holder;
+    const char *source = NULL;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &source, "FILE",
+         .help = "the invitation from `keymoot cluster invite`, or - for standard input",
+         .is_required = true},
+        SETUP_OPTIONS(&job.setup.options),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Run it as root on the new server. It writes the certificate, the master key, server.conf "
+        "and the data directory, and starts keymootd.service or prints how to start the server. "
+        "The server gets its vote once it is running and has caught up. Repeat the command if it "
+        "is interrupted.",
+        "b.invitation",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        goto out;
+
+    code = invitation_read(source, true /* is_for_server */, &job.invitation, &holder);
+    if (code == CLI_OK)
+        code = setup_open(&job.setup, job.invitation->cluster, job.invitation->invited);
+    if (code == CLI_OK)
+        code = join(&job);
+
+out:
+    km_wipe(job.claim, CLAIM_LEN);
+    km_client_free(job.client);
+    invitation_files_close(&job.files);
+    setup_close(&job.setup);
+    km_invitation_free(job.invitation);
+    return code;
+}

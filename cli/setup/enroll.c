@@ -1,0 +1,444 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot enroll: exchanges an invitation for a certificate, and writes a client's files.
+ *
+ * An invitation enrolls only one key. So the new key is written under a pending name before the
+ * request is sent, and a repeated command continues with it. No other file changes until the
+ * cluster has answered, and client.conf is written last. Main thread.
+ */
+#include "config.h"
+
+#include "cli/pki/invitation.h"
+
+#include "cli/setup/setup.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "common/util/secret.h"
+
+#include <errno.h>
+#include <pwd.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define DIR_MAX (PATH_MAX - 64)
+#define FILE_MAX (4 * 1024 * 1024)
+
+enum file { KEY, CERTIFICATE, CA, CONFIG, N_FILES };
+
+static const char *const file_names[N_FILES] = {"client.key", "client.crt", "ca.crt",
+                                                "client.conf"};
+
+struct enrollment {
+    /* The options: */
+    const char *source;
+    const char *dir;
+    const char *zone;
+    const char *user;
+    unsigned timeout_s;
+    bool is_forced;
+
+    uid_t uid; /* of `user` */
+    gid_t gid;
+    Kmw__InvitationFile *invitation;
+    struct km_identity identity; /* of the invitation */
+    char paths[N_FILES][PATH_MAX];
+    char pending[PATH_MAX]; /* the new key, until all files are written */
+    EVP_PKEY *key;
+    bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
+    X509 *cert;
+    uint64_t history;
+};
+
+/* --- access to the directory, in which the application's user may have placed links --- */
+
+/* As km_file_edit_begin, without the content. */
+static enum km_err open_file(const char *path, struct km_file_edit *ret, struct km_error *error)
+{
+    uint8_t *data = NULL;
+    size_t len = 0;
+
+    enum km_err err = km_file_edit_begin(ret, path, FILE_MAX, &data, &len, error);
+    km_wipe(data, len);
+    free(data);
+    return err;
+}
+
+/* An existing file keeps its owner and mode, so that the application can still read it. */
+static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData content,
+                           struct km_error *error)
+{
+    struct km_file_edit edit;
+
+    enum km_err err = open_file(path, &edit, error);
+    if (err == KM_ERR_NOT_FOUND)
+        err = km_file_edit_create(&edit, mode, content.data, content.len, error);
+    else if (!err)
+        err = km_file_edit_commit(&edit, content.data, content.len, error);
+
+    km_file_edit_end(&edit);
+    return err;
+}
+
+/* Checked first, so that the invitation is not used up. */
+static enum cli_exit check_links(const struct enrollment *job)
+{
+    for (enum file file = 0; file < N_FILES; file++) {
+        struct km_file_edit edit;
+        struct km_error error = {0};
+
+        enum km_err err = open_file(job->paths[file], &edit, &error);
+        km_file_edit_end(&edit);
+        if (err == KM_ERR_DENIED)
+            return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    }
+
+    return CLI_OK;
+}
+
+/* --- the key --- */
+
+static enum cli_exit prepare_directory(struct enrollment *job)
+{
+    struct km_error error = {0};
+    char tag[KM_HEX_SIZE(8)];
+
+    if (strlen(job->dir) > DIR_MAX)
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --dir is too long");
+
+    km_hex_encode(job->identity.tls_key, KM_TLS_KEY_LEN, tag, sizeof(tag));
+    snprintf(job->pending, PATH_MAX, "%.*s/pending-%s.key", DIR_MAX, job->dir, tag);
+    for (enum file file = 0; file < N_FILES; file++)
+        snprintf(job->paths[file], PATH_MAX, "%.*s/%s", DIR_MAX, job->dir, file_names[file]);
+
+    /* Processes that have dropped their privileges must be able to read a renewed certificate. */
+    umask(022);
+    if (mkdir(job->dir, 0755) != 0 && errno != EEXIST)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", job->dir,
+                              strerror(errno));
+    if (km_file_sync_parent(job->dir, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    return check_links(job);
+}
+
+static bool has_content(const char *path, ProtobufCBinaryData expected)
+{
+    uint8_t *data = NULL;
+    size_t len = 0;
+    bool is_equal = km_file_read(path, FILE_MAX, &data, &len, NULL) == KM_OK &&
+                    len == expected.len && memcmp(data, expected.data, len) == 0;
+
+    free(data);
+    return is_equal;
+}
+
+static enum cli_exit refuse_to_replace(const char *path)
+{
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s exists already and was left as it is; choose another --dir, or add "
+                          "--force to replace this machine's identity",
+                          path);
+}
+
+static enum km_err create_pending_key(struct enrollment *job, const struct km_file_edit *edit,
+                                      struct km_error *error)
+{
+    enum km_err err = km_issuer_generate_key(&job->key, error);
+    if (err)
+        return err;
+
+    BIO *pem = identity_key_pem(job->key);
+    ProtobufCBinaryData text = identity_bio_bytes(pem);
+
+    err = km_file_edit_create(edit, 0600, text.data, text.len, error);
+    BIO_free(pem);
+    return err;
+}
+
+/* Reads through the descriptor, because the directory's owner can change what the path leads to. */
+static bool read_key(struct enrollment *job, const struct km_file_edit *edit)
+{
+    char path[32];
+
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", edit->fd);
+    return pki_read_key(path, &job->key, NULL) == KM_OK;
+}
+
+static enum cli_exit read_installed_key(struct enrollment *job)
+{
+    struct km_file_edit edit;
+    struct km_error error = {0};
+    bool is_read = open_file(job->paths[KEY], &edit, &error) == KM_OK && read_key(job, &edit);
+
+    km_file_edit_end(&edit);
+    return is_read ? CLI_OK : refuse_to_replace(job->paths[KEY]);
+}
+
+/* Without --force, existing files must be from an earlier run with this invitation. That run wrote
+ * the key first, and only the cluster knows whether the invitation enrolled it. */
+static enum cli_exit choose_key(struct enrollment *job)
+{
+    struct km_error error = {0};
+
+    job->is_retry = !job->is_forced && km_file_exists(job->paths[KEY]);
+    if (job->is_retry)
+        return read_installed_key(job);
+
+    for (enum file file = CERTIFICATE; !job->is_forced && file < N_FILES; file++)
+        if (km_file_exists(job->paths[file]) &&
+            !(file == CA && has_content(job->paths[CA], job->invitation->ca)))
+            return refuse_to_replace(job->paths[file]);
+
+    struct km_file_edit edit;
+    enum km_err err = open_file(job->pending, &edit, &error);
+
+    if (err == KM_ERR_NOT_FOUND)
+        err = create_pending_key(job, &edit, &error);
+    else if (!err && !read_key(job, &edit))
+        err = km_fail(&error, KM_ERR_CRYPTO, "%s is not a private key with mode 0600; remove it",
+                      job->pending);
+
+    km_file_edit_end(&edit);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+/* --- the request --- */
+
+static enum cli_exit request_certificate(struct enrollment *job)
+{
+    struct invitation_files files = {0};
+    Kmw__IdentityEnroll body = KMW__IDENTITY_ENROLL__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct km_error error = {0};
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    body.public_key = identity_public_key(job->key);
+    body.is_retry = job->is_retry;
+    request.op_case = KMW__REQUEST__OP_IDENTITY_ENROLL;
+    request.identity_enroll = &body;
+
+    enum cli_exit code = invitation_files_open(job->invitation, &files);
+    if (code == CLI_OK)
+        code = cluster_open(files.config.path, job->timeout_s, &client);
+    if (code != CLI_OK)
+        goto out;
+
+    code = cluster_try_call(client, &request, &reply, &error);
+    if (code == CLI_OK)
+        code = identity_take_certificate(reply, job->identity.who, job->key, &job->cert);
+    else if (code == CLI_REFUSED && job->is_retry)
+        code = refuse_to_replace(job->paths[KEY]);
+    else
+        km_log(KM_LOG_ERROR, "%s", error.reason);
+
+    if (code == CLI_OK)
+        job->history = reply->history;
+
+    /* After any other failure, the cluster may have enrolled the key. */
+    if (code == CLI_REFUSED)
+        unlink(job->pending);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    OPENSSL_free(body.public_key.data);
+    invitation_files_close(&files);
+    return code;
+}
+
+/* --- the files --- */
+
+static bool is_same_file(const char *a, const char *b)
+{
+    return km_file_stamp(a) != 0 && km_file_stamp(a) == km_file_stamp(b);
+}
+
+/* True if an existing client.conf uses the files already. It may have other settings. */
+static bool conf_fits(const struct enrollment *job)
+{
+    struct km_client_conf conf;
+
+    if (km_client_conf_read(job->paths[CONFIG], &conf, NULL) != KM_OK)
+        return false;
+
+    bool fits = strcmp(conf.cluster, job->invitation->cluster) == 0 &&
+                is_same_file(conf.key, job->paths[KEY]) &&
+                is_same_file(conf.certificate, job->paths[CERTIFICATE]) &&
+                is_same_file(conf.ca, job->paths[CA]);
+
+    km_client_conf_fini(&conf);
+    return fits;
+}
+
+/* Returns the text of client.conf. Free it with BIO_free. */
+static BIO *format_conf(const struct enrollment *job)
+{
+    char comment[KM_WHO_MAX + 40];
+
+    snprintf(comment, sizeof(comment), "Written by `keymoot enroll` for %s.", job->identity.who);
+    return client_settings_format(&(struct client_settings){
+        .comment = comment,
+        .cluster = job->invitation->cluster,
+        .certificate = file_names[CERTIFICATE],
+        .key = file_names[KEY],
+        .ca = file_names[CA],
+        .zone = job->zone,
+        .history = job->history,
+        .servers = job->invitation->servers,
+        .n_servers = job->invitation->n_servers,
+    });
+}
+
+/* Gives the key to the application's user. The other files are public. */
+static enum km_err give_key(const struct enrollment *job, struct km_error *error)
+{
+    struct km_file_edit edit;
+
+    if (!job->user)
+        return KM_OK;
+
+    enum km_err err = open_file(job->paths[KEY], &edit, error);
+    if (!err && fchown(edit.fd, job->uid, job->gid) != 0)
+        err = km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", job->paths[KEY], job->user,
+                      strerror(errno));
+
+    km_file_edit_end(&edit);
+    return err;
+}
+
+static enum cli_exit write_files(const struct enrollment *job)
+{
+    struct km_error error = {0};
+    char expiry[PKI_TIME_SIZE];
+    BIO *key = identity_key_pem(job->key);
+    BIO *cert = identity_certificate_pem(job->cert);
+    BIO *conf = format_conf(job);
+
+    /* What a finished run wrote may have been edited since. */
+    bool was_finished = job->is_retry && !km_file_exists(job->pending);
+
+    enum km_err err = install(job->paths[KEY], 0600, identity_bio_bytes(key), &error);
+    if (!err)
+        err = give_key(job, &error);
+    if (!err)
+        err = install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), &error);
+    if (!err && !was_finished && !has_content(job->paths[CA], job->invitation->ca))
+        err = install(job->paths[CA], 0644, job->invitation->ca, &error);
+
+    bool keeps_conf = !err && (was_finished || conf_fits(job));
+    if (!err && !keeps_conf)
+        err = install(job->paths[CONFIG], 0644, identity_bio_bytes(conf), &error);
+
+    BIO_free(conf);
+    BIO_free(cert);
+    BIO_free(key);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
+
+    unlink(job->pending);
+    printf("Enrolled %s, valid until %s.\n"
+           "  configuration: %s%s\n"
+           "  private key:   %s (%s%s)\n",
+           job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
+           job->paths[CONFIG], keeps_conf ? " (unchanged)" : "", job->paths[KEY],
+           job->user ? "owned by " : "the application's user must be able to read it; see --user",
+           job->user ? job->user : "");
+
+    if (strcmp(job->dir, CLI_CONF_DIR) == 0)
+        printf("keymoot-renew.timer renews the certificate. Without it, run `keymoot renew` "
+               "daily.\n");
+    else
+        printf("Run `keymoot renew --config %s` from a timer, or the certificate will expire.\n",
+               job->paths[CONFIG]);
+    return CLI_OK;
+}
+
+/* A mistyped zone works, but the application then prefers no server. */
+static void check_zone(const struct enrollment *job)
+{
+    struct km_client_conf conf;
+    bool has_server = false;
+
+    for (size_t i = 0; i < job->invitation->n_servers; i++)
+        has_server |= strcmp(job->invitation->servers[i]->zone, job->zone) == 0;
+    if (!has_server)
+        km_log(KM_LOG_WARN, "no server is in zone %s; if that is a mistake, correct `zone` in %s",
+               job->zone, job->paths[CONFIG]);
+
+    if (km_client_conf_read(job->paths[CONFIG], &conf, NULL) != KM_OK)
+        return;
+    if (!conf.zone || strcmp(conf.zone, job->zone) != 0)
+        km_log(KM_LOG_WARN, "--zone has no effect on the existing %s; set `zone = %s` there",
+               job->paths[CONFIG], job->zone);
+    km_client_conf_fini(&conf);
+}
+
+static enum cli_exit find_user(struct enrollment *job)
+{
+    const struct passwd *user = getpwnam(job->user);
+
+    if (!user)
+        return KM_LOG_FAILURE(CLI_USAGE, "there is no user %s; check --user", job->user);
+    if (geteuid() != 0 && user->pw_uid != geteuid())
+        return KM_LOG_FAILURE(CLI_FAILED, "only root can give the key to user %s", job->user);
+
+    job->uid = user->pw_uid;
+    job->gid = user->pw_gid;
+    return CLI_OK;
+}
+
+enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
+{
+    struct enrollment job = {.source = "-", .dir = CLI_CONF_DIR};
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &job.source, "FILE",
+         .help = "the invitation, from `keymoot identity invite` (default: standard input)"},
+        {"dir", KM_OPT_TEXT, &job.dir, "DIR",
+         .help = "where to write the files (default: " CLI_CONF_DIR ")"},
+        {"zone", KM_OPT_TEXT, &job.zone, "ZONE",
+         .help = "this machine's zone, whose servers are preferred"},
+        {"user", KM_OPT_TEXT, &job.user, "USER",
+         .help = "the application's user, who gets the private key (default: the caller)"},
+        {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace existing files"},
+        {"timeout", KM_OPT_NUMBER, &job.timeout_s, "SECONDS",
+         .help = "time to wait for a reply (default: 15)", .min = 1, .max = 86400},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Run it on the application's machine. It creates a private key, has the cluster certify "
+        "it, and writes client.key, client.crt, ca.crt and client.conf. Repeat the command if it "
+        "is interrupted.",
+        "web-1.invitation --zone a",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+    if (job.zone && !km_is_name(job.zone))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid zone '%s': expected " KM_NAME_SYNTAX, job.zone);
+
+    code = job.user ? find_user(&job) : CLI_OK;
+    if (code == CLI_OK)
+        code =
+            invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity);
+    if (code == CLI_OK)
+        code = prepare_directory(&job);
+    if (code == CLI_OK)
+        code = choose_key(&job);
+    if (code == CLI_OK)
+        code = request_certificate(&job);
+    if (code == CLI_OK)
+        code = write_files(&job);
+    if (code == CLI_OK && job.zone)
+        check_zone(&job);
+
+    X509_free(job.cert);
+    EVP_PKEY_free(job.key);
+    km_invitation_free(job.invitation);
+    return code;
+}

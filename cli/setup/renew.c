@@ -1,0 +1,206 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot renew: has the cluster renew an enrolled certificate for the same key, and updates the
+ * list of servers. The CA file is left alone, because a compromised server must not choose whom
+ * clients trust. Main thread.
+ */
+#include "cli/client/server_list.h"
+#include "cli/pki/identity.h"
+#include "cli/pki/pki.h"
+
+#include "common/util/log.h"
+#include "common/util/secret.h"
+
+#include <glob.h>
+#include <openssl/pem.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+struct renewal {
+    const char *config;
+    unsigned timeout_s;
+    bool is_forced;
+    bool ignores_offline; /* a certificate from the offline CA is no error */
+    const char *path;
+    struct km_file_edit edit;
+    X509 *cert;
+    struct km_identity identity;
+};
+
+/* The caller ends the edit and frees the certificate, also after a failure. */
+static enum cli_exit read_certificate(struct renewal *renewal)
+{
+    struct km_error error = {0};
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    if (km_file_edit_begin(&renewal->edit, renewal->path, CLI_PEM_FILE_MAX, &text, &len, &error))
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+
+    BIO *pem = BIO_new_mem_buf(text, (int)len);
+    bool has_key = strstr((const char *)text, "PRIVATE KEY") != NULL;
+
+    cli_check_allocation(pem != NULL);
+    renewal->cert = PEM_read_bio_X509(pem, NULL, NULL, NULL);
+    BIO_free(pem);
+    km_wipe(text, len);
+    free(text);
+
+    if (!renewal->cert || km_identity_of(renewal->cert, &renewal->identity) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s contains no certificate of an identity", renewal->path);
+    if (!renewal->identity.is_enrolled && renewal->ignores_offline)
+        return CLI_OK;
+    if (!renewal->identity.is_enrolled)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s is from the offline CA; use `keymoot pki renew`, or ask an "
+                              "officer for an invitation and use `keymoot enroll`",
+                              renewal->path);
+    if (has_key)
+        return KM_LOG_FAILURE(CLI_CONF, "%s also contains a private key; move it to its own file",
+                              renewal->path);
+
+    return CLI_OK;
+}
+
+static enum cli_exit install(struct renewal *renewal, X509 *cert)
+{
+    struct km_error error = {0};
+    char expiry[PKI_TIME_SIZE];
+    BIO *pem = identity_certificate_pem(cert);
+    ProtobufCBinaryData text = identity_bio_bytes(pem);
+
+    enum km_err err = km_file_edit_commit(&renewal->edit, text.data, text.len, &error);
+    BIO_free(pem);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    printf("Renewed %s with the same key, valid until %s.\n", renewal->identity.who,
+           pki_format_time(X509_get0_notAfter(cert), expiry));
+    return CLI_OK;
+}
+
+static enum cli_exit renew_if_due(struct renewal *renewal)
+{
+    const struct km_identity *identity = &renewal->identity;
+    Kmw__IdentityRenew body = KMW__IDENTITY_RENEW__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+    X509 *cert = NULL;
+    long long now_s = (long long)time(NULL);
+
+    if (!renewal->is_forced && now_s < (identity->not_before + identity->not_after) / 2)
+        return CLI_OK;
+    if (!renewal->is_forced && now_s > identity->not_after)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s has expired; ask an officer for a new invitation, and use "
+                              "`keymoot enroll --force`",
+                              renewal->path);
+
+    enum cli_exit code = cluster_open(renewal->config, renewal->timeout_s, &client);
+    if (code != CLI_OK)
+        return code;
+
+    EVP_PKEY *key = X509_get0_pubkey(renewal->cert);
+    body.public_key = identity_public_key(key);
+    request.op_case = KMW__REQUEST__OP_IDENTITY_RENEW;
+    request.identity_renew = &body;
+
+    code = cluster_call(client, &request, &reply);
+    if (code == CLI_OK)
+        code = identity_take_certificate(reply, identity->who, key, &cert);
+    if (code == CLI_OK)
+        code = install(renewal, cert);
+
+    X509_free(cert);
+    kmw__reply__free_unpacked(reply, NULL);
+    OPENSSL_free(body.public_key.data);
+    km_client_free(client);
+    return code;
+}
+
+static enum cli_exit renew(struct renewal *renewal)
+{
+    struct km_client_conf conf;
+
+    enum cli_exit code = cluster_read_conf(renewal->config, &conf);
+    if (code != CLI_OK)
+        return code;
+
+    renewal->path = conf.certificate;
+    code = read_certificate(renewal);
+    if (code == CLI_OK && renewal->identity.is_enrolled)
+        code = renew_if_due(renewal);
+
+    X509_free(renewal->cert);
+    km_file_edit_end(&renewal->edit);
+    km_client_conf_fini(&conf);
+
+    enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);
+    return code != CLI_OK ? code : list_code;
+}
+
+/* Continues after a failure, so that one configuration does not hold up the others. */
+static enum cli_exit renew_directory(const struct renewal *options, const char *dir)
+{
+    enum cli_exit result = CLI_OK;
+    char pattern[PATH_MAX];
+    glob_t paths = {0};
+
+    snprintf(pattern, sizeof(pattern), "%s/{client,admin/*}.conf", dir);
+    if (glob(pattern, GLOB_BRACE, NULL, &paths) != 0)
+        result =
+            KM_LOG_FAILURE(CLI_CONF, "%s has no client.conf and no admin/*.conf; check --dir", dir);
+
+    for (size_t i = 0; i < paths.gl_pathc; i++) {
+        struct renewal renewal = *options;
+
+        renewal.config = paths.gl_pathv[i];
+        enum cli_exit code = renew(&renewal);
+        if (code != CLI_OK)
+            result = code;
+    }
+
+    globfree(&paths);
+    return result;
+}
+
+enum cli_exit identity_renew_if_due(const char *config, unsigned timeout_s)
+{
+    struct renewal renewal = {.config = config, .timeout_s = timeout_s, .ignores_offline = true};
+
+    return renew(&renewal);
+}
+
+enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
+{
+    struct renewal renewal = {0};
+    const char *dir = NULL;
+    const struct km_option options[] = {
+        {"force", KM_OPT_FLAG, &renewal.is_forced, NULL, .help = "renew even if it is not due"},
+        {"if-enrolled", KM_OPT_FLAG, &renewal.ignores_offline, NULL,
+         .help = "leave a certificate from the offline CA alone"},
+        {"dir", KM_OPT_TEXT, &dir, "DIR",
+         .help = "use DIR/client.conf and DIR/admin/*.conf instead of --config"},
+        CLUSTER_CONFIG_OPTION(&renewal.config),
+        CLUSTER_TIMEOUT_OPTION(&renewal.timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "keymoot-renew.timer runs this command. It renews the certificate in the second half of "
+        "its lifetime, for the same key. It also updates history, [servers] and [revoked] in the "
+        "configuration. The files keep their owner and mode, and running applications need no "
+        "restart.",
+        "--config /etc/keymoot/client.conf",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+    if (dir && renewal.config)
+        return KM_LOG_FAILURE(CLI_USAGE, "give either --config or --dir");
+
+    return dir ? renew_directory(&renewal, dir) : renew(&renewal);
+}

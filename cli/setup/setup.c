@@ -1,0 +1,641 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Writes a server's configuration and creates its data directory. Everything that can be
+ * checked is checked before the first file is written. Main thread.
+ */
+#include "config.h"
+
+#include "cli/setup/setup.h"
+
+#include "cli/core/daemon.h"
+#include "cli/pki/invitation.h"
+
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "server/backend/master_key_file.h"
+#include "server/backend/secret_source.h"
+#include "server/config/service_user.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <pwd.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define DATA_DIR "/var/lib/keymoot"
+#define SERVICE_USER "keymoot"
+#define MEMBERS_HEADING "\n[members]\n"
+#define DIR_MAX (PATH_MAX - 128)
+#define FILE_MAX (1024 * 1024)
+#define TIMEOUT_S 120
+
+/* --- server.conf --- */
+
+struct setup_path setup_path(const struct setup *setup, const char *name)
+{
+    struct setup_path path;
+
+    snprintf(path.text, sizeof(path.text), "%.*s/%s", DIR_MAX, setup->dir, name);
+    return path;
+}
+
+__attribute__((format(printf, 2, 3))) static void append(BIO *text, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    cli_check_allocation(BIO_vprintf(text, format, args) > 0);
+    va_end(args);
+}
+
+/* Appends nothing if `value` is NULL. */
+static void append_setting(BIO *text, const char *key, const char *value)
+{
+    if (value)
+        append(text, "%s = %s\n", key, value);
+}
+
+static void append_member(BIO *text, const Kmw__Server *server)
+{
+    append(text, "%" PRIu64 " = %s %s %s %s\n", server->id, server->name, server->zone,
+           server->address, server->peer_address);
+}
+
+static void append_members(BIO *text, const Kmw__Server *self, Kmw__Server *const *members,
+                           size_t n_members)
+{
+    append(text, MEMBERS_HEADING);
+    for (size_t i = 0; i < n_members; i++)
+        if (members[i]->id != self->id)
+            append_member(text, members[i]);
+    append_member(text, self);
+}
+
+static bool has_hsm(const struct setup_options *options)
+{
+    return options->hsm_preset || options->hsm_library || options->hsm_token ||
+           options->hsm_pin_file || options->hsm_env.n > 0 || options->hsm_set.n > 0;
+}
+
+/* Each item has the form NAME=VALUE. */
+static void append_assignments(BIO *text, const char *prefix, const struct km_option_list *list)
+{
+    for (size_t i = 0; i < list->n; i++) {
+        const char *item = list->items[i];
+        int name_len = (int)strcspn(item, "=");
+
+        append(text, "%s%.*s = %s\n", prefix, name_len, item, item + name_len + 1);
+    }
+}
+
+static void append_hsm(BIO *text, const struct setup *setup)
+{
+    const struct setup_options *options = &setup->options;
+
+    append(text, "\n[hsm]\n");
+    append_setting(text, "preset", options->hsm_preset);
+    append_setting(text, "library", options->hsm_library);
+    append_setting(text, "token", options->hsm_token);
+    append(text, "pin = file:%s\n", setup_path(setup, "server/hsm.pin").text);
+    append_assignments(text, "", &options->hsm_set);
+    append_assignments(text, "env.", &options->hsm_env);
+}
+
+/* Returns the text of server.conf. Free it with BIO_free. */
+static BIO *format_conf(const struct setup *setup, Kmw__Server *const *members, size_t n_members)
+{
+    const Kmw__Server *self = setup->self;
+    BIO *text = BIO_new(BIO_s_mem());
+
+    cli_check_allocation(text != NULL);
+    append(text, "# Written by keymoot. The sample server.conf describes all settings.\n");
+    append_setting(text, "cluster", setup->cluster);
+    append_setting(text, "name", self->name);
+    append(text, "id = %" PRIu64 "\n", self->id);
+    append_setting(text, "zone", self->zone);
+    append_setting(text, "address", self->address);
+    append_setting(text, "peer_address", self->peer_address);
+    if (strcmp(setup->listen_address, self->address) != 0) {
+        append_setting(text, "listen_address", setup->listen_address);
+        append_setting(text, "peer_listen_address", setup->peer_listen_address);
+    }
+    append_setting(text, "http_address", setup->options.metrics);
+
+    append(text, "\ndata_dir = %s\n", setup->data_dir);
+    append_setting(text, "certificate", setup_path(setup, "server/server.crt").text);
+    append_setting(text, "key", setup_path(setup, "server/server.key").text);
+    append_setting(text, "ca", setup_path(setup, "server/ca.crt").text);
+    append(text, "master_key = file:%s\n", setup_path(setup, "server/master.key").text);
+
+    append_members(text, self, members, n_members);
+    if (has_hsm(&setup->options))
+        append_hsm(text, setup);
+    return text;
+}
+
+/* Refuses a value that the file's syntax would change. NULL is fine. */
+static bool is_plain(const char *value)
+{
+    if (!value || (km_is_printable(value) && !strpbrk(value, "#$\"'\\")))
+        return true;
+    return KM_LOG_FAILURE(false, "cannot write '%s' to server.conf: avoid # $ \\ and quotes",
+                          value);
+}
+
+static bool are_assignments(const char *option, const struct km_option_list *list)
+{
+    for (size_t i = 0; i < list->n; i++) {
+        const char *item = list->items[i];
+
+        if (!strchr(item, '='))
+            return KM_LOG_FAILURE(false, "invalid %s '%s': expected NAME=VALUE", option, item);
+        if (!is_plain(item))
+            return false;
+    }
+
+    return true;
+}
+
+static bool are_options_valid(const struct setup *setup)
+{
+    const struct setup_options *options = &setup->options;
+
+    if (has_hsm(options) && !(options->hsm_library && options->hsm_token && options->hsm_pin_file))
+        return KM_LOG_FAILURE(false, "an HSM needs --hsm-library, --hsm-token and --hsm-pin-file");
+    if (options->hsm_library && access(options->hsm_library, R_OK) != 0)
+        return KM_LOG_FAILURE(false, "cannot read %s: %s; check --hsm-library",
+                              options->hsm_library, strerror(errno));
+
+    if (!are_assignments("--hsm-set", &options->hsm_set) ||
+        !are_assignments("--hsm-env", &options->hsm_env))
+        return false;
+
+    return is_plain(setup->dir) && is_plain(setup->data_dir) && is_plain(options->metrics) &&
+           is_plain(options->hsm_preset) && is_plain(options->hsm_library) &&
+           is_plain(options->hsm_token);
+}
+
+/* `name` is the configuration that names the HSM while the master key is stored. */
+static enum cli_exit choose_protection(struct setup *setup, const char *name, bool uses_hsm)
+{
+    struct km_error error = {0};
+
+    cli_prepare_key_file(NULL, setup_path(setup, name).text);
+    if (km_protection_choose(setup->options.protection, setup_path(setup, "server.conf").text,
+                             uses_hsm, &setup->protection, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+    return CLI_OK;
+}
+
+/* Reads the settings as the server would. A joining server does not know its id yet. */
+static enum cli_exit check_settings(struct setup *setup)
+{
+    struct memory_file file = {0};
+    struct km_server_conf conf;
+    struct km_error error = {0};
+
+    if (!are_options_valid(setup))
+        return CLI_USAGE;
+
+    setup->self->id = 1;
+    BIO *text = format_conf(setup, NULL, 0);
+    enum cli_exit code = memory_file_open(identity_bio_bytes(text), &file);
+
+    if (code == CLI_OK && km_server_conf_read(file.path, &conf, &error) == KM_OK) {
+        km_server_conf_fini(&conf);
+    } else if (code == CLI_OK) {
+        const char *space = strchr(error.reason, ' '); /* after the file's name */
+
+        code = KM_LOG_FAILURE(CLI_USAGE, "the options make an invalid server.conf:%s",
+                              space ? space : "");
+    }
+
+    memory_file_close(&file);
+    BIO_free(text);
+    return code;
+}
+
+static bool differs(const char *option, const char *setting)
+{
+    return option && (!setting || strcmp(option, setting) != 0);
+}
+
+/* Returns the name of an option that was given but that `conf` does not have, or NULL. */
+static const char *find_unmet_option(const struct setup *setup, const struct km_server_conf *conf)
+{
+    const struct setup_options *options = &setup->options;
+
+    if (differs(options->metrics, conf->http_address))
+        return "--metrics";
+    if (options->listen && differs(setup->listen_address, conf->listen_address))
+        return "--listen";
+    if (options->data_dir && differs(setup->data_dir, conf->data_dir))
+        return "--data-dir";
+    if (differs(options->hsm_library, conf->hsm.library))
+        return "--hsm-library";
+    if (differs(options->hsm_token, conf->hsm.token))
+        return "--hsm-token";
+    if (differs(options->hsm_preset, conf->hsm.preset))
+        return "--hsm-preset";
+    return NULL;
+}
+
+static enum cli_exit check_existing_protection(const struct setup *setup, const char *source)
+{
+    struct km_storage_key storage;
+    char path[PATH_MAX];
+
+    if (!setup->options.protection)
+        return CLI_OK;
+    if (!km_source_path(source, path) || km_master_key_file_storage(path, &storage, NULL) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot read the master key %s to check --protection; run `keymoot "
+                              "doctor`, or leave out the option",
+                              source);
+    if (storage.protection == setup->protection)
+        return CLI_OK;
+
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s exists already and is %s; to change that, run `keymoot master-key "
+                          "protect --protection %s --config %s`",
+                          path, km_protection_text(storage.protection), setup->options.protection,
+                          setup_path(setup, "server.conf").text);
+}
+
+static enum cli_exit check_existing_conf(struct setup *setup)
+{
+    struct setup_path path = setup_path(setup, "server.conf");
+    Kmw__Server *self = setup->self;
+    struct km_server_conf conf;
+    struct km_error error = {0};
+    enum cli_exit code = CLI_OK;
+
+    if (km_server_conf_read(path.text, &conf, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s; correct that file, or move it away", error.reason);
+
+    const char *unmet = find_unmet_option(setup, &conf);
+    if (strcmp(conf.cluster, setup->cluster) != 0 || strcmp(conf.name, self->name) != 0 ||
+        strcmp(conf.zone, self->zone) != 0 || strcmp(conf.address, self->address) != 0 ||
+        strcmp(conf.peer_address, self->peer_address) != 0)
+        code = KM_LOG_FAILURE(CLI_FAILED,
+                              "%s exists already, for server %s of cluster %s in zone %s at %s; "
+                              "nothing was changed; choose another --dir for another server",
+                              path.text, conf.name, conf.cluster, conf.zone, conf.address);
+    else if (unmet)
+        code = KM_LOG_FAILURE(CLI_FAILED,
+                              "%s exists already and does not match %s; nothing was changed; "
+                              "leave out the option, or edit the file and restart the server",
+                              path.text, unmet);
+    else
+        printf("%s exists already and is kept as it is.%s\n", path.text,
+               setup->options.hsm_set.n > 0 ? " --hsm-set has no effect on it." : "");
+
+    if (code == CLI_OK)
+        code = choose_protection(setup, "server.conf", conf.hsm.is_there);
+    if (code == CLI_OK)
+        code = check_existing_protection(setup, conf.master_key);
+
+    self->id = conf.id;
+    snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", conf.listen_address);
+    km_server_conf_fini(&conf);
+    return code;
+}
+
+/* --- directories and files --- */
+
+/* Makes `path` absolute and removes trailing slashes. Returns false if it is too long. */
+static bool normalize_path(const char *path, char ret[PATH_MAX])
+{
+    if (!km_path_absolute(path, ret))
+        return false;
+
+    for (size_t len = strlen(ret); len > 1 && ret[len - 1] == '/'; len--)
+        ret[len - 1] = '\0';
+    return strlen(ret) <= DIR_MAX;
+}
+
+static enum cli_exit choose_directories(struct setup *setup)
+{
+    const struct setup_options *options = &setup->options;
+
+    if (!normalize_path(options->dir ? options->dir : CLI_CONF_DIR, setup->dir))
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --dir is too long");
+
+    struct setup_path inside = setup_path(setup, "data");
+    const char *usual = strcmp(setup->dir, CLI_CONF_DIR) == 0 ? DATA_DIR : inside.text;
+
+    if (!normalize_path(options->data_dir ? options->data_dir : usual, setup->data_dir))
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --data-dir is too long");
+    return CLI_OK;
+}
+
+static enum cli_exit choose_user(struct setup *setup)
+{
+    const struct setup_options *options = &setup->options;
+    const char *name = options->user ? options->user : SERVICE_USER;
+    const struct passwd *user = getpwnam(name);
+
+    if (geteuid() != 0 && !options->dir)
+        return KM_LOG_FAILURE(CLI_FAILED, "only root can set up " CLI_CONF_DIR
+                                          "; use sudo, or choose another directory with --dir");
+    if (!user && (options->user || !options->dir))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "there is no user %s; install the server's package, create the user, "
+                              "or name another with --user",
+                              name);
+    if (geteuid() != 0 && options->user && user->pw_uid != geteuid())
+        return KM_LOG_FAILURE(CLI_FAILED, "only root can set up a server for user %s", name);
+    if (setup_uses_systemd(setup) && strcmp(name, SERVICE_USER) != 0)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "keymootd.service runs as user " SERVICE_USER ", who could not read "
+                              "the files of %s; leave out --user, or choose another --dir",
+                              name);
+
+    if (geteuid() == 0 && user && user->pw_uid != 0) {
+        setup->user = name;
+        setup->uid = user->pw_uid;
+        setup->gid = user->pw_gid;
+    }
+
+    return CLI_OK;
+}
+
+enum cli_exit setup_refuse_server(const char *path, const char *what)
+{
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s %s; nothing was changed; if its server.conf was lost, put a copy "
+                          "back or write it after the sample, and start the server; another "
+                          "server needs directories of its own for configuration and data; to "
+                          "restore a backup, follow docs/backup.md",
+                          path, what);
+}
+
+/* An earlier run fills the pending server.conf before it creates the log. */
+static enum cli_exit check_data_dir(const struct setup *setup)
+{
+    char log[PATH_MAX];
+    struct stat st;
+
+    snprintf(log, sizeof(log), "%.*s/raft", DIR_MAX, setup->data_dir);
+    if (km_file_exists(log) &&
+        (stat(setup_path(setup, SETUP_PENDING_CONF).text, &st) != 0 || st.st_size == 0))
+        return setup_refuse_server(
+            setup->data_dir, "already holds a server's data, possibly the only copy of its keys");
+    return CLI_OK;
+}
+
+static enum cli_exit read_hsm_pin(struct setup *setup)
+{
+    struct km_error error = {0};
+    char source[PATH_MAX + 8];
+
+    snprintf(source, sizeof(source), "file:%s", setup->options.hsm_pin_file);
+    if (km_pin_read(source, &setup->hsm_pin, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "--hsm-pin-file: %s", error.reason);
+    return CLI_OK;
+}
+
+static enum cli_exit create_directories(struct setup *setup)
+{
+    struct km_error error = {0};
+    struct stat st;
+
+    /* The server's user must be able to read server.conf. */
+    umask(022);
+    if (mkdir(setup->dir, 0755) != 0 && errno != EEXIST)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", setup->dir,
+                              strerror(errno));
+
+    setup->lock_fd = open(setup->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (setup->lock_fd < 0 || fstat(setup->lock_fd, &st) != 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot open %s: %s", setup->dir, strerror(errno));
+
+    /* Keys from an interrupted run are used again, so nobody else may have put them there. */
+    if (st.st_uid != geteuid() || (st.st_mode & (S_IWGRP | S_IWOTH)))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "another user can write to %s and could supply the keys; check its "
+                              "contents and correct its owner and mode, or choose another --dir",
+                              setup->dir);
+    if (flock(setup->lock_fd, LOCK_EX | LOCK_NB) != 0 ||
+        km_file_exists(setup_path(setup, "server.conf").text))
+        return KM_LOG_FAILURE(CLI_FAILED, "another command is setting up %s; wait for it to end",
+                              setup->dir);
+
+    if (km_file_sync_parent(setup->dir, &error) != KM_OK ||
+        km_service_directory_create(setup_path(setup, "server").text, setup->uid, setup->gid,
+                                    &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    return CLI_OK;
+}
+
+enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *self)
+{
+    setup->cluster = cluster;
+    setup->self = self;
+    if (setup->options.timeout_s == 0)
+        setup->options.timeout_s = TIMEOUT_S;
+
+    enum cli_exit code = cli_disable_core_dumps();
+    if (code == CLI_OK)
+        code = choose_directories(setup);
+    if (code == CLI_OK)
+        code = choose_user(setup);
+    if (code == CLI_OK)
+        code = setup_choose_listen_addresses(setup);
+    if (code != CLI_OK)
+        return code;
+
+    setup->is_done = km_file_exists(setup_path(setup, "server.conf").text);
+    if (setup->is_done)
+        return check_existing_conf(setup);
+
+    code = check_settings(setup);
+    if (code == CLI_OK)
+        code = choose_protection(setup, SETUP_PENDING_CONF, has_hsm(&setup->options));
+    if (code == CLI_OK)
+        code = check_data_dir(setup);
+    if (code == CLI_OK)
+        code = setup_check_ports(setup);
+    if (code == CLI_OK && setup->options.hsm_pin_file)
+        code = read_hsm_pin(setup);
+    return code == CLI_OK ? create_directories(setup) : code;
+}
+
+void setup_close(struct setup *setup)
+{
+    if (setup->lock_fd > 0)
+        close(setup->lock_fd);
+    km_secret_free(&setup->hsm_pin);
+    km_secret_free(&setup->master_key);
+    free(setup->options.hsm_set.items);
+    free(setup->options.hsm_env.items);
+}
+
+void setup_act_as_server(const struct setup *setup, bool is_server)
+{
+    if (!setup->user)
+        return;
+
+    bool is_done = is_server ? setegid(setup->gid) == 0 && seteuid(setup->uid) == 0
+                             : seteuid(0) == 0 && setegid(getgid()) == 0;
+    if (!is_done)
+        exit(KM_LOG_FAILURE(CLI_FAILED, "cannot act as user %s: %s", setup->user, strerror(errno)));
+    if (cli_disable_core_dumps() != CLI_OK) /* seteuid resets this */
+        exit(CLI_FAILED);
+}
+
+bool setup_has_file(const struct setup *setup, const char *name, ProtobufCBinaryData content)
+{
+    uint8_t *data = NULL;
+    size_t len = 0;
+    bool is_equal =
+        km_file_read(setup_path(setup, name).text, FILE_MAX, &data, &len, NULL) == KM_OK &&
+        len == content.len && CRYPTO_memcmp(data, content.data, len) == 0;
+
+    km_wipe(data, len);
+    free(data);
+    return is_equal;
+}
+
+enum cli_exit setup_refuse_file(const struct setup *setup, const char *name)
+{
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s is from another setup and was left as it is; move it to a safe "
+                          "place, or choose another --dir",
+                          setup_path(setup, name).text);
+}
+
+enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode_t mode,
+                               ProtobufCBinaryData content)
+{
+    struct km_error error = {0};
+
+    if (setup_has_file(setup, name, content))
+        return CLI_OK;
+
+    enum km_err err = km_file_write(setup_path(setup, name).text, mode, content.data, content.len,
+                                    KM_FILE_CREATE, &error);
+    if (err == KM_ERR_EXISTS)
+        return setup_refuse_file(setup, name);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+enum cli_exit setup_store_master_key(const struct setup *setup)
+{
+    struct setup_path path = setup_path(setup, "server/master.key");
+    const struct km_secret *key = setup->master_key.data ? &setup->master_key : NULL;
+    struct km_storage_key storage;
+    struct km_error error = {0};
+    char sources[KM_KEY_FILES][PATH_MAX + 16];
+    enum km_err err;
+
+    snprintf(sources[0], sizeof(sources[0]), "file:%s", path.text);
+    snprintf(sources[1], sizeof(sources[1]), "file:%s.next", path.text);
+
+    if (km_file_exists(path.text)) {
+        err = km_master_key_protect((char *[]){sources[0], sources[1]}, setup->protection,
+                                    false /* renews */, &(bool){false}, &error);
+    } else {
+        err = km_storage_key_new(setup->protection, &storage, &error);
+        if (err)
+            km_error_set(&error, "%s (%s--protection none writes a plain file)", error.reason,
+                         has_hsm(&setup->options) ? "--hsm-set changes [hsm]; " : "");
+
+        setup_act_as_server(setup, true);
+        if (!err)
+            err = km_master_key_write(path.text, key, &storage, KM_FILE_CREATE, &error);
+        setup_act_as_server(setup, false);
+    }
+
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command",
+                              error.reason);
+    return CLI_OK;
+}
+
+enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members)
+{
+    struct setup_path pending = setup_path(setup, SETUP_PENDING_CONF);
+    char *init[] = {"keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL,
+                    NULL};
+    struct km_error error = {0};
+    enum km_err err = KM_OK;
+
+    setup_act_as_server(setup, true);
+    if (setup->hsm_pin.data)
+        err = km_file_write(setup_path(setup, "server/hsm.pin").text, 0600, setup->hsm_pin.data,
+                            setup->hsm_pin.len, KM_FILE_REPLACE, &error);
+    setup_act_as_server(setup, false);
+
+    BIO *text = format_conf(setup, members, n_members);
+    ProtobufCBinaryData bytes = identity_bio_bytes(text);
+
+    if (!err)
+        err = km_file_write(pending.text, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, &error);
+    BIO_free(text);
+
+    if (!err && setup_store_master_key(setup) != CLI_OK)
+        return CLI_FAILED;
+    if (!err && !cli_run_program(init))
+        err = km_fail(&error, KM_ERR_IO, "cannot create the data directory %s", setup->data_dir);
+    if (!err)
+        err = km_file_rename(pending.text, setup_path(setup, "server.conf").text, &error);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command",
+                              error.reason);
+
+    printf("Set up server %s (%" PRIu64 ") of cluster %s.\n"
+           "  configuration: %s\n"
+           "  data:          %s\n"
+           "  master key:    %s\n",
+           setup->self->name, setup->self->id, setup->cluster,
+           setup_path(setup, "server.conf").text, setup->data_dir,
+           km_protection_text(setup->protection));
+    return CLI_OK;
+}
+
+enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const *members,
+                                   size_t n_members)
+{
+    struct setup_path path = setup_path(setup, "server.conf");
+    struct km_file_edit edit;
+    struct km_error error = {0};
+    uint8_t *old = NULL;
+    size_t old_len = 0;
+    bool has_changed = false;
+
+    enum km_err err = km_file_edit_begin(&edit, path.text, FILE_MAX, &old, &old_len, &error);
+    const char *section = err ? NULL : strstr((const char *)old, MEMBERS_HEADING);
+
+    if (section) {
+        const char *next = strstr(section + 1, "\n[");
+        BIO *text = BIO_new(BIO_s_mem());
+
+        cli_check_allocation(text != NULL);
+        append(text, "%.*s", (int)(section - (const char *)old), (const char *)old);
+        append_members(text, setup->self, members, n_members);
+        if (next)
+            append(text, "%s", next);
+
+        ProtobufCBinaryData bytes = identity_bio_bytes(text);
+        has_changed = bytes.len != old_len || memcmp(bytes.data, old, old_len) != 0;
+        if (has_changed)
+            err = km_file_edit_commit(&edit, bytes.data, bytes.len, &error);
+        BIO_free(text);
+    }
+
+    free(old);
+    km_file_edit_end(&edit);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    if (has_changed)
+        printf("Updated [members] in %s. If the server is running and does not join, restart it.\n",
+               path.text);
+    return CLI_OK;
+}

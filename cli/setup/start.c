@@ -1,0 +1,262 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Chooses and checks a new server's addresses, starts it, and waits for it. Main thread.
+ */
+#include "config.h"
+
+#include "cli/core/daemon.h"
+#include "cli/setup/setup.h"
+
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <arpa/inet.h>
+#include <errno.h>
+#include <netdb.h>
+#include <stdlib.h>
+#include <string.h>
+#include <systemd/sd-daemon.h>
+#include <time.h>
+#include <unistd.h>
+
+#define ATTEMPT_MS 3000
+#define POLL_INTERVAL_NS (250 * 1000 * 1000)
+
+/* --- addresses --- */
+
+/* Writes HOST:PORT, with brackets around an IPv6 address. Returns false if that is invalid. */
+static bool format_address(const char *host, unsigned port, char ret[SETUP_ADDRESS_SIZE])
+{
+    struct in6_addr ipv6;
+    bool needs_brackets = inet_pton(AF_INET6, host, &ipv6) == 1;
+    int len = snprintf(ret, SETUP_ADDRESS_SIZE, needs_brackets ? "[%s]:%u" : "%s:%u", host, port);
+
+    return len < SETUP_ADDRESS_SIZE && km_is_address(ret);
+}
+
+/* `address` must be valid. */
+static unsigned port_of(const char *address)
+{
+    return (unsigned)strtoul(strrchr(address, ':') + 1, NULL, 10);
+}
+
+/* Resolves a valid address. Free the result with freeaddrinfo. Returns NULL on failure. */
+static struct addrinfo *resolve(const char *address, int flags)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = flags};
+    const char *colon = strrchr(address, ':');
+    int brackets = address[0] == '[';
+    char host[SETUP_ADDRESS_SIZE];
+    struct addrinfo *list = NULL;
+
+    snprintf(host, sizeof(host), "%.*s", (int)(colon - address) - 2 * brackets, address + brackets);
+    return getaddrinfo(host, colon + 1, &hints, &list) == 0 ? list : NULL;
+}
+
+/* Tries to bind `address`, or to connect to it. Returns 0 or an errno value. */
+static int try_address(const char *address, bool connects)
+{
+    const int on = 1;
+    const struct timeval timeout = {.tv_sec = 1};
+    struct addrinfo *list = resolve(address, 0);
+    int result = EADDRNOTAVAIL;
+
+    for (const struct addrinfo *at = list; at && result != 0; at = at->ai_next) {
+        int fd = socket(at->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
+        /* An address family that the kernel lacks says nothing about the other addresses. */
+        if (fd < 0) {
+            if (errno != EAFNOSUPPORT)
+                result = errno;
+            continue;
+        }
+
+        setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
+        setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
+        if (connects)
+            result = connect(fd, at->ai_addr, at->ai_addrlen) == 0 ? 0 : errno;
+        else
+            result = bind(fd, at->ai_addr, at->ai_addrlen) == 0 ? 0 : errno;
+        close(fd);
+    }
+
+    if (list)
+        freeaddrinfo(list);
+    return result;
+}
+
+enum cli_exit member_options_read(struct member_options *options, Kmw__Server *ret)
+{
+    unsigned port = options->port ? options->port : 7000;
+    unsigned peer_port = options->peer_port ? options->peer_port : 7001;
+
+    if (!options->zone || !options->host)
+        return KM_LOG_FAILURE(CLI_USAGE, "--zone and --host are required");
+    if (!km_is_name(options->name) || !km_is_name(options->zone))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX,
+                              km_is_name(options->name) ? options->zone : options->name);
+    if (!format_address(options->host, port, options->address) ||
+        !format_address(options->host, peer_port, options->peer_address))
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "invalid host '%s': expected an IP address or a host name; the port "
+                              "belongs in --port",
+                              options->host);
+    if (km_is_wildcard_address(options->address))
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "invalid host '%s': others cannot connect to a wildcard; that "
+                              "belongs in --listen",
+                              options->host);
+    if (port == peer_port)
+        return KM_LOG_FAILURE(CLI_USAGE, "--port and --peer-port are both %u; choose two", port);
+
+    kmw__server__init(ret);
+    ret->name = (char *)(uintptr_t)options->name;
+    ret->zone = (char *)(uintptr_t)options->zone;
+    ret->address = options->address;
+    ret->peer_address = options->peer_address;
+    return CLI_OK;
+}
+
+/* A server with a host name listens on all addresses, because many machines resolve their own name
+ * to a loopback address. */
+enum cli_exit setup_choose_listen_addresses(struct setup *setup)
+{
+    const Kmw__Server *self = setup->self;
+    const char *host = setup->options.listen;
+    struct addrinfo *numeric = resolve(self->address, AI_NUMERICHOST);
+
+    if (numeric)
+        freeaddrinfo(numeric);
+    else if (!host && strncmp(self->address, "localhost:", strlen("localhost:")) != 0)
+        host = try_address("[::]:0", false /* connects */) == 0 ? "::" : "0.0.0.0";
+
+    if (!host) {
+        snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", self->address);
+        snprintf(setup->peer_listen_address, SETUP_ADDRESS_SIZE, "%s", self->peer_address);
+    } else if (!format_address(host, port_of(self->address), setup->listen_address) ||
+               !format_address(host, port_of(self->peer_address), setup->peer_listen_address)) {
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid --listen '%s': expected an IP address", host);
+    }
+
+    return CLI_OK;
+}
+
+enum cli_exit setup_check_ports(const struct setup *setup)
+{
+    const char *const addresses[] = {setup->listen_address, setup->peer_listen_address,
+                                     setup->options.metrics};
+
+    for (size_t i = 0; i < 3 && addresses[i]; i++) {
+        int problem = try_address(addresses[i], false /* connects */);
+
+        if (problem == EADDRNOTAVAIL)
+            return KM_LOG_FAILURE(CLI_FAILED,
+                                  "cannot listen on %s: this machine does not have that address; "
+                                  "check it, or behind NAT add --listen 0.0.0.0",
+                                  addresses[i]);
+        if (problem != 0)
+            return KM_LOG_FAILURE(CLI_FAILED,
+                                  "cannot listen on %s: %s; free the port or choose "
+                                  "another",
+                                  addresses[i], strerror(problem));
+    }
+
+    return CLI_OK;
+}
+
+/* --- starting --- */
+
+bool setup_uses_systemd(const struct setup *setup)
+{
+    return strcmp(setup->dir, CLI_CONF_DIR) == 0 && geteuid() == 0 && sd_booted() > 0;
+}
+
+static const char *log_hint(const struct setup *setup)
+{
+    return setup_uses_systemd(setup) ? "`journalctl -u keymootd`" : "the server's log";
+}
+
+enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
+{
+    char *start[] = {"systemctl", "enable", "--quiet", "--now", "keymootd.service", NULL};
+
+    setup->deadline_ms = km_boot_ms() + (int64_t)setup->options.timeout_s * 1000;
+    *ret_is_started = try_address(setup->listen_address, true /* connects */) == 0;
+    if (*ret_is_started)
+        return CLI_OK;
+
+    if (!setup_uses_systemd(setup)) {
+        printf("Start the server with:\n  ");
+        if (setup->user)
+            printf("runuser -u %s -- ", setup->user);
+        printf("keymootd --config %s\n", setup_path(setup, "server.conf").text);
+        fflush(stdout);
+        return CLI_OK;
+    }
+
+    if (!cli_run_program(start))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot start keymootd.service; see %s, and repeat this command",
+                              log_hint(setup));
+
+    printf("Started keymootd.service.\n");
+    fflush(stdout);
+    *ret_is_started = true;
+    return CLI_OK;
+}
+
+bool setup_pause(const struct setup *setup)
+{
+    const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
+
+    if (km_boot_ms() >= setup->deadline_ms)
+        return false;
+
+    nanosleep(&pause, NULL);
+    return true;
+}
+
+enum cli_exit setup_await_listening(const struct setup *setup)
+{
+    while (try_address(setup->listen_address, true /* connects */) != 0)
+        if (!setup_pause(setup))
+            return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                                  "server %s is not running after %u s; start it or see %s, and "
+                                  "repeat this command",
+                                  setup->self->name, setup->options.timeout_s, log_hint(setup));
+    return CLI_OK;
+}
+
+enum cli_exit setup_await_serving(const struct setup *setup, const char *config, size_t *ret_n)
+{
+    struct km_client_server server = cluster_address_of(setup->self);
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    snprintf(server.address, sizeof(server.address), "%s", setup->listen_address);
+    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
+    request.server_list = &body;
+    *ret_n = 0;
+
+    /* A server without a lease lists no members. */
+    do {
+        struct km_client *client = cluster_open_server(config, &server, ATTEMPT_MS, true);
+        Kmw__Reply *reply = NULL;
+
+        if (!client)
+            return CLI_CONF;
+        if (cluster_try_call(client, &request, &reply, NULL) == CLI_OK &&
+            reply->result_case == KMW__REPLY__RESULT_SERVER_LIST)
+            *ret_n = reply->server_list->n_servers;
+
+        kmw__reply__free_unpacked(reply, NULL);
+        km_client_free(client);
+    } while (*ret_n == 0 && setup_pause(setup));
+
+    if (*ret_n == 0)
+        return KM_LOG_FAILURE(
+            CLI_UNREACHABLE, "server %s does not serve after %u s; see %s, and repeat this command",
+            setup->self->name, setup->options.timeout_s, log_hint(setup));
+    return CLI_OK;
+}

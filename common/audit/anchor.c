@@ -1,0 +1,75 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A sorted array of anchors.
+ */
+#include "common/audit/anchor.h"
+
+#include <stdlib.h>
+
+enum km_err km_audit_anchors_add(struct km_audit_anchors *anchors,
+                                 const struct km_audit_anchor *anchor)
+{
+    if (anchors->n == KM_AUDIT_ANCHORS_MAX)
+        return KM_ERR_TOO_LARGE;
+
+    if (anchors->n == anchors->capacity) {
+        size_t capacity = anchors->capacity ? 2 * anchors->capacity : 16;
+        struct km_audit_anchor *list = realloc(anchors->list, capacity * sizeof(*list));
+        if (!list)
+            return KM_ERR_NOMEM;
+
+        anchors->list = list;
+        anchors->capacity = capacity;
+    }
+
+    anchors->list[anchors->n++] = *anchor;
+    return KM_OK;
+}
+
+static int compare_numbers(uint64_t a, uint64_t b)
+{
+    return (a > b) - (a < b);
+}
+
+static int compare_anchors(const void *left, const void *right)
+{
+    const struct km_audit_anchor *a = left;
+    const struct km_audit_anchor *b = right;
+
+    if (a->server != b->server)
+        return compare_numbers(a->server, b->server);
+    if (a->head.sequence != b->head.sequence)
+        return compare_numbers(a->head.sequence, b->head.sequence);
+    return compare_numbers(a->time_ms, b->time_ms);
+}
+
+void km_audit_anchors_sort(struct km_audit_anchors *anchors)
+{
+    if (anchors->n > 0)
+        qsort(anchors->list, anchors->n, sizeof(*anchors->list), compare_anchors);
+}
+
+size_t km_audit_anchors_find(const struct km_audit_anchors *anchors, uint64_t server,
+                             uint64_t sequence)
+{
+    const struct km_audit_anchor key = {.server = server, .head.sequence = sequence};
+    size_t low = 0;
+    size_t high = anchors->n;
+
+    while (low < high) {
+        size_t middle = low + (high - low) / 2;
+
+        if (compare_anchors(&anchors->list[middle], &key) < 0)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+
+    return low;
+}
+
+void km_audit_anchors_fini(struct km_audit_anchors *anchors)
+{
+    free(anchors->list);
+    *anchors = (struct km_audit_anchors){0};
+}

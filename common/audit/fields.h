@@ -1,0 +1,36 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads the members of an audit record, which is not trusted to have any of them or their usual
+ * types. Every `object` may be NULL. No state; any thread.
+ */
+#ifndef KM_COMMON_AUDIT_FIELDS_H
+#define KM_COMMON_AUDIT_FIELDS_H
+
+#include <jansson.h>
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#define KM_AUDIT_FIELD_MAX 257 /* bytes of a text member, including the NUL */
+
+/* Parses a line. Returns NULL if it is not JSON. Release the result with json_decref. */
+json_t *km_audit_fields_parse(const char *line, size_t len);
+
+/* Returns a numeric member, or 0. */
+uint64_t km_audit_field_number(const json_t *object, const char *name);
+
+/* Writes the original bytes of a text member, or an empty string, to `ret` (`size` bytes) and
+ * returns `ret`. A NUL byte becomes '?'. The text is not sanitized. */
+const char *km_audit_field_text(const json_t *object, const char *name, char *ret, size_t size);
+
+/* Writes the record's identity as ROLE/NAME, or as it is if it is no URI, and returns `ret`. */
+const char *km_audit_field_who(const json_t *record, char ret[KM_AUDIT_FIELD_MAX]);
+
+/* True if the record's request was denied. */
+bool km_audit_is_denial(const json_t *record);
+
+/* Returns the last record that existed before the valid record `line`. Numbers that an
+ * "audit.damage" record skips do not count. */
+uint64_t km_audit_predecessor(const char *line, size_t len);
+
+#endif

@@ -1,0 +1,185 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Makes and verifies the lines of an audit log. A record's hash covers the hash of the previous
+ * record, so changing, removing or inserting a record changes all later hashes. Lines come from
+ * disks and from other servers, and are not trusted. No state; any thread.
+ */
+#include "config.h"
+
+#include "common/audit/line.h"
+
+#include "common/util/hex.h"
+
+#include <assert.h>
+#include <inttypes.h>
+#include <openssl/sha.h>
+#include <stdio.h>
+#include <string.h>
+
+#define HASH_HEX_LEN (2 * KM_AUDIT_HASH_LEN)
+#define TRAILER_LEN (sizeof(",\"hash\":\"\"}\n") - 1 + HASH_HEX_LEN)
+#define PREV_LEN (sizeof("\"prev\":\"\",") - 1 + HASH_HEX_LEN)
+#define DIGITS_MAX 18 /* so that no arithmetic with a number overflows */
+
+struct cursor {
+    const char *at;
+    const char *end;
+};
+
+static bool take_text(struct cursor *cursor, const char *text)
+{
+    size_t len = strlen(text);
+
+    if ((size_t)(cursor->end - cursor->at) < len || memcmp(cursor->at, text, len) != 0)
+        return false;
+
+    cursor->at += len;
+    return true;
+}
+
+/* Accepts only the form that printf gives, so that a shortened line expands to the same bytes. */
+static bool take_number(struct cursor *cursor, uint64_t *ret)
+{
+    const char *start = cursor->at;
+
+    *ret = 0;
+    while (cursor->at < cursor->end && *cursor->at >= '0' && *cursor->at <= '9')
+        *ret = *ret * 10 + (uint64_t)(*cursor->at++ - '0');
+
+    size_t digits = (size_t)(cursor->at - start);
+    return digits == 1 || (digits > 1 && digits <= DIGITS_MAX && *start != '0');
+}
+
+static bool take_hash(struct cursor *cursor, uint8_t ret[KM_AUDIT_HASH_LEN])
+{
+    char hex[HASH_HEX_LEN + 1];
+
+    return cursor->end - cursor->at >= HASH_HEX_LEN &&
+           km_hex_decode(cursor->at, ret, KM_AUDIT_HASH_LEN) &&
+           take_text(cursor, km_hex_encode(ret, KM_AUDIT_HASH_LEN, hex, sizeof(hex)));
+}
+
+static bool take_sequence(struct cursor *cursor, uint64_t *ret)
+{
+    return take_text(cursor, "{\"seq\":") && take_number(cursor, ret) && *ret != 0 &&
+           take_text(cursor, ",");
+}
+
+size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t body_len,
+                          char *line)
+{
+    char hex[HASH_HEX_LEN + 1];
+
+    assert(body_len <= KM_AUDIT_BODY_MAX);
+    chain->sequence++;
+    km_hex_encode(chain->hash, sizeof(chain->hash), hex, sizeof(hex));
+
+    size_t len =
+        (size_t)sprintf(line, "{\"seq\":%" PRIu64 ",\"prev\":\"%s\",", chain->sequence, hex);
+    memcpy(line + len, body, body_len);
+    len += body_len;
+
+    SHA256((const unsigned char *)line, len, chain->hash);
+    km_hex_encode(chain->hash, sizeof(chain->hash), hex, sizeof(hex));
+    return len + (size_t)sprintf(line + len, ",\"hash\":\"%s\"}\n", hex);
+}
+
+enum km_err km_audit_line_parse(const char *line, size_t len, struct km_audit_link *ret,
+                                struct km_error *error)
+{
+    struct km_audit_link link;
+    uint8_t hash[KM_AUDIT_HASH_LEN];
+
+    if (len < TRAILER_LEN || line[len - 1] != '\n')
+        return km_fail(error, KM_ERR_CORRUPT, "the record is incomplete");
+
+    struct cursor front = {line, line + len - TRAILER_LEN};
+    struct cursor back = {front.end, line + len};
+    bool is_record = take_sequence(&front, &link.self.sequence) &&
+                     take_text(&front, "\"prev\":\"") && take_hash(&front, link.previous.hash) &&
+                     take_text(&front, "\",") && front.end - front.at <= KM_AUDIT_BODY_MAX &&
+                     take_text(&front, "\"server\":") && take_number(&front, &link.server) &&
+                     take_text(&front, ",\"time_ms\":") && take_number(&front, &link.time_ms) &&
+                     take_text(&back, ",\"hash\":\"") && take_hash(&back, link.self.hash) &&
+                     take_text(&back, "\"}\n") && !memchr(line, '\n', len - 1);
+    if (!is_record)
+        return km_fail(error, KM_ERR_CORRUPT, "the record is malformed");
+
+    SHA256((const unsigned char *)line, len - TRAILER_LEN, hash);
+    if (memcmp(hash, link.self.hash, sizeof(hash)) != 0)
+        return km_fail(error, KM_ERR_CORRUPT, "the record does not match its hash");
+
+    link.previous.sequence = link.self.sequence - 1;
+    *ret = link;
+    return KM_OK;
+}
+
+enum km_err km_audit_line_check(const char *line, size_t len, struct km_audit_chain *chain,
+                                struct km_error *error)
+{
+    struct km_audit_link link;
+    enum km_err err = km_audit_line_parse(line, len, &link, error);
+
+    if (err)
+        return err;
+    if (link.previous.sequence != chain->sequence)
+        return km_fail(error, KM_ERR_CORRUPT, "record %" PRIu64 " follows record %" PRIu64,
+                       link.self.sequence, chain->sequence);
+    if (!km_audit_chain_equal(&link.previous, chain))
+        return km_fail(error, KM_ERR_CORRUPT, "`prev` is not the hash of the previous record");
+
+    *chain = link.self;
+    return KM_OK;
+}
+
+uint64_t km_audit_line_sequence(const char *line, size_t len)
+{
+    struct cursor cursor = {line, line + len};
+    uint64_t sequence;
+
+    return take_sequence(&cursor, &sequence) ? sequence : 0;
+}
+
+size_t km_audit_line_shorten(char *line, size_t len)
+{
+    char *prev = (char *)memchr(line, ',', len) + 1;
+    size_t body_len = (size_t)(line + len - TRAILER_LEN - (prev + PREV_LEN));
+
+    memmove(prev, prev + PREV_LEN, body_len);
+    memcpy(prev + body_len, "}\n", 2);
+    return (size_t)(prev - line) + body_len + 2;
+}
+
+size_t km_audit_line_expand(const char *line, size_t len, struct km_audit_chain *chain, char *ret)
+{
+    uint64_t sequence;
+
+    if (len < 2 || memcmp(line + len - 2, "}\n", 2) != 0)
+        return 0;
+
+    struct cursor cursor = {line, line + len - 2};
+    if (!take_sequence(&cursor, &sequence) || sequence != chain->sequence + 1)
+        return 0;
+
+    const char *body = cursor.at;
+    size_t body_len = (size_t)(cursor.end - body);
+    if (!take_text(&cursor, "\"server\":") || body_len > KM_AUDIT_BODY_MAX)
+        return 0;
+
+    return km_audit_line_make(chain, body, body_len, ret);
+}
+
+/* Quotation marks in text are escaped, so the first match is the record's own member. */
+bool km_audit_line_has_op(const char *line, size_t len, const char *op)
+{
+    static const char name[] = ",\"op\":\"";
+    struct cursor cursor = {memmem(line, len, name, strlen(name)), line + len};
+
+    return cursor.at && take_text(&cursor, name) && take_text(&cursor, op) &&
+           take_text(&cursor, "\"");
+}
+
+bool km_audit_chain_equal(const struct km_audit_chain *a, const struct km_audit_chain *b)
+{
+    return a->sequence == b->sequence && memcmp(a->hash, b->hash, sizeof(a->hash)) == 0;
+}

@@ -1,0 +1,70 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * One record of an audit log, as a line of JSON that can be verified by itself:
+ *
+ *   {"seq":N,"prev":"<hash of record N-1>","server":S,"time_ms":T,...,"hash":"<hash>"}
+ *
+ * The hash is the SHA-256 of the line up to, and without, `,"hash":`. No state; any thread.
+ */
+#ifndef KM_COMMON_AUDIT_LINE_H
+#define KM_COMMON_AUDIT_LINE_H
+
+#include "common/util/error.h"
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#define KM_AUDIT_HASH_LEN 32
+#define KM_AUDIT_LINE_MAX (64 * 1024) /* bytes, including the newline */
+
+/* Bytes of a record without its braces, `seq`, `prev` and `hash`. */
+#define KM_AUDIT_BODY_MAX (63 * 1024)
+
+/* The last record of a hash chain. All zeros for an empty chain. */
+struct km_audit_chain {
+    uint64_t sequence;
+    uint8_t hash[KM_AUDIT_HASH_LEN];
+};
+
+/* The fields that every record has. */
+struct km_audit_link {
+    uint64_t server;
+    uint64_t time_ms;
+    struct km_audit_chain previous; /* `seq` minus 1, and `prev` */
+    struct km_audit_chain self;     /* `seq` and `hash` */
+};
+
+/* Parses the `len` bytes of `line`, which end with its newline, and verifies its own hash. The
+ * other members are not checked to be JSON. Errors: KM_ERR_CORRUPT. */
+enum km_err km_audit_line_parse(const char *line, size_t len, struct km_audit_link *ret,
+                                struct km_error *error) KM_CHECKED;
+
+/* As km_audit_line_parse, but also verifies that the line directly follows `chain`, and advances
+ * `chain` to it. Errors: KM_ERR_CORRUPT. */
+enum km_err km_audit_line_check(const char *line, size_t len, struct km_audit_chain *chain,
+                                struct km_error *error) KM_CHECKED;
+
+/* Writes the next record of `chain`, with the JSON members in `body`, to `line`
+ * (KM_AUDIT_LINE_MAX bytes) and advances `chain`. Returns the length, including the newline. */
+size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t body_len,
+                          char *line);
+
+/* Returns the sequence number with which a line begins, or 0. Verifies nothing else. */
+uint64_t km_audit_line_sequence(const char *line, size_t len);
+
+/* Removes `prev` and `hash` from a line that km_audit_line_parse accepts. Returns the new length.
+ */
+size_t km_audit_line_shorten(char *line, size_t len);
+
+/* If `line` is a shortened line that follows `chain`, writes its full form to `ret`
+ * (KM_AUDIT_LINE_MAX bytes), advances `chain` and returns the length. Otherwise returns 0. */
+size_t km_audit_line_expand(const char *line, size_t len, struct km_audit_chain *chain, char *ret);
+
+/* True if the record has this `op`. */
+bool km_audit_line_has_op(const char *line, size_t len, const char *op);
+
+/* True if both have the same sequence number and hash. */
+bool km_audit_chain_equal(const struct km_audit_chain *a, const struct km_audit_chain *b);
+
+#endif

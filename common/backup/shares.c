@@ -1,0 +1,214 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Splits a backup's key into shares and combines them. A share's checksum only detects typing
+ * errors. One thread at a time.
+ */
+#include "common/backup/shares.h"
+
+#include "common/crypto/issuer.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <libgfshare.h>
+#include <openssl/cms.h>
+#include <openssl/rand.h>
+#include <openssl/sha.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <termios.h>
+#include <unistd.h>
+
+#define CHECKSUM_LEN 4
+
+/* libgfshare has no way to report a failure here. */
+static void fill_random(unsigned char *bytes, unsigned len)
+{
+    if (RAND_priv_bytes(bytes, (int)len) != 1)
+        abort();
+}
+
+static enum km_err fail_memory(void)
+{
+    return KM_LOG_FAILURE(KM_ERR_NOMEM, "no locked memory for the backup's key; see ulimit -l");
+}
+
+enum km_err km_shares_generate(unsigned n, unsigned quorum, struct km_secret *ret_key,
+                               struct km_secret *ret_shares)
+{
+    uint8_t numbers[KM_SHARES_MAX];
+
+    if (km_secret_new(ret_key, KM_SHARE_LEN) != KM_OK ||
+        km_secret_new(ret_shares, n * KM_SHARE_LEN) != KM_OK)
+        return fail_memory();
+
+    for (unsigned i = 0; i < KM_SHARES_MAX; i++)
+        numbers[i] = (uint8_t)(i + 1);
+    gfshare_fill_rand = fill_random;
+    gfshare_ctx *ctx = gfshare_ctx_init_enc(numbers, n, (uint8_t)quorum, KM_SHARE_LEN);
+    if (!ctx)
+        return fail_memory();
+
+    fill_random(ret_key->data, KM_SHARE_LEN);
+    gfshare_ctx_enc_setsecret(ctx, ret_key->data);
+
+    for (unsigned i = 0; i < n; i++)
+        gfshare_ctx_enc_getshare(ctx, (uint8_t)i, ret_shares->data + i * KM_SHARE_LEN);
+
+    gfshare_ctx_free(ctx);
+    return KM_OK;
+}
+
+static enum km_err combine(uint8_t *numbers, uint8_t *shares, unsigned n, unsigned len,
+                           struct km_secret *ret_key)
+{
+    if (km_secret_new(ret_key, len) != KM_OK)
+        return fail_memory();
+
+    gfshare_fill_rand = fill_random; /* gfshare_ctx_free wipes with it */
+    gfshare_ctx *ctx = gfshare_ctx_init_dec(numbers, n, len);
+    if (!ctx)
+        return fail_memory();
+
+    for (unsigned i = 0; i < n; i++)
+        gfshare_ctx_dec_giveshare(ctx, (uint8_t)i, shares + i * len);
+    gfshare_ctx_dec_extract(ctx, ret_key->data);
+
+    gfshare_ctx_free(ctx);
+    return KM_OK;
+}
+
+void km_share_format(unsigned number, const uint8_t *share, unsigned len,
+                     char ret[KM_SHARE_TEXT_SIZE])
+{
+    uint8_t input[1 + KM_SHARE_LEN_MAX] = {(uint8_t)number};
+    uint8_t digest[SHA256_DIGEST_LENGTH] = {0};
+    char digits[KM_HEX_SIZE(KM_SHARE_LEN_MAX)];
+    char checksum[KM_HEX_SIZE(CHECKSUM_LEN)];
+
+    memcpy(input + 1, share, len);
+    SHA256(input, 1 + len, digest);
+
+    km_hex_encode(share, len, digits, sizeof(digits));
+    km_hex_encode(digest, CHECKSUM_LEN, checksum, sizeof(checksum));
+    snprintf(ret, KM_SHARE_TEXT_SIZE, "km1-%u-%s-%s", number, digits, checksum);
+
+    km_wipe(input, sizeof(input));
+    km_wipe(digits, sizeof(digits));
+}
+
+bool km_share_parse(const char *text, unsigned len, unsigned *ret_number, uint8_t *ret_share)
+{
+    char expected[KM_SHARE_TEXT_SIZE];
+    int offset = 0;
+
+    if (sscanf(text, "km1-%2u-%n", ret_number, &offset) != 1 || offset == 0)
+        return false;
+    if (*ret_number == 0 || *ret_number > KM_SHARES_MAX ||
+        !km_hex_decode(text + offset, ret_share, len))
+        return false;
+
+    km_share_format(*ret_number, ret_share, len, expected);
+    bool is_valid = strcasecmp(text, expected) == 0;
+    km_wipe(expected, sizeof(expected));
+    return is_valid;
+}
+
+enum km_err km_share_seal(X509 *certificate, unsigned number, const uint8_t share[KM_SHARE_LEN],
+                          ProtobufCBinaryData *ret)
+{
+    STACK_OF(X509) *recipients = sk_X509_new_null();
+    CMS_ContentInfo *cms = NULL;
+    char text[KM_SHARE_TEXT_SIZE];
+
+    km_share_format(number, share, KM_SHARE_LEN, text);
+    BIO *in = BIO_new_mem_buf(text, -1);
+    if (recipients && in && sk_X509_push(recipients, certificate) > 0)
+        cms = CMS_encrypt(recipients, in, EVP_aes_256_cbc(), CMS_BINARY);
+
+    int len = cms ? i2d_CMS_ContentInfo(cms, NULL) : 0;
+    uint8_t *der = len > 0 ? malloc((size_t)len) : NULL;
+    bool is_sealed = der && i2d_CMS_ContentInfo(cms, &(uint8_t *){der}) == len;
+
+    CMS_ContentInfo_free(cms);
+    BIO_free(in);
+    sk_X509_free(recipients);
+    km_wipe(text, sizeof(text));
+    if (!is_sealed) {
+        free(der);
+        return KM_LOG_FAILURE(
+            KM_ERR_CRYPTO,
+            "cannot encrypt a share for custodian number %u: %s; use an EC or RSA key", number,
+            km_openssl_reason());
+    }
+
+    *ret = (ProtobufCBinaryData){(size_t)len, der};
+    return KM_OK;
+}
+
+static bool read_hidden_line(char *ret, int size)
+{
+    struct termios saved;
+    bool is_terminal = tcgetattr(STDIN_FILENO, &saved) == 0;
+
+    if (is_terminal) {
+        struct termios hidden = saved;
+
+        hidden.c_lflag &= ~(tcflag_t)ECHO;
+        tcsetattr(STDIN_FILENO, TCSANOW, &hidden);
+    }
+
+    bool is_read = fgets(ret, size, stdin) != NULL;
+    if (is_terminal)
+        tcsetattr(STDIN_FILENO, TCSANOW, &saved);
+    fputs(is_read && !is_terminal ? "read from standard input\n" : "\n", stderr);
+    return is_read;
+}
+
+/* Cuts off the text around a share, such as the "share 1: " that `keymoot backup` prints. */
+static const char *trim_share(char *line)
+{
+    char *share = strstr(line, "km1-");
+    if (!share)
+        return line;
+
+    share[strcspn(share, " \t\r\n")] = '\0';
+    return share;
+}
+
+enum km_err km_shares_ask(unsigned quorum, unsigned len, struct km_secret *ret_key)
+{
+    struct km_secret shares = KM_SECRET_EMPTY;
+    uint8_t numbers[KM_SHARES_MAX] = {0};
+    char line[2 * KM_SHARE_TEXT_SIZE];
+    unsigned n = 0;
+    enum km_err err;
+
+    if (km_secret_new(&shares, quorum * len) != KM_OK)
+        return fail_memory();
+
+    setvbuf(stdin, NULL, _IONBF, 0); /* a buffer would keep a copy */
+    while (n < quorum) {
+        unsigned number;
+
+        fprintf(stderr, "share %u of %u: ", n + 1, quorum);
+        if (!read_hidden_line(line, sizeof(line)))
+            break;
+
+        if (!km_share_parse(trim_share(line), len, &number, shares.data + n * len))
+            fprintf(stderr, "not a share, or mistyped; expected km1-NUMBER-...\n");
+        else if (memchr(numbers, (int)number, n))
+            fprintf(stderr, "share %u was given already\n", number);
+        else
+            numbers[n++] = (uint8_t)number;
+    }
+
+    if (n < quorum)
+        err = KM_LOG_FAILURE(KM_ERR_DENIED, "too few shares: %u given, %u needed", n, quorum);
+    else
+        err = combine(numbers, shares.data, n, len, ret_key);
+
+    km_wipe(line, sizeof(line));
+    km_secret_free(&shares);
+    return err;
+}

@@ -1,0 +1,593 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Runs a policy's tests and finds entries without effect. Any thread.
+ */
+#include "common/policy/document_private.h"
+
+#include "common/policy/document_overlap.h"
+#include "common/policy/permission.h"
+#include "common/policy/syntax.h"
+#include "common/policy/yaml_tree.h"
+
+#include <stdio.h>
+#include <string.h>
+
+const char *const km_verdict_names[] = {[KM_VERDICT_DENY] = "deny",
+                                        [KM_VERDICT_ALLOW] = "allow",
+                                        [KM_VERDICT_APPROVAL] = "approval",
+                                        NULL};
+
+#define BIT(name) KM_PERMISSION_BIT(KM_PERMISSION_##name)
+#define FURTHER(role, actions, permission, is_implied, condition) \
+    {actions, KM_ROLE_##role, KM_PERMISSION_##permission, is_implied, condition}
+#define BY_MECHANISM "with some mechanisms"
+
+/* test_effects.py compares this with the actions in the audit records of real requests. */
+const struct km_further_effect km_further_effects[] = {
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, SIGN, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, ENCRYPT, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, DECRYPT, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, WRAP, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, UNWRAP, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, DERIVE, false, BY_MECHANISM),
+    FURTHER(CLIENT, BIT(WRAP), EXPORT, false, "of a wrapped key in the same class"),
+    FURTHER(CLIENT, BIT(DERIVE), EXPORT, false, "if the result reveals the base key"),
+    FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), EXPORT, true, "if it can reveal other keys"),
+    FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), IMPORT, false, "if the result is a token key"),
+    FURTHER(CLIENT, BIT(MODIFY), DESTROY, true, "if the change cannot be undone"),
+    FURTHER(CLIENT, BIT(ROTATE), CREATE, false, "if it supplies a secret's value"),
+    FURTHER(OFFICER, BIT(ROTATE), REVOKE, false, "with --compromised"),
+    FURTHER(CLIENT, BIT(SET_PIN), RESET_PIN, true, "if C_InitPIN replaces a PIN"),
+    FURTHER(OPERATOR, BIT(HSM), DESTROY, true, "with hsm retire"),
+    {0},
+};
+
+/* --- evaluation --- */
+
+enum km_err km_query_complete(struct km_query *query, struct km_error *error)
+{
+    const char *action = km_permission_name(query->permission);
+    bool has_object = KM_PERMISSION_BIT(query->permission) & KM_PERMISSIONS_ON_OBJECT;
+    bool has_token = has_object || (KM_PERMISSION_BIT(query->permission) & KM_PERMISSIONS_ON_TOKEN);
+
+    if (has_token && !query->token)
+        return km_fail(error, KM_ERR_ARG, "the action %s applies to a token; name the token",
+                       action);
+    if (!has_token && (query->token || query->is_owner))
+        return km_fail(error, KM_ERR_ARG,
+                       "the action %s does not apply to a token; leave out token and owner",
+                       action);
+    if (!has_object && query->class)
+        return km_fail(error, KM_ERR_ARG,
+                       "the action %s does not apply to a key; leave out the class", action);
+
+    if (has_object && !query->class)
+        query->class = "";
+
+    /* A client creates a token for itself, and an officer for a client. */
+    enum km_role role;
+    if (query->permission == KM_PERMISSION_CREATE_TOKEN)
+        query->is_owner = km_parse_who(query->who, &role) && role == KM_ROLE_CLIENT;
+    return KM_OK;
+}
+
+static bool is_token_hidden(const struct km_document *document, const struct km_query *query)
+{
+    struct km_query for_token = *query;
+
+    for_token.class = NULL;
+    const struct km_rule *rule = km_document_decide_visibility(document, &for_token);
+    return !rule || rule->forbids;
+}
+
+static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, const char *cause)
+{
+    return (struct km_verdict){.rule_id = rule_id, .rule = rule, .cause = cause};
+}
+
+/* Returns why the waiting period of the query's class rules it out, or NULL. */
+static const char *skips_wait(const struct km_document *document, const struct km_query *query,
+                              enum km_role role)
+{
+    for (size_t i = 0; i < document->n_classes && query->class; i++)
+        if (strcmp(document->classes[i].name, query->class) == 0 &&
+            document->classes[i].destruction_wait_ms > 0)
+            return km_permission_skips_wait(query->permission, query->is_implied, role);
+
+    return NULL;
+}
+
+/* Adds one effect to an allowing verdict, which may turn it into a denial. */
+static void add_effect(const struct km_document *document, struct km_query effect,
+                       enum km_role role, struct km_verdict *verdict)
+{
+    struct km_query queries[KM_QUERIES_PER_EFFECT];
+    size_t n = km_query_expand(effect, role, queries);
+    const char *waiting = skips_wait(document, &effect, role);
+
+    for (size_t i = 0; i < n && verdict->outcome != KM_VERDICT_DENY; i++) {
+        const struct km_rule *rule = km_document_decide(document, &queries[i]);
+        uint64_t permissions = verdict->permissions | KM_PERMISSION_BIT(queries[i].permission);
+
+        for (size_t j = 0; j < document->n_approvals && !verdict->approval; j++)
+            if (km_approval_rule_matches(&document->approvals[j], &queries[i]))
+                verdict->approval = &document->approvals[j];
+
+        if (rule && rule->forbids)
+            *verdict = deny(rule->id, rule, "it forbids what the request amounts to");
+        else if (!rule && !queries[i].is_implied)
+            *verdict = deny(KM_RULE_DEFAULT, NULL, "no rule allows what the request amounts to");
+        else if (i == n - 1 && waiting)
+            *verdict = deny(KM_RULE_DESTRUCTION, NULL, waiting);
+        else if (verdict->approval)
+            verdict->outcome = KM_VERDICT_APPROVAL;
+        verdict->permissions = permissions;
+    }
+}
+
+/* Deleting a token affects every class that the token can contain. */
+static void add_contents(const struct km_document *document, struct km_query effect,
+                         enum km_role role, struct km_verdict *verdict)
+{
+    effect.is_implied = true;
+    effect.class = "";
+    add_effect(document, effect, role, verdict);
+
+    for (size_t i = 0; i < document->n_classes; i++) {
+        effect.class = document->classes[i].name;
+        if (km_class_covers_token(&document->classes[i], effect.token))
+            add_effect(document, effect, role, verdict);
+    }
+}
+
+struct km_verdict km_document_evaluate(const struct km_document *document,
+                                       const struct km_query *query)
+{
+    enum km_role role;
+
+    if (!km_parse_who(query->who, &role) ||
+        !(km_role_permissions(role) & KM_PERMISSION_BIT(query->permission)))
+        return deny(KM_RULE_ROLE, NULL, "this role can never perform the action");
+
+    const struct km_rule *rule = km_document_decide(document, query);
+    if (!rule)
+        return deny(KM_RULE_DEFAULT, NULL, "no rule allows the request");
+    if (rule->forbids)
+        return deny(rule->id, rule, NULL);
+    if (query->token && is_token_hidden(document, query))
+        return deny(KM_RULE_DEFAULT, NULL,
+                    "the class is not for this token, so the token is hidden");
+
+    struct km_verdict verdict = {.outcome = KM_VERDICT_ALLOW, .rule_id = rule->id, .rule = rule};
+
+    add_effect(document, *query, role, &verdict);
+    if (query->permission == KM_PERMISSION_DELETE_TOKEN)
+        add_contents(document, *query, role, &verdict);
+
+    return verdict;
+}
+
+struct km_verdict km_document_evaluate_with(const struct km_document *document,
+                                            const struct km_query *query,
+                                            const struct km_further_effect *further)
+{
+    struct km_verdict verdict = km_document_evaluate(document, query);
+    struct km_query effect = *query;
+    enum km_role role;
+
+    effect.permission = further->permission;
+    effect.is_implied = further->is_implied;
+    if ((further->actions & KM_PERMISSION_BIT(query->permission)) &&
+        km_parse_who(query->who, &role) && role == further->role)
+        add_effect(document, effect, role, &verdict);
+
+    return verdict;
+}
+
+/* --- errors --- */
+
+static enum km_err run_test(const struct km_document *document, const struct km_policy_test *test,
+                            uint64_t now_ms, struct km_error *error)
+{
+    struct km_query query = test->query;
+
+    if (query.now_ms == 0)
+        query.now_ms = now_ms;
+
+    struct km_verdict verdict = km_document_evaluate(document, &query);
+    bool is_expected_rule = !test->rule || strcmp(test->rule, verdict.rule_id) == 0 ||
+                            (verdict.approval && strcmp(test->rule, verdict.approval->id) == 0);
+    if (verdict.outcome == test->expected && is_expected_rule)
+        return KM_OK;
+
+    return km_fail_at(error, test->position,
+                      "test failed: %s %s: expected %s%s%s, got %s by rule %s; correct the rules "
+                      "or the test (keymoot policy explain gives details)",
+                      query.who, km_permission_name(query.permission),
+                      km_verdict_names[test->expected], test->rule ? " by rule " : "",
+                      test->rule ? test->rule : "", km_verdict_names[verdict.outcome],
+                      verdict.approval ? verdict.approval->id : verdict.rule_id);
+}
+
+size_t km_document_report_errors(const struct km_document *document, uint64_t now_ms,
+                                 km_finding_fn *report, void *context)
+{
+    struct km_error error = {0};
+    size_t n = km_document_report_shadowed(document, report, context);
+
+    if (km_document_check_lockout(document, now_ms, &error) != KM_OK) {
+        report(context, error.reason);
+        n++;
+    }
+
+    for (size_t i = 0; i < document->private->n_tests; i++) {
+        if (run_test(document, &document->private->tests[i], now_ms, &error) != KM_OK) {
+            report(context, error.reason);
+            n++;
+        }
+    }
+
+    return n;
+}
+
+/* A km_finding_fn that keeps the last message in a km_error. */
+static void keep_finding(void *error, const char *message)
+{
+    km_error_set(error, "%s", message);
+}
+
+enum km_err km_document_check(const struct km_document *document, uint64_t now_ms,
+                              struct km_error *error)
+{
+    if (km_document_report_shadowed(document, keep_finding, error) > 0)
+        return KM_ERR_CONF;
+
+    enum km_err err = km_document_check_lockout(document, now_ms, error);
+
+    for (size_t i = 0; i < document->private->n_tests && err == KM_OK; i++)
+        err = run_test(document, &document->private->tests[i], now_ms, error);
+    return err;
+}
+
+size_t km_document_count_tests(const struct km_document *document)
+{
+    return document->private->n_tests;
+}
+
+/* --- warnings --- */
+
+/* Returns the actions whose requests can meet the selector's conditions on tokens and classes. */
+static uint64_t permissions_in_scope(const struct km_selector *selector)
+{
+    uint64_t on_object = KM_PERMISSIONS_ON_OBJECT | KM_PERMISSION_BIT(KM_PERMISSION_INSPECT);
+
+    /* Deleting a token is an effect on each object in it. */
+    if (selector->classes.n > 0)
+        return on_object | KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN);
+    if (selector->tokens.n > 0 || selector->is_owner_only)
+        return on_object | KM_PERMISSIONS_ON_TOKEN;
+    return KM_PERMISSIONS_ALL;
+}
+
+/* Returns the name of an action that the selector lists but that is not `possible`, or NULL. */
+static const char *impossible_action(const struct km_selector *selector, uint64_t possible)
+{
+    uint64_t impossible = selector->permissions & ~possible;
+
+    if (selector->permissions == KM_PERMISSIONS_ALL || impossible == 0)
+        return NULL;
+    return km_permission_name(__builtin_ctzll(impossible));
+}
+
+static enum km_err check_selector(const char *id, const struct km_selector *selector,
+                                  struct km_position position, uint64_t now_ms,
+                                  struct km_error *error)
+{
+    if (selector->until_ms != 0 && selector->until_ms <= now_ms)
+        return km_fail_at(error, position, "warning: %s has expired; remove it", id);
+
+    for (size_t i = 0; i < selector->who.n; i++)
+        if (strncmp(selector->who.items[i], "server/", strlen("server/")) == 0)
+            return km_fail_at(error, position,
+                              "warning: %s never applies to servers; remove them from its who", id);
+
+    bool has_clients =
+        selector->who.n == 0 || (km_who_permissions(&selector->who) & KM_PERMISSIONS_USE);
+    if (selector->is_owner_only && !has_clients)
+        return km_fail_at(error, position,
+                          "warning: %s never applies, because only clients own tokens; remove "
+                          "owner_only",
+                          id);
+
+    const char *action = impossible_action(selector, permissions_in_scope(selector));
+    if (action)
+        return km_fail_at(error, position,
+                          "warning: %s never applies to %s, which has no such token or class; move "
+                          "the action to an entry without token, owner_only and class",
+                          id, action);
+    return KM_OK;
+}
+
+/* Returns the actions that requests with `permissions` can amount to. */
+static uint64_t with_implied(uint64_t permissions)
+{
+    uint64_t all = permissions;
+
+    for (const struct km_further_effect *each = km_further_effects; each->actions; each++)
+        if (each->actions & permissions)
+            all |= KM_PERMISSION_BIT(each->permission);
+
+    return all;
+}
+
+static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struct km_error *error)
+{
+    const struct km_selector *selector = &rule->selector;
+    const char *action = impossible_action(selector, km_who_permissions(&selector->who));
+
+    if (action && !rule->forbids)
+        return km_fail_at(error, rule->position,
+                          "warning: %s allows %s, which no role in its who can perform; remove the "
+                          "action, or name another role",
+                          rule->id, action);
+    if (action && !(selector->permissions & with_implied(km_who_permissions(&selector->who))))
+        return km_fail_at(error, rule->position,
+                          "warning: %s forbids only actions that no role in its who can perform; "
+                          "name other actions, or another role",
+                          rule->id);
+    if (!rule->forbids && selector->classes.n > 0 &&
+        impossible_action(selector, ~KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN)))
+        return km_fail_at(error, rule->position,
+                          "warning: %s cannot allow delete-token for a class; move the action to a "
+                          "rule without class",
+                          rule->id);
+
+    return check_selector(rule->id, selector, rule->position, now_ms, error);
+}
+
+/* Returns the first entry of `approvals` that lists `permission`, or NULL. */
+static const struct km_approval_rule *find_approval(const struct km_document *document,
+                                                    enum km_permission permission)
+{
+    for (size_t i = 0; i < document->n_approvals; i++)
+        if (document->approvals[i].selector.permissions & KM_PERMISSION_BIT(permission))
+            return &document->approvals[i];
+
+    return NULL;
+}
+
+/* The actions with which one person gets around an approved policy. */
+static const struct bypass {
+    enum km_permission permission;
+    const char *text;
+} bypasses[] = {
+    {KM_PERMISSION_REVOKE_OFFICER, "officer alone can revoke the approvers"},
+    {KM_PERMISSION_MEMBERSHIP, "operator alone can add a server, which bypasses all approvals"},
+    {KM_PERMISSION_INVITE, "officer alone can become any client"},
+    {KM_PERMISSION_RESET_PIN, "officer alone can replace any PIN"},
+};
+
+static enum km_err check_bypass(const struct km_document *document, const struct bypass *bypass,
+                                struct km_error *error)
+{
+    const struct km_approval_rule *entry = find_approval(document, KM_PERMISSION_POLICY);
+
+    if (!entry || find_approval(document, bypass->permission))
+        return KM_OK;
+
+    return km_fail_at(error, entry->position,
+                      "warning: %s demands approval for policy, but one %s; add the action %s",
+                      entry->id, bypass->text, km_permission_name(bypass->permission));
+}
+
+const struct km_approval_rule *
+km_document_find_approval_without_spare(const struct km_document *document,
+                                        km_is_revoked_fn *is_revoked, void *arg)
+{
+    for (size_t i = 0; i < document->n_approvals; i++) {
+        const struct km_approval_rule *entry = &document->approvals[i];
+
+        /* A new policy can repair the entries for all other actions. */
+        if ((entry->selector.permissions & BIT(POLICY)) &&
+            km_document_count_approvers(document, entry, is_revoked, arg) <= entry->need)
+            return entry;
+    }
+
+    return NULL;
+}
+
+static enum km_err check_spare_approver(const struct km_document *document, struct km_error *error)
+{
+    const struct km_approval_rule *entry =
+        km_document_find_approval_without_spare(document, NULL /* is_revoked */, NULL);
+
+    if (!entry)
+        return KM_OK;
+    return km_fail_at(error, entry->position,
+                      "warning: %s needs every approver, so one lost key blocks all changes of the "
+                      "policy; add a spare approver",
+                      entry->id);
+}
+
+/* keymoot-backup.timer runs between 02:00 and 03:00 UTC. Try the next seven nights. */
+static bool can_back_up_nightly(const struct km_document *document, const char *who,
+                                bool is_anywhere, uint64_t now_ms)
+{
+    const uint64_t hour_ms = 3600 * 1000;
+    const uint64_t today = now_ms / (24 * hour_ms);
+    struct km_query query = {
+        .who = who,
+        .permission = KM_PERMISSION_BACKUP,
+        .is_anywhere = is_anywhere,
+        .is_routine = document->custodians.n > 0,
+    };
+
+    for (uint64_t day = today + 1; day <= today + 7; day++) {
+        query.now_ms = (24 * day + 2) * hour_ms;
+        if (km_document_evaluate(document, &query).outcome != KM_VERDICT_ALLOW)
+            return false;
+    }
+
+    return true;
+}
+
+/* Tries one operator for each pattern. */
+static bool can_any_back_up(const struct km_document *document, const struct km_patterns *patterns,
+                            uint64_t now_ms)
+{
+    char who[KM_INDEX_KEY_MAX];
+
+    for (size_t i = 0; i < patterns->n; i++) {
+        const char *pattern = patterns->items[i];
+
+        snprintf(who, sizeof(who), "%s", strcmp(pattern, "*") == 0 ? "operator/*" : pattern);
+        for (char *star = who; (star = strchr(star, '*'));)
+            *star = '0';
+
+        /* The timer's address is unknown, so try it both inside and outside all networks. */
+        if (can_back_up_nightly(document, who, true /* is_anywhere */, now_ms) ||
+            can_back_up_nightly(document, who, false /* is_anywhere */, now_ms))
+            return true;
+    }
+
+    return false;
+}
+
+bool km_document_allows_unattended_backups(const struct km_document *document, uint64_t now_ms)
+{
+    for (size_t i = 0; i < document->n_rules; i++) {
+        const struct km_rule *rule = &document->rules[i];
+        const struct km_patterns *who =
+            rule->forbids ? &rule->selector.except : &rule->selector.who;
+
+        if ((rule->selector.permissions & BIT(BACKUP)) && can_any_back_up(document, who, now_ms))
+            return true;
+    }
+
+    for (size_t i = 0; i < document->n_approvals; i++)
+        if (can_any_back_up(document, &document->approvals[i].selector.except, now_ms))
+            return true;
+
+    return false;
+}
+
+static enum km_err check_spare_custodian(const struct km_document *document, struct km_error *error)
+{
+    if (document->custodians.n == 0 || document->custodians.n > document->custodians.quorum)
+        return KM_OK;
+    return km_fail_at(error, document->custodians.position,
+                      "warning: the quorum needs every custodian, so one lost key makes the "
+                      "backups useless; add a spare custodian");
+}
+
+static enum km_err check_backup_timer(const struct km_document *document, uint64_t now_ms,
+                                      struct km_error *error)
+{
+    const struct km_approval_rule *entry = find_approval(document, KM_PERMISSION_BACKUP);
+
+    if (km_document_allows_unattended_backups(document, now_ms))
+        return KM_OK;
+    if (entry && document->custodians.n == 0)
+        return km_fail_at(error, entry->position,
+                          "warning: %s stops the backup timer; pin the timer's custodians under "
+                          "\"custodians\"",
+                          entry->id);
+    return km_fail_at(
+        error, document->private->rules_position,
+        "warning: the rules stop the backup timer; allow an operator the action backup");
+}
+
+static bool covers_every_policy_change(const struct km_selector *selector)
+{
+    /* Only a pattern for all officers matches this text. */
+    bool is_for_all = selector->who.n == 0 || km_patterns_match(&selector->who, "officer/*");
+
+    return (selector->permissions & permissions_in_scope(selector) &
+            KM_PERMISSION_BIT(KM_PERMISSION_POLICY)) &&
+           is_for_all && selector->except.n == 0 && selector->n_networks == 0 &&
+           !selector->hours.is_set && selector->until_ms == 0;
+}
+
+static enum km_err check_policy_needs_approval(const struct km_document *document,
+                                               struct km_error *error)
+{
+    if (document->n_approvals == 0)
+        return KM_OK;
+
+    for (size_t i = 0; i < document->n_approvals; i++)
+        if (covers_every_policy_change(&document->approvals[i].selector))
+            return KM_OK;
+
+    return km_fail_at(error, document->approvals[0].position,
+                      "warning: one officer can remove these approvals; add an entry for the "
+                      "action policy without who, except, from, hours or until");
+}
+
+static enum km_err check_alert(const struct km_alert_rule *alert, uint64_t now_ms,
+                               struct km_error *error)
+{
+    uint64_t watched = KM_PERMISSIONS_ALL;
+
+    if (alert->kind == KM_ALERT_EXPORT)
+        watched = KM_PERMISSION_BIT(KM_PERMISSION_EXPORT);
+    if (alert->kind == KM_ALERT_FAILED_DECRYPTIONS)
+        watched =
+            KM_PERMISSION_BIT(KM_PERMISSION_DECRYPT) | KM_PERMISSION_BIT(KM_PERMISSION_UNWRAP);
+
+    if (!(alert->selector.permissions & watched))
+        return km_fail_at(error, alert->position,
+                          "warning: %s lists no action that \"when: %s\" watches; remove its "
+                          "action",
+                          alert->id, km_alert_kinds[alert->kind]);
+    return check_selector(alert->id, &alert->selector, alert->position, now_ms, error);
+}
+
+struct findings {
+    km_finding_fn *report;
+    void *context;
+    struct km_error last; /* what the last check has written */
+    size_t n;
+};
+
+static void report_if_failed(struct findings *findings, enum km_err err)
+{
+    if (err) {
+        findings->report(findings->context, findings->last.reason);
+        findings->n++;
+    }
+}
+
+size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
+                                   km_finding_fn *report, void *context)
+{
+    struct findings all = {report, context,
+                           .n = km_document_report_overlaps(document, report, context)};
+
+    for (size_t i = 0; i < document->n_rate_limits; i++) {
+        const struct km_rate_limit *limit = &document->rate_limits[i];
+
+        report_if_failed(
+            &all, check_selector(limit->id, &limit->selector, limit->position, now_ms, &all.last));
+    }
+
+    for (size_t i = 0; i < document->n_alerts; i++)
+        report_if_failed(&all, check_alert(&document->alerts[i], now_ms, &all.last));
+    for (size_t i = 0; i < document->n_rules; i++)
+        report_if_failed(&all, check_rule(&document->rules[i], now_ms, &all.last));
+
+    for (size_t i = 0; i < document->n_approvals; i++) {
+        const struct km_approval_rule *entry = &document->approvals[i];
+
+        report_if_failed(
+            &all, check_selector(entry->id, &entry->selector, entry->position, now_ms, &all.last));
+    }
+
+    for (size_t i = 0; i < sizeof(bypasses) / sizeof(bypasses[0]); i++)
+        report_if_failed(&all, check_bypass(document, &bypasses[i], &all.last));
+
+    report_if_failed(&all, check_policy_needs_approval(document, &all.last));
+    report_if_failed(&all, check_spare_approver(document, &all.last));
+    report_if_failed(&all, check_spare_custodian(document, &all.last));
+    report_if_failed(&all, check_backup_timer(document, now_ms, &all.last));
+    return all.n;
+}

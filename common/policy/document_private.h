@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The parts of a document that only the parser, the lookups and the checks use.
+ */
+#ifndef KM_COMMON_POLICY_DOCUMENT_PRIVATE_H
+#define KM_COMMON_POLICY_DOCUMENT_PRIVATE_H
+
+#include "common/policy/document_check.h"
+#include "common/policy/rule_index.h"
+
+/* An entry of `tokens`. */
+struct km_token_rule {
+    struct km_patterns tokens;
+    struct km_token_settings settings;
+    bool has_separation;
+    bool has_backend;
+    bool has_local_use;
+    struct km_position position;
+};
+
+/* An entry of `tests`. */
+struct km_policy_test {
+    struct km_position position;
+    struct km_query query; /* now_ms is 0 if the test has no `at` */
+    enum km_verdict_kind expected;
+    const char *rule; /* or NULL */
+};
+
+struct km_document_private {
+    struct km_arena arena; /* all that the document points to */
+    struct km_position rules_position;
+    struct km_rule_index allow_index;
+    struct km_rule_index forbid_index;
+    struct km_token_rule *tokens;
+    size_t n_tokens;
+    struct km_policy_test *tests;
+    size_t n_tests;
+};
+
+/* True if objects in the token with this label can get the class. */
+bool km_class_covers_token(const struct km_key_class *class, const char *token);
+
+/* Checks that some officer can change the policy from `now_ms` on. Errors: as km_document_check. */
+enum km_err km_document_check_lockout(const struct km_document *document, uint64_t now_ms,
+                                      struct km_error *error) KM_CHECKED;
+
+#endif

@@ -1,0 +1,203 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The checks of the data directory. They read it with the functions that a start uses, but without
+ * its lock, so a server may be writing at the same time. Main thread.
+ */
+#include "server/preflight/preflight.h"
+
+#include "common/util/file.h"
+#include "server/disk/directory.h"
+#include "server/disk/disk_load.h"
+#include "server/net/hello.h"
+#include "server/preflight/ports.h"
+#include "server/raft/io.h"
+#include "server/recovery/data_dir.h"
+#include "server/store/store_members.h"
+
+#include <glob.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+/* A larger database is not loaded beside a running server, which needs the memory. */
+#define RUNNING_DATABASE_BYTES_MAX (64 * 1024 * 1024)
+
+#define DIRECTORY (R_OK | W_OK | X_OK)
+
+/* What a start opens in the data directory. Of several matches, it opens the last. */
+static const struct {
+    const char *pattern;
+    int mode;
+} data_files[] = {
+    {"raft", DIRECTORY},
+    {"raft/" KM_DISK_IDENTITY_FILE, R_OK},
+    {"raft/" KM_DISK_DATABASE_FILE, R_OK | W_OK},
+    {"raft/" KM_DISK_DATABASE_FILE "-wal", R_OK | W_OK},
+    {"raft/" KM_WATERMARK_FILE, R_OK | W_OK},
+    {"raft/" KM_MEMBER_KEY_FILE, R_OK},
+    {"raft/origin", R_OK},
+    {"raft.new-*", DIRECTORY},
+    {"audit", DIRECTORY},
+    {"audit/*.jsonl", R_OK | W_OK},
+    {"audit/*.jsonl.zst", R_OK},
+};
+
+static char *join(const char *directory, const char *name, char ret[PATH_MAX])
+{
+    snprintf(ret, PATH_MAX, "%.4000s/%s", directory, name);
+    return ret;
+}
+
+static enum km_err check_last_match(const char *pattern, int mode, struct km_error *error)
+{
+    glob_t found = {0};
+    enum km_err err = KM_OK;
+
+    if (glob(pattern, GLOB_NOESCAPE, NULL, &found) == 0)
+        err = km_preflight_access(found.gl_pathv[found.gl_pathc - 1], mode, error);
+
+    globfree(&found);
+    return err;
+}
+
+enum km_err km_preflight_data_access(struct km_preflight *preflight, struct km_error *error)
+{
+    const char *data_dir = preflight->conf->data_dir;
+    char path[PATH_MAX];
+    struct stat st;
+
+    enum km_err err = km_preflight_access(data_dir, DIRECTORY, error);
+    for (size_t i = 0; !err && i < sizeof(data_files) / sizeof(data_files[0]); i++)
+        err = check_last_match(join(data_dir, data_files[i].pattern, path), data_files[i].mode,
+                               error);
+
+    /* One command repairs everything that root has created there. */
+    char *command = err == KM_ERR_DENIED ? strstr(error->reason, "; run chown ") : NULL;
+    if (command && lstat(data_dir, &st) == 0 && S_ISDIR(st.st_mode) && st.st_uid == geteuid()) {
+        *command = '\0';
+        km_error_set(error, "%s; run chown -R %s %s", error->reason, km_preflight_user(), data_dir);
+    }
+
+    preflight->is_data_inaccessible = err != KM_OK;
+    return err;
+}
+
+/* A start creates a missing member key. */
+static enum km_err check_member_key(const struct km_server_conf *conf, struct km_error *error)
+{
+    char path[PATH_MAX];
+    EVP_PKEY *key = NULL;
+
+    if (!km_file_exists(join(conf->data_dir, "raft/" KM_MEMBER_KEY_FILE, path)))
+        return KM_OK;
+
+    enum km_err err = km_member_key_open(join(conf->data_dir, "raft", path), &key, error);
+    EVP_PKEY_free(key);
+    return err;
+}
+
+/* Stops at an entry that cannot be applied, which is harmless unless it was committed. */
+static enum km_err replay(const struct km_disk_state *state, struct km_store *store,
+                          struct km_error *error)
+{
+    enum km_err err = KM_OK;
+
+    if (state->snapshot)
+        err = km_store_restore(store, state->snapshot->bufs[0].base, state->snapshot->bufs[0].len);
+    if (err)
+        return km_fail(error, err, "cannot load the snapshot: %s", km_err_text(err));
+
+    for (size_t i = 0; i < state->n_entries; i++) {
+        const struct raft_entry *entry = &state->entries[i];
+        uint64_t index = state->start_index + i;
+        Kml__Result *result = NULL;
+
+        if (entry->type != RAFT_COMMAND || index <= km_store_index(store))
+            continue;
+
+        err = km_store_check(store, entry->buf.base, entry->buf.len, error);
+        if (!err)
+            err = km_store_apply(store, index, entry->buf.base, entry->buf.len, &result);
+        if (err)
+            return km_fail(error, KM_ERR_VERSION,
+                           "cannot apply entry %" PRIu64 " of the log: %s; if a newer release "
+                           "wrote it, install that release",
+                           index, km_err_text(err));
+
+        kml__result__free_unpacked(result, NULL);
+    }
+
+    return KM_OK;
+}
+
+static enum km_err load_state(struct km_preflight *preflight, struct km_error *error)
+{
+    struct km_disk_state state = {0};
+    struct km_store *store = km_store_new();
+
+    if (!store)
+        return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
+
+    enum km_err err = km_data_dir_inspect(preflight->conf, &state, error);
+    if (!err)
+        err = km_io_check_state(&state, error);
+    if (!err)
+        err = replay(&state, store, error);
+    if (!err)
+        preflight->cluster = km_store_cluster(store);
+
+    km_disk_state_free(&state);
+    km_store_free(store);
+    return err;
+}
+
+static bool is_database_large(const struct km_server_conf *conf)
+{
+    char path[PATH_MAX];
+    struct stat st;
+
+    return stat(join(conf->data_dir, "raft/" KM_DISK_DATABASE_FILE, path), &st) == 0 &&
+           st.st_size > RUNNING_DATABASE_BYTES_MAX;
+}
+
+enum km_err km_preflight_data(struct km_preflight *preflight, struct km_error *error)
+{
+    const struct km_server_conf *conf = preflight->conf;
+
+    if (preflight->is_data_inaccessible)
+        return KM_ERR_UNDECIDED;
+
+    enum km_err err = km_data_dir_inspect(conf, NULL /* without the database */, error);
+    if (!err)
+        err = check_member_key(conf, error);
+    if (err)
+        return err;
+
+    if (km_ports_are_announced(conf) && is_database_large(conf))
+        return km_fail(error, KM_ERR_UNDECIDED,
+                       "the log and the master key were not compared: the server is running, and "
+                       "its database is too large to load a second time");
+
+    err = load_state(preflight, error);
+    if (err && km_ports_are_announced(conf))
+        return km_fail(error, KM_ERR_UNDECIDED,
+                       "the log and the master key were not compared: the running server may have "
+                       "changed the log while it was read");
+    return err;
+}
+
+enum km_err km_preflight_watermark(struct km_preflight *preflight, struct km_error *error)
+{
+    const char *dir = preflight->conf->watermark_dir;
+    char path[PATH_MAX];
+
+    enum km_err err = km_preflight_access_or_create(dir, DIRECTORY, error);
+    if (!err)
+        err = km_preflight_access(join(dir, KM_WATERMARK_FILE, path), R_OK | W_OK, error);
+    if (err)
+        km_error_set(error, "the server cannot detect a rollback of its data: %s", error->reason);
+    return err;
+}

@@ -1,0 +1,150 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Batches: several CryptoRequests in one message. Each member is a separate call with its own
+ * checks, audit record and result. The receiving thread sends the quick members to the key process
+ * as one message. Members with HSM keys go to the HSM pool, and the thread that finishes the last
+ * one sends the reply.
+ *
+ * A member that is slow or would block is refused with BUSY, so that it cannot delay the others.
+ * The client then sends it separately.
+ */
+#include "server/service/batch.h"
+
+#include "common/client/client.h"
+#include "server/service/governance/rate_limit.h"
+#include "server/service/ops/operations.h"
+#include "server/service/ops/pkcs11/crypto.h"
+#include "server/service/pipeline.h"
+#include "server/service/service_private.h"
+
+#include <string.h>
+
+_Static_assert(KM_BATCH_MAX <= KM_BACKEND_BATCH_MAX, "a batch must fit in one message");
+
+struct km_batch {
+    struct km_call *call;
+    struct km_call *members[KM_BATCH_MAX]; /* owned by `call`; one without a reply was refused */
+    atomic_uint n_pending;                 /* members in a pool, plus one while submitting */
+};
+
+static const Kmw__Reply not_batchable = {
+    PROTOBUF_C_MESSAGE_INIT(&kmw__reply__descriptor),
+    .version = KM_WIRE_VERSION,
+    .verdict = KMW__REPLY__VERDICT__BUSY,
+    .reason = (char *)(uintptr_t)"this request cannot run in a batch; send it alone",
+};
+
+static enum km_flow reply_to_batch(struct km_batch *batch)
+{
+    struct km_call *call = batch->call;
+    size_t n = call->in->batch->n_messages;
+    size_t refusal_len = kmw__reply__get_packed_size(&not_batchable);
+    Kmw__Batch *out = km_call_alloc(call, 1, sizeof(*out));
+    ProtobufCBinaryData *replies = km_call_alloc(call, n, sizeof(*replies));
+    uint8_t *refusal = km_call_alloc(call, refusal_len, 1);
+
+    if (!out || !replies || !refusal)
+        return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
+
+    kmw__reply__pack(&not_batchable, refusal);
+    for (size_t i = 0; i < n; i++) {
+        const struct km_call *member = batch->members[i];
+
+        if (member->packed_len > 0)
+            replies[i] = (ProtobufCBinaryData){member->packed_len, member->packed};
+        else
+            replies[i] = (ProtobufCBinaryData){refusal_len, refusal};
+    }
+
+    kmw__batch__init(out);
+    out->n_messages = n;
+    out->messages = replies;
+    call->out.result_case = KMW__REPLY__RESULT_BATCH;
+    call->out.batch = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+void km_batch_gather(struct km_batch *batch)
+{
+    if (atomic_fetch_sub(&batch->n_pending, 1) != 1)
+        return;
+
+    (void)reply_to_batch(batch);
+    km_call_finish(batch->call);
+}
+
+static void finish_member(struct km_call *member)
+{
+    km_pipeline_finish(member);
+    km_call_pack(member);
+}
+
+/* Runs a member up to its use of the key. Returns true if that may happen within the batch. */
+static bool start_member(struct km_call *member, const ProtobufCBinaryData *message)
+{
+    if (!km_pipeline_decode(member, message->data, message->len) ||
+        member->in->op_case != KMW__REQUEST__OP_USE)
+        return false;
+
+    member->is_in_batch = true;
+    enum km_flow flow = km_pipeline_run(member);
+    if (flow == KM_FLOW_REPLY)
+        finish_member(member);
+
+    bool is_batchable = member->out.concurrency > 0;
+    return flow == KM_FLOW_NEEDS_WORKER && is_batchable;
+}
+
+static enum km_flow execute_batch(struct km_call *call)
+{
+    const Kmw__Batch *in = call->in->batch;
+    struct km_batch *batch = km_call_alloc(call, 1, sizeof(*batch));
+    struct km_call *pending[KM_BATCH_MAX];
+    struct km_call *quick[KM_BATCH_MAX];
+    unsigned n_pending = 0;
+    unsigned n_quick = 0;
+
+    if (in->n_messages == 0 || in->n_messages > KM_BATCH_MAX)
+        return km_call_rv(call, CKR_DEVICE_ERROR, "a batch has 1 to 8 requests");
+
+    for (size_t i = 0; i < in->n_messages; i++)
+        if (in->messages[i].len > KM_BATCH_ENTRY_LEN_MAX)
+            return km_call_rv(call, CKR_DEVICE_ERROR,
+                              "a request in a batch has at most 4096 bytes");
+    if (!batch)
+        return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
+
+    batch->call = call;
+    for (size_t i = 0; i < in->n_messages; i++) {
+        struct km_call *member = km_call_new(call->service, call->identity);
+        if (!member || !km_call_own_call(call, member))
+            return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
+
+        batch->members[i] = member;
+        bool is_ready = start_member(member, &in->messages[i]);
+        if (is_ready && !km_call_has_hsm_key(member))
+            quick[n_quick++] = member;
+        else if (is_ready && call->request)
+            pending[n_pending++] = member;
+        else if (member->packed_len == 0) /* the client will send it alone */
+            km_rate_limit_refund(member);
+    }
+
+    km_batch_use_keys(quick, n_quick);
+    for (unsigned i = 0; i < n_quick; i++)
+        finish_member(quick[i]);
+
+    if (n_pending == 0)
+        return reply_to_batch(batch);
+
+    atomic_init(&batch->n_pending, n_pending + 1);
+    for (unsigned i = 0; i < n_pending; i++) {
+        pending[i]->batch = batch;
+        km_call_submit(pending[i], km_call_worker_context(pending[i]));
+    }
+
+    km_batch_gather(batch);
+    return KM_FLOW_PENDING;
+}
+
+KM_DEFINE_OP(km_op_batch, km_effects_of_action, .execute = execute_batch);

@@ -1,0 +1,342 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds audit events from calls. A change has a durable "proposed" record before it can commit, so
+ * neither a short deadline nor a crash leaves it unrecorded. Runs on the call's thread.
+ */
+#include "server/service/call/audit.h"
+
+#include "common/policy/permission.h"
+#include "common/util/clock.h"
+#include "server/object/metadata.h"
+#include "server/service/call/call.h"
+#include "server/service/call/caller.h"
+#include "server/service/call/result.h"
+#include "server/service/call/sync.h"
+#include "server/service/state/state_private.h"
+
+#include <assert.h>
+#include <string.h>
+
+/* A key state change names up to KM_OBJECTS_PER_COMMAND keys, and as many copies of them. */
+#define OBJECTS_MAX (2 * KM_OBJECTS_PER_COMMAND)
+
+struct record {
+    struct km_audit_event event;
+    struct km_audit_object objects[OBJECTS_MAX];
+    char actions[KM_PERMISSIONS_TEXT_SIZE];
+};
+
+static void add_arg(struct km_call *call, struct km_audit_arg arg)
+{
+    assert(call->n_args < KM_CALL_ARGS_MAX);
+    call->args[call->n_args++] = arg;
+}
+
+void km_call_audit_number(struct km_call *call, const char *name, uint64_t value)
+{
+    add_arg(call, (struct km_audit_arg){.name = name, .number = value});
+}
+
+void km_call_audit_text(struct km_call *call, const char *name, const char *value)
+{
+    add_arg(call, (struct km_audit_arg){.name = name, .text = value});
+}
+
+enum km_audit_priority km_call_audit_priority(const struct km_call *call)
+{
+    if (call->identity->role == KM_ROLE_CLIENT)
+        return KM_AUDIT_APPLICATION;
+
+    /* These changes also need registrations, which have no permission, and votes. */
+    enum km_permission permission = km_action_permission(call->action);
+    bool is_emergency = permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
+                        permission == KM_PERMISSION_REVOKE_IDENTITY ||
+                        permission == KM_PERMISSION_REVOKE_OFFICER ||
+                        permission == KM_PERMISSION_NONE || (call->row->flags & KM_ROW_URGENT);
+
+    return is_emergency ? KM_AUDIT_EMERGENCY : KM_AUDIT_ADMINISTRATION;
+}
+
+/* `metadata` is NULL if the object has not been resolved. */
+static void add_object(struct record *record, const char *role, const ProtobufCBinaryData *id,
+                       const Kml__Metadata *metadata, const Kmw__Template *attributes)
+{
+    if (id->len != KM_ID_LEN)
+        return;
+
+    assert(record->event.n_objects < OBJECTS_MAX);
+    struct km_audit_object *object = &record->objects[record->event.n_objects++];
+    *object = (struct km_audit_object){.role = role, .attributes = attributes};
+    memcpy(object->id, id->data, KM_ID_LEN);
+    object->is_unresolved = !metadata;
+    if (!metadata)
+        return;
+
+    const Kml__Attr *label = km_metadata_find(metadata, CKA_LABEL);
+    if (label)
+        object->label = label->value;
+    object->class = metadata->key_class;
+    object->is_session = metadata->is_session;
+
+    struct km_fingerprint fingerprint = km_fingerprint_of_metadata(metadata);
+    object->has_fingerprint = fingerprint.len > 0;
+    memcpy(object->fingerprint, fingerprint.data, sizeof(object->fingerprint));
+}
+
+/* Returns the metadata of the object `id` if the policy hid it from the caller, or NULL. */
+static const Kml__Metadata *hidden_object(const struct km_call *call, const ProtobufCBinaryData *id)
+{
+    const Kml__Metadata *object = call->hidden_object;
+
+    if (!object || id->len != KM_ID_LEN || memcmp(object->id.data, id->data, KM_ID_LEN) != 0)
+        return NULL;
+    return object;
+}
+
+static void add_named_keys(struct record *record, const struct km_call *call)
+{
+    static const char *const roles[] = {
+        [KM_KEY_MAIN] = "key", [KM_KEY_OTHER] = "other", [KM_KEY_TARGET] = "target"};
+
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
+        const Kml__Metadata *key =
+            call->keys[role] ? call->keys[role]->policy_object.metadata : NULL;
+
+        if (key)
+            add_object(record, roles[role], &key->id, key, call->changes);
+        else if (call->named[role].key)
+            add_object(record, roles[role], &call->named[role].key->id,
+                       hidden_object(call, &call->named[role].key->id), NULL);
+    }
+
+    for (size_t i = 0; i < call->n_listed; i++) {
+        const ProtobufCBinaryData *id = &call->listed_ids[i];
+        const Kml__Metadata *key = call->listed ? call->listed[i].policy_object.metadata : NULL;
+
+        add_object(record, "key", id, key ? key : hidden_object(call, id), NULL);
+    }
+
+    if (record->event.n_objects == 0 && call->hidden_object)
+        add_object(record, "key", &call->hidden_object->id, call->hidden_object, NULL);
+}
+
+static bool has_object(const struct record *record, const ProtobufCBinaryData *id)
+{
+    for (size_t i = 0; i < record->event.n_objects; i++)
+        if (id->len == KM_ID_LEN && memcmp(record->objects[i].id, id->data, KM_ID_LEN) == 0)
+            return true;
+
+    return false;
+}
+
+/* Adds the actions of the effects, and those of their objects that the request does not name. */
+static void add_effects(struct record *record, const struct km_call *call)
+{
+    uint64_t permissions = 0;
+
+    for (size_t i = 0; i < call->n_queries; i++)
+        permissions |= KM_PERMISSION_BIT(call->queries[i].permission);
+    record->event.actions = km_permissions_text(permissions, record->actions);
+
+    for (size_t i = 0; i < call->effects->n && record->event.n_objects < KM_OBJECTS_PER_COMMAND;
+         i++) {
+        const struct km_effect *effect = &call->effects->items[i];
+        const char *role = record->event.n_objects == 0 ? "key" : "other";
+
+        if (effect->object && !effect->is_implied && !has_object(record, &effect->metadata->id))
+            add_object(record, role, &effect->metadata->id, effect->metadata, NULL);
+    }
+}
+
+/* The ids come from the reply if there is one, because a retry gets the objects that the first
+ * attempt created. */
+static void add_new_objects(struct record *record, const struct km_call *call)
+{
+    bool creates = call->n_drafts > 0 || call->is_replay;
+
+    if (!creates || call->changes)
+        return;
+
+    if (call->out.result_case == KMW__REPLY__RESULT_OBJECTS) {
+        for (size_t i = 0; i < call->out.objects->n_objects && i < KM_DRAFTS_MAX; i++)
+            add_object(record, "new", &call->out.objects->objects[i]->id,
+                       i < call->n_drafts ? call->drafts[i] : NULL, call->templates[i]);
+    } else if (call->is_proposed) {
+        for (size_t i = 0; i < call->n_drafts; i++)
+            add_object(record, "new", &call->drafts[i]->id, call->drafts[i], call->templates[i]);
+    }
+}
+
+static void describe(const struct km_call *call, struct record *ret)
+{
+    struct km_audit_event *event = &ret->event;
+
+    *event = (struct km_audit_event){
+        .utc_ms = km_utc_ms(),
+        .identity = call->identity->uri,
+        .serial = call->identity->serial,
+        .address = call->identity->address,
+        .operation = "malformed",
+        .objects = ret->objects,
+        .args = call->args,
+        .n_args = call->n_args,
+        .has_policy_version = call->policy != NULL,
+        .policy_version = call->policy ? call->policy->version : 0,
+        .priority = km_call_audit_priority(call),
+    };
+    if (!call->row)
+        return;
+
+    event->operation = call->is_authenticated ? km_action_name(call->action) : call->row->name;
+    event->request_id = call->in->id;
+    event->token_label = call->has_token || call->is_token_hidden ? call->token.label : NULL;
+    event->program = call->in->program;
+    event->uid = call->in->uid;
+
+    if (call->has_token || call->is_token_hidden)
+        event->token = call->token.id;
+    else if ((call->row->flags & KM_ROW_TOKEN) && call->in->token.len == KM_ID_LEN)
+        event->token = call->in->token.data;
+    if (call->has_ticket)
+        event->user = km_call_is_so(call) ? "so" : "user";
+    if (call->mech)
+        event->mechanism = call->mech->name;
+    if (call->row->kind == KM_KIND_CHANGE && call->in->change) {
+        event->session = call->in->change->session;
+        event->number = call->in->change->number;
+    }
+
+    add_named_keys(ret, call);
+    if (call->effects)
+        add_effects(ret, call);
+    add_new_objects(ret, call);
+}
+
+static enum km_err write_proposal(struct km_service *service, struct km_audit_event *event)
+{
+    event->outcome = "proposed";
+    event->budget = KM_AUDIT_BUDGET_NONE;
+    event->wait = KM_AUDIT_WAIT_ALWAYS;
+    return km_audit_write(service->audit, event);
+}
+
+enum km_err km_service_audit_proposal(struct km_service *service, struct km_audit_event event)
+{
+    if (!km_audit_admits(service->audit, KM_AUDIT_ADMINISTRATION, NULL))
+        return KM_ERR_BUSY;
+
+    event.utc_ms = km_utc_ms();
+    event.priority = KM_AUDIT_ADMINISTRATION;
+    event.identity = KM_SYSTEM_IDENTITY;
+    return write_proposal(service, &event);
+}
+
+enum km_err km_service_audit_result(struct km_service *service, struct km_audit_event event,
+                                    const Kml__Result *result)
+{
+    event.utc_ms = km_utc_ms();
+    event.priority = KM_AUDIT_ADMINISTRATION;
+    event.identity = KM_SYSTEM_IDENTITY;
+    event.outcome = "answer";
+    event.rv = result->rv;
+    event.reason = result->reason;
+    event.budget = KM_AUDIT_BUDGET_NONE;
+    return km_audit_write(service->audit, &event);
+}
+
+/* Adds what the command does beyond what the request names. */
+static void describe_command(struct record *record, const struct km_call *call,
+                             const Kml__Command *command)
+{
+    if (command->body_case == KML__COMMAND__BODY_TOKEN_INIT) {
+        record->event.token = command->token_init->id.data;
+        record->event.token_label = command->token_init->label;
+    }
+
+    if (command->body_case == KML__COMMAND__BODY_APPROVAL_REQUEST)
+        record->event.operation = "approval.request";
+    if (command->body_case == KML__COMMAND__BODY_APPROVAL_USE)
+        record->event.operation = "approval.use";
+
+    if (command->body_case == KML__COMMAND__BODY_PIN_ATTEMPT)
+        record->event.operation =
+            command->pin_attempt->is_good ? "pin.reset-failures" : "pin.count-failure";
+
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
+        command->key_state->ids != call->listed_ids)
+        for (size_t i = 0; i < command->key_state->n_ids; i++)
+            add_object(record, call->effects->items[0].covers_versions ? "version" : "copy",
+                       &command->key_state->ids[i], NULL, NULL);
+}
+
+enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command)
+{
+    struct record record;
+
+    call->is_proposed = true;
+    describe(call, &record);
+    if (command)
+        describe_command(&record, call, command);
+
+    enum km_err err = write_proposal(call->service, &record.event);
+    if (err)
+        return km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED,
+                           "writing the audit log");
+
+    /* The write may have taken long, and not every change is a command that names its actor. */
+    return km_caller_check_standing(call);
+}
+
+static enum km_audit_budget budget_of(const struct km_call *call)
+{
+    char rule[KM_NAME_MAX + 1];
+
+    /* Rate limits count neither replays nor all of the requests that are not audited. */
+    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK && !call->rule)
+        return call->is_replay || !call->is_audited ||
+                       km_action_permission(call->action) == KM_PERMISSION_AUDIT
+                   ? KM_AUDIT_BUDGET_READS
+                   : KM_AUDIT_BUDGET_NONE;
+
+    /* A request can be refused for another reason before the block is checked. */
+    if (!call->has_valid_certificate || km_caller_is_blocked(call, rule))
+        return KM_AUDIT_BUDGET_BARRED;
+
+    return KM_AUDIT_BUDGET_REFUSALS;
+}
+
+/* Changes, exports and administration always have records of their own. */
+static bool may_summarize(const struct km_call *call)
+{
+    return call->identity->role == KM_ROLE_CLIENT && !call->is_proposed && !call->reads_secret &&
+           !call->keys[KM_KEY_TARGET];
+}
+
+enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
+{
+    static const char *const outcomes[] = {
+        [KMW__REPLY__VERDICT__ANSWER] = "answer",
+        [KMW__REPLY__VERDICT__RETRY_OTHER] = "retry_other",
+        [KMW__REPLY__VERDICT__UNDECIDED] = "undecided",
+        [KMW__REPLY__VERDICT__BUSY] = "busy",
+    };
+    struct record record;
+    struct km_audit_event *event = &record.event;
+
+    if (!call->is_audited && !call->rule && !call->would_deny && call->is_authenticated)
+        return KM_OK;
+
+    describe(call, &record);
+    event->outcome = outcomes[call->out.verdict];
+    event->rv = call->out.rv;
+    event->rule = call->rule ? call->rule : call->allowing_rule;
+    event->is_denied = call->rule != NULL;
+    event->would_deny = call->would_deny;
+    event->reason = call->error.reason;
+    event->budget = is_mandatory ? KM_AUDIT_BUDGET_NONE : budget_of(call);
+    event->may_summarize = may_summarize(call);
+    event->wait =
+        call->context == KM_CONTEXT_BLOCKING ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
+
+    return km_audit_write(call->service->audit, event);
+}

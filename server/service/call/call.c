@@ -1,0 +1,201 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The life cycle of a call, its deadline, and its access to the policy. Runs on the call's
+ * thread.
+ */
+#include "server/service/call/call.h"
+
+#include "common/util/clock.h"
+#include "server/backend/router.h"
+#include "server/service/call/audit.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/state/state_private.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+struct km_call *km_call_new(struct km_service *service, const struct km_identity *identity)
+{
+    struct km_call *call = malloc(sizeof(*call));
+    if (!call)
+        return NULL;
+
+    memset(call, 0, offsetof(struct km_call, arena));
+    km_arena_init(&call->arena);
+    kmw__reply__init(&call->out);
+    call->service = service;
+    call->identity = identity;
+    return call;
+}
+
+void km_call_free(struct km_call *call)
+{
+    km_call_clean(call);
+    km_arena_fini(&call->arena);
+    free(call);
+}
+
+void km_call_reset(struct km_call *call)
+{
+    size_t start = offsetof(struct km_call, action);
+
+    km_call_clean(call);
+    memset((char *)call + start, 0, offsetof(struct km_call, out) - start);
+    kmw__reply__init(&call->out);
+
+    call->action = call->row->action;
+    call->is_audited = call->row->flags & KM_ROW_AUDITED;
+}
+
+/* --- deadline --- */
+
+void km_call_renew_deadline(struct km_call *call)
+{
+    unsigned timeout_ms = call->service->conf.request_timeout_ms;
+
+    if (call->in->timeout_ms > 0 && call->in->timeout_ms < timeout_ms)
+        timeout_ms = call->in->timeout_ms;
+    call->deadline_ms = km_now_ms() + timeout_ms;
+}
+
+unsigned km_call_left_ms(const struct km_call *call)
+{
+    int64_t left_ms = call->deadline_ms - km_now_ms();
+
+    return left_ms > KM_CALL_WAIT_MIN_MS ? (unsigned)left_ms : KM_CALL_WAIT_MIN_MS;
+}
+
+/* --- login, keys and policy --- */
+
+bool km_call_is_user(const struct km_call *call)
+{
+    return call->has_ticket && call->ticket.user_type == CKU_USER;
+}
+
+bool km_call_is_so(const struct km_call *call)
+{
+    return call->has_ticket && call->ticket.user_type == CKU_SO;
+}
+
+bool km_call_uses_secrets(const struct km_call *call)
+{
+    return call->keys[KM_KEY_MAIN] && (call->mech || call->reads_secret);
+}
+
+bool km_call_has_hsm_key(const struct km_call *call)
+{
+    for (size_t i = 0; i < KM_KEY_ROLES; i++)
+        if (call->keys[i] && km_seal_is_hsm(&call->keys[i]->record.seal))
+            return true;
+    return false;
+}
+
+enum km_exec_context km_call_worker_context(const struct km_call *call)
+{
+    return km_call_has_hsm_key(call) ? KM_CONTEXT_HSM : KM_CONTEXT_COMPUTE;
+}
+
+enum km_flow km_call_run_on_worker(struct km_call *call, km_step_fn *step)
+{
+    if (call->context >= km_call_worker_context(call))
+        return step(call);
+
+    call->continuation = step;
+    return KM_FLOW_NEEDS_WORKER;
+}
+
+void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key,
+                      CK_RV invalid)
+{
+    if (role == KM_KEY_MAIN && key && key->secret[0] != '\0')
+        km_call_audit_text(call, "secret", key->secret);
+
+    call->named[role].key = key;
+    call->named[role].invalid = invalid;
+}
+
+enum km_flow km_call_load_policy(struct km_call *call)
+{
+    struct km_policy_cache *cache = call->service->policy_cache;
+
+    if (call->policy && km_policy_cache_is_current(cache, call->policy))
+        return KM_FLOW_CONTINUE;
+
+    const struct km_active_policy *policy = km_policy_cache_get(cache, &call->error);
+    if (!policy)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
+    if (!km_call_own_policy(call, policy))
+        return km_call_err(call, KM_ERR_NOMEM, "loading the policy");
+
+    call->policy = policy;
+    call->document = policy->document;
+    return KM_FLOW_CONTINUE;
+}
+
+struct km_query km_call_query(const struct km_call *call, enum km_permission permission,
+                              const char *class)
+{
+    return (struct km_query){
+        .who = call->identity->who,
+        .permission = permission,
+        .token = call->has_token ? call->token.label : NULL,
+        .is_owner = call->has_token && strcmp(call->token.owner, call->identity->uri) == 0,
+        .class = class,
+        .address = call->identity->address,
+        .now_ms = km_replica_time_ms(call->service->replica),
+    };
+}
+
+void km_call_complete_request(const struct km_call *call, struct km_policy_request *request)
+{
+    const char *self = call->service->conf.server_name;
+
+    request->identity = call->identity;
+    request->is_self =
+        self && call->identity->role == KM_ROLE_SERVER && strcmp(call->identity->name, self) == 0;
+    if (!request->token && call->has_token)
+        request->token = &call->token;
+    if (call->has_ticket)
+        request->login = km_call_is_so(call) ? KM_LOGIN_SO : KM_LOGIN_USER;
+}
+
+struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
+{
+    km_call_complete_request(call, request);
+    return km_policy_decide(call->document, request, km_replica_time_ms(call->service->replica));
+}
+
+void km_call_consult_trial(struct km_call *call, struct km_policy_request *request)
+{
+    if (!call->policy->trial || call->would_deny)
+        return;
+
+    km_call_complete_request(call, request);
+    struct km_decision decision =
+        km_policy_decide(call->policy->trial, request, km_replica_time_ms(call->service->replica));
+    if (decision.rv != CKR_OK)
+        call->would_deny = decision.rule;
+}
+
+bool km_call_may(const struct km_call *call, enum km_action action,
+                 const struct km_policy_object *object)
+{
+    struct km_policy_request request = {.action = action, .key = object};
+
+    return km_call_decide(call, &request).rv == CKR_OK;
+}
+
+enum km_flow km_call_load_tls(struct km_call *call, struct km_tls **ret)
+{
+    const struct km_server_credentials *self = &call->service->conf.credentials;
+    struct km_error error = {0};
+
+    if (!self->certificate)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, "this server has no certificate");
+    if (km_tls_new(self->cluster, self->certificate, self->key, self->ca, true /* server */, ret,
+                   &error) != KM_OK)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+
+    return KM_FLOW_CONTINUE;
+}

@@ -1,0 +1,117 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Refuses revoked certificates, and limits invitations to enrolling. A revocation returns once each
+ * server has applied it or lost its lease, so the pipeline checks the lease and then the caller,
+ * both before it executes a request and before it replies. Any thread.
+ */
+#include "server/service/call/caller.h"
+
+#include "server/auth/enrollment.h"
+#include "server/service/call/call.h"
+#include "server/service/call/result.h"
+#include "server/service/call/sync.h"
+#include "server/service/state/alert_queue.h"
+#include "server/service/state/sightings.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_alerts.h"
+
+static enum km_standing standing_of(struct km_service *service, const struct km_identity *identity)
+{
+    Kml__Credential credential = km_credential_of(identity);
+
+    return km_store_standing(service->store, &credential);
+}
+
+static enum km_flow deny(struct km_call *call, const char *rule, const char *reason)
+{
+    const struct km_decision decision = {
+        .rv = CKR_FUNCTION_REJECTED,
+        .rule = rule,
+        .reason = reason,
+    };
+
+    return km_call_deny(call, &decision);
+}
+
+enum km_flow km_caller_check_standing(struct km_call *call)
+{
+    bool has_lease = km_replica_has_lease(call->service->replica);
+
+    switch (standing_of(call->service, call->identity)) {
+    case KM_STANDING_ACTIVE:
+        return KM_FLOW_CONTINUE;
+
+    case KM_STANDING_INVITED:
+        if (call->row->flags & KM_ROW_INVITED)
+            return KM_FLOW_CONTINUE;
+        return deny(call, "not-enrolled", "an invitation can only be used with `keymoot enroll`");
+
+    case KM_STANDING_JOINING:
+        if (call->row->flags & KM_ROW_JOINING)
+            return KM_FLOW_CONTINUE;
+        return deny(call, "not-enrolled",
+                    "a server's invitation can only be used with `keymoot cluster join`");
+
+    case KM_STANDING_REVOKED:
+        return deny(call, "revoked",
+                    "this certificate is revoked; an officer sees why in `keymoot identity list`");
+
+    default:
+        if (!has_lease) /* the store may lack the enrollment */
+            return km_call_no_lease(call);
+        return deny(call, "not-enrolled",
+                    "this key is not enrolled, or its invitation has expired or was withdrawn; ask "
+                    "for a new invitation");
+    }
+}
+
+enum km_flow km_caller_authenticate(struct km_call *call)
+{
+    KM_STEP(km_caller_check_standing(call));
+    km_sightings_note(call->service, call->identity);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_caller_check(struct km_call *call)
+{
+    if (!(call->row->flags & KM_ROW_NO_LEASE) && !km_replica_has_lease(call->service->replica))
+        return km_call_no_lease(call);
+    return km_caller_check_standing(call);
+}
+
+bool km_call_is_changeable(const struct km_call *call, const struct km_document *document)
+{
+    return km_document_is_changeable(document, km_replica_time_ms(call->service->replica),
+                                     km_service_is_key_revoked, call->service->store);
+}
+
+/* --- for the client listener --- */
+
+/* After a master key rotation, a new process has the issuing key only once it has read the log. */
+enum km_err km_service_check_issuer(void *arg, X509 *cert)
+{
+    struct km_service *service = arg;
+    bool has_lease = km_replica_has_lease(service->replica);
+    bool has_master_key = km_master_keys_update(service->master_keys, NULL);
+
+    enum km_err err = km_enrollment_verify(service->backend, cert);
+    return !err || (has_lease && has_master_key) ? err : KM_ERR_CLOSED;
+}
+
+bool km_service_is_revoked(void *arg, const struct km_identity *identity)
+{
+    struct km_service *service = arg;
+    bool has_lease = km_replica_has_lease(service->replica);
+    enum km_standing standing = standing_of(service, identity);
+
+    return standing == KM_STANDING_REVOKED || (standing == KM_STANDING_UNKNOWN && has_lease);
+}
+
+bool km_caller_is_blocked(const struct km_call *call, char ret_rule[KM_NAME_MAX + 1])
+{
+    const char *who = call->identity->who;
+
+    /* The queue comes first, because an alert moves from there to the store. */
+    return km_alert_queue_is_blocked(call->service->alert_queue, who, ret_rule) ||
+           km_store_is_blocked(call->service->store, who, ret_rule);
+}

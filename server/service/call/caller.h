@@ -1,0 +1,35 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Checks that the caller's certificate has not been revoked. The errors of these functions are
+ * CKR_FUNCTION_REJECTED, under the rule "revoked" or "not-enrolled", and RETRY_OTHER for lack of a
+ * lease. They run on the call's thread and do not block.
+ */
+#ifndef KM_SERVICE_CALL_CALLER_H
+#define KM_SERVICE_CALL_CALLER_H
+
+#include "common/policy/document.h"
+#include "server/service/call/flow.h"
+#include "server/store/store_identity.h"
+#include <openssl/types.h>
+
+/* Checks the caller against this server's store, which may be out of date. */
+enum km_flow km_caller_check_standing(struct km_call *call);
+
+/* As km_caller_check_standing, and notes a certificate that the cluster has not seen before. */
+enum km_flow km_caller_authenticate(struct km_call *call);
+
+/* As km_caller_check_standing, but first requires a lease, unless the operation has
+ * KM_ROW_NO_LEASE. With a lease, the store has every revocation that has returned. */
+enum km_flow km_caller_check(struct km_call *call);
+
+/* True if enough officers are not revoked to change the policy `document`. */
+bool km_call_is_changeable(const struct km_call *call, const struct km_document *document);
+
+/* The functions for struct km_client_listener_conf; `service` is a struct km_service. */
+enum km_err km_service_check_issuer(void *service, X509 *cert);
+bool km_service_is_revoked(void *service, const struct km_identity *identity);
+
+/* True if an alert blocks the call's identity. The alert's rule is then in `ret_rule`. */
+bool km_caller_is_blocked(const struct km_call *call, char ret_rule[KM_NAME_MAX + 1]);
+
+#endif

@@ -1,0 +1,187 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Memory and references that a call owns. Small allocations come from its arena; everything else
+ * is on a list of cleanups, which run in reverse order. Runs on the call's thread.
+ */
+#include "server/service/call/memory.h"
+
+#include "server/object/metadata.h"
+#include "server/service/call/call.h"
+#include "server/service/call/result.h"
+#include "server/service/state/state_private.h"
+#include "server/util/fair_share.h"
+
+#include <malloc.h>
+#include <stdlib.h>
+
+#define LARGE_READ_BYTES (4u * 1024 * 1024)
+
+enum cleanup_kind {
+    FREE_BYTES,
+    FREE_MESSAGE,
+    UNREF_METADATA,
+    UNREF_OBJECT,
+    UNREF_POLICY,
+    FREE_CALL,
+    END_LARGE_READ,
+};
+
+struct km_cleanup {
+    struct km_cleanup *next;
+    enum cleanup_kind kind;
+    void *data;
+    size_t len;
+};
+
+void *km_call_alloc(struct km_call *call, size_t n, size_t size)
+{
+    return km_arena_array(&call->arena, n, size);
+}
+
+static void clean(const struct km_call *call, enum cleanup_kind kind, void *data, size_t len)
+{
+    if (kind == FREE_MESSAGE) {
+        protobuf_c_message_free_unpacked(data, NULL);
+    } else if (kind == UNREF_METADATA) {
+        km_shared_metadata_unref(data);
+    } else if (kind == UNREF_OBJECT) {
+        const struct km_object *object = data;
+
+        /* This call may have loaded the key after the wipe job evicted it. */
+        if (object->seal_len > 0 && km_object_is_removed(object))
+            km_service_evict_key(call->service, object);
+        km_object_unref(object);
+    } else if (kind == UNREF_POLICY) {
+        km_active_policy_unref(data);
+    } else if (kind == FREE_CALL) {
+        km_call_free(data);
+    } else if (kind == END_LARGE_READ) {
+        malloc_trim(0); /* or the heap of each thread in turn would keep this call's memory */
+        km_fair_share_release(call->service->large_reads, data, 1);
+    } else if (data) {
+        km_wipe(data, len);
+        free(data);
+    }
+}
+
+static bool add_cleanup(struct km_call *call, enum cleanup_kind kind, void *data, size_t len)
+{
+    struct km_cleanup *cleanup = km_call_alloc(call, 1, sizeof(*cleanup));
+    if (!cleanup) {
+        clean(call, kind, data, len);
+        return false;
+    }
+
+    *cleanup = (struct km_cleanup){call->cleanups, kind, data, len};
+    call->cleanups = cleanup;
+    return true;
+}
+
+bool km_call_own(struct km_call *call, void *data, size_t len)
+{
+    return add_cleanup(call, FREE_BYTES, data, len);
+}
+
+bool km_call_own_message(struct km_call *call, ProtobufCMessage *message)
+{
+    return add_cleanup(call, FREE_MESSAGE, message, 0);
+}
+
+bool km_call_own_policy(struct km_call *call, const struct km_active_policy *policy)
+{
+    return add_cleanup(call, UNREF_POLICY, (void *)(uintptr_t)policy, 0);
+}
+
+bool km_call_own_call(struct km_call *call, struct km_call *other)
+{
+    return add_cleanup(call, FREE_CALL, other, 0);
+}
+
+bool km_call_own_shared_metadata(struct km_call *call, struct km_shared_metadata *shared)
+{
+    return add_cleanup(call, UNREF_METADATA, shared, 0);
+}
+
+bool km_call_own_object(struct km_call *call, const struct km_object *object)
+{
+    return add_cleanup(call, UNREF_OBJECT, (void *)(uintptr_t)object, 0);
+}
+
+enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)
+{
+    bool was_large = call->decoded_bytes > LARGE_READ_BYTES;
+
+    call->decoded_bytes += len;
+    if (was_large || call->decoded_bytes <= LARGE_READ_BYTES)
+        return KM_FLOW_CONTINUE;
+
+    /* Copy the identity, because the cleanup runs after the reply. */
+    struct km_identity *identity = km_call_alloc(call, 1, sizeof(*identity));
+    if (!identity)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the objects");
+
+    unsigned wait_ms = call->context == KM_CONTEXT_BLOCKING ? km_call_left_ms(call) : 0;
+
+    *identity = *call->identity;
+    if (!km_fair_share_acquire_wait(call->service->large_reads, identity, 1, wait_ms))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "other requests for very large keys are in progress; try again");
+    if (!add_cleanup(call, END_LARGE_READ, identity, 0))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the objects");
+
+    return KM_FLOW_CONTINUE;
+}
+
+void km_call_clean(struct km_call *call)
+{
+    for (struct km_cleanup *cleanup = call->cleanups; cleanup; cleanup = cleanup->next)
+        clean(call, cleanup->kind, cleanup->data, cleanup->len);
+    call->cleanups = NULL;
+
+    km_secret_attrs_free(call->secrets, call->n_secrets);
+    call->secrets = NULL;
+    call->n_secrets = 0;
+}
+
+enum km_flow km_call_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
+                            const Kml__Series **ret)
+{
+    Kml__Series *series = km_store_series(call->service->store, id);
+
+    if (series && !km_call_own_message(call, &series->base))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the versions");
+
+    *ret = series;
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
+                            ProtobufCBinaryData *ret)
+{
+    ret->len = protobuf_c_message_get_packed_size(message);
+    ret->data = km_call_alloc(call, ret->len, 1);
+    if (!ret->data)
+        return km_call_err(call, KM_ERR_NOMEM, "encoding the object");
+
+    protobuf_c_message_pack(message, ret->data);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
+                                   Kml__Object *ret_record, const Kml__Metadata **ret_metadata)
+{
+    Kml__Object *record = kml__object__unpack(&call->arena.allocator, packed->len, packed->data);
+    Kml__Metadata *metadata =
+        record ? kml__metadata__unpack(&call->arena.allocator, record->metadata.len,
+                                       record->metadata.data)
+               : NULL;
+
+    if (!metadata)
+        return km_call_err(call, KM_ERR_NOMEM, "decoding the object");
+
+    kml__object__init(ret_record);
+    ret_record->metadata = record->metadata;
+    ret_record->seal = record->seal;
+    *ret_metadata = metadata;
+    return KM_FLOW_CONTINUE;
+}

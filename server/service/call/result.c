@@ -1,0 +1,259 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Sets the result of a call. Errors of the replica and the back end are translated only here, so
+ * the same failure always looks the same to a client. Runs on the call's thread.
+ */
+#define KM_DEFINING_CALL_RESULT
+#include "server/service/call/result.h"
+
+#include "common/pkcs11/error_rv.h"
+#include "common/util/log_limiter.h"
+#include "server/service/call/call.h"
+#include "server/service/state/state_private.h"
+
+#include <inttypes.h>
+
+static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict, CK_RV rv,
+                               const char *reason)
+{
+    if (reason)
+        km_error_set(&call->error, "%.*s", KM_REPLY_REASON_MAX - 1, reason);
+    else
+        call->error.reason[0] = '\0';
+
+    call->out.verdict = verdict;
+    call->out.rv = rv;
+    call->out.reason = call->error.reason;
+    if (rv != CKR_OK || verdict != KMW__REPLY__VERDICT__ANSWER)
+        call->out.result_case = KMW__REPLY__RESULT__NOT_SET;
+
+    return KM_FLOW_REPLY;
+}
+
+enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason)
+{
+    return set_result(call, KMW__REPLY__VERDICT__ANSWER, rv, reason);
+}
+
+enum km_flow km_call_fail(struct km_call *call, const struct km_error *error)
+{
+    return km_call_rv(call, error->rv != CKR_OK ? error->rv : CKR_GENERAL_ERROR, error->reason);
+}
+
+enum km_flow km_call_login_ended(struct km_call *call, const char *reason)
+{
+    call->out.has_login_ended = true;
+    return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, reason);
+}
+
+enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason)
+{
+    return set_result(call, verdict,
+                      verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR, reason);
+}
+
+enum km_flow km_call_conflict(struct km_call *call, const char *reason)
+{
+    call->is_conflict = true;
+    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, reason);
+}
+
+bool km_call_was_deferred(const struct km_call *call)
+{
+    /* Even a withheld result tells the caller something, such as that a tag was wrong. */
+    if (call->has_used_key)
+        return false;
+
+    return call->out.verdict == KMW__REPLY__VERDICT__BUSY ||
+           call->out.verdict == KMW__REPLY__VERDICT__RETRY_OTHER;
+}
+
+enum km_flow km_call_done(struct km_call *call)
+{
+    static Kmw__Empty empty = KMW__EMPTY__INIT;
+
+    call->out.result_case = KMW__REPLY__RESULT_DONE;
+    call->out.done = &empty;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what)
+{
+    struct km_error error = {0};
+
+    if (err == KM_ERR_NOMEM && call->arena.is_over_limit) {
+        km_error_set(&error, "%s: over the limit of %u MiB of memory per request", what,
+                     KM_ARENA_MAX >> 20);
+        return km_call_rv(call, CKR_DEVICE_MEMORY, error.reason);
+    }
+
+    km_error_set(&error, "%s: %s", what, km_err_text(err));
+
+    switch (err) {
+    case KM_ERR_UNDECIDED:
+        return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, error.reason);
+    case KM_ERR_BUSY:
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
+    case KM_ERR_VERSION: /* the command needs a higher feature level */
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
+                          "the cluster's feature level is too low for this request; run `keymoot "
+                          "cluster upgrade`");
+    case KM_ERR_NOT_LEADER:
+    case KM_ERR_NO_LEASE:
+    case KM_ERR_CLOSED:
+    case KM_ERR_TIMEOUT:
+    case KM_ERR_NOMEM: /* another server may have enough */
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+    default:
+        return km_call_rv(call, km_err_rv(err), error.reason);
+    }
+}
+
+enum km_flow km_call_no_memory(struct km_call *call)
+{
+    return km_call_err(call, KM_ERR_NOMEM, "handling the request");
+}
+
+enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision)
+{
+    struct km_error error = {0};
+
+    if (decision->subject)
+        km_error_set(&error, "%s %s (rule %s)", decision->reason, decision->subject,
+                     decision->rule);
+    else
+        km_error_set(&error, "%s (rule %s)", decision->reason, decision->rule);
+    if (decision->advice)
+        km_error_set(&error, "%s; %s", error.reason, decision->advice);
+
+    call->rule = decision->rule;
+    call->out.is_policy_denial = decision->is_by_document;
+    return km_call_rv(call, decision->rv, error.reason);
+}
+
+static bool has_session_key(const struct km_call *call)
+{
+    for (size_t i = 0; i < KM_KEY_ROLES; i++)
+        if (call->keys[i] && !call->keys[i]->stored)
+            return true;
+    return false;
+}
+
+/* Depends on `rv` alone, so that the text tells an attacker no more than the return value. */
+static const char *refusal_reason(CK_RV rv)
+{
+    switch (rv) {
+    case CKR_DATA_LEN_RANGE:
+        return "the length of the data does not fit the mechanism and the key";
+    case CKR_DATA_INVALID:
+        return "the data is not valid input for the mechanism and the key";
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+        return "the length of the ciphertext does not fit the mechanism and the key";
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_AEAD_DECRYPT_FAILED:
+        return "the ciphertext is damaged, or was made with another key or other parameters";
+    case CKR_SIGNATURE_LEN_RANGE:
+        return "the length of the signature does not fit the mechanism and the key";
+    case CKR_WRAPPED_KEY_LEN_RANGE:
+        return "the length of the wrapped key does not fit the mechanism or the key type";
+    case CKR_WRAPPED_KEY_INVALID:
+        return "the wrapped key is damaged, or does not fit the unwrapping key, parameters or "
+               "template";
+    case CKR_KEY_SIZE_RANGE:
+        return "the mechanism does not support a key of this size";
+    case CKR_KEY_TYPE_INCONSISTENT:
+        return "the mechanism does not support a key of this type";
+    case CKR_KEY_NOT_WRAPPABLE:
+        return "the key cannot be wrapped with this mechanism and wrapping key";
+    case CKR_MECHANISM_PARAM_INVALID:
+        return "a parameter of the mechanism is invalid or does not fit the key";
+    case CKR_CURVE_NOT_SUPPORTED:
+        return "the curve is not supported for this key type and operation";
+    case CKR_ATTRIBUTE_VALUE_INVALID:
+        return "an attribute has a value that is invalid for this key type";
+    case CKR_TEMPLATE_INCOMPLETE:
+        return "the template lacks an attribute that the key type or mechanism requires";
+    case CKR_TEMPLATE_INCONSISTENT:
+        return "the template contradicts itself, the mechanism or the resulting key";
+    default:
+        return "the back end refuses the input";
+    }
+}
+
+static const char *reason_or(const struct km_error *error, const char *fallback)
+{
+    return error && error->reason[0] != '\0' ? error->reason : fallback;
+}
+
+/* The client takes this reply as the answer once no other server is left (PROTOCOL.md). */
+static enum km_flow report_hsm_refusal(struct km_call *call, const char *reason)
+{
+    const char *name = call->service->conf.server_name;
+    struct km_error error = {0};
+
+    KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name, reason,
+                   call->in->id);
+    km_error_set(&error, "server %s: %s", name ? name : "?", reason);
+    call->out.lacks_key = true;
+    return set_result(call, KMW__REPLY__VERDICT__RETRY_OTHER, CKR_FUNCTION_FAILED, error.reason);
+}
+
+enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
+                             const struct km_error *error)
+{
+    CK_RV rv = error ? error->rv : CKR_OK;
+
+    if (call->is_executed && km_call_uses_secrets(call) &&
+        (result == KM_BE_OK || result == KM_BE_ARG)) {
+        call->has_used_key = true;
+        call->backend_rv = rv;
+    }
+
+    switch (result) {
+    case KM_BE_OK:
+        return KM_FLOW_CONTINUE;
+    case KM_BE_ARG:
+        if (rv == CKR_SIGNATURE_INVALID)
+            return km_call_rv(call, rv, NULL);
+
+        return km_call_rv(call, rv != CKR_OK ? rv : CKR_GENERAL_ERROR,
+                          reason_or(error, refusal_reason(rv)));
+    case KM_BE_UNSUPPORTED:
+        return km_call_rv(
+            call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
+            reason_or(error, "the back end does not support this operation with this key"));
+    case KM_BE_BAD_RECORD:
+        if (has_session_key(call))
+            return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
+                              "the back end cannot load the session key");
+
+        KM_LOG_LIMITED(
+            KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name,
+            reason_or(error,
+                      "a stored key's seal does not fit its record, or the master key is wrong"),
+            call->in->id);
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                               "this server cannot open the key");
+    case KM_BE_RETRY_OTHER:
+        call->out.lacks_key = rv == CKR_KEY_HANDLE_INVALID;
+        call->out.lacks_hsm = !call->out.lacks_key;
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                               reason_or(error, "this server has no working HSM"));
+    case KM_BE_REFUSED:
+        return report_hsm_refusal(call, reason_or(error, "the HSM refuses the key"));
+    case KM_BE_DENIED:
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          reason_or(error, "the HSM's policy forbids the operation"));
+    case KM_BE_NO_MEMORY:
+        return km_call_err(call, KM_ERR_NOMEM, "the back end");
+    case KM_BE_NO_SPACE:
+        if (call->row->kind == KM_KIND_USE)
+            return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                                   "this server's HSM is full");
+
+        return km_call_rv(call, CKR_DEVICE_MEMORY, "the HSM is full");
+    default:
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                               "this server's back end is unavailable");
+    }
+}

@@ -1,0 +1,33 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Counts the requests that this server has answered, for its metrics. Any thread.
+ */
+#ifndef KM_SERVICE_CALL_STATISTICS_H
+#define KM_SERVICE_CALL_STATISTICS_H
+
+#include "server/service/state/state.h"
+#include "server/util/samples.h"
+
+struct km_call;
+struct km_statistics;
+
+/* Returns statistics that are all zero, or NULL when out of memory. */
+struct km_statistics *km_statistics_new(void);
+
+/* Frees the statistics. NULL is allowed. */
+void km_statistics_free(struct km_statistics *statistics);
+
+/* Counts a decoded call that has its final result. `op` is its index in dispatch.def. */
+void km_statistics_count(struct km_statistics *statistics, const struct km_call *call, unsigned op);
+
+/* Records how many keys and secrets are overdue for rotation. A negative `n` means that this server
+ * does not know. */
+void km_statistics_set_overdue(struct km_statistics *statistics, long long n);
+
+/* Adds the statistics to `samples`. */
+void km_statistics_collect(struct km_statistics *statistics, struct km_samples *samples);
+
+/* Adds all metrics of this server to `samples`. Any thread. */
+void km_service_collect_metrics(struct km_service *service, struct km_samples *samples);
+
+#endif

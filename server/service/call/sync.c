@@ -1,0 +1,58 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Consistency checks that compare this server's store with the rest of the cluster. Runs on the
+ * call's thread.
+ */
+#include "server/service/call/sync.h"
+
+#include "server/service/call/call.h"
+#include "server/service/call/result.h"
+#include "server/service/state/state_private.h"
+
+enum km_flow km_call_no_lease(struct km_call *call)
+{
+    struct km_replica *replica = call->service->replica;
+    struct km_error error = {0};
+
+    call->out.lacks_majority = km_replica_has_lost_quorum(replica);
+    km_replica_explain_no_lease(replica, &error);
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+}
+
+enum km_flow km_call_require_quorum(struct km_call *call)
+{
+    return km_replica_lacks_majority(call->service->replica, NULL, 0) ? km_call_no_lease(call)
+                                                                      : KM_FLOW_CONTINUE;
+}
+
+static enum km_flow sync_result(struct km_call *call, enum km_err err, const char *what)
+{
+    if (!err)
+        return KM_FLOW_CONTINUE;
+
+    /* Nothing was changed, so the client may safely retry on another server. */
+    return km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err, what);
+}
+
+enum km_flow km_call_sync(struct km_call *call)
+{
+    KM_STEP(km_call_require_quorum(call));
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
+
+    enum km_err err = km_replica_sync(call->service->replica, km_call_left_ms(call));
+    return sync_result(call, err, "synchronizing with the leader");
+}
+
+enum km_flow km_call_confirm(struct km_call *call)
+{
+    if (!call->has_token || !call->token.is_strict)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_call_require_quorum(call));
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
+
+    enum km_err err = km_replica_sync_strict(call->service->replica, km_call_left_ms(call));
+    return sync_result(call, err, "confirming the key use with a majority");
+}

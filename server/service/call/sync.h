@@ -1,0 +1,29 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Checks that this server's store is recent enough for a call. A function that has to block on a
+ * thread that must not returns KM_FLOW_NEEDS_BLOCKING.
+ */
+#ifndef KM_SERVICE_CALL_SYNC_H
+#define KM_SERVICE_CALL_SYNC_H
+
+#include "server/service/call/flow.h"
+
+#include <stdbool.h>
+
+/* Waits until the store has everything that the leader has committed by now. An object that is
+ * missing afterwards does not exist. Errors: RETRY_OTHER, BUSY. */
+enum km_flow km_call_sync(struct km_call *call);
+
+/* For a strict token, has a majority confirm that the store is up to date. Does nothing for other
+ * tokens. Errors: RETRY_OTHER, BUSY. */
+enum km_flow km_call_confirm(struct km_call *call);
+
+/* Replies RETRY_OTHER if this server has lost the quorum, so that the call need not wait for a
+ * leader in vain. */
+enum km_flow km_call_require_quorum(struct km_call *call);
+
+/* Replies RETRY_OTHER because this server has no lease or no quorum. If the majority is lost, the
+ * reason names the missing servers. */
+enum km_flow km_call_no_lease(struct km_call *call);
+
+#endif

@@ -1,0 +1,303 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Decides which requests raise alerts. An alert can block an identity, so only that identity's own
+ * actions count: not a request with an expired or revoked certificate of the same name, and not a
+ * refusal that others can cause, for example by suspending a key. Runs on the call's thread.
+ */
+#include "server/service/governance/alert_rules.h"
+
+#include "common/policy/permission.h"
+#include "common/policy/selector.h"
+#include "common/util/clock.h"
+#include "common/util/sanitize.h"
+#include "server/object/metadata.h"
+#include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
+#include "server/service/call/call.h"
+#include "server/service/call/caller.h"
+#include "server/service/call/result.h"
+#include "server/service/state/alert_queue.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_alerts.h"
+
+#include <netinet/in.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
+
+#define IPV4_NETWORK_LEN 15 /* bytes of a mapped address: /24 */
+#define IPV6_NETWORK_LEN 8  /* /64 */
+
+/* --- blocking --- */
+
+/* Officers must be able to clear alerts. */
+static bool can_be_blocked(const struct km_identity *identity)
+{
+    return identity->role != KM_ROLE_OFFICER && identity->role != KM_ROLE_SERVER;
+}
+
+enum km_flow km_alerts_check_block(struct km_call *call)
+{
+    if ((call->row->flags & KM_ROW_HAS_MEMBERS) || !km_caller_is_blocked(call, call->blocking_rule))
+        return KM_FLOW_CONTINUE;
+
+    struct km_error error = {0};
+    km_error_set(&error,
+                 "alert rule %s has blocked this identity; an officer must run `keymoot alerts "
+                 "clear`",
+                 call->blocking_rule);
+
+    call->rule = call->blocking_rule;
+    call->out.is_policy_denial = true;
+    return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+}
+
+/* --- the requests that a rule applies to --- */
+
+/* True for a denial by the document or because of the role. */
+static bool is_denial(const struct km_call *call)
+{
+    return (call->out.is_policy_denial && !call->is_pending) || call->out.is_wrong_role ||
+           call->is_denied_by_omission;
+}
+
+/* Returns the token that the request is about, even if the policy hides it, or NULL. */
+static const struct km_token *token_of(const struct km_call *call)
+{
+    return call->has_token || call->is_token_hidden ? &call->token : NULL;
+}
+
+/* Likewise for the object. */
+static const Kml__Metadata *object_of(const struct km_call *call, bool prefers_target)
+{
+    const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
+
+    if (call->hidden_object)
+        return call->hidden_object;
+    if (prefers_target && call->keys[KM_KEY_TARGET])
+        object = call->keys[KM_KEY_TARGET];
+    if (!object && call->listed && call->n_listed > 0)
+        object = &call->listed[0];
+
+    return object ? object->policy_object.metadata : NULL;
+}
+
+/* Matches a request that did not ask the rules for `permission`. Only a rule that is not limited to
+ * some actions selects KM_PERMISSION_NONE. */
+static bool selects_as(const struct km_alert_rule *rule, const struct km_call *call,
+                       enum km_permission permission)
+{
+    const struct km_token *token = token_of(call);
+    const Kml__Metadata *object = object_of(call, permission == KM_PERMISSION_EXPORT);
+    const char *class = object ? km_class_name_of(call->document, token, object) : NULL;
+    struct km_query query = km_call_query(call, permission, class);
+
+    query.token = token ? token->label : NULL;
+    if (permission != KM_PERMISSION_NONE)
+        return km_selector_matches(&rule->selector, &query);
+
+    return rule->selector.permissions == KM_PERMISSIONS_ALL &&
+           km_selector_matches_any_action(&rule->selector, &query);
+}
+
+static bool selects_request(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    if (call->n_queries == 0)
+        return selects_as(rule, call, km_action_permission(call->action));
+
+    for (size_t i = 0; i < call->n_queries; i++)
+        if (km_selector_matches(&rule->selector, &call->queries[i]))
+            return true;
+    return false;
+}
+
+/* Leaves out requests that need no permission, such as searches, unless they were denied. */
+static bool selects_action(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    return (call->n_queries > 0 || is_denial(call)) && selects_request(rule, call);
+}
+
+/* A rule that names no action also counts the audited requests that need no permission. */
+static bool selects_for_rate(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    if (selects_action(rule, call))
+        return true;
+
+    return call->n_queries == 0 && call->is_audited && !call->is_replay &&
+           selects_as(rule, call, KM_PERMISSION_NONE);
+}
+
+/* Applications routinely read their data objects, and the keys that they derive for one connection.
+ * That counts only if the policy denies it. */
+static bool selects_export(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    const Kml__Metadata *object = object_of(call, true /* prefers_target */);
+    bool is_key = object && km_metadata_is_secret_or_private_key(object);
+
+    for (size_t i = 0; i < call->n_queries; i++) {
+        const struct km_query *query = &call->queries[i];
+        bool is_routine = !is_denial(call) && (query->is_routine || !is_key);
+
+        if (query->permission == KM_PERMISSION_EXPORT && !is_routine &&
+            km_selector_matches(&rule->selector, query))
+            return true;
+    }
+
+    /* An attempt to read a hidden or sensitive key has no export among its effects, but counts. */
+    bool is_sensitive = !call->mech && is_key && km_lineage_is_protected(object);
+    bool is_hidden = call->n_queries == 0 && is_denial(call);
+
+    return call->asks_for_export && (is_sensitive || is_hidden) &&
+           selects_as(rule, call, KM_PERMISSION_EXPORT);
+}
+
+static bool is_failed_decryption(const struct km_call *call)
+{
+    switch (call->backend_rv != CKR_OK ? call->backend_rv : call->out.rv) {
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+    case CKR_AEAD_DECRYPT_FAILED:
+    case CKR_WRAPPED_KEY_INVALID:
+    case CKR_WRAPPED_KEY_LEN_RANGE:
+        return !call->is_replay;
+    default:
+        return false;
+    }
+}
+
+/* --- events --- */
+
+static void describe_key(const Kml__Metadata *key, struct km_alert_event *event)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(key, CKA_LABEL);
+    size_t label_len = label ? MIN(label->len, KM_REPORT_LABEL_MAX) : 0;
+
+    event->has_key = key->id.len == KM_ID_LEN;
+    if (event->has_key)
+        memcpy(event->key, key->id.data, KM_ID_LEN);
+
+    if (label_len > 0)
+        memcpy(event->key_label, label->data, label_len);
+    km_sanitize_bytes(event->key_label, label_len);
+}
+
+static struct km_alert_event event_of(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    const struct km_token *token = token_of(call);
+    const Kml__Metadata *key = object_of(call, rule->kind == KM_ALERT_EXPORT);
+    struct km_alert_event event = {
+        .identity = *call->identity,
+        .kind = rule->kind,
+        .blocks = rule->blocks && can_be_blocked(call->identity),
+        .time_ms = km_replica_time_ms(call->service->replica),
+        .operation = km_action_name(call->action),
+        .has_token = token != NULL,
+    };
+
+    snprintf(event.rule, sizeof(event.rule), "%s", rule->id);
+    if (token) {
+        memcpy(event.token, token->id, KM_ID_LEN);
+        snprintf(event.token_label, sizeof(event.token_label), "%s", token->label);
+        km_sanitize_text(event.token_label);
+    }
+
+    if (key)
+        describe_key(key, &event);
+    return event;
+}
+
+static void raise_alert(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    struct km_alert_event event = event_of(rule, call);
+
+    km_alert_queue_add(call->service->alert_queue, &event);
+}
+
+static void count_event(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    struct km_rate_counters *counters = call->service->rate_counters;
+    const struct km_rate rate = {call->identity->who, rule->id, rule->count, rule->period_ms};
+
+    if (km_rate_count(counters, &rate, km_now_ms()) != KM_ERR_BUSY)
+        return;
+
+    raise_alert(rule, call);
+
+    /* Otherwise the first event after the alert is cleared could block the identity again. */
+    if (rule->blocks && can_be_blocked(call->identity))
+        km_rate_uncount(counters, &rate, rule->count);
+}
+
+static void check_network(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    uint8_t network[KM_ADDRESS_LEN] = {0};
+    struct in6_addr address;
+
+    memcpy(&address, call->identity->address, sizeof(address));
+    memcpy(network, &address, IN6_IS_ADDR_V4MAPPED(&address) ? IPV4_NETWORK_LEN : IPV6_NETWORK_LEN);
+
+    enum km_network_state state =
+        km_store_network_state(call->service->store, call->identity->who, rule->id, network);
+    if (state == KM_NETWORK_KNOWN)
+        return;
+
+    struct km_alert_event event = event_of(rule, call);
+    km_alert_queue_add_network(call->service->alert_queue, &event, network,
+                               state == KM_NETWORK_FIRST);
+}
+
+static void apply_rule(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    switch (rule->kind) {
+    case KM_ALERT_OUTSIDE_HOURS:
+        if (!km_hours_include(&rule->usual_hours, km_replica_time_ms(call->service->replica)) &&
+            selects_action(rule, call))
+            raise_alert(rule, call);
+        break;
+
+    case KM_ALERT_NEW_NETWORK:
+        if (selects_request(rule, call))
+            check_network(rule, call);
+        break;
+
+    case KM_ALERT_RATE:
+        if (!call->is_pending && selects_for_rate(rule, call))
+            count_event(rule, call);
+        break;
+
+    case KM_ALERT_FAILED_DECRYPTIONS:
+        if (is_failed_decryption(call) && selects_request(rule, call))
+            count_event(rule, call);
+        break;
+
+    case KM_ALERT_DENIALS:
+        if (is_denial(call) && selects_request(rule, call))
+            count_event(rule, call);
+        break;
+
+    case KM_ALERT_EXPORT:
+        if (selects_export(rule, call))
+            raise_alert(rule, call);
+        break;
+    }
+}
+
+void km_alerts_observe(struct km_call *call)
+{
+    if (!call->has_valid_certificate || call->identity->role == KM_ROLE_SERVER ||
+        call->blocking_rule[0] != '\0' || call->document->n_alerts == 0)
+        return;
+
+    /* Whoever holds an invitation for the identity's name can make these requests. */
+    if (call->row->flags & (KM_ROW_INVITED | KM_ROW_JOINING))
+        return;
+
+    /* A request that will be sent again counts then. Without a lease, the rules and the known
+     * networks may be out of date; a key was used with one. */
+    if (km_call_was_deferred(call) ||
+        (!call->has_used_key && !km_replica_has_lease(call->service->replica)))
+        return;
+
+    for (size_t i = 0; i < call->document->n_alerts; i++)
+        apply_rule(&call->document->alerts[i], call);
+}

@@ -1,0 +1,194 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Holds back requests that need approval. The server keeps only a digest of such a request, and the
+ * requester sends it again once it is approved. So no PIN or key is stored, and the request is
+ * authorized anew when it takes effect. Runs on the call's thread.
+ */
+#include "server/service/governance/approval.h"
+
+#include "common/util/hex.h"
+#include "server/service/call/audit.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/call/sync.h"
+#include "server/service/governance/approval_quorum.h"
+#include "server/service/governance/approval_subject.h"
+#include "server/service/objects/change.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_identity.h"
+
+#include <inttypes.h>
+#include <openssl/rand.h>
+#include <string.h>
+
+#define ID_SIZE KM_HEX_SIZE(sizeof(uint64_t))
+
+enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id)
+{
+    char *text = km_call_alloc(call, ID_SIZE, 1);
+    if (!text)
+        return km_call_err(call, KM_ERR_NOMEM, "auditing the approval");
+
+    snprintf(text, ID_SIZE, "%016" PRIx64, id);
+
+    if (call->n_args > 0 && strcmp(call->args[call->n_args - 1].name, "approval") == 0)
+        call->n_args--;
+    km_call_audit_text(call, "approval", text);
+    return KM_FLOW_CONTINUE;
+}
+
+/* The code that the request's PKCS#11 function has for a forbidden action. */
+static CK_RV refusal_rv(const struct km_call *call)
+{
+    if (call->keys[KM_KEY_TARGET])
+        return CKR_KEY_NOT_WRAPPABLE;
+
+    for (size_t i = 0; i < call->n_queries; i++)
+        if (call->queries[i].permission == KM_PERMISSION_EXPORT)
+            return CKR_KEY_FUNCTION_NOT_PERMITTED;
+
+    return CKR_ACTION_PROHIBITED;
+}
+
+static enum km_flow refuse(struct km_call *call, const char *rule, const char *reason)
+{
+    const struct km_decision decision = {
+        .rv = refusal_rv(call), .rule = rule, .reason = reason, .is_by_document = true};
+
+    return km_call_deny(call, &decision);
+}
+
+static enum km_flow propose(struct km_call *call, const struct km_subject *subject,
+                            Kml__Command *command)
+{
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv == CKR_FUNCTION_REJECTED)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+
+    return result->rv == CKR_OK ? KM_FLOW_CONTINUE
+                                : refuse(call, subject->approval.rules[0], result->reason);
+}
+
+static enum km_flow request_approval(struct km_call *call, const struct km_subject *subject)
+{
+    Kml__Approval approval = subject->approval;
+    Kml__ApprovalRequest body = KML__APPROVAL_REQUEST__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    char source[KM_ADDRESS_TEXT_MAX];
+
+    if (RAND_bytes((uint8_t *)&approval.id, sizeof(approval.id)) != 1)
+        return km_call_err(call, KM_ERR_CRYPTO, "requesting the approval");
+
+    km_address_format(call->identity->address, source);
+    approval.source = source;
+    approval.requester = (char *)(uintptr_t)call->identity->who;
+    approval.requester_key = km_credential_of(call->identity).key;
+    approval.policy_version = call->policy->version;
+
+    body.approval = &approval;
+    body.within_ms = subject->within_ms;
+    command.body_case = KML__COMMAND__BODY_APPROVAL_REQUEST;
+    command.approval_request = &body;
+
+    KM_STEP(km_call_audit_approval(call, approval.id));
+    return propose(call, subject, &command);
+}
+
+static enum km_flow use_approval(struct km_call *call, const struct km_subject *subject,
+                                 uint64_t id)
+{
+    Kml__ApprovalUse body = KML__APPROVAL_USE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.id = id;
+    body.attempt = subject->attempt;
+    command.body_case = KML__COMMAND__BODY_APPROVAL_USE;
+    command.approval_use = &body;
+    return propose(call, subject, &command);
+}
+
+static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *approval,
+                                  const struct km_approval_rule *rule)
+{
+    struct km_error error = {0};
+
+    km_error_set(&error,
+                 "approval %016" PRIx64 " is pending (%u of %u votes); officers can run `keymoot "
+                 "approval approve %016" PRIx64 "`; then repeat this",
+                 approval->id, km_quorum_count(call, rule, approval),
+                 km_quorum_need(call, rule, approval), approval->id);
+
+    call->is_pending = true;
+    return refuse(call, rule->id, error.reason);
+}
+
+static enum km_flow decide(struct km_call *call, const struct km_subject *subject,
+                           const Kml__Approval *approval)
+{
+    KM_STEP(km_call_audit_approval(call, approval->id));
+
+    for (size_t i = 0; i < call->document->n_approvals; i++) {
+        const struct km_approval_rule *rule = &call->document->approvals[i];
+
+        if (subject->matches[i] &&
+            km_quorum_count(call, rule, approval) < km_quorum_need(call, rule, approval))
+            return ask_for_votes(call, approval, rule);
+    }
+
+    return approval->is_used ? KM_FLOW_CONTINUE : use_approval(call, subject, approval->id);
+}
+
+static Kml__Approval *find_approval(struct km_call *call, const struct km_subject *subject)
+{
+    return km_store_find_approval(call->service->store, subject->approval.digest, subject->attempt,
+                                  km_replica_time_ms(call->service->replica));
+}
+
+/* False for a read, and for a derivation or unwrapping that makes only session keys. */
+static bool is_numbered_change(const struct km_call *call)
+{
+    bool writes = call->n_drafts == 0;
+
+    for (size_t i = 0; i < call->n_drafts; i++)
+        writes |= !call->drafts[i]->is_session;
+    return writes && call->row->kind == KM_KIND_CHANGE;
+}
+
+enum km_flow km_approval_require(struct km_call *call)
+{
+    struct km_subject *subject = NULL;
+
+    KM_STEP(km_subject_of(call, &subject));
+    if (!subject)
+        return KM_FLOW_CONTINUE;
+
+    if (is_numbered_change(call))
+        KM_STEP(km_change_check_number(call));
+
+    /* A lease does not prove that this store has the latest votes, rejections and uses. */
+    KM_STEP(km_call_sync(call));
+
+    /* An approval may be older than the master key. The last digest is the one for a new approval.
+     */
+    Kml__Approval *approval = NULL;
+    uint32_t newest = km_store_mac_generation(call->service->store);
+    for (uint32_t generation = 0; generation <= newest && !approval; generation++) {
+        KM_STEP(km_subject_set_digest(subject, generation));
+        approval = find_approval(call, subject);
+    }
+
+    if (!approval) {
+        KM_STEP(request_approval(call, subject));
+        approval = find_approval(call, subject);
+    }
+
+    if (!approval)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the approval ended during the request");
+
+    enum km_flow flow = decide(call, subject, approval);
+    kml__approval__free_unpacked(approval, NULL);
+    return flow;
+}

@@ -1,0 +1,31 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Whose votes count, under the call's policy. Runs on the call's thread.
+ */
+#ifndef KM_SERVICE_GOVERNANCE_APPROVAL_QUORUM_H
+#define KM_SERVICE_GOVERNANCE_APPROVAL_QUORUM_H
+
+#include "server/service/call/call.h"
+#include "server/store/store_approval.h"
+
+/* True if `rule` is one of those that `approval` must meet. */
+bool km_quorum_applies(const struct km_approval_rule *rule, const Kml__Approval *approval);
+
+/* True if `rule` accepts a vote by `approver` on `approval`. It accepts none by an officer who is
+ * revoked, or whom the change would revoke. */
+bool km_quorum_includes(const struct km_call *call, const struct km_approval_rule *rule,
+                        const struct km_pinned_key *approver, const Kml__Approval *approval);
+
+/* Returns the number of votes that `rule` demands for `approval`. The revocation of an officer
+ * needs no more than the other approvers can cast, but at least one. */
+unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rule *rule,
+                        const Kml__Approval *approval);
+
+/* True if `approver` has voted for `approval` with the pinned key. */
+bool km_quorum_has_vote(const struct km_pinned_key *approver, const Kml__Approval *approval);
+
+/* Returns the number of votes for `approval` that `rule` accepts now. */
+unsigned km_quorum_count(const struct km_call *call, const struct km_approval_rule *rule,
+                         const Kml__Approval *approval);
+
+#endif

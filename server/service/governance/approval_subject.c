@@ -1,0 +1,240 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds the subject of an approval. Its digest covers the requester's identity and key, the
+ * request's fields, the token's instance, the policy's version, the objects, and the description
+ * except for its comments. An approval therefore matches only the change that its approvers read.
+ * Runs on the call's thread.
+ */
+#include "server/service/governance/approval_subject.h"
+
+#include "common/util/sanitize.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/state/state_private.h"
+
+#include <endian.h>
+#include <inttypes.h>
+#include <openssl/rand.h>
+#include <openssl/sha.h>
+#include <stdarg.h>
+#include <string.h>
+
+/* --- building --- */
+
+void km_subject_bind(struct km_subject *subject, const void *data, size_t len)
+{
+    uint64_t prefix = htobe64(len);
+
+    if (!EVP_DigestUpdate(subject->hash, &prefix, sizeof(prefix)) ||
+        !EVP_DigestUpdate(subject->hash, data, len))
+        subject->has_failed = true;
+}
+
+void km_subject_say(struct km_subject *subject, const char *format, ...)
+{
+    size_t n = subject->approval.n_description;
+    va_list args;
+
+    if (n == KM_SUBJECT_LINES_MAX) {
+        strcpy(subject->lines[n - 1], "(further lines are left out)");
+        return;
+    }
+
+    char *line = km_call_alloc(subject->call, KM_SUBJECT_LINE_SIZE, 1);
+    if (!line) {
+        subject->has_failed = true;
+        return;
+    }
+
+    va_start(args, format);
+    int len = vsnprintf(line, KM_SUBJECT_LINE_SIZE, format, args);
+    va_end(args);
+
+    static const char mark[] = "... (the rest is left out)";
+    if (len >= KM_SUBJECT_LINE_SIZE)
+        memcpy(line + KM_SUBJECT_LINE_SIZE - sizeof(mark), mark, sizeof(mark));
+
+    km_sanitize_text(line);
+    if (!subject->is_commenting)
+        km_subject_bind(subject, line, strlen(line));
+    subject->lines[subject->approval.n_description++] = line;
+}
+
+void km_subject_allow_repetition(struct km_subject *subject)
+{
+    subject->attempt.len = 0;
+}
+
+void km_subject_allow_repetition_while(struct km_subject *subject, uint64_t generation)
+{
+    subject->attempt_numbers[0] = htobe64(generation);
+    subject->attempt_numbers[1] = 0;
+}
+
+void km_subject_describe_arguments(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const char *action = km_action_name(call->action);
+
+    if (call->has_token)
+        km_subject_say(subject, "%s in token '%s'", action, call->token.label);
+    else
+        km_subject_say(subject, "%s", action);
+
+    if (call->keys[KM_KEY_MAIN])
+        km_subject_add_object(subject, "", call->keys[KM_KEY_MAIN]);
+
+    for (size_t i = 0; i < call->n_args; i++) {
+        const struct km_audit_arg *arg = &call->args[i];
+
+        if (arg->text)
+            km_subject_say(subject, "%s: %s", arg->name, arg->text);
+        else
+            km_subject_say(subject, "%s: %" PRIu64, arg->name, arg->number);
+    }
+}
+
+/* --- the digest --- */
+
+static void identify_attempt(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    uint64_t *numbers = subject->attempt_numbers;
+
+    if (call->row->kind == KM_KIND_CHANGE && call->in->change) {
+        numbers[0] = htobe64(call->in->change->session);
+        numbers[1] = htobe64(call->in->change->number);
+    } else if (call->in->export_id != 0) {
+        numbers[0] = htobe64(call->in->export_id);
+    } else if (RAND_bytes((uint8_t *)numbers, sizeof(subject->attempt_numbers)) != 1) {
+        subject->has_failed = true;
+    }
+
+    subject->attempt = (ProtobufCBinaryData){sizeof(subject->attempt_numbers), (uint8_t *)numbers};
+}
+
+static void bind_request(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const char *type = subject->request->descriptor->name;
+    const uint64_t versions[] = {htobe64(call->policy->version),
+                                 htobe64(call->has_token ? call->token.instance : 0)};
+    size_t len = protobuf_c_message_get_packed_size(subject->request);
+
+    uint8_t *fields = km_call_alloc(subject->call, len + 1, 1);
+    if (!fields) {
+        subject->has_failed = true;
+        return;
+    }
+
+    protobuf_c_message_pack(subject->request, fields);
+    km_subject_bind(subject, type, strlen(type));
+    km_subject_bind(subject, fields, len);
+    km_subject_bind(subject, call->identity->uri, strlen(call->identity->uri));
+    km_subject_bind(subject, call->identity->tls_key, KM_TLS_KEY_LEN);
+    km_subject_bind(subject, call->token.id, call->has_token ? KM_ID_LEN : 0);
+    km_subject_bind(subject, versions, sizeof(versions));
+}
+
+static bool applies_to(const struct km_approval_rule *rule, const struct km_call *call)
+{
+    for (size_t i = 0; i < call->n_queries; i++)
+        if (km_approval_rule_matches(rule, &call->queries[i]))
+            return true;
+
+    return false;
+}
+
+static bool needs_approval(const struct km_call *call)
+{
+    for (size_t i = 0; i < call->document->n_approvals; i++)
+        if (applies_to(&call->document->approvals[i], call))
+            return true;
+
+    return false;
+}
+
+static void list_rules(struct km_subject *subject)
+{
+    const struct km_document *document = subject->call->document;
+    Kml__Approval *approval = &subject->approval;
+
+    for (size_t i = 0; i < document->n_approvals; i++) {
+        const struct km_approval_rule *rule = &document->approvals[i];
+
+        subject->matches[i] = applies_to(rule, subject->call);
+        if (!subject->matches[i])
+            continue;
+
+        approval->rules[approval->n_rules++] = (char *)(uintptr_t)rule->id;
+        km_subject_bind(subject, rule->id, strlen(rule->id));
+        if (rule->within_ms < subject->within_ms)
+            subject->within_ms = rule->within_ms;
+    }
+}
+
+static enum km_flow build(struct km_subject *subject)
+{
+    struct km_call *call = subject->call;
+
+    if (!subject->hash || !EVP_DigestInit(subject->hash, EVP_sha256()))
+        return km_call_err(call, KM_ERR_NOMEM, "describing the change");
+
+    identify_attempt(subject);
+    if (call->row->functions->describe)
+        call->row->functions->describe(subject);
+    else
+        km_subject_describe_arguments(subject);
+
+    if (subject->refusal)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, subject->refusal);
+
+    list_rules(subject);
+    bind_request(subject);
+
+    if (subject->has_failed || !EVP_DigestFinal(subject->hash, subject->unkeyed + 1, NULL))
+        return km_call_err(call, KM_ERR_NOMEM, "describing the change");
+
+    subject->unkeyed[0] = 'A'; /* the key has other uses */
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_subject_set_digest(struct km_subject *subject, uint32_t generation)
+{
+    struct km_backend *backend = subject->call->service->backend;
+    enum km_backend_result result = backend->ops->mac(backend, "pin", generation, subject->unkeyed,
+                                                      sizeof(subject->unkeyed), subject->digest);
+
+    subject->approval.digest = (ProtobufCBinaryData){sizeof(subject->digest), subject->digest};
+    return km_call_backend(subject->call, result, NULL);
+}
+
+enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret)
+{
+    size_t n_rules = call->document->n_approvals;
+
+    if (!needs_approval(call))
+        return KM_FLOW_CONTINUE;
+
+    struct km_subject *subject = km_call_alloc(call, 1, sizeof(*subject));
+    bool *matches = km_call_alloc(call, n_rules, sizeof(*matches));
+    char **rules = km_call_alloc(call, n_rules, sizeof(*rules));
+    if (!subject || !matches || !rules)
+        return km_call_err(call, KM_ERR_NOMEM, "describing the change");
+
+    kml__approval__init(&subject->approval);
+    subject->approval.rules = rules;
+    subject->approval.description = subject->lines;
+    subject->approval.target = subject->target;
+    subject->matches = matches;
+    subject->within_ms = UINT64_MAX;
+    subject->call = call;
+    subject->request = (const void *)call->in->token_init; /* any member of the union */
+
+    subject->hash = EVP_MD_CTX_new();
+    enum km_flow flow = build(subject);
+    EVP_MD_CTX_free(subject->hash);
+
+    *ret = subject;
+    return flow;
+}

@@ -1,0 +1,221 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A call is counted before it is executed, so that concurrent calls cannot exceed a limit together.
+ * Runs on the call's thread.
+ */
+#include "server/service/governance/rate_limit.h"
+
+#include "common/policy/permission.h"
+#include "common/policy/selector.h"
+#include "common/util/clock.h"
+#include "common/util/duration.h"
+#include "server/service/call/audit.h"
+#include "server/service/call/call.h"
+#include "server/service/call/result.h"
+#include "server/service/state/state_private.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+
+#define DAY_MS (UINT64_C(24) * 3600 * 1000)
+
+/* Of an identity that the rules allow nothing. */
+#define UNAUTHORIZED_REQUESTS_PER_DAY 100
+
+/* Of an operator, while only emergency commands are accepted. */
+#define EMERGENCY_REQUESTS_PER_DAY 30
+
+/* Urgent requests of an identity that has used up the share of the audit log. */
+#define REQUESTS_BEYOND_SHARE_PER_DAY 200
+
+/* No limit may keep the officers from correcting the policy. */
+static bool is_exempt(const struct km_call *call, const struct km_query *query)
+{
+    return call->identity->role == KM_ROLE_OFFICER && (query->permission == KM_PERMISSION_POLICY ||
+                                                       query->permission == KM_PERMISSION_INSPECT);
+}
+
+/* True for a request that adds to the audit log although it needs no permission, such as a login,
+ * a registration or the use of a session key. */
+static bool is_audited_without_query(const struct km_call *call)
+{
+    return call->is_audited && call->n_queries == 0 && call->identity->role != KM_ROLE_SERVER;
+}
+
+static bool applies_to(const struct km_rate_limit *limit, const struct km_call *call)
+{
+    /* Officers need registrations and approvals to correct the policy. */
+    if (is_audited_without_query(call) && call->identity->role != KM_ROLE_OFFICER) {
+        struct km_query query = km_call_query(call, KM_PERMISSION_NONE, NULL);
+
+        return limit->selector.permissions == KM_PERMISSIONS_ALL &&
+               km_selector_matches_any_action(&limit->selector, &query);
+    }
+
+    for (size_t i = 0; i < call->n_queries; i++)
+        if (!is_exempt(call, &call->queries[i]) &&
+            km_selector_matches(&limit->selector, &call->queries[i]))
+            return true;
+    return false;
+}
+
+static struct km_rate rate_of(const struct km_rate_limit *limit, const struct km_call *call)
+{
+    return (struct km_rate){call->identity->who, limit->id, limit->count, limit->period_ms};
+}
+
+static enum km_flow deny(struct km_call *call, const struct km_rate_limit *limit)
+{
+    struct km_error error = {0};
+    char period[KM_DURATION_TEXT_MAX];
+
+    km_error_set(&error,
+                 "this identity is over its rate limit of %" PRIu64 " in %s; try again later "
+                 "(rule %s)",
+                 limit->count, km_duration_text(limit->period_ms, period), limit->id);
+
+    call->service->n_rate_limited++;
+    call->rule = limit->id;
+    call->out.is_policy_denial = true;
+    return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+}
+
+static bool sees_a_token(const struct km_call *call)
+{
+    struct km_token *tokens = NULL;
+    size_t n = 0;
+    bool is_visible = false;
+
+    if (km_store_tokens(call->service->store, &tokens, &n) != KM_OK)
+        return false;
+
+    for (size_t i = 0; i < n && !is_visible; i++) {
+        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+
+        is_visible = km_call_decide(call, &request).rv == CKR_OK;
+    }
+
+    free(tokens);
+    return is_visible;
+}
+
+static bool is_allowed_anything(const struct km_call *call)
+{
+    struct km_query query = km_call_query(call, KM_PERMISSION_NONE, NULL);
+    uint64_t possible = km_role_permissions(call->identity->role);
+
+    for (query.permission = 0; query.permission < KM_PERMISSION_NONE; query.permission++) {
+        const struct km_rule *rule = km_document_decide(call->document, &query);
+
+        if (rule && !rule->forbids && (possible & KM_PERMISSION_BIT(query.permission)))
+            return true;
+    }
+
+    if ((possible & KM_PERMISSION_BIT(KM_PERMISSION_CREATE_TOKEN)) &&
+        km_policy_may_create_token(call->document, call->identity, query.now_ms))
+        return true;
+
+    return sees_a_token(call);
+}
+
+/* No rule decides on registrations and renewals, but they write to Raft's log and to the audit log.
+ * The first ones succeed, so that the request which follows gets a denial that names its action. */
+static enum km_flow limit_unauthorized(struct km_call *call)
+{
+    const struct km_rate rate = {call->identity->who, KM_RULE_DEFAULT,
+                                 UNAUTHORIZED_REQUESTS_PER_DAY, DAY_MS};
+    const struct km_decision denial = {
+        .rv = CKR_ACTION_PROHIBITED,
+        .rule = KM_RULE_DEFAULT,
+        .reason = "the policy allows this identity nothing",
+        .is_by_document = true,
+    };
+
+    if (!is_audited_without_query(call) || call->has_token ||
+        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK ||
+        is_allowed_anything(call))
+        return KM_FLOW_CONTINUE;
+
+    return km_call_deny(call, &denial);
+}
+
+/* An operator must not use up the space that the officers need to revoke that operator. */
+static enum km_flow limit_emergencies(struct km_call *call)
+{
+    const struct km_rate rate = {call->identity->who, "full disk", EMERGENCY_REQUESTS_PER_DAY,
+                                 DAY_MS};
+    struct km_error error = {0};
+
+    if (!call->is_audited || call->identity->role != KM_ROLE_OPERATOR ||
+        (call->row->flags & KM_ROW_NO_LEASE) ||
+        km_audit_admits(call->service->audit, KM_AUDIT_ADMINISTRATION, &error) ||
+        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
+        return KM_FLOW_CONTINUE;
+
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+}
+
+enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
+{
+    const struct km_rate rate = {call->identity->who, "audit share", REQUESTS_BEYOND_SHARE_PER_DAY,
+                                 DAY_MS};
+    bool is_plain_use = call->use && call->use->context_pin.len == 0; /* it proposes nothing */
+
+    if (!call->is_audited || call->identity->role == KM_ROLE_SERVER ||
+        !km_audit_is_over_share(call->service->audit, call->identity->uri, is_plain_use))
+        return KM_FLOW_CONTINUE;
+
+    /* An officer must still be able to vote, to revoke an identity and to raise the quota. An
+     * application must still be able to start. */
+    if ((km_call_audit_priority(call) == KM_AUDIT_EMERGENCY ||
+         (call->row->flags & KM_ROW_URGENT)) &&
+        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
+        return KM_FLOW_CONTINUE;
+
+    call->service->n_rate_limited++;
+    call->rule = "audit-share";
+    call->out.is_policy_denial = true;
+    return km_call_rv(call, CKR_FUNCTION_FAILED,
+                      "this identity has written its share of the audit log; try again later, or "
+                      "raise `audit.quota` in the policy (rule audit-share)");
+}
+
+enum km_flow km_rate_limit_charge(struct km_call *call)
+{
+    const struct km_document *document = call->document;
+
+    KM_STEP(limit_unauthorized(call));
+    KM_STEP(limit_emergencies(call));
+    KM_STEP(km_rate_limit_check_audit_share(call));
+
+    for (; call->n_limits_charged < document->n_rate_limits; call->n_limits_charged++) {
+        const struct km_rate_limit *limit = &document->rate_limits[call->n_limits_charged];
+        struct km_rate rate = rate_of(limit, call);
+
+        if (!applies_to(limit, call))
+            continue;
+
+        enum km_err err = km_rate_count(call->service->rate_counters, &rate, km_now_ms());
+        if (!err)
+            continue;
+
+        km_rate_limit_refund(call);
+        if (err == KM_ERR_BUSY)
+            return deny(call, limit);
+
+        return km_call_err(call, err, "counting the request");
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+void km_rate_limit_refund(struct km_call *call)
+{
+    while (call->n_limits_charged > 0) {
+        const struct km_rate_limit *limit = &call->document->rate_limits[--call->n_limits_charged];
+        struct km_rate rate = rate_of(limit, call);
+
+        if (applies_to(limit, call))
+            km_rate_uncount(call->service->rate_counters, &rate, 1);
+    }
+}

@@ -1,0 +1,139 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Has the operation list its effects, and presents them to the policy. Runs on the call's thread.
+ */
+#include "server/service/objects/authorize.h"
+
+#include "server/object/metadata.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/objects/resolve.h"
+#include "server/service/state/state_private.h"
+
+#include <string.h>
+
+static const struct km_policy_object *facts_of(const struct km_resolved_object *object)
+{
+    return object ? &object->policy_object : NULL;
+}
+
+static bool is_same_access(const struct km_query *a, const struct km_query *b)
+{
+    bool is_same_class = a->class && b->class ? !strcmp(a->class, b->class) : a->class == b->class;
+
+    return is_same_class && a->permission == b->permission && a->is_any_class == b->is_any_class &&
+           a->is_routine == b->is_routine;
+}
+
+static void add_query(struct km_call *call, const struct km_query *query)
+{
+    for (size_t i = 0; i < call->n_queries; i++)
+        if (is_same_access(&call->queries[i], query))
+            return;
+
+    call->queries[call->n_queries++] = *query;
+}
+
+static enum km_flow list_queries(struct km_call *call)
+{
+    const struct km_effects *effects = call->effects;
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+
+    call->queries = km_call_alloc(call, effects->n * KM_QUERIES_PER_EFFECT, sizeof(*call->queries));
+    if (!call->queries)
+        return km_call_err(call, KM_ERR_NOMEM, "authorizing the request");
+
+    for (size_t i = 0; i < effects->n; i++) {
+        struct km_query queries[KM_QUERIES_PER_EFFECT];
+        size_t n = km_effect_queries(call->document, effects->request, &effects->items[i], now_ms,
+                                     queries);
+
+        for (size_t j = 0; j < n; j++)
+            add_query(call, &queries[j]);
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_authorize_list_effects(struct km_call *call)
+{
+    struct km_policy_request *request = km_call_alloc(call, 1, sizeof(*request));
+    struct km_effects *effects = km_call_alloc(call, 1, sizeof(*effects));
+
+    if (!request || !effects)
+        return km_call_err(call, KM_ERR_NOMEM, "authorizing the request");
+
+    *request = (struct km_policy_request){
+        .action = call->action,
+        .label = call->label,
+        .mech = call->mech,
+        .param = call->param,
+        .data_len = call->use ? call->use->data.len : 0,
+        .key = facts_of(call->keys[KM_KEY_MAIN]),
+        .other = facts_of(call->keys[KM_KEY_OTHER]),
+        .target = facts_of(call->keys[KM_KEY_TARGET]),
+        .drafts = call->drafts,
+        .n_drafts = call->n_drafts,
+        .changes = call->changes,
+        .effects = effects,
+    };
+    km_call_complete_request(call, request);
+
+    km_effects_init(effects, request, &call->arena.allocator);
+    (*call->row->effects)(call, effects);
+    if (effects->has_failed)
+        return km_call_err(call, KM_ERR_NOMEM, "authorizing the request");
+
+    call->effects = effects;
+    return list_queries(call);
+}
+
+struct km_decision km_authorize_under(const struct km_call *call,
+                                      const struct km_document *document)
+{
+    return km_policy_decide(document, call->effects->request,
+                            km_replica_time_ms(call->service->replica));
+}
+
+static enum km_flow authorize_record(struct km_call *call, const Kml__Object *record)
+{
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(&call->arena.allocator, record->metadata.len, record->metadata.data);
+    struct km_resolved_object duplicate;
+
+    if (!metadata)
+        return km_call_err(call, KM_ERR_NOMEM, "authorizing the new object");
+
+    KM_STEP(km_resolve_fingerprint(
+        call, km_fingerprint_of(metadata->class_, record->metadata.data, record->metadata.len),
+        &duplicate));
+
+    struct km_policy_request request = *call->effects->request;
+    struct km_decision decision;
+
+    request.made = metadata;
+    if (duplicate.stored && km_metadata_is_secret_or_private_key(duplicate.policy_object.metadata))
+        request.duplicate = duplicate.policy_object.metadata;
+
+    decision = km_call_decide(call, &request);
+    if (decision.rv != CKR_OK)
+        return km_call_deny(call, &decision);
+
+    km_call_consult_trial(call, &request);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_authorize_records(struct km_call *call, const Kml__Object *records)
+{
+    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+
+    /* A change, and a copy of a token key, were decided in full on their drafts. */
+    if (call->changes || (call->reads_secret && source->stored))
+        return KM_FLOW_CONTINUE;
+
+    for (size_t i = 0; i < call->n_drafts; i++)
+        if (km_metadata_is_secret_or_private_key(call->drafts[i]))
+            KM_STEP(authorize_record(call, &records[i]));
+
+    return KM_FLOW_CONTINUE;
+}

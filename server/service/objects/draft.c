@@ -1,0 +1,583 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds the metadata of new and changed objects from templates, and publishes the finished
+ * objects. Runs on the call's thread.
+ */
+#include "server/service/objects/draft.h"
+
+#include "common/util/clock.h"
+#include "server/backend/hsm_record.h"
+#include "server/backend/router.h"
+#include "server/object/keyset_list.h"
+#include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
+#include "server/policy/separation.h"
+#include "server/service/call/call.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/progress.h"
+#include "server/service/call/result.h"
+#include "server/service/objects/authorize.h"
+#include "server/service/objects/change.h"
+#include "server/service/objects/hsm_keys.h"
+#include "server/service/objects/reply.h"
+#include "server/service/state/state_private.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define ANCESTORS_MAX 16
+
+static const Kmw__Template *or_empty(const Kmw__Template *template)
+{
+    static const Kmw__Template empty = KMW__TEMPLATE__INIT;
+
+    return template ? template : &empty;
+}
+
+static enum km_flow check_memory(struct km_call *call, enum km_err err)
+{
+    return err ? km_call_err(call, err, "creating the object") : KM_FLOW_CONTINUE;
+}
+
+/* --- the server's own templates --- */
+
+enum km_flow km_draft_template(struct km_call *call, Kmw__Template **ret)
+{
+    Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
+    Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
+    Kmw__Attr *storage = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*storage));
+
+    if (!template || !attrs || !storage)
+        return km_call_no_memory(call);
+
+    kmw__template__init(template);
+    template->attrs = attrs;
+    for (size_t i = 0; i < KM_ATTRS_MAX; i++) {
+        kmw__attr__init(&storage[i]);
+        attrs[i] = &storage[i];
+    }
+
+    *ret = template;
+    return KM_FLOW_CONTINUE;
+}
+
+void km_draft_template_add(Kmw__Template *template, CK_ATTRIBUTE_TYPE type,
+                           const ProtobufCBinaryData *value)
+{
+    if (!value || template->n_attrs == KM_ATTRS_MAX)
+        return;
+
+    template->attrs[template->n_attrs]->type = type;
+    template->attrs[template->n_attrs++]->value = *value;
+}
+
+/* --- ancestors --- */
+
+static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryData *id,
+                                uint64_t revised)
+{
+    size_t n = metadata->n_ancestors;
+
+    for (size_t i = 0; i < n; i++)
+        if (metadata->ancestors[i].len == id->len &&
+            !memcmp(metadata->ancestors[i].data, id->data, id->len))
+            return KM_OK;
+    if (n >= ANCESTORS_MAX)
+        return KM_ERR_ARG;
+
+    ProtobufCBinaryData *ids = realloc(metadata->ancestors, (n + 1) * sizeof(*ids));
+    if (!ids)
+        return KM_ERR_NOMEM;
+
+    metadata->ancestors = ids;
+    uint64_t *revisions = realloc(metadata->ancestors_revised, (n + 1) * sizeof(*revisions));
+    if (!revisions)
+        return KM_ERR_NOMEM;
+
+    metadata->ancestors_revised = revisions;
+    ids[n] = (ProtobufCBinaryData){0, NULL};
+    revisions[n] = revised;
+
+    enum km_err err = km_metadata_bytes(&ids[n], id->data, id->len);
+    if (!err)
+        metadata->n_ancestors = metadata->n_ancestors_revised = n + 1;
+    return err;
+}
+
+/* A session object is valid only while the token keys that it was made from are. */
+static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
+                                  const struct km_resolved_object *source)
+{
+    enum km_err err = KM_OK;
+
+    if (!source || !metadata->is_session)
+        return KM_FLOW_CONTINUE;
+
+    const Kml__Metadata *parent = source->policy_object.metadata;
+    if (source->stored) {
+        /* For a version of a transparently rotated key, `parent` is the metadata of its handle. */
+        const ProtobufCBinaryData id = {KM_ID_LEN, (uint8_t *)(uintptr_t)source->stored->id};
+
+        err = add_ancestor(metadata, &id, parent->revised);
+    }
+
+    for (size_t i = 0; i < parent->n_ancestors && !err; i++)
+        err = add_ancestor(metadata, &parent->ancestors[i], parent->ancestors_revised[i]);
+
+    if (err == KM_ERR_ARG)
+        return km_call_rv(call, CKR_FUNCTION_FAILED,
+                          "a session key can descend from at most 16 token keys");
+    return check_memory(call, err);
+}
+
+/* --- classes --- */
+
+static bool is_temporary(const struct km_resolved_object *key)
+{
+    return !key || key->policy_object.metadata->scope == KML__METADATA__SCOPE__TEMPORARY;
+}
+
+/* An unwrapped key may be one that the rules cover, whichever key unwraps it. */
+static Kml__Metadata__Scope scope_of(const struct km_call *call, const Kml__Metadata *draft)
+{
+    if (!draft->is_session || call->action == KM_ACTION_UNWRAP)
+        return KML__METADATA__SCOPE__FULL;
+    if (is_temporary(call->keys[KM_KEY_MAIN]) && is_temporary(call->keys[KM_KEY_OTHER]))
+        return KML__METADATA__SCOPE__TEMPORARY;
+
+    return KML__METADATA__SCOPE__DERIVED;
+}
+
+/* A new object has the class of a key that it is made from, or else the one that its label matches.
+ */
+static enum km_err classify_new(const struct km_call *call, Kml__Metadata *draft)
+{
+    draft->scope = scope_of(call, draft);
+
+    for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++) {
+        const Kml__Metadata *source =
+            call->keys[role] ? call->keys[role]->policy_object.metadata : NULL;
+
+        if (source && km_class_of(call->document, &call->token, source))
+            return km_class_inherit(source, draft);
+    }
+
+    return km_class_assign(call->document, &call->token, draft);
+}
+
+/* A copy or a new version is the same key, so it keeps even the absence of a class. */
+static enum km_err classify_changed(const struct km_call *call, Kml__Metadata *draft)
+{
+    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+
+    if (!draft->is_session)
+        draft->scope = KML__METADATA__SCOPE__FULL;
+    if (is_temporary(source))
+        return km_class_assign(call->document, &call->token, draft);
+
+    return km_class_inherit(source->policy_object.metadata, draft);
+}
+
+/* --- drafting --- */
+
+static bool cluster_has_hsms(const struct km_service *service)
+{
+    struct km_keyset_list sets;
+
+    if (km_router_hsm(service->backend))
+        return true;
+
+    km_store_keysets(service->store, &sets);
+    return sets.n > 0;
+}
+
+const char *km_call_backend_for(const struct km_call *call, const char *label)
+{
+    enum km_backend_choice choice = km_document_token_settings(call->document, label).backend;
+
+    if (choice == KM_BACKEND_DEFAULT)
+        return cluster_has_hsms(call->service) ? "hsm" : "builtin";
+
+    return choice == KM_BACKEND_HSM ? "hsm" : "builtin";
+}
+
+/* Takes `metadata`. */
+static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
+                           const Kmw__Template *template)
+{
+    if (!km_call_own_message(call, &metadata->base))
+        return check_memory(call, KM_ERR_NOMEM);
+
+    assert(call->n_drafts < KM_DRAFTS_MAX);
+    call->templates[call->n_drafts] = template;
+    call->drafts[call->n_drafts++] = metadata;
+
+    /* Ask the back end for the fingerprint by which copies of a secret key are recognized. */
+    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == 0)
+        return check_memory(call,
+                            km_metadata_bytes(&metadata->secret_id, "", KM_SECRET_ID_REQUESTED));
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* Binds a new object to the call's token, identity, login and keys. */
+static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
+{
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    const char *owner = call->identity->uri;
+
+    /* A scheduled rotation counts against the same quota as the previous version. */
+    if (key && km_identity_is_system(call->identity))
+        owner = key->policy_object.metadata->owner;
+
+    KM_STEP(check_memory(call, km_metadata_bytes(&metadata->token, call->token.id, KM_ID_LEN)));
+    KM_STEP(check_memory(call, km_metadata_string(&metadata->owner, owner)));
+    metadata->token_instance = call->token.instance;
+    metadata->created_ms = km_store_time_ms(call->service->store);
+
+    if (metadata->is_session) {
+        metadata->login_epoch = metadata->is_private ? call->ticket.epoch : 0;
+        KM_STEP(check_memory(call, km_metadata_bytes(&metadata->session_history,
+                                                     call->token.history, KM_HISTORY_LEN)));
+    }
+
+    KM_STEP(add_ancestors(call, metadata, call->keys[KM_KEY_MAIN]));
+    return add_ancestors(call, metadata, call->keys[KM_KEY_OTHER]);
+}
+
+static bool creates_unseparated_keys(const struct km_call *call)
+{
+    for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++)
+        if (call->keys[role] && km_separation_binds(call->keys[role]->policy_object.metadata))
+            return false;
+
+    return km_document_token_settings(call->document, call->token.label).separation ==
+           KM_SEPARATION_OFF;
+}
+
+/* `backend` is used if the object is a sensitive or unextractable key. */
+static enum km_flow draft_new(struct km_call *call, const Kmw__Template *template,
+                              enum km_template_phase phase, CK_OBJECT_CLASS class,
+                              const char *backend)
+{
+    Kml__Metadata *metadata = NULL;
+    struct km_error error = {0};
+
+    assert(call->n_secrets == 0);
+    CK_RV rv = km_template_new(or_empty(template), phase, call->mech, class, km_call_is_so(call),
+                               &metadata, &call->secrets, &call->n_secrets, &error);
+    if (rv != CKR_OK)
+        return km_call_fail(call, &error);
+
+    KM_STEP(append(call, metadata, template));
+
+    const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_VALUE);
+    if (phase != KM_PHASE_CREATE && (call->n_secrets > 0 || (value && value->len > 0)))
+        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                          "CKA_VALUE is the result of this operation and cannot be given");
+
+    if (metadata->lineage)
+        metadata->lineage->is_unseparated = creates_unseparated_keys(call);
+
+    /* A key that applications may read gains nothing from being in an HSM. */
+    if (!km_lineage_is_protected(metadata))
+        backend = "builtin";
+
+    KM_STEP(check_memory(call, km_metadata_string(&metadata->backend, backend)));
+    if (phase != KM_PHASE_ADOPT && km_lineage_is_protected(metadata))
+        KM_STEP(check_memory(call, km_hsm_mark_draft(call->service, metadata)));
+
+    KM_STEP(check_memory(call, classify_new(call, metadata)));
+    return bind_to_call(call, metadata);
+}
+
+enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
+                          enum km_template_phase phase, CK_OBJECT_CLASS class)
+{
+    return draft_new(call, template, phase, class, km_call_backend_for(call, call->token.label));
+}
+
+enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,
+                                CK_OBJECT_CLASS class, const Kml__Metadata *previous)
+{
+    const char *backend = previous->backend;
+
+    /* A readable key is never in an HSM, but its class may make its successor sensitive. */
+    if (!km_lineage_is_protected(previous))
+        backend = km_call_backend_for(call, call->token.label);
+
+    KM_STEP(draft_new(call, template, KM_PHASE_GENERATE, class, backend));
+
+    Kml__Metadata *draft = call->drafts[call->n_drafts - 1];
+
+    km_lineage_inherit_limits(previous, draft);
+    return check_memory(call, km_class_inherit(previous, draft));
+}
+
+/* Some programs label only the private key, but a unique label must name both halves. */
+static enum km_flow share_label(struct km_call *call, Kml__Metadata *public_key,
+                                const Kml__Metadata *private_key)
+{
+    const ProtobufCBinaryData *own = km_metadata_value(public_key, CKA_LABEL);
+    const ProtobufCBinaryData *label = km_metadata_value(private_key, CKA_LABEL);
+
+    if (!label || (own && own->len > 0) ||
+        !km_class_requires_unique(call->document, &call->token, private_key))
+        return KM_FLOW_CONTINUE;
+
+    return check_memory(call, km_metadata_put(public_key, CKA_LABEL, label->data, label->len));
+}
+
+enum km_flow km_drafts_pair(struct km_call *call)
+{
+    km_lineage_pair(call->drafts[0], call->drafts[1]);
+    KM_STEP(check_memory(call, km_class_pair(call->drafts[0], call->drafts[1])));
+    KM_STEP(share_label(call, call->drafts[0], call->drafts[1]));
+
+    if (km_store_feature_level(call->service->store) < KM_FEATURE_LEVEL_PAIR_TEMPLATES)
+        return KM_FLOW_CONTINUE;
+    return check_memory(call, km_lineage_share_template(call->drafts[0], call->drafts[1]));
+}
+
+/* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */
+static enum km_flow impose(struct km_call *call, const struct km_resolved_object *key,
+                           CK_ATTRIBUTE_TYPE type, Kmw__Template *merged)
+{
+    const ProtobufCBinaryData *packed =
+        key ? km_metadata_value(key->policy_object.metadata, type) : NULL;
+    if (!packed || packed->len == 0)
+        return KM_FLOW_CONTINUE;
+
+    Kmw__Template *imposed =
+        kmw__template__unpack(&call->arena.allocator, packed->len, packed->data);
+    if (!imposed)
+        return check_memory(call, KM_ERR_NOMEM);
+
+    for (size_t i = 0; i < imposed->n_attrs; i++) {
+        const Kmw__Attr *given =
+            km_attr_find(merged->attrs, merged->n_attrs, imposed->attrs[i]->type);
+
+        if (!given && merged->n_attrs < KM_ATTRS_MAX)
+            merged->attrs[merged->n_attrs++] = imposed->attrs[i];
+        else if (!given || !km_bytes_are_equal(&given->value, &imposed->attrs[i]->value))
+            return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                              "the template contradicts the one that the key imposes");
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* Derived data (CKM_HKDF_DATA) has no CKA_VALUE_LEN, but its template gives the length that way. */
+static enum km_flow read_data_len(struct km_call *call, const ProtobufCBinaryData *value)
+{
+    if (value->len != 8 || km_attr_get_u64(value->data) > KM_ATTR_VALUE_MAX)
+        return km_call_rv(call, CKR_ATTRIBUTE_VALUE_INVALID, "CKA_VALUE_LEN has a malformed value");
+
+    call->data_len = km_attr_get_u64(value->data);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
+                            Kml__Metadata *metadata)
+{
+    enum km_separation_mode mode =
+        km_document_token_settings(call->document, call->token.label).separation;
+    const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+    const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
+
+    if (call->action != KM_ACTION_UNWRAP)
+        return check_memory(call, km_lineage_inherit(mode, source,
+                                                     other ? other->policy_object.metadata : NULL,
+                                                     call->mech, metadata));
+
+    /* Where the policy requires a sensitive key, that is the default. */
+    if (km_lineage_unwraps_sensitive(mode, source) &&
+        !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
+        return check_memory(call, km_metadata_put_bool(metadata, CKA_SENSITIVE, true));
+
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *template,
+                                CK_ATTRIBUTE_TYPE imposed, enum km_template_phase phase,
+                                CK_OBJECT_CLASS class)
+{
+    template = or_empty(template);
+    if (template->n_attrs > KM_ATTRS_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
+
+    Kmw__Template *merged = km_call_alloc(call, 1, sizeof(*merged));
+    Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
+    if (!merged || !attrs)
+        return check_memory(call, KM_ERR_NOMEM);
+
+    kmw__template__init(merged);
+    merged->attrs = attrs;
+
+    for (size_t i = 0; i < template->n_attrs; i++) {
+        if (class == CKO_DATA && template->attrs[i]->type == CKA_VALUE_LEN)
+            KM_STEP(read_data_len(call, &template->attrs[i]->value));
+        else
+            attrs[merged->n_attrs++] = template->attrs[i];
+    }
+
+    /* The second key counts as well: HKDF-Extract with it as the salt computes what HKDF-Expand
+     * would. */
+    KM_STEP(impose(call, call->keys[KM_KEY_MAIN], imposed, merged));
+    KM_STEP(impose(call, call->keys[KM_KEY_OTHER], imposed, merged));
+
+    KM_STEP(km_draft_new(call, merged, phase, class));
+    return inherit(call, template, call->drafts[call->n_drafts - 1]);
+}
+
+typedef CK_RV change_fn(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
+                        Kml__Metadata **ret_metadata, struct km_error *error);
+
+static enum km_flow draft_changed(struct km_call *call, change_fn *change,
+                                  const Kmw__Template *template)
+{
+    Kml__Metadata *metadata = NULL;
+    struct km_error error = {0};
+
+    CK_RV rv = change(call->keys[KM_KEY_MAIN]->policy_object.metadata, or_empty(template),
+                      km_call_is_so(call), &metadata, &error);
+
+    if (rv != CKR_OK)
+        return km_call_fail(call, &error);
+
+    KM_STEP(append(call, metadata, template));
+    KM_STEP(check_memory(call, classify_changed(call, metadata)));
+
+    if (km_template_take_secrets(metadata, &call->secrets, &call->n_secrets) != CKR_OK)
+        return check_memory(call, KM_ERR_NOMEM);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
+{
+    const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+
+    KM_STEP(draft_changed(call, km_template_copy, template));
+    KM_STEP(bind_to_call(call, call->drafts[0]));
+    call->drafts[0]->is_restored = false;
+
+    /* Otherwise copying a key would postpone its rotation. */
+    if (km_metadata_is_secret_or_private_key(source))
+        call->drafts[0]->created_ms = source->created_ms;
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template)
+{
+    KM_STEP(draft_changed(call, km_template_set, template));
+    call->changes = or_empty(template);
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- publishing --- */
+
+enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result,
+                                  const Kml__Object *records, const struct km_error *error)
+{
+    bool is_owned = true;
+
+    KM_STEP(km_call_backend(call, result, error));
+    for (size_t i = 0; i < call->n_drafts; i++) {
+        is_owned &= km_call_own(call, records[i].metadata.data, records[i].metadata.len);
+        is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
+    }
+
+    return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "creating the object");
+}
+
+static bool needs_unused_label(const struct km_call *call)
+{
+    /* The versions of a key share its label. */
+    if (call->create_command && call->create_command->new_version)
+        return false;
+
+    for (size_t i = 0; i < call->n_drafts; i++)
+        if (km_class_requires_unique(call->document, &call->token, call->drafts[i]))
+            return true;
+
+    /* An officer must not add a key that applications would take for one of theirs. */
+    if (call->identity->role == KM_ROLE_OFFICER)
+        return call->action == KM_ACTION_GENERATE || call->action == KM_ACTION_GENERATE_PAIR;
+
+    /* Without a login, a refusal would reveal the labels of private keys. */
+    return call->wants_unused_label && call->drafts[call->n_drafts - 1]->is_private;
+}
+
+static enum km_flow commit(struct km_call *call, Kml__Object *records)
+{
+    Kml__Object *stored[KM_DRAFTS_MAX];
+    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (call->create_command)
+        body = *call->create_command;
+
+    /* The session half of a key pair is stored in the command's result, so that a retry gets the
+     * same pair. */
+    body.objects = stored;
+
+    for (size_t i = 0; i < call->n_drafts; i++) {
+        if (call->drafts[i]->is_session)
+            KM_STEP(km_call_encode(call, &records[i].base, &body.session_half));
+        else
+            stored[body.n_objects++] = &records[i];
+
+        /* A new version has a random id, or that of its key. */
+        if (!body.new_version &&
+            km_class_needs_unused_id(call->document, &call->token, NULL, call->drafts[i]))
+            body.needs_unused_id = true;
+
+        if (body.mark_index == 0 && call->drafts[i]->mark && km_hsm_is_native(&records[i]))
+            body.mark_index = call->drafts[i]->mark->index;
+    }
+
+    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+    if (call->action == KM_ACTION_OBJECT_COPY && source->stored)
+        body.source = source->policy_object.metadata->id;
+
+    body.needs_unused_label = needs_unused_label(call);
+
+    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
+    command.object_create = &body;
+    return km_change_commit(call, &command);
+}
+
+/* Removes from the HSM what the back end made for `records`. */
+static void discard(struct km_call *call, Kml__Object *records)
+{
+    Kml__Object *stored[KM_DRAFTS_MAX];
+    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
+
+    body.objects = stored;
+    for (size_t i = 0; i < call->n_drafts; i++)
+        if (!call->drafts[i]->is_session)
+            stored[body.n_objects++] = &records[i];
+
+    km_hsm_discard_uncommitted(call->service, &body, NULL, 0);
+}
+
+enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records)
+{
+    if (km_authorize_records(call, records) != KM_FLOW_CONTINUE) {
+        discard(call, records);
+        return KM_FLOW_REPLY;
+    }
+
+    for (size_t i = 0; i < call->n_drafts; i++)
+        if (!call->drafts[i]->is_session)
+            return commit(call, records);
+
+    km_call_end_preparation(call);
+    km_call_await_lease(call); /* for the recheck */
+
+    KM_STEP(km_reply_objects(call, call->n_drafts));
+    for (size_t i = 0; i < call->n_drafts; i++)
+        KM_STEP(km_reply_session_object(call, call->drafts[i], &records[i]));
+    return km_call_rv(call, CKR_OK, NULL);
+}

@@ -1,0 +1,49 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The policy relies on a generated IV not being the caller's choice. It is generated here, so that
+ * no back end can overlook the request. It has at least 96 random bits (SP 800-38D 8.2.2). Runs on
+ * the call's thread.
+ */
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/objects/generated_iv.h"
+#include "server/service/objects/reply.h"
+#include "server/service/state/state_private.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
+{
+    struct km_backend *backend = call->service->backend;
+
+    *ret = *call->param;
+    if (!call->param->generate_iv)
+        return KM_FLOW_CONTINUE;
+
+    ret->iv.data = km_call_alloc(call, MAX(ret->iv.len, KM_HSM_IV_LEN), 1);
+    if (!ret->iv.data)
+        return km_call_err(call, KM_ERR_NOMEM, "generating an IV");
+
+    if (backend->ops->random(backend, ret->iv.data, ret->iv.len) != KM_BE_OK)
+        return km_call_err(call, KM_ERR_CRYPTO, "generating an IV");
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_iv_reply(struct km_call *call, const Kmw__Mechanism *param, uint8_t *data,
+                         size_t len)
+{
+    if (!call->param->generate_iv)
+        return km_reply_bytes(call, data, len);
+
+    uint8_t *both = realloc(data, param->iv.len + len);
+    if (!both) {
+        free(data);
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+    }
+
+    memmove(both + param->iv.len, both, len);
+    memcpy(both, param->iv.data, param->iv.len);
+    return km_reply_bytes(call, both, param->iv.len + len);
+}

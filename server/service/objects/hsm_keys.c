@@ -1,0 +1,157 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Keeps the HSMs consistent with the log. A new key must work on enough HSMs before its record
+ * is written. In native mode, a key whose record was refused or destroyed is removed from this
+ * server's HSM. Runs on threads that may block.
+ */
+#include "server/service/objects/hsm_keys.h"
+
+#include "common/util/clock.h"
+#include "common/util/log_limiter.h"
+#include "server/backend/hsm.h"
+#include "server/backend/router.h"
+#include "server/object/metadata.h"
+#include "server/service/call/call.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/progress.h"
+#include "server/service/call/result.h"
+#include "server/service/state/state_private.h"
+#include "server/util/fair_share.h"
+
+#include <string.h>
+
+/* The key is already generated, so it is worth waiting for an HSM that is only busy. */
+static bool should_check_again(struct km_call *call)
+{
+    if (km_call_should_retry(call))
+        return true;
+    return call->is_tracked && km_call_may_wait(call) &&
+           km_peer_check_load(call->service->peer_checker, 0).n_busy > 0;
+}
+
+/* A key that no other HSM can use would be lost with this one. If no other server has an HSM,
+ * the check passes, and the HSM status shows that. */
+enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *body)
+{
+    struct km_service *service = call->service;
+
+    for (size_t i = 0; i < body->n_objects && service->peer_checker && service->conf.min_hsms > 1;
+         i++) {
+        struct km_key_check check;
+        ProtobufCBinaryData packed;
+        if (!km_seal_is_hsm(&body->objects[i]->seal))
+            continue;
+
+        KM_STEP(km_call_encode(call, &body->objects[i]->base, &packed));
+        do
+            km_peer_check_key(service->peer_checker, &packed, service->conf.min_hsms - 1,
+                              km_call_left_ms(call) / 4 * 3, &check);
+        while (check.able + 1 < service->conf.min_hsms && check.unable > check.refusing &&
+               should_check_again(call));
+
+        if (check.able + 1 < service->conf.min_hsms && check.unable > 0) {
+            struct km_error error = {0};
+
+            km_error_set(&error, "the new key works on %u of the %u HSMs required (min_hsms): %s",
+                         check.able + 1, service->conf.min_hsms, check.error.reason);
+            if (check.refusing == check.unable)
+                return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+            return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
+        }
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- sessions --- */
+
+enum km_flow km_hsm_session_acquire(struct km_call *call, size_t *ret_n)
+{
+    struct km_service *service = call->service;
+
+    *ret_n = service->conf.hsm_threads > 0 && km_call_has_hsm_key(call);
+    if (*ret_n == 0 ||
+        km_fair_share_acquire_wait(service->hsm_sessions, call->identity, 1, km_call_left_ms(call)))
+        return KM_FLOW_CONTINUE;
+
+    return km_call_verdict(
+        call, KMW__REPLY__VERDICT__BUSY,
+        "this identity's share of the HSM's sessions is in use; send fewer requests at once");
+}
+
+void km_hsm_session_release(struct km_call *call, size_t n)
+{
+    if (n > 0)
+        km_fair_share_release(call->service->hsm_sessions, call->identity, n);
+}
+
+/* --- native keys without a record --- */
+
+static void destroy_key(struct km_service *service, const Kml__Object *object)
+{
+    struct km_error error = {0};
+    struct km_backend *hsm = km_router_hsm(service->backend);
+    if (hsm && km_hsm_destroy(hsm, object, &error) != KM_BE_OK)
+        KM_LOG_LIMITED(KM_LOG_WARN,
+                       "an unused key may stay in this server's HSM until `keymoot hsm orphans "
+                       "--remove`: %s",
+                       error.reason);
+}
+
+void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object)
+{
+    Kml__Object record = km_object_record(object);
+    const struct km_object *newer = km_store_object(service->store, object->id);
+
+    if (!newer)
+        destroy_key(service, &record);
+    km_object_unref(newer);
+}
+
+static bool is_committed(const Kml__Object *object, const ProtobufCBinaryData *ids, size_t n_ids)
+{
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    bool is_committed = !metadata; /* keep a key that cannot be identified */
+
+    for (size_t i = 0; i < n_ids && !is_committed; i++)
+        is_committed = km_bytes_are_equal(&ids[i], &metadata->id);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
+    return is_committed;
+}
+
+void km_hsm_discard_uncommitted(struct km_service *service, const Kml__ObjectCreate *body,
+                                const ProtobufCBinaryData *ids, size_t n_ids)
+{
+    for (size_t i = 0; i < body->n_objects; i++)
+        if (km_seal_is_hsm(&body->objects[i]->seal) && !is_committed(body->objects[i], ids, n_ids))
+            destroy_key(service, body->objects[i]);
+}
+
+Kml__CreationMark km_hsm_current_mark(struct km_service *service)
+{
+    Kml__CreationMark mark = KML__CREATION_MARK__INIT;
+    uint8_t history[KM_ID_LEN] = {0};
+
+    km_store_history(service->store, history);
+    for (size_t i = 0; i < sizeof(mark.history); i++)
+        mark.history = mark.history << 8 | history[i];
+
+    mark.index = km_store_index(service->store);
+    mark.time_s = km_utc_ms() / 1000;
+    return mark;
+}
+
+enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Metadata *metadata)
+{
+    if (!service->conf.hsm_mode || strcmp(service->conf.hsm_mode, "native") != 0)
+        return KM_OK;
+
+    metadata->mark = malloc(sizeof(*metadata->mark));
+    if (!metadata->mark)
+        return KM_ERR_NOMEM;
+
+    *metadata->mark = km_hsm_current_mark(service);
+    return KM_OK;
+}

@@ -1,0 +1,377 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds KeyInfo messages. A key can have a thousand versions with large attributes, so the call
+ * keeps only a bounded part of each. Runs on the call's thread.
+ */
+#include "server/service/objects/key_info.h"
+
+#include "common/pkcs11/attr.h"
+#include "common/pkcs11/secret_object.h"
+#include "server/backend/hsm.h"
+#include "server/object/metadata.h"
+#include "server/policy/algorithm.h"
+#include "server/policy/key_class.h"
+#include "server/policy/rotation.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/objects/reply.h"
+#include "server/service/objects/resolve.h"
+#include "server/service/objects/rotation_plan.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_last_use.h"
+
+#include <string.h>
+#include <sys/param.h>
+
+#define LABEL_MAX 512
+#define CKA_ID_MAX 256
+#define VIOLATIONS_MAX 2 /* the algorithm and the rotation */
+
+/* The copy is followed by a NUL byte. */
+static enum km_flow copy_bytes(struct km_call *call, const void *data, size_t len,
+                               ProtobufCBinaryData *ret)
+{
+    *ret = (ProtobufCBinaryData){len, km_call_alloc(call, len + 1, 1)};
+    if (!ret->data)
+        return km_call_no_memory(call);
+
+    if (len > 0)
+        memcpy(ret->data, data, len);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow copy_text(struct km_call *call, const char *text, char **ret)
+{
+    ProtobufCBinaryData copy;
+
+    KM_STEP(copy_bytes(call, text, strlen(text), &copy));
+    *ret = (char *)copy.data;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow copy_attr(struct km_call *call, const Kml__Metadata *metadata,
+                              CK_ATTRIBUTE_TYPE type, size_t len_max, ProtobufCBinaryData *ret)
+{
+    const ProtobufCBinaryData *value = km_metadata_value(metadata, type);
+
+    return value ? copy_bytes(call, value->data, MIN(value->len, len_max), ret) : KM_FLOW_CONTINUE;
+}
+
+/* --- compliance --- */
+
+uint64_t km_schedule_base_ms(struct km_store *store, const struct km_object *object,
+                             uint64_t created_ms)
+{
+    Kml__Series *series = km_store_series(store, object->id);
+
+    for (size_t i = 0; series && i < series->n_versions; i++)
+        if (series->versions[i]->n_ids > 0 && !series->versions[i]->is_prepared)
+            created_ms = series->versions[i]->created_ms;
+
+    if (series)
+        kml__series__free_unpacked(series, NULL);
+    return created_ms;
+}
+
+static void explain_secret(struct km_store *store, const struct km_resolved_object *secret,
+                           struct km_error *ret)
+{
+    Kml__Series *series = km_store_series(store, secret->stored->id);
+    const Kml__SeriesVersion *newest = series ? km_series_version(series, series->newest) : NULL;
+
+    if (newest && newest->n_ids > 0 && newest->awaits_backup)
+        km_error_set(ret, "version %u waits for `keymoot backup`", newest->number);
+    else if (secret->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
+        km_error_set(ret, "the schedule skips a secret whose current version is not active");
+    else if (!km_metadata_find(secret->policy_object.metadata, CKA_KEYMOOT_FORMAT))
+        km_error_set(ret, "the cluster did not generate the secret; use `keymoot secret put`");
+
+    kml__series__free_unpacked(series, NULL);
+}
+
+enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *object,
+                                 struct km_error *ret)
+{
+    struct km_resolved_object key;
+    struct km_rotation rotation;
+
+    /* The call needs a reference of its own. */
+    object = km_store_object(call->service->store, object->id);
+    if (!object)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_resolve_stored(call, object, &key));
+
+    if (km_metadata_is_named_secret(key.policy_object.metadata))
+        explain_secret(call->service->store, &key, ret);
+    if (!km_metadata_is_secret_or_private_key(key.policy_object.metadata))
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_rotation_read(call, &key, &rotation));
+
+    const struct km_version *pending = &rotation.pending.policy_object.version;
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+
+    if (rotation.pending.stored && pending->awaits_backup)
+        km_error_set(ret, "version %u waits for `keymoot backup`", pending->number);
+    else if (rotation.pending.stored)
+        km_error_set(ret, "version %u is prepared and waits for `keymoot key promote`",
+                     pending->number);
+    else if (rotation.current.policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
+        km_error_set(ret, "the schedule skips a key whose current version is not active");
+    else if (!km_algorithm_complies(call->document, rotation.class,
+                                    rotation.model.policy_object.metadata, now_ms, NULL))
+        km_error_set(ret, "the policy allows no new keys of this algorithm; create another key");
+    else
+        km_rotation_check(call, &rotation, KM_ROTATION_NONE, ret);
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow put_compliance(struct km_call *call, const struct km_object *object,
+                                   const Kml__Metadata *metadata, Kmw__KeyInfo *info)
+{
+    const struct km_key_class *class = km_class_of(call->document, &call->token, metadata);
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    struct km_error violation = {0};
+    struct km_error cause = {0};
+
+    info->violations = km_call_alloc(call, VIOLATIONS_MAX, sizeof(*info->violations));
+    if (!info->violations)
+        return km_call_no_memory(call);
+
+    if (!km_algorithm_complies(call->document, class, metadata, now_ms, &violation))
+        KM_STEP(copy_text(call, violation.reason, &info->violations[info->n_violations++]));
+
+    if (km_rotation_due_ms(class, info->created_ms, now_ms) == 0)
+        return KM_FLOW_CONTINUE;
+
+    info->next_rotation_ms = km_rotation_due_ms(
+        class, km_schedule_base_ms(call->service->store, object, info->created_ms), now_ms);
+    if (now_ms < info->next_rotation_ms)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_explain_rotation(call, object, &cause));
+    km_error_set(&violation, "rotation is overdue%s%s", cause.reason[0] != '\0' ? ": " : "",
+                 cause.reason);
+    return copy_text(call, violation.reason, &info->violations[info->n_violations++]);
+}
+
+/* --- objects --- */
+
+static enum km_flow put_names(struct km_call *call, const struct km_object *object,
+                              const Kml__Metadata *metadata, Kmw__KeyInfo *info)
+{
+    info->class_ = object->class;
+    info->key_type = object->key_type;
+    info->key_class = (char *)(uintptr_t)km_class_name_of(call->document, &call->token, metadata);
+    info->algorithm = (char *)(uintptr_t)km_algorithm_name_of(metadata);
+
+    KM_STEP(copy_bytes(call, object->id, KM_ID_LEN, &info->id));
+    KM_STEP(
+        copy_bytes(call, object->fingerprint.data, object->fingerprint.len, &info->fingerprint));
+    KM_STEP(copy_attr(call, metadata, CKA_LABEL, LABEL_MAX, &info->label));
+    return copy_attr(call, metadata, CKA_ID, CKA_ID_MAX, &info->cka_id);
+}
+
+static void apply_dates(const Kml__Metadata *metadata, uint64_t now_ms, Kmw__KeyInfo *info)
+{
+    const ProtobufCBinaryData *start = km_metadata_value(metadata, CKA_START_DATE);
+    const ProtobufCBinaryData *end = km_metadata_value(metadata, CKA_END_DATE);
+
+    if (km_attr_is_within_dates(start, end, now_ms, true /* checks_end */))
+        return;
+
+    info->may_process = km_attr_is_within_dates(start, end, now_ms, false /* checks_end */);
+    info->state =
+        info->may_process ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+    info->since_ms = 0;
+}
+
+/* Shows an active key outside its dates in the state that it is in effect. The dates of a
+ * transparent key are those of its handle. */
+static enum km_flow put_dates(struct km_call *call, const struct km_policy_object *key,
+                              Kmw__KeyInfo *info)
+{
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    const struct km_object *handle = NULL;
+
+    if (info->state != KMW__KEY_STATE__KEY_ACTIVE)
+        return KM_FLOW_CONTINUE;
+
+    if (key->version.mode == KML__SERIES__MODE__TRANSPARENT)
+        handle = km_store_object(call->service->store, key->version.series);
+    if (!handle) {
+        apply_dates(key->metadata, now_ms, info);
+        return KM_FLOW_CONTINUE;
+    }
+
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, handle->metadata_len, handle->metadata);
+    km_object_unref(handle);
+    if (!metadata)
+        return km_call_no_memory(call);
+
+    apply_dates(metadata, now_ms, info);
+    kml__metadata__free_unpacked(metadata, NULL);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow put_history(struct km_call *call, const struct km_object *object,
+                                const struct km_policy_object *key, Kmw__KeyInfo *info)
+{
+    const Kml__Metadata *metadata = key->metadata;
+    struct km_identity creator;
+    uint64_t backup_index;
+    uint64_t backup_ms;
+
+    info->key_version = key->version.number;
+    info->is_current = km_version_is_current(&key->version);
+    info->is_prepared = key->version.is_prepared;
+    KM_STEP(copy_bytes(call, key->version.series, KM_ID_LEN, &info->series));
+
+    info->erase_ms = key->erase_ms;
+    info->state = km_reply_state(key);
+    info->may_process = key->may_process;
+    info->since_ms = object->state_ms ? object->state_ms : metadata->created_ms;
+
+    km_store_keys_since_backup(call->service->store, &backup_index, &backup_ms);
+    info->is_backed_up = km_object_created_index(object) <= backup_index;
+
+    info->created_ms = metadata->created_ms;
+    info->last_use_ms = km_store_last_use_ms(call->service->store, object->id);
+
+    bool is_identity = km_identity_parse(metadata->owner, &creator) == KM_OK;
+    return copy_text(call, is_identity ? creator.who : metadata->owner, &info->creator);
+}
+
+static enum km_flow put_backend(struct km_call *call, const struct km_object *object,
+                                const Kml__Metadata *metadata, Kmw__KeyInfo *info)
+{
+    const Kml__Object record = km_object_record(object);
+
+    /* A public key is not held by any back end. */
+    if (object->seal_len == 0)
+        return KM_FLOW_CONTINUE;
+
+    info->key_set = km_hsm_set_of(&record);
+    return copy_text(call, km_hsm_is_adopted(&record) ? "adopted" : metadata->backend,
+                     &info->backend);
+}
+
+static enum km_flow describe(struct km_call *call, const struct km_object *object,
+                             const Kml__Metadata *metadata, Kmw__KeyInfo **ret)
+{
+    const struct km_policy_object key = km_policy_object_of(call, object, metadata);
+
+    *ret = NULL;
+    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &key))
+        return KM_FLOW_CONTINUE;
+
+    Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
+    if (!info)
+        return km_call_no_memory(call);
+
+    kmw__key_info__init(info);
+    KM_STEP(put_names(call, object, metadata, info));
+    KM_STEP(put_history(call, object, &key, info));
+    KM_STEP(put_backend(call, object, metadata, info));
+    if (object->class != CKO_CERTIFICATE)
+        KM_STEP(put_dates(call, &key, info));
+
+    /* The age and the algorithm of a revoked or destroyed key no longer matter. */
+    if (info->is_current && object->seal_len > 0 && info->erase_ms == 0 &&
+        object->state <= KML__KEY_STATUS__STATE__SUSPENDED &&
+        !km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
+        KM_STEP(put_compliance(call, object, metadata, info));
+
+    *ret = info;
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_describe_object(struct km_call *call, const struct km_object *object,
+                                Kmw__KeyInfo **ret)
+{
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    if (!metadata)
+        return km_call_no_memory(call);
+
+    enum km_flow flow = describe(call, object, metadata, ret);
+
+    kml__metadata__free_unpacked(metadata, NULL);
+    return flow;
+}
+
+/* Takes the reference to `object`, which may be NULL. */
+static enum km_flow describe_taken(struct km_call *call, const struct km_object *object,
+                                   Kmw__KeyInfo **ret)
+{
+    *ret = NULL;
+
+    enum km_flow flow = object ? km_describe_object(call, object, ret) : KM_FLOW_CONTINUE;
+
+    km_object_unref(object);
+    return flow;
+}
+
+enum km_flow km_describe_key(struct km_call *call, const struct km_object *object,
+                             Kmw__KeyInfo **ret)
+{
+    struct km_store *store = call->service->store;
+    struct km_version version = km_store_version_of(store, object->id);
+    Kmw__KeyInfo *handle = NULL;
+
+    KM_STEP(describe_taken(call, km_store_version_object(store, object->id, version.current), ret));
+    if (!*ret)
+        return km_describe_object(call, object, ret);
+
+    if (version.mode == KML__SERIES__MODE__TRANSPARENT)
+        KM_STEP(describe_taken(call, km_store_object(store, version.series), &handle));
+
+    if (handle) {
+        (*ret)->label = handle->label;
+        (*ret)->cka_id = handle->cka_id;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- lists --- */
+
+static bool stands_for_key(const struct km_call *call, const struct km_resolved_object *object)
+{
+    const struct km_version *version = &object->policy_object.version;
+
+    return call->in->op_case == KMW__REQUEST__OP_KEY_LIST && call->in->key_list->by_key &&
+           km_version_is_handle(version, object->stored->id);
+}
+
+enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
+{
+    Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__KeyInfo **keys = km_call_alloc(call, page->n_objects, sizeof(*keys));
+
+    if (!out || !keys)
+        return km_call_no_memory(call);
+
+    kmw__key_list_reply__init(out);
+    out->keys = keys;
+    if (page->has_more)
+        out->next = page->objects[page->n_objects - 1].policy_object.metadata->id;
+
+    for (size_t i = 0; i < page->n_objects; i++) {
+        const struct km_resolved_object *object = &page->objects[i];
+        Kmw__KeyInfo *info = NULL;
+
+        if (stands_for_key(call, object))
+            KM_STEP(km_describe_key(call, object->stored, &info));
+        else
+            KM_STEP(describe(call, object->stored, object->policy_object.metadata, &info));
+
+        if (info)
+            keys[out->n_keys++] = info;
+    }
+
+    call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
+    call->out.key_list = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}

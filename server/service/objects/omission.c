@@ -1,0 +1,58 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Decides which omissions are denials. Nearly every list leaves out the tokens or keys of other
+ * applications; recording that would bury the real denials. Runs on the call's thread.
+ */
+#include "server/service/objects/omission.h"
+
+#include "server/service/objects/resolve.h"
+#include "server/service/state/state_private.h"
+
+#include <string.h>
+
+bool km_omission_check(const struct km_call *call, struct km_omission *omission,
+                       struct km_policy_request *request, bool is_named)
+{
+    struct km_decision decision = km_call_decide(call, request);
+    enum km_interest interest = KM_INTEREST_NONE;
+
+    if (!decision.is_by_document)
+        return decision.rv == CKR_OK;
+
+    if (is_named)
+        interest = KM_INTEREST_NAMED;
+    else if (decision.has_allow_rule)
+        interest = KM_INTEREST_RULE;
+
+    if (omission->rule && interest <= omission->interest)
+        return false;
+
+    *omission = (struct km_omission){.rule = decision.rule, .interest = interest};
+    if (request->key)
+        memcpy(omission->object, request->key->metadata->id.data, KM_ID_LEN);
+    else
+        omission->token = request->token;
+
+    return false;
+}
+
+enum km_flow km_omission_report(struct km_call *call, const struct km_omission *omission,
+                                bool is_empty)
+{
+    bool is_wanted = omission->interest != KM_INTEREST_NONE;
+
+    if (!omission->rule || (!is_wanted && !is_empty))
+        return KM_FLOW_CONTINUE;
+
+    /* An alert can block the caller, so count only a request that has certainly failed. */
+    call->rule = omission->rule;
+    call->is_denied_by_omission = is_wanted && is_empty;
+
+    if (omission->token) {
+        call->token = *omission->token;
+        call->is_token_hidden = true;
+        return KM_FLOW_CONTINUE;
+    }
+
+    return km_resolve_hidden(call, km_store_object(call->service->store, omission->object));
+}

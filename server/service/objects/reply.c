@@ -1,0 +1,184 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Converts objects to their wire form. Runs on the call's thread.
+ */
+#include "server/service/objects/reply.h"
+
+#include "common/pkcs11/attr.h"
+#include "server/object/metadata.h"
+#include "server/policy/transparent.h"
+#include "server/service/call/call.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/objects/resolve.h"
+#include "server/service/state/state_private.h"
+
+#include <string.h>
+
+enum km_flow km_reply_objects(struct km_call *call, size_t n)
+{
+    Kmw__ObjectsReply *reply = km_call_alloc(call, 1, sizeof(*reply));
+    Kmw__Object **objects = km_call_alloc(call, n, sizeof(*objects));
+
+    if (!reply || !objects)
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+
+    kmw__objects_reply__init(reply);
+    reply->objects = objects;
+    call->out.result_case = KMW__REPLY__RESULT_OBJECTS;
+    call->out.objects = reply;
+    return KM_FLOW_CONTINUE;
+}
+
+Kmw__KeyState km_reply_state(const struct km_policy_object *object)
+{
+    if (object->state == KML__KEY_STATUS__STATE__ACTIVE && object->version.awaits_backup)
+        return KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+
+    return (Kmw__KeyState)object->state;
+}
+
+static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type,
+                          ProtobufCBinaryData value)
+{
+    Kmw__Attr *attr = &storage[out->n_attrs];
+
+    kmw__attr__init(attr);
+    attr->type = type;
+    attr->value = value;
+    out->attrs[out->n_attrs++] = attr;
+}
+
+static enum km_flow add_object(struct km_call *call, const struct km_policy_object *object,
+                               const Kmw__Template *secrets)
+{
+    const Kml__Metadata *metadata = object->metadata;
+    size_t n_secrets = secrets ? secrets->n_attrs : 0;
+    size_t n_attrs = metadata->n_attrs + n_secrets + 1;
+
+    Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__Attr **list = km_call_alloc(call, n_attrs, sizeof(*list));
+    Kmw__Attr *storage = km_call_alloc(call, n_attrs, sizeof(*storage));
+    uint8_t *series = km_call_alloc(call, KM_ID_LEN, 1);
+
+    if (!out || !list || !storage || !series)
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+
+    kmw__object__init(out);
+    out->id = metadata->id;
+    out->version = metadata->version;
+    out->state = km_reply_state(object);
+    out->may_process = object->may_process && !object->version.awaits_backup;
+    out->created_ms = km_metadata_is_named_secret(metadata) ? metadata->created_ms : 0;
+    out->attrs = list;
+
+    if (object->version.number > 0) {
+        memcpy(series, object->version.series, KM_ID_LEN);
+        out->series = (ProtobufCBinaryData){KM_ID_LEN, series};
+        out->key_version = object->version.number;
+    }
+
+    /* A check value would describe only one of the versions. */
+    for (size_t i = 0; i < metadata->n_attrs; i++)
+        if (metadata->attrs[i]->type != CKA_CHECK_VALUE || !km_transparent_is_rotated(object))
+            add_attribute(out, storage, metadata->attrs[i]->type, metadata->attrs[i]->value);
+
+    for (size_t i = 0; i < n_secrets; i++)
+        add_attribute(out, storage, secrets->attrs[i]->type, secrets->attrs[i]->value);
+    if (km_metadata_is_secret_or_private_key(metadata)) {
+        add_attribute(
+            out, storage, CKA_KEYMOOT_BACKEND,
+            (ProtobufCBinaryData){strlen(metadata->backend), (uint8_t *)metadata->backend});
+        out->needs_hsm = strcmp(metadata->backend, "hsm") == 0;
+    }
+
+    call->out.objects->objects[call->out.objects->n_objects++] = out;
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object,
+                             const Kmw__Template *secrets)
+{
+    const struct km_version *version = &object->version;
+    struct km_resolved_object current = {0};
+
+    /* The handle of a transparently rotated key stands for the current version. */
+    if (km_transparent_is_handle(object))
+        KM_STEP(km_resolve_with_handle(call, object, version->current, &current));
+
+    return add_object(call, current.stored ? &current.policy_object : object, secrets);
+}
+
+enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *metadata,
+                                     const Kml__Object *record)
+{
+    const struct km_policy_object object = {.metadata = metadata};
+    Kmw__ObjectsReply *reply = call->out.objects;
+
+    KM_STEP(km_reply_object(call, &object, NULL));
+    if (record->seal.len == 0)
+        return KM_FLOW_CONTINUE;
+
+    return km_session_object_encode(call, record, &reply->objects[reply->n_objects - 1]->sealed);
+}
+
+static enum km_flow reply_if_visible(struct km_call *call, const struct km_resolved_object *object)
+{
+    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &object->policy_object))
+        return km_call_rv(
+            call, CKR_USER_NOT_LOGGED_IN,
+            "the change was made, but the login has ended; log in and find the object");
+
+    if (object->stored)
+        return km_reply_object(call, &object->policy_object, NULL);
+    return km_reply_session_object(call, object->policy_object.metadata, &object->record);
+}
+
+enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
+{
+    struct km_resolved_object session_half = {0}; /* the session half of a key pair */
+    bool has_session_half = result->session_half.len > 0;
+
+    if (has_session_half)
+        KM_STEP(km_call_decode_object(call, &result->session_half, &session_half.record,
+                                      &session_half.policy_object.metadata));
+    KM_STEP(km_reply_objects(call, result->n_ids + 1));
+
+    /* The public key comes first. */
+    if (has_session_half && session_half.policy_object.metadata->class_ == CKO_PUBLIC_KEY)
+        KM_STEP(reply_if_visible(call, &session_half));
+
+    for (size_t i = 0; i < result->n_ids; i++) {
+        const ProtobufCBinaryData *id = &result->ids[i];
+        const struct km_object *stored =
+            id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+        struct km_resolved_object object;
+
+        if (!stored)
+            continue;
+
+        KM_STEP(km_resolve_stored(call, stored, &object));
+        KM_STEP(reply_if_visible(call, &object));
+    }
+
+    if (has_session_half && session_half.policy_object.metadata->class_ == CKO_PRIVATE_KEY)
+        KM_STEP(reply_if_visible(call, &session_half));
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
+{
+    Kmw__CryptoReply *out = km_call_alloc(call, 1, sizeof(*out));
+
+    if (!km_call_own(call, data, len) || !out)
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+
+    kmw__crypto_reply__init(out);
+    out->data = (ProtobufCBinaryData){len, data};
+    if (call->keys[KM_KEY_MAIN])
+        out->key_version = call->keys[KM_KEY_MAIN]->policy_object.version.number;
+
+    call->out.result_case = KMW__REPLY__RESULT_USE;
+    call->out.use = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}

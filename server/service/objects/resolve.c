@@ -1,0 +1,651 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Resolves tokens, logins and keys. An object has one of three sources:
+ *
+ * - A token object comes from the replicated store.
+ * - A session object is a blob that ends in an HMAC, which is verified before any of the blob is
+ *   decoded.
+ * - A public session key is a template, which is treated like a C_CreateObject without SO
+ *   rights.
+ *
+ * No other code turns a client's bytes into an object. Runs on the call's thread.
+ */
+#include "server/service/objects/resolve.h"
+
+#include "common/util/clock.h"
+#include "common/util/duration.h"
+#include "server/object/metadata.h"
+#include "server/policy/key_class.h"
+#include "server/policy/transparent.h"
+#include "server/service/call/call.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/call/sync.h"
+#include "server/service/objects/secret_lookup.h"
+#include "server/service/objects/template.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_destruction.h"
+
+#include <string.h>
+
+#define TAG_LEN 32
+#define COPIES_EXAMINED_MAX 64
+
+static enum km_flow resolve_hidden_key(struct km_call *call);
+
+/* --- token and login --- */
+
+enum km_flow km_resolve_token(struct km_call *call)
+{
+    struct km_store *store = call->service->store;
+    const ProtobufCBinaryData *id = &call->in->token;
+
+    if (id->len != KM_ID_LEN)
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the request names no token");
+
+    for (bool is_synced = false;; is_synced = true) {
+        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &call->token};
+        struct km_decision decision = {.rv = CKR_TOKEN_NOT_PRESENT};
+
+        if (km_store_token(store, id->data, &call->token))
+            decision = km_call_decide(call, &request);
+        if (decision.rv == CKR_OK)
+            break;
+
+        /* Token ids are random, so only a caller that once saw the token learns the rule. */
+        if (is_synced && decision.rule) {
+            call->is_token_hidden = true;
+            KM_STEP(resolve_hidden_key(call));
+            decision.rv = CKR_TOKEN_NOT_PRESENT;
+            return km_call_deny(call, &decision);
+        }
+
+        if (is_synced)
+            return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
+                              "there is no such token for this identity");
+
+        KM_STEP(km_call_sync(call));
+    }
+
+    call->has_token = true;
+    return KM_FLOW_CONTINUE;
+}
+
+static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, struct km_error *error)
+{
+    return km_ticket_is_valid(&call->ticket, &call->token, call->identity->uri, ret_is_ahead,
+                              error);
+}
+
+static bool has_login_expired(const struct km_call *call, struct km_error *error)
+{
+    uint64_t max_age_ms =
+        km_document_token_settings(call->document, call->token.label).login_max_age_ms;
+    char max_age[KM_DURATION_TEXT_MAX];
+
+    if (max_age_ms == 0 ||
+        km_replica_time_ms(call->service->replica) < call->ticket.issued_ms + max_age_ms)
+        return false;
+
+    km_error_set(error, "the login is older than the policy's login_max_age of %s; log in again",
+                 km_duration_text(max_age_ms, max_age));
+    return true;
+}
+
+/* The caller has checked that the ticket names the token's current PIN, so the result can be
+ * cached. */
+static enum km_err verify_ticket(struct km_call *call)
+{
+    struct km_service *service = call->service;
+    const ProtobufCBinaryData *data = &call->in->ticket;
+    uint64_t version = km_store_cluster_version(service->store);
+
+    if (km_ticket_cache_has(service->ticket_cache, version, data->data, data->len))
+        return KM_OK;
+    if (call->ticket.mac_generation > km_store_mac_generation(service->store))
+        return KM_ERR_DENIED;
+    if (!km_master_keys_update(service->master_keys, NULL)) /* the store may just have caught up */
+        return KM_ERR_CLOSED;
+
+    enum km_err err =
+        km_ticket_verify(service->backend, &call->ticket, data->data, data->len, &call->token);
+    if (!err)
+        km_ticket_cache_add(service->ticket_cache, version, data->data, data->len);
+    return err;
+}
+
+enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
+{
+    static const char forged[] = "the ticket was not issued by this cluster; log in again";
+    const ProtobufCBinaryData *data = &call->in->ticket;
+    bool is_ahead;
+
+    if (data->len == 0)
+        return KM_FLOW_CONTINUE;
+
+    if (!km_ticket_decode(data->data, data->len, &call->ticket)) {
+        km_error_set(error, "%s", forged);
+        return KM_FLOW_CONTINUE;
+    }
+
+    if ((!is_ticket_valid(call, &is_ahead, NULL) && is_ahead) ||
+        call->ticket.mac_generation > call->mac_generation) {
+        KM_STEP(km_call_sync(call));
+        KM_STEP(km_resolve_token(call));
+    }
+
+    if (!is_ticket_valid(call, &is_ahead, error))
+        return KM_FLOW_CONTINUE;
+
+    enum km_err err = verify_ticket(call);
+    if (err == KM_ERR_DENIED)
+        km_error_set(error, "%s", forged);
+    else if (err)
+        return km_call_err(call, err, "verifying the ticket");
+
+    call->has_ticket = !err && !has_login_expired(call, error);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_recheck_login(struct km_call *call)
+{
+    bool is_ahead;
+
+    if (!km_store_token(call->service->store, call->token.id, &call->token))
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
+    if (call->has_ticket && !is_ticket_valid(call, &is_ahead, NULL))
+        return km_call_login_ended(call, "the login ended during the request");
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- token objects --- */
+
+struct km_policy_object km_policy_object_of(const struct km_call *call,
+                                            const struct km_object *object,
+                                            const Kml__Metadata *metadata)
+{
+    struct km_policy_object ret = {
+        .metadata = metadata,
+        .state = object->state,
+        .may_process = object->may_process,
+        .version = km_store_version_of(call->service->store, object->id),
+        .erase_ms = km_store_destruction(call->service->store, object->id).erase_ms,
+    };
+
+    if (ret.erase_ms != 0) {
+        ret.may_process = false;
+        if (ret.state == KML__KEY_STATUS__STATE__ACTIVE)
+            ret.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    }
+
+    return ret;
+}
+
+/* The call must own `object` and `metadata`. */
+static void describe_stored(const struct km_call *call, const struct km_object *object,
+                            const Kml__Metadata *metadata, struct km_resolved_object *ret)
+{
+    ret->policy_object = km_policy_object_of(call, object, metadata);
+    ret->stored = object;
+    ret->record = km_object_record(object);
+
+    /* Revoking many copies takes several log entries, but the first entry disables them all. */
+    if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
+        !km_store_fingerprint_is_active(call->service->store, object->token, object->fingerprint))
+        ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
+}
+
+enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
+                               struct km_resolved_object *ret)
+{
+    *ret = (struct km_resolved_object){0};
+    if (!km_call_own_object(call, object))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+
+    KM_STEP(km_call_charge_decoding(call, object->metadata_len));
+
+    struct km_shared_metadata *shared = km_metadata_cache_get(
+        call->service->metadata_cache, object->metadata, object->metadata_len);
+    if (!shared || !km_call_own_shared_metadata(call, shared))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+
+    describe_stored(call, object, km_shared_metadata(shared), ret);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_resolve_version(struct km_call *call, const uint8_t series[KM_ID_LEN],
+                                uint32_t number, struct km_resolved_object *ret)
+{
+    const struct km_object *object = km_store_version_object(call->service->store, series, number);
+
+    *ret = (struct km_resolved_object){0};
+    return object ? km_resolve_stored(call, object, ret) : KM_FLOW_CONTINUE;
+}
+
+/* As km_resolve_stored, but a version of a transparently rotated key gets the metadata of its
+ * handle. ret->stored is NULL if `object` is, or if that handle no longer exists. */
+static enum km_flow resolve_with_handle(struct km_call *call, const struct km_object *object,
+                                        struct km_resolved_object *ret)
+{
+    struct km_resolved_object handle;
+
+    *ret = (struct km_resolved_object){0};
+    if (!object)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_resolve_stored(call, object, ret));
+    if (!km_transparent_is_rotated(&ret->policy_object))
+        return KM_FLOW_CONTINUE;
+
+    const struct km_object *first =
+        km_store_object(call->service->store, ret->policy_object.version.series);
+    if (!first) {
+        *ret = (struct km_resolved_object){0};
+        return KM_FLOW_CONTINUE;
+    }
+
+    KM_STEP(km_resolve_stored(call, first, &handle));
+    ret->policy_object.metadata = handle.policy_object.metadata;
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_resolve_with_handle(struct km_call *call, const struct km_policy_object *handle,
+                                    uint32_t number, struct km_resolved_object *ret)
+{
+    const struct km_object *object =
+        km_store_version_object(call->service->store, handle->version.series, number);
+
+    *ret = (struct km_resolved_object){0};
+    if (!object)
+        return KM_FLOW_CONTINUE;
+    if (!km_call_own_object(call, object))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+
+    describe_stored(call, object, handle->metadata, ret);
+    return KM_FLOW_CONTINUE;
+}
+
+/* Returns a reference to an object of the call's token, or NULL. `version` is as in kmw.Key. */
+static const struct km_object *find_in_token(struct km_call *call, const ProtobufCBinaryData *id,
+                                             uint32_t version)
+{
+    struct km_store *store = call->service->store;
+
+    if (id->len != KM_ID_LEN)
+        return NULL;
+
+    const struct km_object *object = version > 0 ? km_store_version_object(store, id->data, version)
+                                                 : km_store_object(store, id->data);
+
+    if (object && memcmp(object->token, call->token.id, KM_ID_LEN) == 0)
+        return object;
+
+    km_object_unref(object);
+    return NULL;
+}
+
+enum km_flow km_resolve_hidden(struct km_call *call, const struct km_object *object)
+{
+    struct km_resolved_object resolved;
+
+    if (!object)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_resolve_stored(call, object, &resolved));
+    call->hidden_object = resolved.policy_object.metadata;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Finds the key that a request names in a hidden token. */
+static enum km_flow resolve_hidden_key(struct km_call *call)
+{
+    const Kmw__Key *key = call->named[KM_KEY_MAIN].key;
+
+    return km_resolve_hidden(call, key ? find_in_token(call, &key->id, key->version) : NULL);
+}
+
+static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *id,
+                               uint32_t version, CK_RV invalid, struct km_resolved_object *ret)
+{
+    const struct km_object *object = find_in_token(call, id, version);
+    if (!object) {
+        KM_STEP(km_call_sync(call));
+        object = find_in_token(call, id, version);
+    }
+
+    if (object) {
+        KM_STEP(km_resolve_stored(call, object, ret));
+
+        struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE,
+                                            .key = &ret->policy_object};
+        struct km_decision decision = km_call_decide(call, &request);
+        if (decision.rv == CKR_OK)
+            return KM_FLOW_CONTINUE;
+
+        /* The module would drop a handle that is called invalid, but the rules may allow the object
+         * again, for example at another hour. */
+        if (decision.is_by_document) {
+            call->hidden_object = ret->policy_object.metadata;
+            return km_call_deny(call, &decision);
+        }
+
+        call->rule = decision.rule;
+    }
+
+    if (call->n_listed > 0) /* only administrators list keys, and they do not log in */
+        return km_call_rv(call, invalid,
+                          "the token has no such object; name the key by its fingerprint");
+    if (version > 0)
+        return km_call_rv(call, invalid,
+                          "there is no such key or version, or this login may not see it");
+    return km_call_rv(call, invalid, "there is no such object, or this login may not see it");
+}
+
+enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint fingerprint,
+                                    struct km_resolved_object *ret)
+{
+    struct km_store *store = call->service->store;
+    struct km_copy_cursor secret = {.skips_public_keys = true};
+    struct km_copy_cursor any = {0};
+
+    const struct km_object *found = km_store_next_copy(store, call->token.id, fingerprint, &secret);
+    if (!found)
+        found = km_store_next_copy(store, call->token.id, fingerprint, &any);
+
+    *ret = (struct km_resolved_object){0};
+    return found ? km_resolve_stored(call, found, ret) : KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolved_object *key,
+                                    bool needs_same_name, struct km_resolved_object *ret)
+{
+    const Kml__Metadata *private_key = key->policy_object.metadata;
+    struct km_copy_cursor cursor = {0};
+    struct km_resolved_object copy;
+    struct km_resolved_object other = {0};
+    size_t n = 0;
+
+    *ret = (struct km_resolved_object){0};
+    if (key->stored->class != CKO_PRIVATE_KEY)
+        return KM_FLOW_CONTINUE;
+
+    bool is_label_unique = km_class_requires_unique(call->document, &call->token, private_key);
+
+    for (; n < COPIES_EXAMINED_MAX; n++) {
+        const struct km_object *next = km_store_next_copy(call->service->store, call->token.id,
+                                                          key->stored->fingerprint, &cursor);
+        if (!next)
+            break;
+
+        KM_STEP(km_resolve_stored(call, next, &copy));
+        if (next->class != CKO_PUBLIC_KEY ||
+            copy.policy_object.version.mode != KML__SERIES__MODE__NONE)
+            continue;
+
+        other = copy;
+
+        /* Any client can import the public key again, with other attributes. */
+        const Kml__Metadata *public_key = copy.policy_object.metadata;
+        if (km_metadata_same_value(private_key, public_key, CKA_LABEL) &&
+            (is_label_unique || km_metadata_same_value(private_key, public_key, CKA_ID)) &&
+            (!ret->stored || public_key->created_ms < ret->policy_object.metadata->created_ms))
+            *ret = copy;
+    }
+
+    /* If only one other object has the fingerprint, its name does not matter. */
+    if (n == 2 && !needs_same_name)
+        *ret = other;
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- session objects --- */
+
+/* The tag is the last field of a blob and covers every byte before its value. */
+static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData *blob,
+                                uint8_t ret[TAG_LEN])
+{
+    struct km_backend *backend = call->service->backend;
+
+    return km_call_backend(
+        call,
+        backend->ops->mac(backend, "session", KM_MAC_CURRENT, blob->data, blob->len - TAG_LEN, ret),
+        NULL);
+}
+
+enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object,
+                                      ProtobufCBinaryData *ret)
+{
+    uint8_t placeholder[TAG_LEN] = {0};
+    Kml__Object tagged = *object;
+
+    tagged.tag = (ProtobufCBinaryData){TAG_LEN, placeholder};
+    KM_STEP(km_call_encode(call, &tagged.base, ret));
+    return compute_tag(call, ret, ret->data + ret->len - TAG_LEN);
+}
+
+static const char *session_fault(const struct km_call *call, const Kml__Metadata *metadata)
+{
+    if (memcmp(metadata->token.data, call->token.id, KM_ID_LEN) != 0 ||
+        metadata->token_instance != call->token.instance)
+        return "the session object belongs to another token, or to one that was initialized again";
+    if (metadata->session_history.len != KM_HISTORY_LEN ||
+        memcmp(metadata->session_history.data, call->token.history, KM_HISTORY_LEN) != 0)
+        return "the cluster was restored after the session object was made";
+    if (strcmp(metadata->owner, call->identity->uri) != 0)
+        return "the session object belongs to another identity";
+    if (metadata->is_private &&
+        (!km_call_is_user(call) || metadata->login_epoch != call->ticket.epoch))
+        return "the session object belongs to another login";
+
+    return NULL;
+}
+
+/* Refuses a session key that no HSM can open any more. Otherwise every server would tell the
+ * client to try another. */
+static enum km_flow check_key_set(struct km_call *call, const Kml__Object *record, CK_RV invalid)
+{
+    struct km_store *store = call->service->store;
+
+    if (km_store_has_keyset_of(store, &record->seal))
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_call_sync(call)); /* the set may be newer than this store */
+    if (km_store_has_keyset_of(store, &record->seal))
+        return KM_FLOW_CONTINUE;
+
+    return km_call_rv(call, invalid,
+                      "the session key's HSM key set was retired; create the key again");
+}
+
+/* Checks that an authentic session object is still valid, and sets its state from the token keys
+ * that it was made from or is equal to. */
+static enum km_flow check_session(struct km_call *call, struct km_resolved_object *object,
+                                  CK_RV invalid)
+{
+    const Kml__Metadata *metadata = object->policy_object.metadata;
+    const char *fault = session_fault(call, metadata);
+
+    if (fault)
+        return km_call_rv(call, invalid, fault);
+
+    struct km_fingerprint fingerprint = km_fingerprint_of(
+        metadata->class_, object->record.metadata.data, object->record.metadata.len);
+    bool is_unwrapped =
+        metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
+    bool is_active =
+        km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint);
+
+    for (size_t i = 0; i < metadata->n_ancestors; i++) {
+        struct km_resolved_object ancestor;
+
+        KM_STEP(
+            resolve_with_handle(call, find_in_token(call, &metadata->ancestors[i], 0), &ancestor));
+        if (!ancestor.stored)
+            return km_call_rv(call, invalid,
+                              "a key that the session object was made from has been destroyed");
+        if (ancestor.policy_object.metadata->revised != metadata->ancestors_revised[i])
+            return km_call_rv(call, invalid,
+                              "a key that the session object was made from has been changed");
+
+        /* A session key stays usable while the key that unwrapped it may process data. */
+        is_active &= ancestor.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE ||
+                     (ancestor.policy_object.may_process && is_unwrapped);
+    }
+
+    object->policy_object.state =
+        is_active ? KML__KEY_STATUS__STATE__ACTIVE : KML__KEY_STATUS__STATE__SUSPENDED;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryData *blob,
+                                    CK_RV invalid, struct km_resolved_object *ret)
+{
+    static const char forged[] =
+        "the session object was not issued by this cluster, or its master key was retired";
+
+    if (blob->len <= TAG_LEN || blob->len > KM_COMMAND_MAX)
+        return km_call_rv(call, invalid, forged);
+
+    uint32_t newest = km_store_mac_generation(call->service->store);
+    size_t len = blob->len - TAG_LEN;
+    enum km_err err =
+        km_backend_verify_mac(call->service->backend, newest, blob->data, len, blob->data + len);
+    if (err == KM_ERR_DENIED)
+        return km_call_rv(call, invalid, forged);
+    if (err)
+        return km_call_err(call, err, "verifying the session object");
+
+    KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->policy_object.metadata));
+    KM_STEP(check_key_set(call, &ret->record, invalid));
+    return check_session(call, ret, invalid);
+}
+
+static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template *template,
+                                       CK_RV invalid, struct km_resolved_object *ret)
+{
+    Kml__Metadata *metadata = NULL;
+    Kml__Attr **secrets = NULL;
+    size_t n_secrets = 0;
+    struct km_error error = {0};
+
+    if (km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CKO_DATA) != CKO_PUBLIC_KEY ||
+        km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false))
+        return km_call_rv(call, invalid, "only a public session key can be sent as a template");
+
+    if (km_template_new(template, KM_PHASE_CREATE, NULL, 0, false /* is_so */, &metadata, &secrets,
+                        &n_secrets, &error) != CKR_OK)
+        return km_call_rv(call, invalid, error.reason);
+
+    km_secret_attrs_free(secrets, n_secrets);
+    if (!km_call_own_message(call, &metadata->base))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the public key");
+
+    metadata->scope = KML__METADATA__SCOPE__TEMPORARY;
+    kml__object__init(&ret->record);
+    KM_STEP(km_call_encode(call, &metadata->base, &ret->record.metadata));
+
+    struct km_fingerprint fingerprint =
+        km_fingerprint_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
+    if (!km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint))
+        ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    ret->policy_object.metadata = metadata;
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- the keys of a request --- */
+
+static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
+                                struct km_resolved_object *ret)
+{
+    const Kmw__Key *key = call->named[role].key;
+    CK_RV invalid = call->named[role].invalid;
+    bool takes_public_key = role == KM_KEY_MAIN && call->takes_public_key;
+
+    if (!key)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no object");
+    if (key->secret[0] != '\0')
+        return km_named_secret_resolve(call, key, invalid, ret);
+    if (key->public_key && (!takes_public_key || key->sealed.len > 0))
+        return km_call_rv(call, invalid, "this key cannot be sent as a template");
+    if (key->version > 0 && (key->public_key || key->sealed.len > 0))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "session keys have no versions");
+
+    if (key->public_key)
+        return resolve_public_key(call, key->public_key, invalid, ret);
+    if (key->sealed.len > 0)
+        return resolve_session(call, &key->sealed, invalid, ret);
+
+    return resolve_id(call, &key->id, key->version, invalid, ret);
+}
+
+enum km_flow km_resolve_keys(struct km_call *call)
+{
+    struct km_resolved_object *objects =
+        km_call_alloc(call, call->n_listed + KM_KEY_ROLES, sizeof(*objects));
+
+    if (!objects)
+        return km_call_err(call, KM_ERR_NOMEM, "looking up the keys");
+
+    for (size_t i = 0; i < call->n_listed; i++)
+        KM_STEP(resolve_id(call, &call->listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID, &objects[i]));
+    call->listed = objects;
+
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
+        struct km_resolved_object *object = &objects[call->n_listed + role];
+
+        if (call->named[role].invalid == CKR_OK) /* not named */
+            continue;
+
+        KM_STEP(resolve_key(call, role, object));
+        call->keys[role] = object;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_object *key,
+                                CK_RV invalid)
+{
+    struct km_resolved_object now = *key;
+
+    if (key->stored) {
+        const struct km_object *stored = km_store_object(call->service->store, key->stored->id);
+
+        if (km_transparent_is_handle(&key->policy_object))
+            KM_STEP(resolve_with_handle(call, stored, &now));
+        else if (stored)
+            KM_STEP(km_resolve_stored(call, stored, &now));
+
+        if (!stored || !now.stored)
+            return km_call_rv(call, invalid, "the key was destroyed during the request");
+    } else if (key->record.seal.len > 0) {
+        KM_STEP(check_session(call, &now, invalid));
+    }
+
+    if (now.policy_object.metadata->version != key->policy_object.metadata->version ||
+        now.policy_object.state != key->policy_object.state ||
+        now.policy_object.may_process != key->policy_object.may_process)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the key was changed, suspended or revoked during the request");
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_recheck_keys(struct km_call *call)
+{
+    struct km_backend *backend = call->service->backend;
+
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
+        const struct km_resolved_object *key = call->keys[role];
+
+        if (!key || recheck_key(call, key, call->named[role].invalid) == KM_FLOW_CONTINUE)
+            continue;
+
+        /* The back end may have cached this session key after its ancestor was evicted. */
+        if (!key->stored)
+            backend->ops->evict(backend, &key->record);
+        return KM_FLOW_REPLY;
+    }
+
+    return KM_FLOW_CONTINUE;
+}

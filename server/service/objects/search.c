@@ -1,0 +1,196 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Searches a token. The store matches plain attributes; this file applies the policy and bounds the
+ * size of a page. A sealed value never matches, because that would confirm a guess without the
+ * approvals, limits and audit record of an export. Runs on a thread that may block.
+ */
+#include "server/service/objects/search.h"
+
+#include "common/pkcs11/attr.h"
+#include "common/util/clock.h"
+#include "server/object/metadata.h"
+#include "server/service/call/call.h"
+#include "server/service/call/result.h"
+#include "server/service/objects/resolve.h"
+#include "server/service/state/state_private.h"
+
+#include <string.h>
+
+struct query {
+    Kml__Attr storage[KM_ATTRS_MAX];
+    Kml__Attr *attrs[KM_ATTRS_MAX]; /* what the store matches */
+    size_t n_attrs;
+    size_t max;
+    bool has_only_keys;
+    bool names_object; /* the template has an attribute that differs between versions */
+    bool has_label;
+};
+
+enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
+                         const struct km_object *object)
+{
+    if (page->n_objects == max || page->bytes >= KM_PAGE_BYTES) {
+        page->has_more = true;
+        km_object_unref(object);
+        return KM_FLOW_CONTINUE;
+    }
+
+    KM_STEP(km_resolve_stored(call, object, &page->objects[page->n_objects]));
+    page->n_objects++;
+    page->bytes += object->metadata_len;
+    return KM_FLOW_CONTINUE;
+}
+
+static void build_query(const Kmw__Template *template, struct query *query)
+{
+    for (size_t i = 0; i < template->n_attrs; i++) {
+        const Kmw__Attr *wanted = template->attrs[i];
+        Kml__Attr *attr = &query->storage[i];
+
+        query->names_object |= wanted->type == CKA_ID || wanted->type == CKA_UNIQUE_ID;
+        query->has_label |= wanted->type == CKA_LABEL;
+
+        kml__attr__init(attr);
+        attr->type = wanted->type;
+        attr->value = wanted->value;
+        query->attrs[query->n_attrs++] = attr;
+    }
+}
+
+/* False if the object that applications find in place of `object` has been destroyed. */
+static bool has_representative(struct km_store *store, const struct km_object *object,
+                               const struct km_version *version)
+{
+    const struct km_object *found =
+        version->mode == KML__SERIES__MODE__TRANSPARENT
+            ? km_store_object(store, version->series)
+            : km_store_version_object(store, object->id, version->current);
+
+    km_object_unref(found);
+    return found != NULL;
+}
+
+/* An application that searches by label must get one key, however many versions it has, and none
+ * that waits to be erased. */
+static bool is_version_found(const struct km_call *call, const struct query *query,
+                             const struct km_object *object, const struct km_policy_object *facts)
+{
+    struct km_store *store = call->service->store;
+    const struct km_version *version = &facts->version;
+
+    if (call->in->op_case == KMW__REQUEST__OP_KEY_LIST) {
+        if (!call->in->key_list->by_key || !has_representative(store, object, version))
+            return true;
+    } else if (facts->erase_ms != 0) {
+        return false;
+    }
+
+    if (version->mode == KML__SERIES__MODE__TRANSPARENT)
+        return km_version_is_handle(version, object->id);
+
+    return km_version_is_current(version) || query->names_object;
+}
+
+static bool is_match(struct km_call *call, const struct query *query,
+                     const struct km_object *object, const Kml__Metadata *metadata,
+                     struct km_omission *omission)
+{
+    const struct km_policy_object policy_object = km_policy_object_of(call, object, metadata);
+
+    if (query->has_only_keys && (object->class == CKO_DATA || object->class == CKO_CERTIFICATE))
+        return false;
+    if (!is_version_found(call, query, object, &policy_object))
+        return false;
+
+    struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &policy_object};
+    if (!km_omission_check(call, omission, &request, query->names_object || query->has_label))
+        return false;
+
+    km_call_consult_trial(call, &request);
+    return true;
+}
+
+/* Takes the reference. A candidate that is not added leaves nothing in the call's memory. */
+static enum km_flow consider(struct km_call *call, const struct query *query,
+                             const struct km_object *object, struct km_page *page)
+{
+    struct km_arena scratch;
+
+    km_arena_init(&scratch);
+    const Kml__Metadata *metadata =
+        kml__metadata__unpack(&scratch.allocator, object->metadata_len, object->metadata);
+    bool is_decoded = metadata != NULL;
+    bool matches = is_decoded && is_match(call, query, object, metadata, &page->omission);
+
+    km_arena_fini(&scratch);
+
+    if (matches)
+        return km_page_add(call, page, query->max, object);
+
+    km_object_unref(object);
+    return is_decoded ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "searching");
+}
+
+/* Considers the `n` candidates until the page is full. Takes all references. */
+static enum km_flow consider_all(struct km_call *call, const struct query *query,
+                                 const struct km_object **candidates, size_t n,
+                                 struct km_page *page)
+{
+    enum km_flow flow = KM_FLOW_CONTINUE;
+
+    for (size_t i = 0; i < n; i++) {
+        if (flow == KM_FLOW_CONTINUE && !page->has_more)
+            flow = consider(call, query, candidates[i], page);
+        else
+            km_object_unref(candidates[i]);
+    }
+
+    return flow;
+}
+
+static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after,
+                         struct km_page *page)
+{
+    /* Only a shortcut: the policy would hide private objects from this caller anyway. */
+    bool skips_private = call->identity->role == KM_ROLE_CLIENT && !km_call_is_user(call);
+    const struct km_object *candidates[KM_FIND_PAGE_MAX];
+    uint8_t cursor[KM_ID_LEN];
+    bool has_candidates = true;
+
+    while (has_candidates && !page->has_more) {
+        if (km_now_ms() >= call->deadline_ms)
+            return km_call_verdict(
+                call, KMW__REPLY__VERDICT__BUSY,
+                "the search exceeded its deadline; add CKA_LABEL or CKA_ID to the template");
+
+        size_t n = km_store_find(call->service->store, call->token.id, query->attrs, query->n_attrs,
+                                 !skips_private, after, candidates, query->max, &has_candidates);
+        if (n > 0)
+            after = memcpy(cursor, candidates[n - 1]->id, KM_ID_LEN);
+
+        KM_STEP(consider_all(call, query, candidates, n, page));
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
+                       const ProtobufCBinaryData *after, size_t max, struct km_page *ret)
+{
+    struct query query = {.max = max > 0 && max < KM_FIND_PAGE_MAX ? max : KM_FIND_PAGE_MAX};
+
+    memset(ret, 0, sizeof(*ret));
+    if (template && template->n_attrs > KM_ATTRS_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
+    if (after->len != 0 && after->len != KM_ID_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "invalid pagination cursor");
+
+    query.has_only_keys =
+        call->in->op_case == KMW__REQUEST__OP_KEY_LIST &&
+        !(template && km_attr_find(template->attrs, template->n_attrs, CKA_CLASS));
+    if (template)
+        build_query(template, &query);
+
+    KM_STEP(scan(call, &query, after->len > 0 ? after->data : NULL, ret));
+    return km_omission_report(call, &ret->omission, ret->n_objects == 0 && after->len == 0);
+}

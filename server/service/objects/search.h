@@ -1,0 +1,35 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Paginated search in the call's token, for C_FindObjects and `keymoot key list`.
+ */
+#ifndef KM_SERVICE_OBJECTS_SEARCH_H
+#define KM_SERVICE_OBJECTS_SEARCH_H
+
+#include "common/client/client.h"
+#include "server/service/call/call.h"
+#include "server/service/objects/omission.h"
+
+/* A page ends with the object that brings its total metadata to this many bytes. */
+#define KM_PAGE_BYTES (512u * 1024)
+
+/* One page of results. The objects live as long as the call. */
+struct km_page {
+    struct km_resolved_object objects[KM_FIND_PAGE_MAX];
+    size_t n_objects;
+    size_t bytes;
+    bool has_more; /* continue after the last object */
+    struct km_omission omission;
+};
+
+/* Appends `object` to a page of at most `max` objects, or sets `has_more` if the page is full.
+ * Takes the reference. Errors: out of memory. */
+enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
+                         const struct km_object *object);
+
+/* Finds up to `max` objects (0: a full page) that match `template` (NULL: all) and that the policy
+ * lets the call see. `after` is empty, or the last id of the previous page. Errors:
+ * CKR_ARGUMENTS_BAD; BUSY if the deadline passes. PKCS#11 v3.2 5.7.7. */
+enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
+                       const ProtobufCBinaryData *after, size_t max, struct km_page *ret);
+
+#endif

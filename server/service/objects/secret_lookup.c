@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Finds secrets by name. Runs on the call's thread.
+ */
+#include "server/service/objects/secret_lookup.h"
+
+#include "common/pkcs11/secret_object.h"
+#include "common/util/sanitize.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/call/sync.h"
+#include "server/service/objects/resolve.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_series.h"
+
+#include <openssl/evp.h>
+#include <string.h>
+
+static enum km_flow derive_id(struct km_call *call, const char *name, uint8_t ret[KM_ID_LEN])
+{
+    uint8_t input[KM_ID_LEN + KM_SECRET_NAME_MAX];
+    uint8_t digest[EVP_MAX_MD_SIZE];
+    size_t len = strlen(name);
+
+    if (len == 0 || len > KM_SECRET_NAME_MAX || !km_is_printable(name))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the name of a secret must be 1 to 255 bytes of printable UTF-8");
+
+    memcpy(input, call->token.id, KM_ID_LEN);
+    memcpy(input + KM_ID_LEN, name, len);
+    if (!EVP_Digest(input, KM_ID_LEN + len, digest, NULL, EVP_sha256(), NULL))
+        return km_call_err(call, KM_ERR_NOMEM, "looking up the secret");
+
+    memcpy(ret, digest, KM_ID_LEN);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_named_secret_lookup(struct km_call *call, const char *name,
+                                    struct km_named_secret *ret)
+{
+    const Kml__Series *series;
+
+    *ret = (struct km_named_secret){0};
+    KM_STEP(derive_id(call, name, ret->id));
+    KM_STEP(km_call_series(call, ret->id, &series));
+
+    const Kml__SeriesVersion *last = series ? km_series_last(series) : NULL;
+    if (!last)
+        return KM_FLOW_CONTINUE;
+
+    ret->newest = series->newest;
+    ret->current = series->current;
+    ret->last_existing = last->number;
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_named_secret_refuse_missing(struct km_call *call, CK_RV rv)
+{
+    return km_call_rv(call, rv, "there is no such secret or version, or the caller may not see it");
+}
+
+/* A request for the secret as a whole must work even if the current version is destroyed. A reader
+ * must not get another version in its place. */
+static uint32_t select_version(const struct km_call *call, const Kmw__Key *key,
+                               const struct km_named_secret *secret)
+{
+    if (key->version > 0)
+        return key->version;
+
+    return call->needs_current_version ? secret->current : secret->last_existing;
+}
+
+enum km_flow km_named_secret_require_visible(struct km_call *call,
+                                             const struct km_resolved_object *version,
+                                             CK_RV invalid)
+{
+    if (!version->stored)
+        return km_named_secret_refuse_missing(call, invalid);
+
+    struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE,
+                                        .key = &version->policy_object};
+    struct km_decision decision = km_call_decide(call, &request);
+    if (decision.rv == CKR_OK)
+        return KM_FLOW_CONTINUE;
+
+    /* Names can be guessed, so the reply does not tell a hidden secret from a missing one. */
+    call->rule = decision.rule;
+    call->hidden_object = version->policy_object.metadata;
+    call->is_denied_by_omission = decision.is_by_document;
+    return km_named_secret_refuse_missing(call, invalid);
+}
+
+enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,
+                                     struct km_resolved_object *ret)
+{
+    struct km_named_secret secret;
+
+    if (key->id.len > 0 || key->sealed.len > 0 || key->public_key)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names both a secret and a key");
+    if (call->row->kind != KM_KIND_READ) /* a read has caught up already */
+        KM_STEP(km_call_sync(call));
+
+    KM_STEP(km_named_secret_lookup(call, key->secret, &secret));
+    KM_STEP(km_resolve_version(call, secret.id, select_version(call, key, &secret), ret));
+    return km_named_secret_require_visible(call, ret, invalid);
+}

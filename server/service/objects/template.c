@@ -1,0 +1,558 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds the metadata of a new object from its template. The first pass checks each attribute
+ * against its row of attr.def. The second pass goes over that table to find missing attributes
+ * and to add defaults. The rules that involve several attributes come last. Values are
+ * untrusted, so each is checked before it is used. No state; any thread.
+ */
+#include "server/service/objects/template.h"
+
+#include "common/crypto/cert.h"
+#include "common/util/secret.h"
+#include "common/wire/message.h"
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+#include "server/policy/lineage.h"
+#include "server/service/objects/template_rules.h"
+
+#include <assert.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+struct builder {
+    Kml__Metadata *metadata;
+    Kml__Attr **secrets;
+    size_t n_secrets;
+    enum km_template_phase phase;
+    bool is_so;
+    struct km_error *error;
+};
+
+static CK_RV no_memory(struct km_error *error)
+{
+    return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
+}
+
+/* --- one attribute --- */
+
+/* The attributes of a nested template are checked only by their kind, because the object that
+ * they will apply to is not known yet. */
+static bool is_nested_valid(const ProtobufCBinaryData *value)
+{
+    Kmw__Template *template =
+        km_message_decode(&kmw__template__descriptor, NULL, value->data, value->len);
+    bool is_valid = template && template->n_attrs <= KM_ATTRS_MAX;
+
+    for (size_t i = 0; is_valid && i < template->n_attrs; i++) {
+        const Kmw__Attr *attr = template->attrs[i];
+        is_valid = km_attr_kind(attr->type) != KM_ATTR_TEMPLATE &&
+                   km_attr_is_valid(attr->type, attr->value.data, attr->value.len);
+    }
+
+    if (template)
+        kmw__template__free_unpacked(template, NULL);
+    return is_valid;
+}
+
+bool km_template_is_valid(const struct km_attr_row *row, const ProtobufCBinaryData *value)
+{
+    if (!km_attr_is_valid(row->type, value->data, value->len))
+        return false;
+    if (row->kind == KM_ATTR_TEMPLATE)
+        return is_nested_valid(value);
+
+    return true;
+}
+
+static bool append_secret(Kml__Attr ***secrets, size_t *n, CK_ATTRIBUTE_TYPE type,
+                          const ProtobufCBinaryData *value)
+{
+    Kml__Attr **grown = realloc(*secrets, (*n + 1) * sizeof(grown[0]));
+
+    if (!grown)
+        return false;
+
+    *secrets = grown;
+    grown[*n] = km_attr_new(type, value->data, value->len);
+    if (!grown[*n])
+        return false;
+
+    (*n)++;
+    return true;
+}
+
+static const Kml__Attr *secret_of(const struct builder *builder, CK_ATTRIBUTE_TYPE type)
+{
+    for (size_t i = 0; i < builder->n_secrets; i++)
+        if (builder->secrets[i]->type == type)
+            return builder->secrets[i];
+    return NULL;
+}
+
+/* Checks that the template of a new object may contain `attr`. `row` may be NULL. */
+static CK_RV check_attr(const struct builder *builder, const struct km_attr_row *row,
+                        const Kmw__Attr *attr)
+{
+    /* Data that CKM_HKDF_DATA derives follows the rules for created objects. */
+    bool is_created = builder->phase == KM_PHASE_CREATE || builder->phase == KM_PHASE_ADOPT ||
+                      builder->metadata->class_ == CKO_DATA;
+    unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
+
+    if (!row)
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
+                              KM_ATTR_IS_FOREIGN);
+    if ((row->flags & flag) == 0)
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                              KM_ATTR_IS_READ_ONLY);
+    if (!km_template_is_valid(row, &attr->value))
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
+                              KM_ATTR_IS_MALFORMED);
+    if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !builder->is_so)
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                              KM_ATTR_NEEDS_SO);
+
+    return CKR_OK;
+}
+
+/* Adds one attribute of a new object's template to the metadata or to the secrets. */
+static CK_RV take_attr(struct builder *builder, const Kmw__Attr *attr)
+{
+    const struct km_attr_row *row =
+        km_attr_row(attr->type, builder->metadata->class_, builder->metadata->key_type);
+
+    CK_RV rv = check_attr(builder, row, attr);
+    if (rv != CKR_OK)
+        return rv;
+
+    bool is_secret = (row->flags & KM_AF_SECRET) != 0;
+    const Kml__Attr *existing = is_secret ? secret_of(builder, attr->type)
+                                          : km_metadata_find(builder->metadata, attr->type);
+
+    if (existing && km_attr_is(existing, &attr->value))
+        return CKR_OK;
+
+    /* set_class_and_type has set these two, possibly from the mechanism. */
+    if (existing && (attr->type == CKA_CLASS || attr->type == CKA_KEY_TYPE))
+        return km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
+                              "does not fit the operation");
+    if (existing)
+        return km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
+                              KM_ATTR_IS_REPEATED);
+
+    if (is_secret &&
+        !append_secret(&builder->secrets, &builder->n_secrets, attr->type, &attr->value))
+        return no_memory(builder->error);
+    if (!is_secret &&
+        km_metadata_put(builder->metadata, attr->type, attr->value.data, attr->value.len))
+        return no_memory(builder->error);
+
+    return CKR_OK;
+}
+
+/* Checks for required attributes and adds the defaults from attr.def. */
+static CK_RV add_defaults(struct builder *builder, const Kmw__Template *template)
+{
+    const struct km_attr_row *rows;
+    size_t n;
+
+    rows = km_attr_rows(&n);
+    for (size_t i = 0; i < n; i++) {
+        const struct km_attr_row *row = &rows[i];
+        uint8_t value[8];
+
+        if (km_attr_row(row->type, builder->metadata->class_, builder->metadata->key_type) != row)
+            continue;
+        if (km_metadata_find(builder->metadata, row->type) || secret_of(builder, row->type))
+            continue;
+        if (builder->phase == KM_PHASE_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
+            return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, row->type,
+                                  KM_ATTR_IS_MISSING);
+        if (row->init < 0)
+            continue;
+
+        size_t len = km_attr_default(row, template, builder->phase == KM_PHASE_UNWRAP, value);
+        if (km_metadata_put(builder->metadata, row->type, value, len) != KM_OK)
+            return no_memory(builder->error);
+    }
+
+    return CKR_OK;
+}
+
+/* --- rules over several attributes --- */
+
+CK_RV km_template_check(const Kml__Metadata *metadata, struct km_error *error)
+{
+    const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE);
+    const Kml__Attr *end = km_metadata_find(metadata, CKA_END_DATE);
+
+    if (start && end && start->value.len == 8 && end->value.len == 8 &&
+        memcmp(start->value.data, end->value.data, 8) > 0)
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE,
+                              "is before CKA_START_DATE");
+    if (km_metadata_bool(metadata, CKA_ALWAYS_AUTHENTICATE, false) && !metadata->is_private)
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE,
+                              "needs CKA_PRIVATE");
+
+    return CKR_OK;
+}
+
+void km_template_read_flags(Kml__Metadata *metadata)
+{
+    metadata->is_session = !km_metadata_bool(metadata, CKA_TOKEN, false);
+    metadata->is_private = km_metadata_bool(metadata, CKA_PRIVATE, true);
+}
+
+/* Adds the attributes that record how a key came to exist. */
+static CK_RV add_origin(struct builder *builder, const struct km_mech *mech)
+{
+    Kml__Metadata *metadata = builder->metadata;
+    static const Kml__Lineage__Origin origins[] = {
+        [KM_PHASE_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,
+        [KM_PHASE_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
+        [KM_PHASE_UNWRAP] = KML__LINEAGE__ORIGIN__UNWRAPPED,
+        [KM_PHASE_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
+        [KM_PHASE_ADOPT] = KML__LINEAGE__ORIGIN__ADOPTED,
+    };
+    bool is_generated = builder->phase == KM_PHASE_GENERATE;
+    bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, false);
+    bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, true);
+    bool has_secret = km_metadata_is_secret_or_private_key(metadata);
+    enum km_err err = km_metadata_put_bool(metadata, CKA_LOCAL, is_generated);
+
+    if (err == KM_OK)
+        err = km_metadata_put_ulong(metadata, CKA_KEY_GEN_MECHANISM,
+                                    is_generated ? mech->type : CK_UNAVAILABLE_INFORMATION);
+    if (err == KM_OK && has_secret)
+        err = km_metadata_put_bool(metadata, CKA_ALWAYS_SENSITIVE, is_generated && is_sensitive);
+    if (err == KM_OK && has_secret)
+        err =
+            km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable);
+
+    /* A key that is made from a password counts as imported, because its owner can compute it. */
+    bool is_from_password = is_generated && mech->scheme == KM_MS_PBKDF2;
+    if (err == KM_OK)
+        err =
+            km_lineage_init(metadata, origins[is_from_password ? KM_PHASE_CREATE : builder->phase]);
+
+    return err == KM_OK ? CKR_OK : no_memory(builder->error);
+}
+
+/* Checks the curve or parameter set of a key pair. */
+static CK_RV check_param_set(struct builder *builder)
+{
+    CK_ATTRIBUTE_TYPE type = km_param_set_attr(builder->metadata->key_type);
+    const Kml__Attr *attr = km_metadata_find(builder->metadata, type);
+
+    if (builder->metadata->key_type == CKK_RSA)
+        return CKR_OK;
+    if (!attr)
+        return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, type, KM_ATTR_IS_MISSING);
+
+    return km_param_set_check(builder->metadata->key_type, attr->value.data, attr->value.len,
+                              builder->error);
+}
+
+static CK_RV check_rsa_request(struct builder *builder, const struct km_mech *mech)
+{
+    CK_ULONG bits = km_metadata_ulong(builder->metadata, CKA_MODULUS_BITS, 0);
+    const Kml__Attr *exponent = km_metadata_find(builder->metadata, CKA_PUBLIC_EXPONENT);
+    uint64_t e = 0;
+
+    if (bits == 0)
+        return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
+                              KM_ATTR_IS_MISSING);
+
+    /* FIPS 186-5 5.1. For an odd size, OpenSSL would generate a key that is one bit shorter. */
+    if (bits < mech->min || bits > mech->max || bits % 2 != 0)
+        return km_fail_rv(builder->error, CKR_KEY_SIZE_RANGE,
+                          "CKA_MODULUS_BITS is %lu; choose an even number from %lu to %lu", bits,
+                          mech->min, mech->max);
+    if (!exponent || exponent->value.len == 0)
+        return km_metadata_put(builder->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK
+                   ? CKR_OK
+                   : no_memory(builder->error);
+
+    for (size_t i = 0; i < exponent->value.len; i++) {
+        if (e >> 24 != 0)
+            return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
+                                  "is longer than 32 bits");
+        e = e << 8 | exponent->value.data[i];
+    }
+
+    if (e < 65537 || e % 2 == 0) /* FIPS 186-5 A.1.1 */
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
+                              "must be odd and at least 65537");
+    return CKR_OK;
+}
+
+static CK_RV check_secret_request(struct builder *builder)
+{
+    CK_ULONG len = km_metadata_ulong(builder->metadata, CKA_VALUE_LEN, 0);
+    const Kml__Attr *kcv = km_metadata_find(builder->metadata, CKA_CHECK_VALUE);
+
+    if (!km_metadata_find(builder->metadata, CKA_VALUE_LEN)) {
+        len = km_secret_len_fixed(builder->metadata->key_type);
+        if (len == 0)
+            return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
+                                  KM_ATTR_IS_MISSING);
+        if (km_metadata_put_ulong(builder->metadata, CKA_VALUE_LEN, len) != KM_OK)
+            return no_memory(builder->error);
+    }
+
+    if (!km_secret_len_is_valid(builder->metadata->key_type, len))
+        return km_attr_refuse(builder->error, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
+                              "is not a valid length for this key type");
+    if (kcv && kcv->value.len > 0)
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
+                              "cannot be specified for a key that is being generated");
+
+    return CKR_OK;
+}
+
+static CK_RV check_request(struct builder *builder, const struct km_mech *mech)
+{
+    switch (builder->metadata->class_) {
+    case CKO_PUBLIC_KEY:
+        return builder->metadata->key_type == CKK_RSA ? check_rsa_request(builder, mech)
+                                                      : check_param_set(builder);
+    case CKO_SECRET_KEY:
+        return check_secret_request(builder);
+    default:
+        return CKR_OK; /* the public key's template determines a private key */
+    }
+}
+
+static CK_RV complete_certificate(struct builder *builder)
+{
+    Kml__Metadata *metadata = builder->metadata;
+    struct km_cert cert = {
+        .type = metadata->key_type,
+        .category = km_metadata_ulong(metadata, CKA_CERTIFICATE_CATEGORY, 0),
+        .value = km_metadata_value(metadata, CKA_VALUE),
+        .url = km_metadata_value(metadata, CKA_URL),
+        .hash_of_subject = km_metadata_value(metadata, CKA_HASH_OF_SUBJECT_PUBLIC_KEY),
+        .hash_of_issuer = km_metadata_value(metadata, CKA_HASH_OF_ISSUER_PUBLIC_KEY),
+        .check_value = km_metadata_value(metadata, CKA_CHECK_VALUE),
+        .public_key_info = km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO),
+    };
+    struct km_cert_derived derived;
+    CK_RV rv = km_cert_check(NULL, &cert, &derived, builder->error);
+    enum km_err err = KM_OK;
+
+    if (rv != CKR_OK)
+        return rv;
+
+    if (derived.check_value_len > 0)
+        err = km_metadata_put(metadata, CKA_CHECK_VALUE, derived.check_value,
+                              derived.check_value_len);
+    if (err == KM_OK && derived.public_key_info)
+        err = km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, derived.public_key_info,
+                              derived.public_key_info_len);
+
+    free(derived.public_key_info);
+    return err == KM_OK ? CKR_OK : no_memory(builder->error);
+}
+
+static CK_RV complete_created(struct builder *builder)
+{
+    switch (builder->metadata->class_) {
+    case CKO_CERTIFICATE:
+        return complete_certificate(builder);
+    case CKO_PUBLIC_KEY:
+        return km_pubkey_complete(builder->metadata, builder->error);
+    case CKO_PRIVATE_KEY:
+        /* Some key types accept either a value or a seed. */
+        if (builder->n_secrets == 0)
+            return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
+                                  "is missing, and so is CKA_SEED");
+
+        return check_param_set(builder);
+    default:
+        return CKR_OK;
+    }
+}
+
+/* --- class and key type --- */
+
+static bool is_key(CK_OBJECT_CLASS class)
+{
+    return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
+}
+
+static CK_RV read_class(const Kmw__Template *template, Kml__Metadata *metadata,
+                        struct km_error *error)
+{
+    const Kmw__Attr *class = km_attr_find(template->attrs, template->n_attrs, CKA_CLASS);
+
+    if (!class)
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, KM_ATTR_IS_MISSING);
+
+    metadata->class_ =
+        km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    if (metadata->class_ != CKO_DATA && metadata->class_ != CKO_CERTIFICATE &&
+        !is_key(metadata->class_))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
+                              "is not a supported object class");
+
+    return CKR_OK;
+}
+
+static CK_RV read_key_type(const Kmw__Template *template, Kml__Metadata *metadata,
+                           struct km_error *error)
+{
+    bool is_secret = metadata->class_ == CKO_SECRET_KEY;
+    CK_KEY_TYPE type;
+
+    if (!km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, KM_ATTR_IS_MISSING);
+
+    type =
+        km_attr_ulong(template->attrs, template->n_attrs, CKA_KEY_TYPE, CK_UNAVAILABLE_INFORMATION);
+    if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_asymmetric(type))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
+                              KM_ATTR_IS_UNSUPPORTED);
+
+    metadata->key_type = type;
+    return CKR_OK;
+}
+
+/* A certificate's type is stored in `key_type`, because it selects the rows of attr.def in the
+ * same way. */
+static CK_RV read_certificate_type(const Kmw__Template *template, Kml__Metadata *metadata,
+                                   struct km_error *error)
+{
+    if (!km_attr_find(template->attrs, template->n_attrs, CKA_CERTIFICATE_TYPE))
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE,
+                              KM_ATTR_IS_MISSING);
+
+    metadata->key_type = km_attr_ulong(template->attrs, template->n_attrs, CKA_CERTIFICATE_TYPE,
+                                       CK_UNAVAILABLE_INFORMATION);
+    if (metadata->key_type > CKC_WTLS)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
+                              "is not a supported certificate type");
+
+    return CKR_OK;
+}
+
+static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *builder,
+                                const struct km_mech *mech, CK_OBJECT_CLASS class)
+{
+    Kml__Metadata *metadata = builder->metadata;
+    CK_RV rv = CKR_OK;
+
+    if (builder->phase == KM_PHASE_GENERATE) {
+        CK_FLAGS flag = class == CKO_SECRET_KEY ? CKF_GENERATE : CKF_GENERATE_KEY_PAIR;
+        assert(is_key(class) && mech);
+        if ((mech->flags & flag) == 0)
+            return km_fail_rv(builder->error, CKR_MECHANISM_INVALID,
+                              "the mechanism does not generate keys of this class");
+
+        metadata->class_ = class;
+        metadata->key_type = mech->key_type;
+        if (mech->scheme == KM_MS_PBKDF2 &&
+            km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
+            rv = read_key_type(template, metadata, builder->error);
+    } else if (builder->phase == KM_PHASE_DERIVE) {
+        metadata->class_ = km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, class);
+        if (metadata->class_ != class)
+            return km_fail_rv(builder->error, CKR_TEMPLATE_INCONSISTENT,
+                              "the mechanism does not derive objects of this class");
+
+        metadata->key_type = CKK_GENERIC_SECRET;
+        if (is_key(class) && km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
+            rv = read_key_type(template, metadata, builder->error);
+    } else {
+        rv = read_class(template, metadata, builder->error);
+        if (rv == CKR_OK && is_key(metadata->class_))
+            rv = read_key_type(template, metadata, builder->error);
+        if (rv == CKR_OK && metadata->class_ == CKO_CERTIFICATE)
+            rv = read_certificate_type(template, metadata, builder->error);
+        if (rv == CKR_OK && builder->phase == KM_PHASE_UNWRAP &&
+            metadata->class_ != CKO_PRIVATE_KEY && metadata->class_ != CKO_SECRET_KEY)
+            rv = km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
+                                "must be a private or secret key for unwrapping");
+    }
+
+    if (rv != CKR_OK)
+        return rv;
+    if (km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_) != KM_OK ||
+        (is_key(metadata->class_) &&
+         km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type) != KM_OK))
+        return no_memory(builder->error);
+
+    return CKR_OK;
+}
+
+/* --- public functions --- */
+
+CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t *ret_n)
+{
+    Kml__Attr **secrets = NULL;
+    size_t n = 0;
+
+    for (size_t i = 0; i < metadata->n_attrs && metadata->is_private; i++) {
+        Kml__Attr *attr = metadata->attrs[i];
+        const struct km_attr_row *row =
+            km_attr_row(attr->type, metadata->class_, metadata->key_type);
+        if (!row || (row->flags & KM_AF_SEALED) == 0 || attr->value.len == 0)
+            continue;
+        if (!append_secret(&secrets, &n, attr->type, &attr->value)) {
+            km_secret_attrs_free(secrets, n);
+            return CKR_HOST_MEMORY;
+        }
+
+        km_wipe(attr->value.data, attr->value.len);
+        km_metadata_remove(metadata, attr->type);
+        i--;
+    }
+
+    *ret = secrets;
+    *ret_n = n;
+    return CKR_OK;
+}
+
+CK_RV km_template_new(const Kmw__Template *template, enum km_template_phase phase,
+                      const struct km_mech *mech, CK_OBJECT_CLASS class, bool is_so,
+                      Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n_secrets,
+                      struct km_error *error)
+{
+    struct builder builder = {.phase = phase, .is_so = is_so, .error = error};
+    CK_RV rv;
+
+    if (template->n_attrs > KM_ATTRS_MAX)
+        return km_fail_rv(error, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
+
+    if (km_metadata_new(&builder.metadata) != KM_OK)
+        return no_memory(error);
+
+    rv = set_class_and_type(template, &builder, mech, class);
+    for (size_t i = 0; i < template->n_attrs && rv == CKR_OK; i++)
+        rv = take_attr(&builder, template->attrs[i]);
+    if (rv == CKR_OK)
+        rv = add_defaults(&builder, template);
+
+    km_template_read_flags(builder.metadata);
+    if (rv == CKR_OK && is_key(builder.metadata->class_))
+        rv = add_origin(&builder, mech);
+    if (rv == CKR_OK)
+        rv = km_template_check(builder.metadata, error);
+    if (rv == CKR_OK && phase == KM_PHASE_GENERATE)
+        rv = check_request(&builder, mech);
+    if (rv == CKR_OK && phase == KM_PHASE_CREATE)
+        rv = complete_created(&builder);
+    if (rv == CKR_OK && builder.n_secrets == 0 &&
+        km_template_take_secrets(builder.metadata, &builder.secrets, &builder.n_secrets) != CKR_OK)
+        rv = no_memory(error);
+
+    if (rv == CKR_OK) {
+        *ret_metadata = builder.metadata;
+        *ret_secrets = builder.secrets;
+        *ret_n_secrets = builder.n_secrets;
+        return CKR_OK;
+    }
+
+    km_secret_attrs_free(builder.secrets, builder.n_secrets);
+    kml__metadata__free_unpacked(builder.metadata, NULL);
+    return rv;
+}

@@ -1,0 +1,214 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Uses a transparently rotated key through its handle. Encrypting and wrapping use the current
+ * version. Decrypting and unwrapping try the versions whose states allow it, newest first. All
+ * candidates have the handle's attributes and back end, so one decision of the policy and one
+ * thread serve them all. Runs on the call's thread.
+ */
+#include "server/service/objects/version_select.h"
+
+#include "server/policy/rotation.h"
+#include "server/policy/transparent.h"
+#include "server/service/call/audit.h"
+#include "server/service/call/memory.h"
+#include "server/service/call/result.h"
+#include "server/service/call/sync.h"
+#include "server/service/objects/resolve.h"
+#include "server/service/state/state_private.h"
+
+#include <assert.h>
+#include <string.h>
+
+static void audit_version(struct km_call *call)
+{
+    const struct km_version *version = &call->keys[KM_KEY_MAIN]->policy_object.version;
+
+    if (version->mode != KML__SERIES__MODE__NONE)
+        km_call_audit_number(call, "key_version", version->number);
+}
+
+/* --- selecting --- */
+
+/* Resolves a version of the call's key, which must be the handle.
+ * ret->stored is NULL if it does not exist. */
+static enum km_flow resolve_number(struct km_call *call, uint32_t number,
+                                   struct km_resolved_object *ret)
+{
+    const struct km_policy_object *handle = &call->keys[KM_KEY_MAIN]->policy_object;
+
+    KM_STEP(km_resolve_with_handle(call, handle, number, ret));
+
+    /* A rotation during the request does not change what the request has selected. */
+    ret->policy_object.version.current = handle->version.current;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Replaces a version that the request names with its handle, whose attributes apply to it. */
+static enum km_flow select_handle(struct km_call *call)
+{
+    const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    struct km_resolved_object *handle = km_call_alloc(call, 1, sizeof(*handle));
+
+    if (!handle)
+        return km_call_err(call, KM_ERR_NOMEM, "selecting the key's version");
+
+    const struct km_object *object = km_store_object(call->service->store, named->series);
+    if (!object)
+        return km_call_rv(call, call->named[KM_KEY_MAIN].invalid, "the key was destroyed");
+
+    KM_STEP(km_resolve_stored(call, object, handle));
+    call->keys[KM_KEY_MAIN] = handle;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow select_one(struct km_call *call, uint32_t number)
+{
+    struct km_resolved_object *version = km_call_alloc(call, 1, sizeof(*version));
+
+    if (!version)
+        return km_call_err(call, KM_ERR_NOMEM, "selecting the key's version");
+
+    KM_STEP(resolve_number(call, number, version));
+    if (!version->stored)
+        return km_call_rv(call, call->named[KM_KEY_MAIN].invalid,
+                          "the key's version was destroyed; see `keymoot key show`");
+
+    call->keys[KM_KEY_MAIN] = version;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow select_candidates(struct km_call *call)
+{
+    const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    const Kml__Series *series;
+
+    KM_STEP(km_call_series(call, named->series, &series));
+
+    size_t n_versions = series ? series->n_versions : 0;
+    struct km_resolved_object *candidates = km_call_alloc(call, n_versions, sizeof(*candidates));
+    size_t n = 0;
+
+    if (!candidates)
+        return km_call_err(call, KM_ERR_NOMEM, "selecting the key's version");
+
+    for (size_t i = n_versions; i-- > 0;) {
+        KM_STEP(resolve_number(call, series->versions[i]->number, &candidates[n]));
+        if (candidates[n].stored && km_policy_may_process(&candidates[n].policy_object))
+            n++;
+    }
+
+    /* The policy then refuses the request because of the current version's state. */
+    if (n == 0)
+        return select_one(call, named->current);
+
+    call->keys[KM_KEY_MAIN] = call->candidates = candidates;
+    call->n_candidates = n;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow select_version(struct km_call *call)
+{
+    const Kmw__Key *named = call->named[KM_KEY_MAIN].key;
+    const struct km_policy_object *key = &call->keys[KM_KEY_MAIN]->policy_object;
+    bool processes = call->action == KM_ACTION_DECRYPT || call->action == KM_ACTION_UNWRAP;
+
+    /* Another server may already have applied the key's first rotation. */
+    if (key->version.mode == KML__SERIES__MODE__NONE && named->version == 0 && processes &&
+        !km_transparent_refusal(key->metadata)) {
+        call->candidates = call->keys[KM_KEY_MAIN];
+        call->n_candidates = 1;
+    }
+
+    /* The policy refuses a version that is named by the id of its own object. */
+    if (!km_version_is_handle(&key->version, named->id.data))
+        return KM_FLOW_CONTINUE;
+
+    if (named->version > 0) {
+        KM_STEP(select_handle(call));
+        return select_one(call, named->version);
+    }
+
+    if (!processes)
+        return select_one(call, key->version.current);
+    if (km_transparent_has_short_tag(call->mech, call->param))
+        return KM_FLOW_CONTINUE; /* only version 1 can have made it */
+
+    return select_candidates(call);
+}
+
+enum km_flow km_version_select(struct km_call *call)
+{
+    KM_STEP(select_version(call));
+    if (call->n_candidates == 0)
+        audit_version(call);
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- trying --- */
+
+/* HSMs differ in the error that they return for a wrong tag. */
+static bool is_mismatch(enum km_backend_result result, const struct km_error *error)
+{
+    switch (error->rv) {
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_AEAD_DECRYPT_FAILED:
+    case CKR_WRAPPED_KEY_INVALID:
+    case CKR_SIGNATURE_INVALID:
+    case CKR_DATA_INVALID:
+        return result == KM_BE_ARG;
+    default:
+        return false;
+    }
+}
+
+bool km_version_try_next(struct km_call *call, enum km_backend_result result,
+                         struct km_error *error)
+{
+    if (call->n_candidates < 2 || !is_mismatch(result, error))
+        return false;
+
+    call->keys[KM_KEY_MAIN] = ++call->candidates;
+    call->n_candidates--;
+    *error = (struct km_error){0};
+
+    /* An unwrapped session key depends on the state of the version that unwraps it. */
+    if (call->n_drafts > 0 && call->drafts[0]->is_session) {
+        assert(call->drafts[0]->n_ancestors == 1);
+        memcpy(call->drafts[0]->ancestors[0].data, call->candidates->stored->id, KM_ID_LEN);
+    }
+
+    return true;
+}
+
+/* Lets the call's failure stand, unless the data may be from a version that this store lacked. */
+static enum km_flow confirm_failure(struct km_call *call)
+{
+    const struct km_version *tried = &call->keys[KM_KEY_MAIN]->policy_object.version;
+
+    call->continuation = confirm_failure;
+    KM_STEP(km_call_sync(call));
+
+    if (km_store_version_of(call->service->store, tried->series).current != tried->current)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the key was rotated during the request");
+    return KM_FLOW_REPLY;
+}
+
+enum km_flow km_version_conclude(struct km_call *call, enum km_backend_result result,
+                                 const struct km_error *error)
+{
+    if (call->n_candidates > 0 && result == KM_BE_OK)
+        audit_version(call);
+    if (call->n_candidates == 0 || !is_mismatch(result, error))
+        return km_call_backend(call, result, error);
+
+    (void)km_call_backend(call, result, error);
+    if (km_transparent_is_rotated(&call->keys[KM_KEY_MAIN]->policy_object))
+        (void)km_call_rv(
+            call, error->rv,
+            "no usable version of the key fits: the data is damaged, or was made with "
+            "another key, other parameters, or a version that is disabled or destroyed");
+
+    return confirm_failure(call);
+}

@@ -1,0 +1,34 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * What other operations share with those that administer the membership.
+ */
+#ifndef KM_SERVICE_OPS_CLUSTER_ADMIN_H
+#define KM_SERVICE_OPS_CLUSTER_ADMIN_H
+
+#include "common/wire/tls.h"
+#include "common/wire/wire.pb-c.h"
+#include "server/raft/replica.h"
+#include "server/service/call/op_table.h"
+
+#include <stdbool.h>
+
+/* Lists the signed revocations of removed servers. The call owns `*ret`. False: out of memory. */
+bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n);
+
+/* Adds the fields of a new server to the audit record. Errors: CKR_ARGUMENTS_BAD if `server` is
+ * NULL or its first key is malformed. */
+enum km_flow km_call_audit_server(struct km_call *call, const Kmw__Server *server);
+
+/* Converts a server that km_call_audit_server has accepted to a member and to its address string.
+ * Errors: CKR_ARGUMENTS_BAD. */
+enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server,
+                                 struct km_member *ret, char ret_packed[KM_MEMBER_PACKED_MAX]);
+
+/* Shows approvers the name, zone, addresses and key of a new server. Without a key, the request is
+ * refused. */
+void km_subject_describe_server(struct km_subject *subject, const Kmw__Server *server);
+
+/* Replies with the result of a membership change. `what` names the change in an error. */
+enum km_flow km_call_member_result(struct km_call *call, enum km_err err, const char *what);
+
+#endif

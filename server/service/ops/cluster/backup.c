@@ -1,0 +1,329 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Sends a snapshot to `keymoot backup` in pieces. The first request takes a copy of the state,
+ * which the server keeps for that operator until the last piece is fetched. Keys in it are sealed
+ * as in the log; the command encrypts the whole.
+ *
+ * If the policy pins the request's custodians, the server also encrypts the copy for them. The
+ * operator then cannot read it, so it needs no approval. Runs on a thread that may block.
+ */
+#include "common/backup/shares.h"
+#include "common/crypto/issuer.h"
+#include "common/util/clock.h"
+#include "server/recovery/backup_object.h"
+#include "server/recovery/contents.h"
+#include "server/service/ops/operations.h"
+#include "server/store/store_identity.h"
+
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define PIECE_LEN (1024 * 1024)
+#define COPIES_MAX 4
+#define COPY_NAME_MAX (UINT64_C(1) << 53) /* exact in the JSON of the audit log */
+
+/* --- custodians --- */
+
+/* Returns the certificate of custodian `i`, which is not verified, or NULL. The caller frees it. */
+static X509 *decode_custodian(const Kmw__Backup *in, size_t i, struct km_identity *ret)
+{
+    const uint8_t *der = in->custodians[i].data;
+    X509 *certificate = der ? d2i_X509(NULL, &der, (long)in->custodians[i].len) : NULL;
+
+    if (certificate && km_identity_of(certificate, ret) == KM_OK)
+        return certificate;
+
+    X509_free(certificate);
+    km_openssl_clear_errors();
+    return NULL;
+}
+
+/* Returns the policy's entry for custodian `i`, or NULL. */
+static const struct km_pinned_key *find_pinned(const struct km_call *call, size_t i)
+{
+    const struct km_pinned_custodians *pinned = &call->document->custodians;
+    struct km_identity identity;
+    X509 *certificate = decode_custodian(call->in->backup, i, &identity);
+    const EVP_PKEY *key = certificate ? X509_get0_pubkey(certificate) : NULL;
+
+    /* A fingerprint does not cover the curve. Refuse other curves, because a caller who chooses the
+     * generator knows the private key of any point. */
+    bool is_sound = key && (EVP_PKEY_is_a(key, "RSA") || km_key_has_tls_curve(key));
+    X509_free(certificate);
+    km_openssl_clear_errors();
+
+    for (size_t j = 0; is_sound && j < pinned->n; j++)
+        if (strcmp(pinned->keys[j].who, identity.who) == 0 &&
+            memcmp(pinned->keys[j].key, identity.tls_key, KM_TLS_KEY_LEN) == 0)
+            return &pinned->keys[j];
+
+    return NULL;
+}
+
+static bool is_for_pinned_custodians(const struct km_call *call)
+{
+    const Kmw__Backup *in = call->in->backup;
+    const struct km_pinned_key *found[KM_SHARES_MAX];
+
+    if (in->quorum == 0 || in->quorum < call->document->custodians.quorum ||
+        in->quorum > in->n_custodians)
+        return false;
+
+    for (size_t i = 0; i < in->n_custodians; i++) {
+        found[i] = find_pinned(call, i);
+        if (!found[i])
+            return false;
+
+        for (size_t j = 0; j < i; j++)
+            if (found[j] == found[i])
+                return false;
+    }
+
+    return true;
+}
+
+static enum km_flow refuse_revoked_custodians(struct km_call *call)
+{
+    struct km_error error = {0};
+    struct km_identity identity;
+
+    for (size_t i = 0; i < call->in->backup->n_custodians; i++) {
+        X509 *certificate = decode_custodian(call->in->backup, i, &identity);
+        if (!certificate)
+            return km_call_rv(call, CKR_ARGUMENTS_BAD, "a custodian's certificate is malformed");
+
+        X509_free(certificate);
+        if (km_store_is_revoked(call->service->store, identity.who, identity.tls_key)) {
+            km_error_set(&error,
+                         "the certificate of %s is revoked, so no backup was written; name "
+                         "another custodian in --custodians",
+                         identity.who);
+            return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+        }
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_err seal_share(struct km_call *call, unsigned i, const struct km_secret *shares,
+                              ProtobufCBinaryData *ret)
+{
+    struct km_identity identity;
+    X509 *certificate = decode_custodian(call->in->backup, i, &identity);
+
+    if (!certificate)
+        return KM_ERR_NOMEM;
+
+    enum km_err err = km_share_seal(certificate, i + 1, shares->data + i * KM_SHARE_LEN, ret);
+    X509_free(certificate);
+    if (!err && !km_call_own(call, ret->data, ret->len))
+        return KM_ERR_NOMEM;
+    return err;
+}
+
+/* Encrypts `snapshot` under a new key, and puts that key's shares into `out`. */
+static enum km_err encrypt_for_custodians(struct km_call *call, ProtobufCBinaryData *snapshot,
+                                          Kmw__BackupReply *out)
+{
+    unsigned n = (unsigned)call->in->backup->n_custodians;
+    struct km_secret key = KM_SECRET_EMPTY;
+    struct km_secret shares = KM_SECRET_EMPTY;
+
+    out->inner_shares = km_call_alloc(call, n, sizeof(*out->inner_shares));
+    out->n_inner_shares = n;
+    if (!out->inner_shares)
+        return KM_ERR_NOMEM;
+
+    enum km_err err = km_shares_generate(n, call->in->backup->quorum, &key, &shares);
+    for (unsigned i = 0; i < n && !err; i++)
+        err = seal_share(call, i, &shares, &out->inner_shares[i]);
+    if (!err)
+        err = km_backup_encrypt_snapshot(snapshot, &key);
+
+    km_secret_free(&shares);
+    km_secret_free(&key);
+    return err;
+}
+
+/* --- copies --- */
+
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+static struct copy {
+    char identity[KM_IDENTITY_MAX];
+    int64_t used_ms; /* 0: free */
+    uint8_t *data;
+    size_t len;
+    uint64_t index;
+} copies[COPIES_MAX];
+
+static void discard(struct copy *copy)
+{
+    free(copy->data);
+    memset(copy, 0, sizeof(*copy));
+}
+
+/* Returns the identity's copy, or else the least recently used one. */
+static struct copy *find_copy(const char *identity)
+{
+    struct copy *oldest = &copies[0];
+
+    for (size_t i = 0; i < COPIES_MAX; i++) {
+        if (strcmp(copies[i].identity, identity) == 0)
+            return &copies[i];
+        if (copies[i].used_ms < oldest->used_ms)
+            oldest = &copies[i];
+    }
+
+    return oldest;
+}
+
+/* Adds the objects' tags to `snapshot`, and summarizes it unless `ret_summary` is NULL. */
+static enum km_err complete_snapshot(struct km_call *call, ProtobufCBinaryData *snapshot,
+                                     ProtobufCBinaryData *ret_summary)
+{
+    uint8_t key[KM_BACKUP_TAG_KEY_LEN];
+    struct km_store *store = NULL;
+
+    if (km_backup_tag_key(call->service->backend, key) != KM_BE_OK)
+        return KM_ERR_CLOSED;
+
+    enum km_err err = km_contents_load(*snapshot, &store);
+    if (!err && ret_summary)
+        err = km_contents_summarize(store, ret_summary);
+    if (!err && ret_summary && !km_call_own(call, ret_summary->data, ret_summary->len))
+        err = KM_ERR_NOMEM;
+    if (!err)
+        err = km_backup_add_tags(snapshot, store, key);
+
+    km_store_free(store);
+    km_wipe(key, sizeof(key));
+    return err;
+}
+
+static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__BackupReply *out)
+{
+    ProtobufCBinaryData snapshot = {0};
+
+    /* A copy that needed no approval must be encrypted. Go by the effect that was authorized,
+     * because the policy may have changed since. */
+    bool is_encrypted = call->effects->items[0].is_routine;
+
+    enum km_err err =
+        km_store_snapshot_copy(call->service->store, &snapshot.data, &snapshot.len, &copy->index);
+    if (!err)
+        err = complete_snapshot(call, &snapshot, is_encrypted ? &out->summary : NULL);
+
+    if (!err && is_encrypted) {
+        err = encrypt_for_custodians(call, &snapshot, out);
+
+        /* Two encrypted copies of one state differ. Name this one at random, so that a client
+         * cannot continue with the pieces of another. The summary has the log index. */
+        arc4random_buf(&copy->index, sizeof(copy->index));
+        copy->index = copy->index % COPY_NAME_MAX + 1;
+    }
+
+    if (err) {
+        free(snapshot.data);
+        return km_call_err(call, err, "copying the state");
+    }
+
+    copy->data = snapshot.data;
+    copy->len = snapshot.len;
+    strcpy(copy->identity, call->identity->uri);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
+{
+    const Kmw__Backup *in = call->in->backup;
+    struct copy *copy = find_copy(call->identity->uri);
+
+    if (in->index == 0) {
+        discard(copy);
+        KM_STEP(take_copy(call, copy, out));
+    } else if (strcmp(copy->identity, call->identity->uri) != 0 || in->index != copy->index) {
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the snapshot was replaced by another backup, or is on another server; "
+                          "start the backup again");
+    }
+
+    copy->used_ms = km_now_ms();
+    if (in->offset >= copy->len) {
+        if (in->index == 0) /* the client has not learned the index, so it cannot continue */
+            discard(copy);
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the backup offset is beyond the end of the snapshot");
+    }
+
+    size_t left = copy->len - in->offset;
+    out->index = copy->index;
+    out->len = copy->len;
+    out->data.len = left < PIECE_LEN ? left : PIECE_LEN;
+    memcpy(out->data.data, copy->data + in->offset, out->data.len);
+
+    if (out->data.len == left)
+        discard(copy);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow parse_backup(struct km_call *call)
+{
+    const Kmw__Backup *in = call->in->backup;
+
+    km_call_audit_number(call, "index", in->index);
+    km_call_audit_number(call, "offset", in->offset);
+    if (in->n_custodians > KM_SHARES_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a backup has at most 32 custodians");
+    return KM_FLOW_CONTINUE;
+}
+
+/* Only the first request takes a snapshot. The others read that one. */
+static void effects_of_backup(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_step(effects, call->in->backup->index == 0 && !is_for_pinned_custodians(call));
+}
+
+static void describe_backup(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    uint64_t last_index;
+    uint64_t last_ms;
+
+    km_subject_say(subject, "take a backup of all tokens and sealed keys");
+    for (size_t i = 0; i < call->in->backup->n_protection; i++)
+        km_subject_say(subject, "the requester states: %s", call->in->backup->protection[i]);
+
+    /* An interrupted backup may start again, until one has been completed. */
+    km_store_keys_since_backup(call->service->store, &last_index, &last_ms);
+    km_subject_allow_repetition_while(subject, last_index);
+}
+
+static enum km_flow execute_backup(struct km_call *call)
+{
+    Kmw__BackupReply *out = km_call_alloc(call, 1, sizeof(*out));
+    uint8_t *piece = km_call_alloc(call, PIECE_LEN, 1);
+
+    if (!out || !piece)
+        return km_call_err(call, KM_ERR_NOMEM, "copying the state");
+
+    /* A lease does not prove that the store has the newest keys. */
+    if (call->in->backup->index == 0)
+        KM_STEP(km_call_sync(call));
+    KM_STEP(refuse_revoked_custodians(call));
+
+    kmw__backup_reply__init(out);
+    out->data.data = piece;
+
+    pthread_mutex_lock(&lock);
+    enum km_flow flow = read_piece(call, out);
+    pthread_mutex_unlock(&lock);
+    KM_STEP(flow);
+
+    call->out.result_case = KMW__REPLY__RESULT_BACKUP;
+    call->out.backup = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_backup, effects_of_backup, .parse = parse_backup, .describe = describe_backup,
+             .execute = execute_backup);

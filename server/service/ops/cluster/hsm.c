@@ -1,0 +1,119 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reports the status of this server's HSM, and checks for another server whether it can use a
+ * key. The status alone is answered on the network thread; checking a key runs on the compute
+ * pool.
+ */
+#include "server/service/ops/cluster/hsm.h"
+
+#include "common/util/log.h"
+#include "common/wire/message.h"
+#include "server/backend/hsm.h"
+#include "server/backend/router.h"
+#include "server/service/objects/keygen_queue.h"
+#include "server/service/ops/operations.h"
+#include "server/service/state/keyset_status.h"
+
+#include <string.h>
+
+static char *copy_text(struct km_call *call, const char *text)
+{
+    size_t len = strlen(text);
+    char *ret = km_call_alloc(call, len + 1, 1);
+
+    if (ret)
+        memcpy(ret, text, len);
+    return ret ? ret : (char *)(uintptr_t)"";
+}
+
+Kmw__HsmStatus *km_hsm_report(struct km_call *call)
+{
+    struct km_service *service = call->service;
+    struct km_backend *hsm = km_router_hsm(service->backend);
+    Kmw__HsmStatus *out = hsm ? km_call_alloc(call, 1, sizeof(*out)) : NULL;
+    struct km_hsm_status status;
+    struct km_keyset_message *key_sets = out ? km_call_alloc(call, 1, sizeof(*key_sets)) : NULL;
+    struct km_keyset_report report;
+    char model[80];
+
+    if (!key_sets)
+        return NULL;
+
+    km_hsm_status(hsm, &status);
+    snprintf(model, sizeof(model), "%s %s %s", status.manufacturer, status.model, status.firmware);
+    kmw__hsm_status__init(out);
+    out->state = (char *)(uintptr_t)km_hsm_state_name(status.state);
+    out->token = copy_text(call, status.label);
+    out->serial = copy_text(call, status.serial);
+    out->model = copy_text(call, model);
+    out->newest_set = km_keyset_list_newest(&status.sets);
+    out->n_sets = (uint32_t)status.sets.n;
+    if (status.state == KM_HSM_UP || status.state == KM_HSM_REFUSED)
+        out->key_sets = km_keyset_list_encode(&status.sets, key_sets);
+
+    out->restarts = status.restarts;
+    out->keys_loaded = status.loaded;
+    out->min_hsms = service->conf.min_hsms;
+    out->mode = (char *)(uintptr_t)service->conf.hsm_mode;
+
+    km_keyset_status_read(service->keyset_status, &report);
+    out->peers_up = report.n_peers_up;
+    out->peers_unavailable = report.n_peers_down;
+    out->records_to_rewrap = report.n_records_left;
+    out->reason = copy_text(call, status.state == KM_HSM_UP ? report.warning : status.reason);
+
+    km_keygen_report(service->keygen_queue, out);
+    if (status.state == KM_HSM_UP && status.is_busy) {
+        out->state = copy_text(call, "busy");
+        out->reason = copy_text(call, "it is generating a key");
+    }
+
+    return out;
+}
+
+static enum km_flow reply_status(struct km_call *call)
+{
+    call->out.hsm_check = km_hsm_report(call);
+    if (!call->out.hsm_check)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+
+    call->out.result_case = KMW__REPLY__RESULT_HSM_CHECK;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+static enum km_flow execute_check(struct km_call *call)
+{
+    struct km_error error = {0};
+    const ProtobufCBinaryData *packed = &call->in->hsm_check->object;
+    struct km_backend *hsm = km_router_hsm(call->service->backend);
+
+    if (!hsm)
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server has no HSM");
+    if (packed->len > 0) {
+        if (!km_router_has_hsm(call->service->backend))
+            return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is unavailable");
+        if (call->context < KM_CONTEXT_COMPUTE)
+            return KM_FLOW_NEEDS_WORKER;
+
+        Kml__Object *object = km_message_decode(&kml__object__descriptor, &call->arena.allocator,
+                                                packed->data, packed->len);
+        if (!object || km_message_check(&kml__metadata__descriptor, object->metadata.data,
+                                        object->metadata.len, NULL) != KM_OK)
+            return km_call_rv(call, CKR_ARGUMENTS_BAD, "the key record is malformed");
+
+        enum km_backend_result result = km_hsm_check_key(hsm, object, &error);
+        if (result == KM_BE_UNAVAILABLE)
+            return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
+
+        /* The requesting server decides whether to try again. */
+        if (result == KM_BE_RETRY_OTHER)
+            return km_call_rv(call, CKR_KEY_HANDLE_INVALID, error.reason);
+        if (result == KM_BE_REFUSED || result == KM_BE_UNSUPPORTED || result == KM_BE_DENIED)
+            return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+        KM_STEP(km_call_backend(call, result, &error));
+    }
+
+    return reply_status(call);
+}
+
+KM_DEFINE_OP(km_op_hsm_check, km_effects_of_action, .execute = execute_check);

@@ -1,0 +1,364 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Adopts an object of this server's HSM into a token. Certificates and public keys are copied. A
+ * private or secret key gets a record that says how to find and recognize it in any HSM. The
+ * request names only the object: all attributes come from the HSM. Runs on a thread that may block.
+ */
+#include "common/client/client.h"
+#include "common/util/hex.h"
+#include "server/backend/router.h"
+#include "server/object/metadata.h"
+#include "server/policy/key_class.h"
+#include "server/service/ops/cluster/hsm_objects.h"
+#include "server/service/ops/operations.h"
+
+#include <string.h>
+
+#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+
+/* These override the HSM's attributes: an adopted key never leaves its HSM and needs a login. */
+static const struct {
+    CK_ATTRIBUTE_TYPE type;
+    uint8_t value;
+    bool is_for_all; /* also for certificates and public keys */
+} fixed[] = {
+    {CKA_TOKEN, true, true},         {CKA_PRIVATE, true, false},   {CKA_SENSITIVE, true, false},
+    {CKA_EXTRACTABLE, false, false}, {CKA_COPYABLE, false, false},
+};
+
+static enum km_flow parse_adopt(struct km_call *call)
+{
+    if (call->in->hsm_adopt->dry_run)
+        km_call_audit_number(call, "dry_run", 1);
+    return km_call_name_hsm_object(call, call->in->hsm_adopt->object);
+}
+
+/* --- drafting --- */
+
+static bool has_adopted_record(struct km_call *call, const uint8_t id[KM_ID_LEN])
+{
+    const struct km_object *stored = km_store_object(call->service->store, id);
+    if (!stored)
+        return false;
+
+    Kml__Object record = km_object_record(stored);
+    bool is_adopted = km_hsm_is_adopted(&record);
+    km_object_unref(stored);
+    return is_adopted;
+}
+
+static enum km_flow check_kind(struct km_call *call, Kmw__HsmObject__Kind kind)
+{
+    switch (kind) {
+    case KMW__HSM_OBJECT__KIND__FOREIGN:
+    case KMW__HSM_OBJECT__KIND__OTHER_HISTORY:
+        return KM_FLOW_CONTINUE;
+
+    case KMW__HSM_OBJECT__KIND__RECORDED:
+        if (has_adopted_record(call, call->in->hsm_adopt->object->id.data))
+            return KM_FLOW_CONTINUE;
+
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "it is a native key that already belongs to a token");
+
+    case KMW__HSM_OBJECT__KIND__RECENT:
+    case KMW__HSM_OBJECT__KIND__ORPHAN:
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "it is a native key that was destroyed, or is being created");
+
+    default:
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "its name marks it as a key set key, a transport key, or another cluster's key");
+    }
+}
+
+/* Adds an attribute unless the template has it. */
+static void add_attribute(Kmw__Template *template, Kmw__Attr *storage, uint64_t type,
+                          ProtobufCBinaryData value)
+{
+    Kmw__Attr *attr = &storage[template->n_attrs];
+
+    if (km_attr_find(template->attrs, template->n_attrs, type))
+        return;
+
+    kmw__attr__init(attr);
+    attr->type = type;
+    attr->value = value;
+    template->attrs[template->n_attrs++] = attr;
+}
+
+/* The description comes from the vendor library's process, so it is checked like a client's
+ * template. */
+static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *described,
+                                    CK_OBJECT_CLASS class)
+{
+    bool has_secret = class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
+    const char *malformed = "the HSM's description of the object is malformed";
+
+    if (!described || described->n_attrs > KM_ATTRS_MAX)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
+
+    Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
+    Kmw__Attr **list = km_call_alloc(call, described->n_attrs + COUNT(fixed), sizeof(*list));
+    Kmw__Attr *storage = km_call_alloc(call, described->n_attrs + COUNT(fixed), sizeof(*storage));
+
+    if (!template || !list || !storage)
+        return km_call_no_memory(call);
+
+    kmw__template__init(template);
+    template->attrs = list;
+
+    for (size_t i = 0; i < COUNT(fixed); i++)
+        if (has_secret || fixed[i].is_for_all)
+            add_attribute(template, storage, fixed[i].type,
+                          (ProtobufCBinaryData){1, (uint8_t *)(uintptr_t)&fixed[i].value});
+
+    for (size_t i = 0; i < described->n_attrs; i++)
+        add_attribute(template, storage, described->attrs[i]->type, described->attrs[i]->value);
+
+    KM_STEP(km_draft_new(call, template, has_secret ? KM_PHASE_ADOPT : KM_PHASE_CREATE, class));
+    if (call->drafts[call->n_drafts - 1]->class_ != class || call->n_secrets > 0)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* The drafts depend on a use of the key, so they come after authorization and need a second
+ * decision. */
+static enum km_flow authorize_drafts(struct km_call *call)
+{
+    struct km_policy_request request = {
+        .action = call->action, .drafts = call->drafts, .n_drafts = call->n_drafts};
+    struct km_decision decision = km_call_decide(call, &request);
+
+    return decision.rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_deny(call, &decision);
+}
+
+/* Drafts the object, followed by the public key of a private key. */
+static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret_locator)
+{
+    struct km_error error = {0};
+    const Kmw__HsmAdopt *in = call->in->hsm_adopt;
+    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    Kmh__Description *description = NULL;
+
+    KM_STEP(km_call_require_hsm(call));
+    KM_STEP(km_call_sync(call));
+
+    Kmw__HsmObject__Kind kind = km_hsm_object_kind(call->service, in->object, 0);
+    KM_STEP(check_kind(call, kind));
+
+    KM_STEP(km_call_local_hsm_result(
+        call, km_hsm_describe(hsm, in, &call->arena.allocator, &description, &error), &error));
+    KM_STEP(draft_described(call, description->object, in->object->class_));
+    if (in->object->class_ == CKO_PRIVATE_KEY) {
+        KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
+        if (km_class_pair(call->drafts[1], call->drafts[0]) != KM_OK)
+            return km_call_no_memory(call);
+    }
+
+    /* A recovered native key gets its former object id back, by which `hsm orphans` recognizes
+     * it. */
+    if (kind != KMW__HSM_OBJECT__KIND__FOREIGN &&
+        km_metadata_set_id(call->drafts[0], in->object->id.data) != KM_OK)
+        return km_call_no_memory(call);
+
+    return description->locator ? km_call_encode(call, &description->locator->base, ret_locator)
+                                : KM_FLOW_CONTINUE;
+}
+
+/* --- duplicates --- */
+
+/* True if the token has an object that agrees with `metadata` in class and in both attributes. */
+static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE first,
+                      CK_ATTRIBUTE_TYPE second)
+{
+    const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS, first, second};
+    const struct km_object *found = NULL;
+    Kml__Attr *template[COUNT(types)];
+    size_t n = 0;
+    bool has_more;
+
+    for (size_t i = 0; i < COUNT(types); i++)
+        if (km_metadata_find(metadata, types[i]))
+            template[n++] = (Kml__Attr *)(uintptr_t)km_metadata_find(metadata, types[i]);
+
+    size_t n_found = km_store_find(call->service->store, call->token.id, template, n,
+                                   true /* with_private */, NULL, &found, 1, &has_more);
+    km_object_unref(found);
+    return n_found > 0;
+}
+
+/* If the token has adopted the key before, replaces `record` by the stored one. */
+static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__HsmAdoptReply *out)
+{
+    struct km_error error = {0};
+    struct km_key_location location;
+
+    if (!km_store_locate_key(call->service->store, km_fingerprint_from(out->fingerprint),
+                             &location))
+        return KM_FLOW_CONTINUE;
+
+    if (location.is_revoked || memcmp(location.token.id, call->token.id, KM_ID_LEN) != 0 ||
+        !has_adopted_record(call, location.id)) {
+        km_fail_rv(&error, CKR_ACTION_PROHIBITED, "the key %s token '%s'",
+                   location.is_revoked ? "is suspended or revoked in" : "already belongs to",
+                   location.token.label);
+        return km_call_fail(call, &error);
+    }
+
+    const struct km_object *stored = km_store_object(call->service->store, location.id);
+    if (!stored)
+        return KM_FLOW_CONTINUE;
+    if (!km_call_own_object(call, stored))
+        return km_call_no_memory(call);
+
+    *record = km_object_record(stored);
+    out->was_present = true;
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- adopting --- */
+
+static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryData *locator,
+                                    Kml__Object *records, Kmw__HsmAdoptReply *out)
+{
+    struct km_error error = {0};
+    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    struct km_fingerprint *fingerprint = km_call_alloc(call, 1, sizeof(*fingerprint));
+    char *text = km_call_alloc(call, KM_HEX_SIZE(KM_FINGERPRINT_LEN), 1);
+
+    if (!fingerprint || !text)
+        return km_call_no_memory(call);
+
+    KM_STEP(km_call_local_hsm_result(
+        call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0], &error), &error));
+    KM_STEP(km_call_take_records(call, KM_BE_OK, records, NULL));
+
+    *fingerprint = km_fingerprint_of(call->drafts[0]->class_, records[0].metadata.data,
+                                     records[0].metadata.len);
+    if (fingerprint->len == 0)
+        return km_call_rv(call, CKR_FUNCTION_FAILED,
+                          "the HSM gave no fingerprint for the key, so it cannot be adopted");
+
+    out->fingerprint = (ProtobufCBinaryData){fingerprint->len, fingerprint->data};
+    km_hex_encode(fingerprint->data, fingerprint->len, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
+    km_call_audit_text(call, "fingerprint", text);
+    return KM_FLOW_CONTINUE;
+}
+
+/* Finds the servers whose HSMs can use the record. */
+static enum km_flow find_holders(struct km_call *call, const Kml__Object *record,
+                                 Kmw__HsmAdoptReply *out)
+{
+    struct km_error error = {0};
+    struct km_service *service = call->service;
+    struct km_replica_status status;
+    ProtobufCBinaryData packed;
+
+    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
+
+    out->holders = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->holders));
+    out->unknown = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->unknown));
+    if (!members || !out->holders || !out->unknown)
+        return km_call_no_memory(call);
+
+    enum km_backend_result own = km_hsm_check_key(km_router_hsm(service->backend), record, &error);
+    if (!out->was_present || own != KM_BE_RETRY_OTHER)
+        KM_STEP(km_call_local_hsm_result(call, own, &error));
+
+    KM_STEP(km_call_encode(call, &record->base, &packed));
+    km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);
+
+    for (size_t i = 0; i < status.n_members && i < KM_SERVERS_MAX; i++) {
+        enum km_holding holding = own == KM_BE_OK ? KM_HOLDING_YES : KM_HOLDING_NO;
+        if (members[i].id != service->conf.server_id)
+            holding = km_peer_check_holding(service->peer_checker, &members[i], &packed);
+
+        if (holding == KM_HOLDING_YES)
+            out->holders[out->n_holders++] = members[i].name;
+        else if (holding == KM_HOLDING_UNKNOWN)
+            out->unknown[out->n_unknown++] = members[i].name;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow commit(struct km_call *call, Kml__Object *records)
+{
+    Kml__Object *objects[] = {&records[0], &records[1]};
+    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    const Kml__Result *result = NULL;
+
+    /* The public key may be left from an earlier adoption. */
+    if (call->n_drafts == 2 && token_has(call, call->drafts[1], CKA_PUBLIC_KEY_INFO, CKA_ID))
+        call->n_drafts = 1;
+
+    for (size_t i = 0; i < call->n_drafts; i++)
+        if (!km_metadata_is_secret_or_private_key(call->drafts[i]))
+            KM_STEP(km_call_encode(call, &call->drafts[i]->base, &records[i].metadata));
+
+    body.objects = objects;
+    body.n_objects = call->n_drafts;
+    body.is_adoption = true;
+    body.needs_unused_label =
+        km_class_requires_unique(call->document, &call->token, call->drafts[0]);
+    body.needs_unused_id =
+        km_class_needs_unused_id(call->document, &call->token, NULL, call->drafts[0]);
+    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
+    command.object_create = &body;
+    KM_STEP(km_change_propose(call, &command, &result));
+
+    if (result->rv == CKR_FUNCTION_REJECTED)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_adopt(struct km_call *call)
+{
+    Kml__Object records[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
+    const Kmw__HsmAdopt *in = call->in->hsm_adopt;
+    ProtobufCBinaryData locator = {0, NULL};
+
+    KM_STEP(draft_objects(call, &locator));
+
+    const Kml__Metadata *metadata = call->drafts[0];
+
+    Kmw__HsmAdoptReply *out = km_call_alloc(call, 1, sizeof(*out));
+    if (!out)
+        return km_call_no_memory(call);
+
+    kmw__hsm_adopt_reply__init(out);
+
+    if (km_metadata_is_secret_or_private_key(metadata)) {
+        KM_STEP(make_key_record(call, &locator, records, out));
+        KM_STEP(check_claim(call, &records[0], out));
+        KM_STEP(find_holders(call, &records[0], out));
+    } else {
+        out->was_present = token_has(call, metadata, CKA_VALUE, CKA_ID);
+    }
+
+    /* Requirements that were added after an adoption do not keep it from being repeated. */
+    if (!out->was_present)
+        KM_STEP(authorize_drafts(call));
+
+    if (out->was_present)
+        km_call_audit_number(call, "was_present", 1);
+    else if (in->object->cka_label.len > 0)
+        out->shares_label = token_has(call, metadata, CKA_LABEL, CKA_TOKEN);
+
+    if (!out->was_present && !in->dry_run)
+        KM_STEP(commit(call, records));
+
+    call->out.result_case = KMW__REPLY__RESULT_HSM_ADOPT;
+    call->out.hsm_adopt = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_hsm_adopt, km_effects_of_action, .parse = parse_adopt, .execute = execute_adopt);

@@ -1,0 +1,348 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Invites servers and lets them join. The inviter seals the master key in the invitation, under a
+ * key that is derived from that master key and a nonce. The cluster derives the same key for the
+ * first holder of the invitation who asks. The nonce is always new, so inviting again opens no
+ * earlier invitation, and no reply contains the master key. Runs on a thread that may block.
+ */
+#include "common/util/duration.h"
+#include "common/util/sanitize.h"
+#include "server/auth/enrollment.h"
+#include "server/backend/keyring.h"
+#include "server/service/ops/cluster/admin.h"
+#include "server/service/ops/operations.h"
+#include "server/store/store_identity.h"
+
+#include <openssl/rand.h>
+#include <openssl/sha.h>
+#include <raft.h>
+#include <string.h>
+
+#define DAY_S (24 * 3600)
+#define CLAIM_LEN 32
+#define SEAL_KEY_LEN 32
+#define MEMBERS_MAX 32
+#define LAG_MAX 1000 /* log entries that a server may lack when it has caught up */
+
+/* --- invitation --- */
+
+static enum km_flow parse_invite(struct km_call *call)
+{
+    const Kmw__ClusterInvite *in = call->in->cluster_invite;
+
+    if (!in->server || !km_is_name(in->server->name) || in->server->id != 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an invited server needs a name, and no id");
+    if (in->valid_s > KM_INVITATION_MAX_S)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an invitation is valid for at most 7 days");
+
+    km_call_audit_number(call, "valid_s", in->valid_s);
+    if (in->valid_s == 0) {
+        km_call_audit_text(call, "name", in->server->name);
+        return KM_FLOW_CONTINUE;
+    }
+
+    if (in->server->first_key.len == 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an invitation must name the server's key");
+    return km_call_audit_server(call, in->server);
+}
+
+/* Issues the invitation's certificate, which outlasts it. The call owns `*ret_der`. */
+static enum km_flow certify(struct km_call *call, struct km_identity *ret_identity,
+                            ProtobufCBinaryData *ret_der)
+{
+    const Kmw__ClusterInvite *in = call->in->cluster_invite;
+    struct km_error error = {0};
+    X509 *cert = NULL;
+
+    enum km_err err =
+        km_identity_parse_who(call->service->conf.cluster, KM_JOINING_WHO, ret_identity);
+    if (!err)
+        err = km_enrollment_certify(call->service->backend, ret_identity, in->public_key,
+                                    in->valid_s / DAY_S + 1, &cert, &error);
+    if (err == KM_ERR_CLOSED)
+        return km_call_err(call, err, "issuing the certificate");
+    if (err)
+        return km_call_rv(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
+                          error.reason);
+
+    int len = i2d_X509(cert, NULL);
+    uint8_t *der = len > 0 ? km_call_alloc(call, (size_t)len, 1) : NULL;
+    uint8_t *end = der;
+    bool is_encoded =
+        der && i2d_X509(cert, &end) == len && km_identity_of(cert, ret_identity) == KM_OK;
+
+    X509_free(cert);
+    if (!is_encoded)
+        return km_call_err(call, KM_ERR_NOMEM, "issuing the certificate");
+
+    *ret_der = (ProtobufCBinaryData){(size_t)len, der};
+    return KM_FLOW_CONTINUE;
+}
+
+/* Withdrawing an invitation changes no member. */
+static void effects_of_invite(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_step(effects, call->in->cluster_invite->valid_s > 0);
+}
+
+/* The digest leaves out the invitation's own key, which can add only the server described here.
+ * Each invitation can be used anew, so the request cannot be repeated. */
+static void describe_invite(struct km_subject *subject)
+{
+    const Kmw__ClusterInvite *in = subject->call->in->cluster_invite;
+    char duration[KM_DURATION_TEXT_MAX];
+
+    subject->request = &in->server->base;
+    km_subject_say(subject, "invite a new %s",
+                   strcmp(in->server->role, "standby") == 0 ? "standby" : "voter");
+    km_subject_describe_server(subject, in->server);
+    km_subject_say(subject, "compare it with the key that `keymoot cluster invite` printed");
+    km_subject_say(subject, "the invitation is valid for %s",
+                   km_duration_text((uint64_t)in->valid_s * 1000, duration));
+}
+
+static enum km_flow execute_invite(struct km_call *call)
+{
+    const Kmw__ClusterInvite *in = call->in->cluster_invite;
+    Kml__ServerInvite body = KML__SERVER_INVITE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    struct km_identity holder;
+    struct km_member member;
+    ProtobufCBinaryData der;
+    char packed[KM_MEMBER_PACKED_MAX];
+    uint8_t nonce[KM_ID_LEN];
+
+    body.name = in->server->name;
+    command.body_case = KML__COMMAND__BODY_SERVER_INVITE;
+    command.server_invite = &body;
+    if (in->valid_s == 0)
+        return km_change_commit(call, &command);
+
+    KM_STEP(km_call_read_member(call, in->server, &member, packed));
+    KM_STEP(certify(call, &holder, &der));
+    if (in->master_key_check.len != KM_MASTER_CHECK_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a master key's check value has 16 bytes");
+    if (RAND_bytes(nonce, sizeof(nonce)) != 1)
+        return km_call_err(call, KM_ERR_CRYPTO, "inviting the server");
+
+    body.valid_s = in->valid_s;
+    body.key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, holder.tls_key};
+    body.address = packed;
+    body.is_voter = member.role == RAFT_VOTER;
+    body.nonce = (ProtobufCBinaryData){sizeof(nonce), nonce};
+    body.master_key_check = in->master_key_check;
+    return km_change_commit(call, &command);
+}
+
+/* A retry does not run execute_invite, so the certificate that is sent is issued here. */
+static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result)
+{
+    struct km_identity holder;
+
+    if (result->n_ids == 0)
+        return km_call_done(call);
+
+    Kmw__ClusterInviteReply *out = km_call_alloc(call, 1, sizeof(*out));
+    if (!out)
+        return km_call_err(call, KM_ERR_NOMEM, "inviting the server");
+
+    kmw__cluster_invite_reply__init(out);
+    out->nonce = result->ids[0];
+    KM_STEP(certify(call, &holder, &out->certificate));
+
+    call->out.result_case = KMW__REPLY__RESULT_CLUSTER_INVITE;
+    call->out.cluster_invite = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_cluster_invite, effects_of_invite, .parse = parse_invite,
+             .describe = describe_invite, .execute = execute_invite, .reply = reply_invite);
+
+/* --- joining --- */
+
+/* The caller's invitation and the present members. It lives in the call's memory. */
+struct join {
+    const Kml__ServerInvitation *record;
+    struct km_member invited;
+    struct km_replica_status status;
+    struct km_member members[MEMBERS_MAX];
+};
+
+static enum km_flow parse_join(struct km_call *call)
+{
+    if (call->in->cluster_join->claim.len != CLAIM_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a claim has 32 bytes");
+
+    km_call_audit_text(call, "step", call->in->cluster_join->is_ready ? "add" : "claim");
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow read_invitation(struct km_call *call, struct join *join)
+{
+    Kml__Credential caller = km_credential_of(call->identity);
+    Kml__ServerInvitation *record = km_store_server_invitation(call->service->store, &caller);
+    ProtobufCBinaryData packed = {0};
+
+    if (!record)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "joining requires a server's invitation");
+
+    enum km_flow flow = km_call_encode(call, &record->base, &packed);
+    kml__server_invitation__free_unpacked(record, NULL);
+    KM_STEP(flow);
+
+    join->record = kml__server_invitation__unpack(&call->arena.allocator, packed.len, packed.data);
+    if (!join->record || km_member_unpack(join->record->address, &join->invited) != KM_OK)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the invitation");
+
+    join->invited.id = join->record->id;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Binds an unused invitation to the request's claim, and refuses any other claim. */
+static enum km_flow claim(struct km_call *call, struct join *join)
+{
+    uint8_t hash[SHA256_DIGEST_LENGTH];
+
+    if (!SHA256(call->in->cluster_join->claim.data, CLAIM_LEN, hash))
+        return km_call_err(call, KM_ERR_CRYPTO, "using the invitation");
+
+    if (join->record->invitation->used_by.len == 0) {
+        Kml__ServerClaim body = KML__SERVER_CLAIM__INIT;
+        Kml__Command command = KML__COMMAND__INIT;
+        const Kml__Result *result = NULL;
+
+        body.claim_hash = (ProtobufCBinaryData){sizeof(hash), hash};
+        command.body_case = KML__COMMAND__BODY_SERVER_CLAIM;
+        command.server_claim = &body;
+        KM_STEP(km_change_propose(call, &command, &result));
+        if (result->rv != CKR_OK)
+            return km_call_rv(call, result->rv, result->reason);
+
+        KM_STEP(read_invitation(call, join));
+    }
+
+    ProtobufCBinaryData used_by = join->record->invitation->used_by;
+    if (used_by.len != sizeof(hash) || memcmp(used_by.data, hash, sizeof(hash)) != 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the invitation has been used; if not by you, its user has the master "
+                          "key: remove that server and rotate the master key");
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
+{
+    struct km_backend *backend = call->service->backend;
+    ProtobufCBinaryData nonce = join->record->nonce;
+    Kmw__ClusterJoinReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__Server *servers = km_call_alloc(call, MEMBERS_MAX, sizeof(*servers));
+    Kmw__Server **list = km_call_alloc(call, MEMBERS_MAX, sizeof(*list));
+    uint8_t *key = km_call_alloc(call, SEAL_KEY_LEN, 1);
+
+    if (!out || !servers || !list || !key)
+        return km_call_err(call, KM_ERR_NOMEM, "using the invitation");
+
+    KM_STEP(km_call_backend(call,
+                            backend->ops->mac(backend, KM_INVITATION_PURPOSE, KM_MAC_CURRENT,
+                                              nonce.data, nonce.len, key),
+                            NULL));
+
+    kmw__cluster_join_reply__init(out);
+    out->id = join->invited.id;
+    out->seal_key = (ProtobufCBinaryData){SEAL_KEY_LEN, key};
+    out->members = list;
+
+    for (; out->n_members < join->status.n_members; out->n_members++) {
+        struct km_member *member = &join->members[out->n_members];
+        Kmw__Server *server = list[out->n_members] = &servers[out->n_members];
+
+        kmw__server__init(server);
+        server->id = member->id;
+        server->name = member->name;
+        server->zone = member->zone;
+        server->address = member->address;
+        server->peer_address = member->peer_address;
+    }
+
+    call->out.result_case = KMW__REPLY__RESULT_CLUSTER_JOIN;
+    call->out.cluster_join = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+/* Returns the invited server if it is a member, or NULL. */
+static const struct km_member *find_invited(const struct join *join)
+{
+    for (size_t i = 0; i < join->status.n_members; i++) {
+        const struct km_member *member = &join->members[i];
+
+        if (member->id == join->invited.id && member->has_first_key &&
+            memcmp(member->first_key, join->invited.first_key, KM_TLS_KEY_LEN) == 0)
+            return member;
+    }
+
+    return NULL;
+}
+
+/* The client repeats the request. */
+static enum km_flow reply_pending(struct km_call *call, const char *state, const char *detail)
+{
+    struct km_error error = {0};
+
+    km_error_set(&error, "%s%s", state, detail);
+    return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
+}
+
+/* Takes the next step. The server gets a vote only while it is up and has caught up, because a
+ * second voter that is down would stop a cluster of one. */
+static enum km_flow add(struct km_call *call, struct join *join)
+{
+    struct km_replica *replica = call->service->replica;
+    const struct km_member *member = find_invited(join);
+    unsigned timeout_ms = km_call_left_ms(call) * 3 / 4;
+
+    if (!member || member->role == RAFT_SPARE) {
+        join->invited.role = RAFT_STANDBY;
+        KM_STEP(km_call_audit_proposal(call, NULL));
+
+        enum km_err err = km_replica_add(replica, &join->invited, timeout_ms);
+        if (err)
+            return km_call_member_result(call, err, "adding the server");
+
+        call->is_committed = true;
+        return reply_pending(call, "added as a standby", "");
+    }
+
+    if (!member->is_up)
+        return reply_pending(call, "the cluster has no contact with it: ",
+                             member->down_reason[0] != '\0' ? member->down_reason
+                                                            : "check its peer address");
+    if (member->applied == 0 || member->applied + LAG_MAX < join->status.commit_index)
+        return reply_pending(call, "catching up", "");
+    if (member->role == RAFT_VOTER || !join->record->is_voter)
+        return km_call_done(call);
+
+    KM_STEP(km_call_audit_proposal(call, NULL));
+    return km_call_member_result(
+        call, km_replica_assign(replica, member->id, RAFT_VOTER, timeout_ms), "adding the server");
+}
+
+static enum km_flow execute_join(struct km_call *call)
+{
+    struct join *join = km_call_alloc(call, 1, sizeof(*join));
+
+    if (!join)
+        return km_call_err(call, KM_ERR_NOMEM, "using the invitation");
+
+    KM_STEP(read_invitation(call, join));
+    km_call_audit_text(call, "name", join->record->name);
+    km_call_audit_text(call, "invited_by", join->record->invitation->inviter->who);
+
+    KM_STEP(claim(call, join));
+    km_call_audit_number(call, "id", join->invited.id);
+
+    km_replica_status(call->service->replica, &join->status, join->members, MEMBERS_MAX);
+    return call->in->cluster_join->is_ready ? add(call, join) : reply_with_seal_key(call, join);
+}
+
+KM_DEFINE_OP(km_op_cluster_join, km_effects_of_action, .parse = parse_join,
+             .execute = execute_join);

@@ -1,0 +1,228 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Requests about the cluster's HSM key sets. Retirement is committed to the log before any HSM
+ * destroys a key, and the state machine decides whether it is allowed. Runs on a thread that may
+ * block.
+ */
+#include "server/backend/hsm.h"
+#include "server/backend/router.h"
+#include "server/service/ops/cluster/admin.h"
+#include "server/service/ops/cluster/hsm.h"
+#include "server/service/ops/operations.h"
+#include "server/service/state/keyset_status.h"
+
+#include <stdlib.h>
+
+static Kmw__HsmKeySets *encode_list(struct km_call *call, const struct km_keyset_list *list)
+{
+    struct km_keyset_message *storage = km_call_alloc(call, 1, sizeof(*storage));
+
+    return storage ? km_keyset_list_encode(list, storage) : NULL;
+}
+
+/* The call owns the result. NULL: out of memory. */
+static struct km_peer_hsms *survey_peers(struct km_call *call, bool skips_peers)
+{
+    if (skips_peers || !call->service->peer_checker)
+        return km_call_alloc(call, 1, sizeof(struct km_peer_hsms));
+
+    struct km_peer_hsms *peers = km_peer_check_keysets(call->service->peer_checker);
+    return peers && km_call_own(call, peers, sizeof(*peers)) ? peers : NULL;
+}
+
+static bool add_hsms(struct km_call *call, struct km_peer_hsms *peers, Kmw__HsmSurveyReply *out)
+{
+    out->hsms = km_call_alloc(call, peers->n + 1, sizeof(*out->hsms));
+    if (!out->hsms)
+        return false;
+
+    if (km_router_hsm(call->service->backend)) {
+        Kmw__HsmStatus *own = km_hsm_report(call);
+        if (!own)
+            return false;
+
+        own->server = (char *)(uintptr_t)call->service->conf.server_name;
+        out->hsms[out->n_hsms++] = own;
+    }
+
+    for (size_t i = 0; i < peers->n; i++) {
+        Kmw__HsmStatus *peer = km_call_alloc(call, 1, sizeof(*peer));
+        Kmw__HsmKeySets *sets = encode_list(call, &peers->list[i].sets);
+        if (!peer || !sets)
+            return false;
+
+        kmw__hsm_status__init(peer);
+        peer->server = peers->list[i].server;
+        peer->state = peers->list[i].state;
+        peer->key_sets = sets;
+        out->hsms[out->n_hsms++] = peer;
+    }
+
+    return true;
+}
+
+static enum km_flow execute_survey(struct km_call *call)
+{
+    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    struct km_keyset_list listed;
+
+    if (hsm)
+        km_hsm_rescan(hsm);
+    km_keyset_status_refresh(call->service->keyset_status);
+
+    struct km_peer_hsms *peers = survey_peers(call, call->in->hsm_survey->skips_peers);
+    KM_STEP(km_call_sync(call));
+
+    Kmw__HsmSurveyReply *out = km_call_alloc(call, 1, sizeof(*out));
+    if (!peers || !out)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
+
+    km_store_count_keysets(call->service->store, &listed);
+    kmw__hsm_survey_reply__init(out);
+    out->listed = encode_list(call, &listed);
+    if (!out->listed || !add_hsms(call, peers, out) ||
+        !km_call_list_revocations(call, &out->notices, &out->n_notices))
+        return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
+
+    call->out.result_case = KMW__REPLY__RESULT_HSM_SURVEY;
+    call->out.hsm_survey = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_hsm_survey, km_effects_of_action, .execute = execute_survey);
+
+static enum km_flow commit(struct km_call *call, Kml__Command *command)
+{
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    return km_call_done(call);
+}
+
+static enum km_flow refuse_hsm(struct km_call *call, const char *server, const char *state,
+                               unsigned number)
+{
+    struct km_error error = {0};
+
+    km_fail_rv(&error, CKR_ACTION_PROHIBITED,
+               "the HSM of server %.64s (%.16s) is not known to have key set %u; start that server "
+               "and see keymoot hsm status there, or remove it if it is lost",
+               server, state, number);
+    return km_call_fail(call, &error);
+}
+
+static enum km_flow check_retirement(struct km_call *call, unsigned current)
+{
+    struct km_service *service = call->service;
+    struct km_backend *hsm = km_router_hsm(service->backend);
+    struct km_error error = {0};
+    struct km_keyset_list listed;
+    struct km_hsm_status own;
+
+    if (!km_store_may_retire(service->store, current, &error))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+
+    km_store_keysets(service->store, &listed);
+    const struct km_keyset_info *set = km_keyset_list_find(&listed, current);
+    if (hsm) {
+        km_hsm_status(hsm, &own);
+        if (own.state != KM_HSM_UP || !km_keyset_list_has(&own.sets, set))
+            return refuse_hsm(call, service->conf.server_name, km_hsm_state_name(own.state),
+                              current);
+    }
+
+    const struct km_peer_hsms *peers = survey_peers(call, false /* skips_peers */);
+    if (!peers)
+        return km_call_err(call, KM_ERR_NOMEM, "asking the other servers");
+
+    const struct km_peer_hsm *lacking = km_peer_lacking(peers, set);
+    return lacking ? refuse_hsm(call, lacking->server, lacking->state, current) : KM_FLOW_CONTINUE;
+}
+
+static enum km_flow destroy_retired(struct km_call *call)
+{
+    struct km_error error = {0};
+    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    struct km_keyset_list listed;
+
+    if (!hsm)
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server has no HSM");
+
+    KM_STEP(km_call_audit_proposal(call, NULL));
+    km_store_keysets(call->service->store, &listed);
+    if (km_hsm_retire(hsm, &listed, &error) != KM_BE_OK)
+        return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
+
+    call->is_committed = true;
+    return km_call_done(call);
+}
+
+static enum km_flow parse_retire(struct km_call *call)
+{
+    static const char *const steps[] = {"check", "commit", "destroy"};
+    const Kmw__HsmRetire *in = call->in->hsm_retire;
+
+    if ((unsigned)in->step > KMW__HSM_RETIRE__STEP__DESTROY)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown retirement step");
+
+    km_call_audit_text(call, "step", steps[in->step]);
+    km_call_audit_number(call, "kept_key_set", in->current);
+    return KM_FLOW_CONTINUE;
+}
+
+/* The HSMs destroy only the key sets that the step COMMIT has retired. */
+static void effects_of_retire(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_action(effects);
+    if (call->in->hsm_retire->step == KMW__HSM_RETIRE__STEP__COMMIT)
+        km_effects_add(effects,
+                       (struct km_effect){.permission = KM_PERMISSION_DESTROY, .is_implied = true});
+}
+
+static void describe_retire(struct km_subject *subject)
+{
+    const Kmw__HsmRetire *in = subject->call->in->hsm_retire;
+
+    km_subject_allow_repetition(subject);
+    km_subject_say(subject, "destroy the HSM key sets before number %u", in->current);
+    km_subject_say(subject, "backups that need them can then no longer be restored");
+}
+
+static enum km_flow execute_retire(struct km_call *call)
+{
+    const Kmw__HsmRetire *in = call->in->hsm_retire;
+    Kml__KeySetRetire body = KML__KEY_SET_RETIRE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    KM_STEP(km_call_sync(call));
+    if (in->step == KMW__HSM_RETIRE__STEP__DESTROY)
+        return destroy_retired(call);
+
+    KM_STEP(check_retirement(call, in->current));
+    if (in->step == KMW__HSM_RETIRE__STEP__CHECK)
+        return km_call_done(call);
+
+    body.current = in->current;
+    command.body_case = KML__COMMAND__BODY_KEY_SET_RETIRE;
+    command.key_set_retire = &body;
+    return commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_hsm_retire, effects_of_retire, .parse = parse_retire,
+             .describe = describe_retire, .execute = execute_retire);
+
+static enum km_flow execute_reset(struct km_call *call)
+{
+    Kml__KeySetReset body = KML__KEY_SET_RESET__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    command.body_case = KML__COMMAND__BODY_KEY_SET_RESET;
+    command.key_set_reset = &body;
+    return commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_hsm_reset, km_effects_of_action, .execute = execute_reset);

@@ -1,0 +1,379 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The operator's requests about the master key (docs/master-key.md). Each step names its key by
+ * check value and can be repeated. Runs on a thread that may block.
+ */
+#include "common/util/hex.h"
+#include "server/backend/master_key_file.h"
+#include "server/backend/router.h"
+#include "server/object/metadata.h"
+#include "server/service/ops/operations.h"
+
+#include <pthread.h>
+#include <stdlib.h>
+
+#define MEMBERS_MAX 32
+#define WITHDRAW_MS 5000
+
+/* Returns a copy of the master key state that the call owns, or NULL if out of memory. */
+static Kml__MasterKeyState *copy_state(struct km_call *call)
+{
+    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
+    Kml__MasterKeyState *state = NULL;
+    ProtobufCBinaryData packed;
+
+    if (km_call_encode(call, &km_cluster_master_key(cluster)->base, &packed) == KM_FLOW_CONTINUE)
+        state = kml__master_key_state__unpack(&call->arena.allocator, packed.len, packed.data);
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    return state;
+}
+
+/* --- status --- */
+
+struct status {
+    Kmw__MasterKeyStatusReply reply;
+    struct km_key_file files[KM_KEY_FILES];
+    Kmw__MasterKeyFile file_messages[KM_KEY_FILES];
+    Kmw__OldMasterKey old_keys[KM_OLD_MASTER_KEYS_MAX];
+    Kmw__OldMasterKey *old_key_list[KM_OLD_MASTER_KEYS_MAX];
+};
+
+static void add_files(struct status *status, struct km_service *service)
+{
+    km_master_keys_files(service->master_keys, status->files);
+
+    for (size_t i = 0; i < KM_KEY_FILES; i++) {
+        struct km_key_file *file = &status->files[i];
+        Kmw__MasterKeyFile *message = &status->file_messages[i];
+
+        kmw__master_key_file__init(message);
+        message->source = (char *)(uintptr_t)service->conf.master_keys[i];
+        message->error = file->error.reason;
+        if (file->has_key)
+            message->check = (ProtobufCBinaryData){sizeof(file->check), file->check};
+    }
+
+    status->reply.file = &status->file_messages[0];
+    status->reply.next_file = &status->file_messages[1];
+}
+
+static void add_old_keys(struct status *status, const Kml__MasterKeyState *state)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < state->n_old_keys && n < KM_OLD_MASTER_KEYS_MAX; i++) {
+        Kmw__OldMasterKey *message = &status->old_keys[n];
+
+        if (state->old_keys[i]->sealed.len == 0)
+            continue;
+
+        kmw__old_master_key__init(message);
+        message->check = state->old_keys[i]->check;
+        status->old_key_list[n++] = message;
+    }
+
+    status->reply.old_keys = status->old_key_list;
+    status->reply.n_old_keys = n;
+}
+
+static enum km_flow execute_status(struct km_call *call)
+{
+    struct km_service *service = call->service;
+
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
+    if (call->in->master_key_status->reads_files)
+        km_master_keys_read_files(service->master_keys, NULL);
+
+    bool has_lease = km_replica_has_lease(service->replica);
+    if (!has_lease && !call->in->master_key_status->reads_files)
+        return km_call_no_lease(call);
+
+    const Kml__MasterKeyState *state = copy_state(call);
+    struct status *status = km_call_alloc(call, 1, sizeof(*status));
+    if (!state || !status)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the master key's state");
+
+    kmw__master_key_status_reply__init(&status->reply);
+    status->reply.lease_valid = has_lease;
+    status->reply.check = state->check;
+    status->reply.is_resealing = state->is_resealing;
+    add_files(status, service);
+    add_old_keys(status, state);
+    if (state->is_resealing)
+        status->reply.records_left = km_store_outdated_seals(service->store, state->check);
+
+    call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
+    call->out.master_key_status = &status->reply;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_master_key_status, km_effects_of_action, .execute = execute_status);
+
+/* --- the steps of a rotation --- */
+
+static enum km_flow parse_change(struct km_call *call)
+{
+    static const enum km_action actions[] = {
+        [KMW__MASTER_KEY_CHANGE__STEP__PREPARE] = KM_ACTION_MASTER_KEY_PREPARE,
+        [KMW__MASTER_KEY_CHANGE__STEP__SWITCH] = KM_ACTION_MASTER_KEY_SWITCH,
+        [KMW__MASTER_KEY_CHANGE__STEP__RETIRE] = KM_ACTION_MASTER_KEY_RETIRE,
+    };
+    const Kmw__MasterKeyChange *in = call->in->master_key_change;
+    const size_t text_size = KM_HEX_SIZE(KM_MASTER_CHECK_LEN);
+
+    if ((size_t)in->step >= sizeof(actions) / sizeof(actions[0]) ||
+        in->check.len != KM_MASTER_CHECK_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the request needs a known step and a check value of 16 bytes");
+    if (in->seed.len > 0 &&
+        (in->seed.len != KM_MASTER_SEED_LEN || in->step != KMW__MASTER_KEY_CHANGE__STEP__PREPARE))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "only the first step takes a seed, of 32 bytes");
+
+    call->action = actions[in->step];
+
+    /* A server that has lost the current key must not block the rotation to a key that it has. */
+    call->needs_no_master_key = call->action == KM_ACTION_MASTER_KEY_PREPARE;
+
+    char *text = km_call_alloc(call, text_size, 1);
+    if (!text)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the request");
+
+    km_call_audit_text(call, "master_key",
+                       km_hex_encode(in->check.data, in->check.len, text, text_size));
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow commit(struct km_call *call, Kml__Command *command)
+{
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv == CKR_FUNCTION_REJECTED)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    return km_call_done(call);
+}
+
+/* Returns once no server with a lease uses the previous state. A repeated step therefore commits
+ * the unchanged state again: its first attempt may have ended before that. */
+static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *state)
+{
+    Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    struct km_replica_status status;
+    uint64_t ids[MEMBERS_MAX];
+
+    struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
+
+    if (!members)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    km_replica_status(call->service->replica, &status, members, MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++)
+        ids[body.n_members++] = members[i].id;
+
+    body.members = ids;
+    body.state = state;
+    command.body_case = KML__COMMAND__BODY_MASTER_KEY_UPDATE;
+    command.master_key_update = &body;
+    return commit(call, &command);
+}
+
+static enum km_flow refuse_missing_key(struct km_call *call)
+{
+    return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                      "this server lacks the new master key; install it as its next_master_key, or "
+                      "repeat `rotate --generate`");
+}
+
+static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData check)
+{
+    struct km_key_file files[KM_KEY_FILES];
+
+    km_master_keys_read_files(call->service->master_keys, files);
+    for (size_t i = 0; i < KM_KEY_FILES; i++) {
+        if (!files[i].has_key || !km_master_check_is(check, files[i].check))
+            continue;
+        if (!files[i].is_synced)
+            return km_call_rv(call, CKR_FUNCTION_FAILED, files[i].error.reason);
+        return KM_FLOW_CONTINUE;
+    }
+
+    return refuse_missing_key(call);
+}
+
+static Kml__Command report_command(const struct km_call *call, ProtobufCBinaryData check,
+                                   Kml__MasterKeyReport *body)
+{
+    Kml__Command command = KML__COMMAND__INIT;
+
+    kml__master_key_report__init(body);
+    body->server = call->service->conf.server_id;
+    body->check = check;
+    command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
+    command.master_key_report = body;
+    return command;
+}
+
+static enum km_flow report_key(struct km_call *call, ProtobufCBinaryData check)
+{
+    Kml__MasterKeyReport body;
+    Kml__Command command = report_command(call, check, &body);
+
+    KM_STEP(sync_key_file(call, check));
+    return commit(call, &command);
+}
+
+/* Once this has succeeded, no switch to the key in next_master_key has committed, and none can. */
+static enum km_flow withdraw_report(struct km_call *call, ProtobufCBinaryData current)
+{
+    Kml__MasterKeyReport body;
+    Kml__Command command = report_command(call, current, &body);
+    Kml__Result *result = NULL;
+
+    bool is_done = km_service_propose(call->service, &command, WITHDRAW_MS, &result) == KM_OK &&
+                   result->rv == CKR_OK;
+    kml__result__free_unpacked(result, NULL);
+    if (!is_done)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the leader or the master key changed during the request");
+    return KM_FLOW_CONTINUE;
+}
+
+/* Replies with the new key's check value, so that the caller switches to no other. */
+static enum km_flow generate_key(struct km_call *call, ProtobufCBinaryData current)
+{
+    const struct km_master_key_ops *ops = km_router_builtin(call->service->backend)->master_key_ops;
+    struct status *status = km_call_alloc(call, 1, sizeof(*status));
+    struct km_error error = {0};
+
+    if (!status)
+        return km_call_no_memory(call);
+
+    /* An interrupted command may be repeated before the job has finished the last rotation. */
+    struct km_key_file *files = status->files;
+    km_master_keys_promote(call->service->master_keys, current);
+    km_master_keys_read_files(call->service->master_keys, files);
+    if (!ops->generate || !files[0].has_key || !km_master_check_is(current, files[0].check))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the cluster's key is not in this server's master_key; see `keymoot "
+                          "master-key status`");
+
+    KM_STEP(withdraw_report(call, current));
+    if (ops->generate(call->in->master_key_change->seed, &error) != KM_OK)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+
+    km_master_keys_read_files(call->service->master_keys, files);
+    kmw__master_key_status_reply__init(&status->reply);
+    status->reply.check = (ProtobufCBinaryData){KM_MASTER_CHECK_LEN, files[1].check};
+
+    enum km_flow flow = report_key(call, status->reply.check);
+    if (call->is_committed) {
+        call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
+        call->out.master_key_status = &status->reply;
+    }
+
+    return flow;
+}
+
+static enum km_flow prepare_key(struct km_call *call, ProtobufCBinaryData check, bool generates)
+{
+    /* Keeps one request from reporting a key that another is about to replace. */
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+    const char *source = call->service->conf.master_keys[0];
+
+    /* Whoever chose the seed of a generated key may know that key. */
+    if (!generates && source && km_master_key_has_copy(source, check.data))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the key in next_master_key is left from an unfinished `rotate "
+                          "--generate`; repeat that, or put your own key into that file");
+    if (pthread_mutex_trylock(&lock) != 0)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "another request is preparing a master key");
+
+    enum km_flow flow = generates ? generate_key(call, check) : report_key(call, check);
+    pthread_mutex_unlock(&lock);
+    return flow;
+}
+
+static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
+                               ProtobufCBinaryData check)
+{
+    struct km_backend *builtin = km_router_builtin(call->service->backend);
+    ProtobufCBinaryData before;
+    ProtobufCBinaryData after = {0, NULL};
+
+    if (km_bytes_are_equal(&state->check, &check))
+        return commit_state(call, state);
+
+    /* The report may be old, and the cluster must never depend on a key that is only in memory. */
+    KM_STEP(sync_key_file(call, check));
+    KM_STEP(km_call_encode(call, &state->base, &before));
+
+    enum km_err err = builtin->master_key_ops->rotate(builtin, before, check, &after);
+    state = kml__master_key_state__unpack(&call->arena.allocator, after.len, after.data);
+    free(after.data);
+    if (!state)
+        err = KM_ERR_NOMEM;
+
+    switch (err) {
+    case KM_OK:
+        return commit_state(call, state);
+    case KM_ERR_NOT_FOUND:
+        return refuse_missing_key(call);
+    case KM_ERR_EXISTS:
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "this server's current key is in next_master_key; save the old key for "
+                          "earlier backups, then install the current one as master_key, and the "
+                          "new key as next_master_key");
+    case KM_ERR_TOO_LARGE:
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "too many old master keys; run `keymoot master-key retire`");
+    case KM_ERR_DENIED:
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the master key changed during the request");
+    default:
+        return km_call_err(call, err, "sealing under the new master key");
+    }
+}
+
+static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
+                             ProtobufCBinaryData check)
+{
+    if (!state || state->check.len == 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "the cluster has no master key yet");
+
+    bool generates = call->in->master_key_change->seed.len > 0;
+    bool retires = call->action == KM_ACTION_MASTER_KEY_RETIRE;
+    if ((generates || retires) && !km_bytes_are_equal(&state->check, &check))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the master key has changed; repeat the command");
+
+    if (retires) {
+        km_master_key_state_retire(state);
+        return commit_state(call, state);
+    }
+
+    if (km_master_key_find_old(state, check))
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "this key was the master key before; make a new one with `keymoot pki master-key`");
+    return call->action == KM_ACTION_MASTER_KEY_PREPARE ? prepare_key(call, check, generates)
+                                                        : switch_key(call, state, check);
+}
+
+static enum km_flow execute_change(struct km_call *call)
+{
+    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
+    enum km_flow flow = run_step(call, cluster->master_key, call->in->master_key_change->check);
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    return flow;
+}
+
+KM_DEFINE_OP(km_op_master_key_change, km_effects_of_action, .parse = parse_change,
+             .execute = execute_change);

@@ -1,0 +1,32 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Returns this server's metrics. Collecting them takes up to milliseconds, so it runs on the
+ * compute pool, which is also available while requests that wait for a quorum fill the blocking
+ * one.
+ */
+#include "server/service/call/statistics.h"
+#include "server/service/ops/operations.h"
+
+static enum km_flow collect(struct km_call *call)
+{
+    struct km_samples *samples = km_call_alloc(call, 1, sizeof(*samples));
+
+    if (!samples)
+        return km_call_no_memory(call);
+
+    km_samples_init(samples, &call->arena);
+    km_service_collect_metrics(call->service, samples);
+    if (samples->has_failed)
+        return km_call_no_memory(call);
+
+    call->out.result_case = KMW__REPLY__RESULT_METRICS;
+    call->out.metrics = &samples->reply;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+static enum km_flow execute_metrics(struct km_call *call)
+{
+    return km_call_run_on_worker(call, collect);
+}
+
+KM_DEFINE_OP(km_op_metrics, km_effects_of_action, .execute = execute_metrics);

@@ -1,0 +1,338 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Lists, approves and rejects approvals. server/service/governance/approval.c requests and uses
+ * them. Runs on a thread that may block.
+ */
+#include "server/service/governance/approval.h"
+#include "server/service/governance/approval_quorum.h"
+#include "server/service/ops/operations.h"
+#include "server/store/store_identity.h"
+#include "server/store/store_policy.h"
+
+#include <string.h>
+
+/* --- the caller --- */
+
+static bool is_requester(const struct km_call *call, const Kml__Approval *approval)
+{
+    const Kml__Credential caller = km_credential_of(call->identity);
+
+    return km_approval_is_from(approval, caller.who, caller.key);
+}
+
+/* Returns the caller's entry in the policy's `approvers`, whatever its key, or NULL. */
+static const struct km_pinned_key *find_approver(const struct km_call *call)
+{
+    for (size_t i = 0; i < call->document->n_approvers; i++)
+        if (strcmp(call->document->approvers[i].who, call->identity->who) == 0)
+            return &call->document->approvers[i];
+
+    return NULL;
+}
+
+static bool has_pinned_key(const struct km_call *call)
+{
+    const struct km_pinned_key *approver = find_approver(call);
+
+    return approver && memcmp(approver->key, call->identity->tls_key, KM_TLS_KEY_LEN) == 0;
+}
+
+static bool is_approver_of(const struct km_call *call, const Kml__Approval *approval)
+{
+    for (size_t i = 0; i < call->document->n_approvals && has_pinned_key(call); i++) {
+        const struct km_approval_rule *rule = &call->document->approvals[i];
+
+        if (km_quorum_applies(rule, approval) && km_patterns_match(&rule->by, call->identity->who))
+            return true;
+    }
+
+    return false;
+}
+
+/* --- reading --- */
+
+/* Copies of the approvals that the caller may see, in the call's memory. */
+struct selection {
+    struct km_call *call;
+    uint64_t id; /* 0: all, without their details */
+    Kml__Approval **approvals;
+    size_t n;
+    size_t max;
+    bool sees_all;
+    bool has_failed;
+};
+
+static bool select_approval(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct selection *selection = arg;
+    struct km_call *call = selection->call;
+    Kml__Approval approval = *(const Kml__Approval *)value;
+
+    (void)key;
+    if (selection->id != 0 && approval.id != selection->id)
+        return true;
+    if (!selection->sees_all && !is_requester(call, &approval))
+        return true;
+
+    if (selection->id == 0) {
+        approval.new_policy.len = 0;
+        approval.n_description = approval.n_description > 0 ? 1 : 0;
+    }
+
+    size_t len = kml__approval__get_packed_size(&approval);
+    uint8_t *packed = km_call_alloc(call, len, 1);
+    Kml__Approval *copy = NULL;
+
+    if (packed)
+        copy = kml__approval__unpack(&call->arena.allocator, kml__approval__pack(&approval, packed),
+                                     packed);
+    if (copy)
+        selection->approvals[selection->n++] = copy;
+
+    selection->has_failed = !copy;
+    return copy && selection->n < selection->max;
+}
+
+static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct selection *ret)
+{
+    /* Clients, operators and officers can be requesters. */
+    *ret = (struct selection){.call = call, .id = id, .max = id ? 1 : 3 * KM_APPROVALS_PER_ROLE};
+
+    ret->sees_all = km_call_may(call, KM_ACTION_APPROVAL_SEE, NULL);
+    ret->approvals = km_call_alloc(call, ret->max, sizeof(*ret->approvals));
+    if (ret->approvals)
+        km_store_table_each(call->service->store, KM_TABLE_APPROVALS, select_approval, ret);
+
+    if (!ret->approvals || ret->has_failed)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the approvals");
+    if (id != 0 && ret->n == 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "there is no such approval for this identity; see `keymoot approval "
+                          "list`");
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- replying --- */
+
+/* Returns the quorum in the call's memory, or NULL if out of memory. */
+static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_approval_rule *rule,
+                                      const Kml__Approval *approval, bool has_details)
+{
+    const struct km_document *document = call->document;
+    Kmw__ApprovalQuorum *quorum = km_call_alloc(call, 1, sizeof(*quorum));
+    char **names = km_call_alloc(call, 2 * document->n_approvers + 1, sizeof(*names));
+
+    if (!quorum || !names)
+        return NULL;
+
+    kmw__approval_quorum__init(quorum);
+    quorum->rule = (char *)(uintptr_t)rule->id;
+    quorum->need = km_quorum_need(call, rule, approval);
+    quorum->approved_by = names;
+    quorum->may_approve = names + document->n_approvers;
+
+    for (size_t i = 0; i < document->n_approvers; i++) {
+        const struct km_pinned_key *approver = &document->approvers[i];
+        char *who = (char *)(uintptr_t)approver->who;
+
+        if (!km_quorum_includes(call, rule, approver, approval))
+            continue;
+
+        if (km_quorum_has_vote(approver, approval))
+            quorum->approved_by[quorum->n_approved_by++] = who;
+        else if (has_details)
+            quorum->may_approve[quorum->n_may_approve++] = who;
+    }
+
+    return quorum;
+}
+
+/* Sets the quorums and the state of an approval that is open and unused. False: out of memory. */
+static bool put_quorums(struct km_call *call, const Kml__Approval *approval, bool has_details,
+                        Kmw__ApprovalInfo *info)
+{
+    const struct km_document *document = call->document;
+    bool is_met = true;
+
+    info->quorums = km_call_alloc(call, document->n_approvals + 1, sizeof(*info->quorums));
+    if (!info->quorums)
+        return false;
+
+    for (size_t i = 0; i < document->n_approvals; i++) {
+        if (!km_quorum_applies(&document->approvals[i], approval))
+            continue;
+
+        Kmw__ApprovalQuorum *quorum =
+            quorum_of(call, &document->approvals[i], approval, has_details);
+        if (!quorum)
+            return false;
+
+        is_met &= quorum->n_approved_by >= quorum->need;
+        info->quorums[info->n_quorums++] = quorum;
+    }
+
+    info->state = (char *)(uintptr_t)(is_met ? "approved" : "pending");
+    return true;
+}
+
+/* Returns the state of an approval that no longer takes votes, or NULL. */
+static const char *final_state(const struct km_call *call, const Kml__Approval *approval)
+{
+    if (approval->is_used)
+        return "used";
+    if (approval->rejected_by[0] != '\0')
+        return "rejected";
+    if (km_replica_time_ms(call->service->replica) >= approval->expires_ms)
+        return "expired";
+    if (approval->requester_key.len == KM_TLS_KEY_LEN &&
+        km_store_is_revoked(call->service->store, approval->requester,
+                            approval->requester_key.data))
+        return "void";
+
+    return approval->policy_version != call->policy->version ? "void" : NULL;
+}
+
+/* False: out of memory. */
+static bool put_old_policy(struct km_call *call, uint64_t version, Kmw__ApprovalInfo *info)
+{
+    Kml__Policy *policy = km_store_policy(call->service->store, version);
+    if (!policy)
+        return true;
+
+    info->old_policy = policy->text;
+    return km_call_own_message(call, &policy->base);
+}
+
+/* Returns the approval's wire form in the call's memory, or NULL if out of memory. */
+static Kmw__ApprovalInfo *info_of(struct km_call *call, const Kml__Approval *approval,
+                                  bool has_details)
+{
+    Kmw__ApprovalInfo *info = km_call_alloc(call, 1, sizeof(*info));
+    char **voters = km_call_alloc(call, approval->n_voters + 1, sizeof(*voters));
+
+    if (!info || !voters)
+        return NULL;
+
+    kmw__approval_info__init(info);
+    info->id = approval->id;
+    info->requester = approval->requester;
+    info->source = approval->source;
+    info->created_ms = approval->created_ms;
+    info->expires_ms = approval->expires_ms;
+    info->description = approval->description;
+    info->n_description = approval->n_description;
+    info->rejected_by = approval->rejected_by;
+    info->new_policy = approval->new_policy;
+
+    info->voters = voters;
+    for (; has_details && info->n_voters < approval->n_voters; info->n_voters++)
+        voters[info->n_voters] = approval->voters[info->n_voters]->who;
+
+    info->state = (char *)(uintptr_t)final_state(call, approval);
+    if (!info->state && !put_quorums(call, approval, has_details, info))
+        return NULL;
+    if (info->new_policy.len > 0 && !put_old_policy(call, approval->policy_version, info))
+        return NULL;
+
+    return info;
+}
+
+static enum km_flow reply_approvals(struct km_call *call, uint64_t id)
+{
+    struct selection selection;
+
+    KM_STEP(select_approvals(call, id, &selection));
+
+    Kmw__ApprovalListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__ApprovalInfo **infos = km_call_alloc(call, selection.n + 1, sizeof(*infos));
+    if (!out || !infos)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the approvals");
+
+    for (size_t i = 0; i < selection.n; i++) {
+        infos[i] = info_of(call, selection.approvals[i], id != 0);
+        if (!infos[i])
+            return km_call_err(call, KM_ERR_NOMEM, "listing the approvals");
+    }
+
+    kmw__approval_list_reply__init(out);
+    out->approvals = infos;
+    out->n_approvals = selection.n;
+    call->out.result_case = KMW__REPLY__RESULT_APPROVALS;
+    call->out.approvals = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+static enum km_flow execute_list(struct km_call *call)
+{
+    return reply_approvals(call, call->in->approval_list->id);
+}
+
+KM_DEFINE_OP(km_op_approval_list, km_effects_of_action, .execute = execute_list);
+
+/* --- voting --- */
+
+static uint64_t voted_id(const struct km_call *call)
+{
+    return call->in->approval_approve->id; /* approval_reject is the same member of the union */
+}
+
+static enum km_flow parse_vote(struct km_call *call)
+{
+    return km_call_audit_approval(call, voted_id(call));
+}
+
+static enum km_flow check_voter(struct km_call *call, const Kml__Approval *approval, bool rejects)
+{
+    struct km_decision refusal = {.rv = CKR_ACTION_PROHIBITED, .rule = "approvers"};
+
+    if (strcmp(approval->excluded, call->identity->who) == 0) {
+        refusal.reason = "an officer can neither approve nor reject their own revocation";
+        return km_call_deny(call, &refusal);
+    }
+
+    if (is_approver_of(call, approval) || (rejects && is_requester(call, approval)))
+        return KM_FLOW_CONTINUE;
+
+    if (find_approver(call) && !has_pinned_key(call))
+        refusal.reason = "this certificate's key is not the one that the policy pins for this "
+                         "approver; compare it with `keymoot pki show`";
+    else
+        refusal.reason = "this identity is not an approver of this change; `keymoot approval "
+                         "show` lists those who are";
+    return km_call_deny(call, &refusal);
+}
+
+static enum km_flow execute_vote(struct km_call *call)
+{
+    Kml__Voter voter = KML__VOTER__INIT;
+    Kml__ApprovalVote body = KML__APPROVAL_VOTE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    const Kml__Result *result = NULL;
+    struct selection selection;
+
+    if (voted_id(call) == 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no approval");
+
+    body.id = voted_id(call);
+    body.rejects = call->action == KM_ACTION_APPROVAL_REJECT;
+    KM_STEP(select_approvals(call, body.id, &selection));
+    KM_STEP(check_voter(call, selection.approvals[0], body.rejects));
+
+    voter.who = (char *)(uintptr_t)call->identity->who;
+    voter.tls_key =
+        (ProtobufCBinaryData){KM_TLS_KEY_LEN, (uint8_t *)(uintptr_t)call->identity->tls_key};
+    body.voter = &voter;
+    command.body_case = KML__COMMAND__BODY_APPROVAL_VOTE;
+    command.approval_vote = &body;
+
+    KM_STEP(km_change_propose(call, &command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    return reply_approvals(call, body.id);
+}
+
+KM_DEFINE_OP(km_op_approval_vote, km_effects_of_action, .parse = parse_vote,
+             .execute = execute_vote);

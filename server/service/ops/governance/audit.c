@@ -1,0 +1,383 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads audit logs, signs checkpoints and accepts copies from other servers (docs/audit.md).
+ * Reading needs a lease, because the reader may have been revoked, but neither a leader nor a
+ * writable audit log. Runs on a thread that may block.
+ */
+#include "common/audit/checkpoint.h"
+#include "common/audit/page.h"
+#include "common/audit/reader.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "server/audit/copy.h"
+#include "server/service/ops/operations.h"
+#include "server/service/state/recent_reads.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#define MEMBERS_MAX 32
+
+struct members {
+    size_t n;
+    struct km_member list[MEMBERS_MAX];
+};
+
+/* NULL: out of memory. */
+static struct members *get_members(struct km_call *call)
+{
+    struct members *members = km_call_alloc(call, 1, sizeof(*members));
+    struct km_replica_status status;
+
+    if (!members)
+        return NULL;
+
+    km_replica_status(call->service->replica, &status, members->list, MEMBERS_MAX);
+    members->n = MIN(status.n_members, MEMBERS_MAX);
+    return members;
+}
+
+static const struct km_member *find_member(const struct members *members, uint64_t id)
+{
+    for (size_t i = 0; i < members->n; i++)
+        if (members->list[i].id == id)
+            return &members->list[i];
+    return NULL;
+}
+
+/* The last durable record of this server's own log or of a copy. */
+static struct km_audit_chain stored_head(struct km_service *service, uint64_t server)
+{
+    struct km_audit_chain head;
+
+    if (server != service->conf.server_id)
+        return km_audit_copy_head(service->audit, server);
+
+    km_audit_head(service->audit, &head.sequence, head.hash);
+    return head;
+}
+
+/* NULL: out of memory. */
+static Kmw__AuditPosition *new_position(struct km_call *call, uint64_t server,
+                                        struct km_audit_chain head)
+{
+    Kmw__AuditPosition *position = km_call_alloc(call, 1, sizeof(*position));
+    uint8_t *hash = km_call_alloc(call, KM_AUDIT_HASH_LEN, 1);
+
+    if (!position || !hash)
+        return NULL;
+
+    memcpy(hash, head.hash, KM_AUDIT_HASH_LEN);
+    kmw__audit_position__init(position);
+    position->server = server;
+    position->sequence = head.sequence;
+    position->hash = (ProtobufCBinaryData){KM_AUDIT_HASH_LEN, hash};
+    return position;
+}
+
+/* --- heads and checkpoints --- */
+
+static bool put_committed(struct km_call *call, Kmw__AuditHeadsReply *out)
+{
+    uint64_t *servers = km_call_alloc(call, KM_AUDIT_HEADS_MAX, sizeof(*servers));
+
+    out->committed = km_call_alloc(call, KM_AUDIT_HEADS_MAX, sizeof(*out->committed));
+    if (!servers || !out->committed)
+        return false;
+
+    out->n_committed = km_store_audit_servers(call->service->store, servers);
+    for (size_t i = 0; i < out->n_committed; i++) {
+        struct km_audit_chain head;
+
+        km_store_audit_head(call->service->store, servers[i], &head.sequence, head.hash);
+        out->committed[i] = new_position(call, servers[i], head);
+        if (!out->committed[i])
+            return false;
+    }
+
+    return true;
+}
+
+static bool put_copies(struct km_call *call, Kmw__AuditHeadsReply *out)
+{
+    uint64_t servers[KM_AUDIT_COPIES_MAX];
+
+    out->copies = km_call_alloc(call, KM_AUDIT_COPIES_MAX, sizeof(*out->copies));
+    if (!out->copies)
+        return false;
+
+    out->n_copies = km_audit_copy_list(call->service->audit, servers);
+    for (size_t i = 0; i < out->n_copies; i++) {
+        out->copies[i] = new_position(call, servers[i], stored_head(call->service, servers[i]));
+        if (!out->copies[i])
+            return false;
+    }
+
+    return true;
+}
+
+static bool put_members(struct km_call *call, struct members *members, Kmw__AuditHeadsReply *out)
+{
+    Kmw__Server *servers = km_call_alloc(call, MEMBERS_MAX, sizeof(*servers));
+
+    out->members = km_call_alloc(call, MEMBERS_MAX, sizeof(*out->members));
+    if (!servers || !out->members)
+        return false;
+
+    for (size_t i = 0; i < members->n; i++) {
+        kmw__server__init(&servers[i]);
+        servers[i].id = members->list[i].id;
+        servers[i].name = members->list[i].name;
+        servers[i].zone = members->list[i].zone;
+        servers[i].address = members->list[i].address;
+        out->members[out->n_members++] = &servers[i];
+    }
+
+    return true;
+}
+
+/* Returns the first record of a copy, or 0 if it cannot be read. */
+static uint64_t first_in_copy(struct km_audit *audit, uint64_t server)
+{
+    char dir[KM_AUDIT_DIR_MAX];
+    struct km_audit_reader *reader = NULL;
+    struct km_audit_record record;
+
+    km_audit_directory(audit, server, dir);
+    if (km_audit_reader_open(dir, 0, &reader, NULL) || km_audit_reader_next(reader, &record, NULL))
+        record.sequence = 0;
+
+    km_audit_reader_close(reader);
+    return record.sequence;
+}
+
+static enum km_err add_head(struct km_audit_anchors *heads, const Kmw__AuditPosition *position,
+                            uint64_t first)
+{
+    struct km_audit_anchor anchor = {
+        .server = position->server, .head.sequence = position->sequence, .first = first};
+
+    memcpy(anchor.head.hash, position->hash.data, KM_AUDIT_HASH_LEN);
+    return km_audit_anchors_add(heads, &anchor);
+}
+
+static uint64_t signed_sequence(const struct km_audit_anchors *heads, uint64_t server)
+{
+    for (size_t i = 0; i < heads->n; i++)
+        if (heads->list[i].server == server)
+            return heads->list[i].head.sequence;
+    return 0;
+}
+
+/* A former member writes no more records about what is dropped, so the checkpoint says where its
+ * copy begins. Once its copy has expired, it is left out. */
+static enum km_err collect_heads(struct km_service *service, const struct members *members,
+                                 const Kmw__AuditHeadsReply *out, struct km_audit_anchors *heads)
+{
+    enum km_err err = add_head(heads, out->own, 0);
+
+    for (size_t i = 0; !err && i < out->n_copies; i++) {
+        uint64_t server = out->copies[i]->server;
+
+        err = add_head(heads, out->copies[i],
+                       find_member(members, server) ? 0 : first_in_copy(service->audit, server));
+    }
+
+    for (size_t i = 0; !err && i < out->n_committed; i++) {
+        const Kmw__AuditPosition *committed = out->committed[i];
+        uint64_t stored = signed_sequence(heads, committed->server);
+
+        if (committed->sequence > stored && (stored > 0 || find_member(members, committed->server)))
+            err = add_head(heads, committed, 0);
+    }
+
+    return err;
+}
+
+static enum km_flow put_checkpoint(struct km_call *call, const struct members *members,
+                                   Kmw__AuditHeadsReply *out)
+{
+    const struct km_server_credentials *self = &call->service->conf.credentials;
+    struct km_audit_anchors heads = {0};
+    struct km_tls *tls = NULL;
+    char *line = NULL;
+
+    KM_STEP(km_call_load_tls(call, &tls));
+
+    enum km_err err = collect_heads(call->service, members, out, &heads);
+    if (!err)
+        err = km_checkpoint_make(tls, self->self, km_utc_ms(), &heads, &line);
+    if (!err && !km_call_own(call, line, strlen(line)))
+        err = KM_ERR_NOMEM;
+
+    km_audit_anchors_fini(&heads);
+    km_tls_unref(tls);
+    if (err)
+        return km_call_err(call, err, "signing the checkpoint");
+
+    out->checkpoint = (ProtobufCBinaryData){strlen(line), (uint8_t *)line};
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_heads(struct km_call *call)
+{
+    struct km_service *service = call->service;
+    uint64_t self = service->conf.server_id;
+    Kmw__AuditHeadsReply *out = km_call_alloc(call, 1, sizeof(*out));
+    struct members *members = get_members(call);
+    struct km_audit_chain committed;
+    struct km_audit_status status;
+
+    if (!out || !members)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the audit logs");
+
+    km_store_audit_head(service->store, self, &committed.sequence, committed.hash);
+    if (stored_head(service, self).sequence < committed.sequence)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                               "the audit log has not been compared with the committed head yet");
+
+    kmw__audit_heads_reply__init(out);
+    if (put_committed(call, out))
+        out->own = new_position(call, self, stored_head(service, self));
+    if (!out->own || !put_copies(call, out) || !put_members(call, members, out))
+        return km_call_err(call, KM_ERR_NOMEM, "listing the audit logs");
+
+    km_audit_status(service->audit, &status);
+    out->damage_record = status.damage_record;
+
+    if (call->in->audit_heads->wants_checkpoint)
+        KM_STEP(put_checkpoint(call, members, out));
+
+    call->out.result_case = KMW__REPLY__RESULT_AUDIT_HEADS;
+    call->out.audit_heads = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_audit_heads, km_effects_of_action, .execute = execute_heads);
+
+/* --- reading --- */
+
+static enum km_flow parse_read(struct km_call *call)
+{
+    const Kmw__AuditRead *in = call->in->audit_read;
+    const Kmw__AuditFilter *filter = in->filter;
+
+    km_call_audit_number(call, "log", in->server);
+    km_call_audit_number(call, "from", in->from);
+    if (!filter)
+        return KM_FLOW_CONTINUE;
+
+    if (filter->n_identities > KM_AUDIT_FILTER_VALUES_MAX ||
+        filter->n_keys > KM_AUDIT_FILTER_VALUES_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the filter names too many identities or keys");
+
+    km_call_audit_text(call, "for_identity", filter->n_identities ? filter->identities[0] : "");
+    km_call_audit_text(call, "for_key", filter->n_keys ? filter->keys[0] : "");
+    km_call_audit_text(call, "for_token", filter->token);
+    km_call_audit_text(call, "for_request", filter->request);
+    return KM_FLOW_CONTINUE;
+}
+
+/* The log is read most urgently when it is full, so a failure to record the read does not stop
+ * it. */
+static void record_read(struct km_call *call)
+{
+    struct km_recent_reads *recent = call->service->recent_reads;
+
+    if (km_recent_reads_has(recent, call->identity, call->in->audit_read))
+        return;
+
+    call->is_audited = true;
+    enum km_err err = km_call_audit_outcome(call, false /* is_mandatory */);
+    call->is_audited = false;
+
+    if (err)
+        km_log(KM_LOG_WARN,
+               "audit: %s reads the log, which cannot be recorded in it now (request %016" PRIx64
+               ")",
+               call->identity->who, call->in->id);
+    else
+        km_recent_reads_add(recent, call->identity, call->in->audit_read);
+}
+
+static enum km_flow execute_read(struct km_call *call)
+{
+    Kmw__AuditRead request = *call->in->audit_read;
+    Kmw__AuditReadReply *out = km_call_alloc(call, 1, sizeof(*out));
+    struct km_audit_page page = {.lines = km_call_alloc(call, KM_AUDIT_PAGE_MAX, 1)};
+    struct km_error error = {0};
+    char dir[KM_AUDIT_DIR_MAX];
+
+    if (!out || !page.lines)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the audit log");
+
+    request.to = MIN(request.to, stored_head(call->service, request.server).sequence);
+    record_read(call);
+
+    km_audit_directory(call->service->audit, request.server, dir);
+    if (request.from <= request.to && km_audit_page_read(dir, &request, &page, &error) != KM_OK)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+
+    kmw__audit_read_reply__init(out);
+    out->first = page.first;
+    out->last = page.last;
+    out->predecessor = MIN(page.predecessor, page.first - 1);
+    out->lines = (ProtobufCBinaryData){page.len, (uint8_t *)page.lines};
+
+    call->out.result_case = KMW__REPLY__RESULT_AUDIT_READ;
+    call->out.audit_read = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_audit_read, km_effects_of_action, .parse = parse_read, .execute = execute_read);
+
+/* --- copying --- */
+
+/* A member's log is accepted only from that member. Any member passes on a former member's. */
+static bool may_append(struct km_call *call, const struct members *members, uint64_t server)
+{
+    const struct km_member *owner = find_member(members, server);
+    struct km_audit_chain committed;
+
+    if (owner)
+        return strcmp(owner->name, call->identity->name) == 0;
+
+    km_store_audit_head(call->service->store, server, &committed.sequence, committed.hash);
+    return members->n > 0 && committed.sequence > 0;
+}
+
+static enum km_flow execute_copy(struct km_call *call)
+{
+    const Kmw__AuditCopy *in = call->in->audit_copy;
+    struct km_error error = {0};
+
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
+
+    struct members *members = get_members(call);
+    if (!members)
+        return km_call_err(call, KM_ERR_NOMEM, "copying the audit log");
+
+    if (in->lines.len > KM_AUDIT_PAGE_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "too many records in one request");
+    if (in->lines.len > 0 && !may_append(call, members, in->server))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "a server may copy only its own audit log and those of former members");
+    if (in->lines.len > 0 &&
+        km_audit_copy_append(call->service->audit, in->server, (const char *)in->lines.data,
+                             in->lines.len, &error))
+        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+
+    Kmw__AuditPosition *out =
+        new_position(call, in->server, km_audit_copy_head(call->service->audit, in->server));
+    if (!out)
+        return km_call_err(call, KM_ERR_NOMEM, "copying the audit log");
+
+    call->out.result_case = KMW__REPLY__RESULT_AUDIT_COPY;
+    call->out.audit_copy = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_audit_copy, km_effects_of_action, .execute = execute_copy);

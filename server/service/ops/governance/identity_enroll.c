@@ -1,0 +1,228 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Invitation, enrollment and renewal. Each certifies a public key; no server sees a private one.
+ * A certificate is of use only once the log lists its key. Runs on a thread that may block.
+ */
+#include "common/util/hex.h"
+#include "server/auth/enrollment.h"
+#include "server/service/ops/operations.h"
+#include "server/store/store_identity.h"
+#include "server/store/store_table.h"
+
+#include <string.h>
+
+#define DAY_S (24 * 3600)
+
+/* A new certificate. It lives in the call's memory. */
+struct issued {
+    struct km_identity identity;
+    Kmw__CertificateReply reply;
+    char fingerprint[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+};
+
+static ProtobufCBinaryData key_of(struct issued *issued)
+{
+    return (ProtobufCBinaryData){KM_TLS_KEY_LEN, issued->identity.tls_key};
+}
+
+static enum km_flow issue(struct km_call *call, const struct km_identity *subject,
+                          ProtobufCBinaryData public_key, unsigned days, struct issued **ret)
+{
+    struct km_error error = {0};
+    X509 *cert = NULL;
+
+    enum km_err err =
+        km_enrollment_certify(call->service->backend, subject, public_key, days, &cert, &error);
+    if (err == KM_ERR_CLOSED)
+        return km_call_err(call, err, "issuing the certificate");
+    if (err)
+        return km_call_rv(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
+                          error.reason);
+
+    struct issued *issued = km_call_alloc(call, 1, sizeof(*issued));
+    int len = i2d_X509(cert, NULL);
+    uint8_t *der = len > 0 ? km_call_alloc(call, (size_t)len, 1) : NULL;
+    uint8_t *end = der;
+    bool is_encoded = issued && der && i2d_X509(cert, &end) == len &&
+                      km_identity_of(cert, &issued->identity) == KM_OK;
+
+    X509_free(cert);
+    if (!is_encoded)
+        return km_call_err(call, KM_ERR_NOMEM, "issuing the certificate");
+
+    kmw__certificate_reply__init(&issued->reply);
+    issued->reply.certificate = (ProtobufCBinaryData){(size_t)len, der};
+    km_hex_encode(issued->identity.tls_key, KM_TLS_KEY_LEN, issued->fingerprint,
+                  sizeof(issued->fingerprint));
+    *ret = issued;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow reply_with(struct km_call *call, struct issued *issued)
+{
+    call->out.result_case = KMW__REPLY__RESULT_CERTIFICATE;
+    call->out.certificate = &issued->reply;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+/* --- invitation --- */
+
+static enum km_flow parse_invite(struct km_call *call)
+{
+    const Kmw__IdentityInvite *in = call->in->identity_invite;
+    struct km_identity target;
+
+    if (km_identity_parse_who(call->service->conf.cluster, in->who, &target) != KM_OK)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
+    if (in->valid_s == 0 || in->valid_s > KM_INVITATION_MAX_S)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an invitation is valid for 1 second to 7 days");
+    if (in->days == 0 || in->days > KM_ENROLLED_DAYS_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a certificate is valid for 1 to 365 days");
+
+    km_call_audit_text(call, "target", in->who);
+    km_call_audit_number(call, "valid_s", in->valid_s);
+    km_call_audit_number(call, "days", in->days);
+    km_call_audit_number(call, "replace", in->may_replace);
+    return KM_FLOW_CONTINUE;
+}
+
+/* The certificate outlasts the invitation, whose exact end is in the store. */
+static enum km_flow issue_invitation(struct km_call *call, struct issued **ret)
+{
+    const Kmw__IdentityInvite *in = call->in->identity_invite;
+    struct km_identity target;
+
+    enum km_err err = km_identity_parse_who(call->service->conf.cluster, in->who, &target);
+    if (err)
+        return km_call_err(call, err, "issuing the certificate");
+
+    return issue(call, &target, in->public_key, in->valid_s / DAY_S + 1, ret);
+}
+
+static enum km_flow execute_invite(struct km_call *call)
+{
+    const Kmw__IdentityInvite *in = call->in->identity_invite;
+    Kml__IdentityInvite body = KML__IDENTITY_INVITE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    struct issued *issued = NULL;
+
+    KM_STEP(issue_invitation(call, &issued));
+
+    body.who = in->who;
+    body.key = key_of(issued);
+    body.valid_s = in->valid_s;
+    body.days = in->days;
+    body.may_replace = in->may_replace;
+    command.body_case = KML__COMMAND__BODY_IDENTITY_INVITE;
+    command.identity_invite = &body;
+    return km_change_commit(call, &command);
+}
+
+/* A retry does not run execute_invite, so the certificate that is sent is issued here. */
+static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result)
+{
+    struct issued *issued = NULL;
+
+    (void)result;
+    KM_STEP(issue_invitation(call, &issued));
+    return reply_with(call, issued);
+}
+
+KM_DEFINE_OP(km_op_identity_invite, km_effects_of_action, .parse = parse_invite,
+             .execute = execute_invite, .reply = reply_invite);
+
+/* --- enrollment and renewal --- */
+
+/* The lifetimes of the caller's certificates. Each is 0 if the caller is not of that kind. */
+struct lifetimes {
+    Kml__Credential caller;
+    unsigned invited_days;
+    unsigned enrolled_days;
+};
+
+static bool read_lifetimes(void *arg, ProtobufCBinaryData who, const void *value)
+{
+    struct lifetimes *ret = arg;
+    const Kml__Identity *record = value;
+    const Kml__IdentityKey *entry = km_identity_key(record, ret->caller.key);
+
+    (void)who;
+    if (entry)
+        ret->enrolled_days = entry->days;
+    else if (record->invitation)
+        ret->invited_days = record->invitation->days;
+    return true;
+}
+
+static struct lifetimes lifetimes_of(const struct km_call *call)
+{
+    struct lifetimes lifetimes = {.caller = km_credential_of(call->identity)};
+    const char *who = call->identity->who;
+
+    if (call->identity->is_enrolled)
+        km_store_table_peek(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who),
+                            read_lifetimes, &lifetimes);
+    return lifetimes;
+}
+
+static void audit_certificate(struct km_call *call, const struct issued *issued)
+{
+    km_call_audit_text(call, "fingerprint", issued->fingerprint);
+    km_call_audit_text(call, "new_serial", issued->identity.serial);
+}
+
+static enum km_flow execute_enroll(struct km_call *call)
+{
+    const Kmw__IdentityEnroll *in = call->in->identity_enroll;
+    Kml__IdentityEnroll body = KML__IDENTITY_ENROLL__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    struct issued *issued = NULL;
+    const Kml__Result *result = NULL;
+    unsigned days = lifetimes_of(call).invited_days;
+
+    if (days == 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "enrolling requires an invitation");
+
+    KM_STEP(issue(call, call->identity, in->public_key, days, &issued));
+
+    body.key = key_of(issued);
+    body.serial = issued->identity.serial;
+    body.not_before_s = (uint64_t)issued->identity.not_before;
+    body.not_after_s = (uint64_t)issued->identity.not_after;
+    body.is_retry = in->is_retry;
+    command.body_case = KML__COMMAND__BODY_IDENTITY_ENROLL;
+    command.identity_enroll = &body;
+
+    audit_certificate(call, issued);
+    KM_STEP(km_change_propose(call, &command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    return reply_with(call, issued);
+}
+
+KM_DEFINE_OP(km_op_identity_enroll, km_effects_of_action, .execute = execute_enroll);
+
+static enum km_flow execute_renew(struct km_call *call)
+{
+    struct issued *issued = NULL;
+    unsigned days = lifetimes_of(call).enrolled_days;
+
+    /* Otherwise a certificate of the offline CA could outlive the end that the CA gave it. */
+    if (days == 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "only enrolled certificates are renewed by the cluster; use `keymoot pki "
+                          "renew`, or ask an officer for an invitation");
+
+    KM_STEP(issue(call, call->identity, call->in->identity_renew->public_key, days, &issued));
+    if (memcmp(issued->identity.tls_key, call->identity->tls_key, KM_TLS_KEY_LEN) != 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a renewal keeps the key; a new key needs a new invitation");
+
+    /* The client may fail to save the certificate, so only its first use records its expiry. */
+    audit_certificate(call, issued);
+    return reply_with(call, issued);
+}
+
+KM_DEFINE_OP(km_op_identity_renew, km_effects_of_action, .execute = execute_renew);

@@ -1,0 +1,156 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Lists the table of identities in pages. Runs on a thread that may block.
+ */
+#include "server/service/ops/operations.h"
+#include "server/store/store_identity.h"
+#include "server/store/store_table.h"
+
+#include <string.h>
+
+#define PAGE_ENTRIES 128 /* a page ends with the identity that reaches this number */
+#define ENTRIES_MAX (PAGE_ENTRIES + KM_IDENTITY_KEYS_MAX + 2)
+
+/* The names on a page. They are collected under the store's lock, and looked up afterwards. */
+struct page {
+    const Kmw__IdentityList *in;
+    char who[PAGE_ENTRIES][KM_WHO_MAX];
+    size_t n;
+};
+
+static bool collect(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct page *page = arg;
+    size_t after_len = strlen(page->in->after);
+    bool is_after =
+        key.len == after_len ? memcmp(key.data, page->in->after, key.len) > 0 : key.len > after_len;
+
+    (void)value;
+    if (is_after && key.len < KM_WHO_MAX)
+        memcpy(page->who[page->n++], key.data, key.len);
+    return page->n < PAGE_ENTRIES;
+}
+
+/* Appends an entry to a reply that has room for ENTRIES_MAX. */
+static Kmw__IdentityInfo *add_entry(Kmw__IdentityListReply *out, const Kml__Identity *record,
+                                    const char *state, const Kml__IdentityRevocation *revocation)
+{
+    Kmw__IdentityInfo *info = out->entries[out->n_entries++];
+
+    kmw__identity_info__init(info);
+    info->who = record->who;
+    info->state = (char *)(uintptr_t)(revocation ? "revoked" : state);
+    if (revocation) {
+        info->revoked_by = revocation->by;
+        info->revoked_s = revocation->time_ms / 1000;
+        info->reason = revocation->reason;
+    }
+
+    return info;
+}
+
+static bool is_open(struct km_call *call, const Kml__Identity *record, uint64_t now_ms)
+{
+    const Kml__Invitation *invitation = record->invitation;
+    Kml__Credential holder = KML__CREDENTIAL__INIT;
+
+    if (!invitation || invitation->used_by.len > 0 || invitation->expires_ms <= now_ms)
+        return false;
+
+    holder.who = record->who;
+    holder.key = invitation->key;
+    holder.is_enrolled = true;
+    return km_store_standing(call->service->store, &holder) == KM_STANDING_INVITED;
+}
+
+/* Every record has at least one entry, so that a client can continue after it. */
+static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
+                       const Kml__Identity *record)
+{
+    const Kml__Invitation *invitation = record->invitation;
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+
+    if (record->revocation)
+        add_entry(out, record, "revoked", record->revocation);
+
+    for (size_t i = 0; i < record->n_keys && i < KM_IDENTITY_KEYS_MAX; i++) {
+        const Kml__IdentityKey *key = record->keys[i];
+        const char *state = key->not_after_s < now_ms / 1000 ? "expired" : "active";
+        Kmw__IdentityInfo *info = add_entry(out, record, state, key->revocation);
+
+        info->is_enrolled = key->is_enrolled;
+        info->key = key->key;
+        info->serial = key->serial;
+        info->expires_s = key->not_after_s;
+        info->invited_by = key->invited_by;
+    }
+
+    if (invitation && invitation->used_by.len == 0 && invitation->inviter) {
+        const char *state = is_open(call, record, now_ms) ? "invited" : "expired";
+        Kmw__IdentityInfo *info = add_entry(out, record, state, NULL);
+
+        info->is_enrolled = true;
+        info->expires_s = invitation->expires_ms / 1000;
+        info->invited_by = invitation->inviter->who;
+    }
+}
+
+/* Copies the record of `who`, if there is one, into the call's memory. */
+static enum km_flow read_record(struct km_call *call, const char *who, const Kml__Identity **ret)
+{
+    ProtobufCBinaryData packed = {0};
+    Kml__Identity *record =
+        km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
+
+    if (!record)
+        return KM_FLOW_CONTINUE;
+
+    enum km_flow flow = km_call_encode(call, &record->base, &packed);
+    kml__identity__free_unpacked(record, NULL);
+    KM_STEP(flow);
+
+    *ret = kml__identity__unpack(&call->arena.allocator, packed.len, packed.data);
+    return *ret ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "listing the identities");
+}
+
+static enum km_flow execute_list(struct km_call *call)
+{
+    const Kmw__IdentityList *in = call->in->identity_list;
+    struct page *page = km_call_alloc(call, 1, sizeof(*page));
+    Kmw__IdentityListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__IdentityInfo *infos = km_call_alloc(call, ENTRIES_MAX, sizeof(*infos));
+    Kmw__IdentityInfo **entries = km_call_alloc(call, ENTRIES_MAX, sizeof(*entries));
+    size_t n_done = 0;
+
+    if (strlen(in->after) >= KM_WHO_MAX || strlen(in->only) >= KM_WHO_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
+    if (!page || !out || !infos || !entries)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the identities");
+
+    kmw__identity_list_reply__init(out);
+    out->entries = entries;
+    for (size_t i = 0; i < ENTRIES_MAX; i++)
+        entries[i] = &infos[i];
+
+    page->in = in;
+    if (in->only[0] != '\0')
+        km_store_table_peek(call->service->store, KM_TABLE_IDENTITIES, in->only, strlen(in->only),
+                            collect, page);
+    else
+        km_store_table_each(call->service->store, KM_TABLE_IDENTITIES, collect, page);
+
+    while (n_done < page->n && out->n_entries < PAGE_ENTRIES) {
+        const Kml__Identity *record = NULL;
+
+        KM_STEP(read_record(call, page->who[n_done++], &record));
+        if (record)
+            add_record(call, out, record);
+    }
+
+    out->has_more = n_done < page->n || page->n == PAGE_ENTRIES;
+    call->out.result_case = KMW__REPLY__RESULT_IDENTITY_LIST;
+    call->out.identity_list = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_identity_list, km_effects_of_action, .execute = execute_list);

@@ -1,0 +1,158 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Revokes an identity or one of its keys. A revocation is permanent, so one that would leave nobody
+ * who can change the policy is refused unless the request allows that. Runs on a thread that may
+ * block.
+ */
+#include "common/policy/document.h"
+#include "common/util/hex.h"
+#include "common/util/sanitize.h"
+#include "server/service/call/caller.h"
+#include "server/service/ops/operations.h"
+#include "server/store/store_identity.h"
+
+#include <string.h>
+
+#define NEEDED_MAX 256
+
+static enum km_flow parse_revoke(struct km_call *call)
+{
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+    struct km_identity target;
+
+    if (km_identity_parse_who(call->service->conf.cluster, in->who, &target) != KM_OK)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
+    if (target.role == KM_ROLE_SERVER)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a server is revoked by removing it; see `keymoot cluster remove`");
+    if (in->key.len != 0 && in->key.len != KM_TLS_KEY_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 32 bytes");
+    if (strlen(in->reason) > KM_REVOCATION_REASON_MAX || !km_is_printable(in->reason))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the reason must be one line of at most 200 bytes of UTF-8");
+
+    if (target.role == KM_ROLE_OFFICER)
+        call->action = KM_ACTION_OFFICER_REVOKE;
+
+    km_call_audit_text(call, "target", in->who);
+    km_call_audit_text(call, "reason", in->reason);
+    if (in->allows_lockout)
+        km_call_audit_text(call, "lockout", "allowed");
+    if (in->key.len == 0)
+        return KM_FLOW_CONTINUE;
+
+    char *key = km_call_alloc(call, KM_HEX_SIZE(KM_TLS_KEY_LEN), 1);
+    if (!key)
+        return km_call_err(call, KM_ERR_NOMEM, "revoking the identity");
+
+    km_hex_encode(in->key.data, in->key.len, key, KM_HEX_SIZE(KM_TLS_KEY_LEN));
+    km_call_audit_text(call, "fingerprint", key);
+    return KM_FLOW_CONTINUE;
+}
+
+/* True if the request would revoke the certificates of `who` for `key`. A NULL `key` stands for
+ * the name. */
+static bool covers(const Kmw__IdentityRevoke *in, const char *who, const uint8_t *key)
+{
+    return strcmp(in->who, who) == 0 &&
+           (in->key.len == 0 || (key && memcmp(in->key.data, key, KM_TLS_KEY_LEN) == 0));
+}
+
+/* The officers on whom a later policy change would rely. */
+struct remaining {
+    struct km_call *call;
+    Kml__Credential credentials[NEEDED_MAX];
+    Kml__Credential *pointers[NEEDED_MAX];
+    size_t n;
+};
+
+/* Also collects those who are not revoked, so that two concurrent revocations cannot together do
+ * what neither may. `who` and `key` belong to the call's policy. */
+static bool is_revoked_afterwards(void *arg, const char *who, const uint8_t *key)
+{
+    struct remaining *remaining = arg;
+    const struct km_call *call = remaining->call;
+
+    if (covers(call->in->identity_revoke, who, key) ||
+        km_store_is_revoked(call->service->store, who, key))
+        return true;
+
+    if (remaining->n < NEEDED_MAX) {
+        Kml__Credential *credential = &remaining->credentials[remaining->n];
+
+        kml__credential__init(credential);
+        credential->who = (char *)(uintptr_t)who;
+        credential->key =
+            (ProtobufCBinaryData){key ? KM_TLS_KEY_LEN : 0, (uint8_t *)(uintptr_t)key};
+        remaining->pointers[remaining->n++] = credential;
+    }
+
+    return false;
+}
+
+static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *body)
+{
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+
+    if (covers(call->in->identity_revoke, call->identity->who, call->identity->tls_key))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "this would revoke your own certificate; use another officer's, or get a "
+                          "new one and revoke only the old key (--key)");
+
+    if (call->action != KM_ACTION_OFFICER_REVOKE || call->in->identity_revoke->allows_lockout ||
+        !km_call_is_changeable(call, call->document))
+        return KM_FLOW_CONTINUE;
+
+    struct remaining *remaining = km_call_alloc(call, 1, sizeof(*remaining));
+    if (!remaining)
+        return km_call_err(call, KM_ERR_NOMEM, "revoking the identity");
+
+    remaining->call = call;
+    if (!km_document_is_changeable(call->document, now_ms, is_revoked_afterwards, remaining))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "too few officers would remain to change the policy; first apply one "
+                          "that allows another officer to or pins another approver, or add "
+                          "--allow-lockout, after which only `keymoot recover --reset-policy` can "
+                          "change it");
+
+    body->needed = remaining->pointers;
+    body->n_needed = remaining->n;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Reports a lockout before officers are asked to approve the request. */
+static enum km_flow prepare_revoke(struct km_call *call)
+{
+    Kml__IdentityRevoke unused = KML__IDENTITY_REVOKE__INIT;
+
+    return km_call_may(call, call->action, NULL) ? check_lockout(call, &unused) : KM_FLOW_CONTINUE;
+}
+
+static void describe_revoke(struct km_subject *subject)
+{
+    km_subject_describe_arguments(subject);
+    if (subject->call->action == KM_ACTION_OFFICER_REVOKE)
+        subject->approval.excluded = subject->call->in->identity_revoke->who;
+}
+
+static enum km_flow execute_revoke(struct km_call *call)
+{
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+    const uint8_t *pinned = km_document_pinned_key(call->document, in->who);
+    Kml__IdentityRevoke body = KML__IDENTITY_REVOKE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.who = in->who;
+    body.key = in->key;
+    body.reason = in->reason;
+    body.is_pinned = pinned && in->key.len == KM_TLS_KEY_LEN &&
+                     memcmp(pinned, in->key.data, KM_TLS_KEY_LEN) == 0;
+    KM_STEP(check_lockout(call, &body));
+
+    command.body_case = KML__COMMAND__BODY_IDENTITY_REVOKE;
+    command.identity_revoke = &body;
+    return km_change_commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_identity_revoke, km_effects_of_action, .parse = parse_revoke,
+             .prepare = prepare_revoke, .describe = describe_revoke, .execute = execute_revoke);

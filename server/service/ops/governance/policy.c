@@ -1,0 +1,291 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reading and changing the policy. The server checks a new policy itself, because the command line
+ * is not trusted. Runs on threads that may block.
+ */
+#include "common/util/hex.h"
+#include "common/util/sanitize.h"
+#include "server/service/call/caller.h"
+#include "server/service/ops/operations.h"
+#include "server/store/store_policy.h"
+
+#include <inttypes.h>
+#include <openssl/sha.h>
+#include <string.h>
+
+/* Whole weeks, so that the hour of the week stays the same: about 10,000 years. */
+#define BEYOND_END_DATES_MS (UINT64_C(520000) * KM_HOURS_PER_WEEK * 3600 * 1000)
+
+/* --- reading --- */
+
+/* Takes `stored`, which the result borrows from. */
+static enum km_flow describe(struct km_call *call, Kml__Policy *stored, Kmw__PolicyVersion **ret)
+{
+    Kmw__PolicyVersion *out = km_call_alloc(call, 1, sizeof(*out));
+    uint8_t *hash = km_call_alloc(call, SHA256_DIGEST_LENGTH, 1);
+
+    if (!km_call_own_message(call, &stored->base) || !out || !hash ||
+        !SHA256(stored->text.data, stored->text.len, hash))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+
+    kmw__policy_version__init(out);
+    out->version = stored->version;
+    out->author = stored->author;
+    out->comment = stored->comment;
+    out->time_ms = stored->time_ms;
+    out->sha256 = (ProtobufCBinaryData){SHA256_DIGEST_LENGTH, hash};
+    *ret = out;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow add_history(struct km_call *call, Kmw__PolicyReply *out)
+{
+    const Kmw__PolicyGet *in = call->in->policy_get;
+    uint64_t wanted = in->has_version ? in->version : out->version;
+    uint64_t oldest = out->version > KM_POLICY_HISTORY ? out->version - KM_POLICY_HISTORY + 1 : 1;
+
+    out->history = km_call_alloc(call, KM_POLICY_HISTORY, sizeof(*out->history));
+    if (!out->history)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+
+    if (wanted == 0)
+        out->text = (ProtobufCBinaryData){strlen(km_starter_policy),
+                                          (uint8_t *)(uintptr_t)km_starter_policy};
+
+    for (uint64_t version = oldest; version <= out->version; version++) {
+        Kml__Policy *stored = km_store_policy(call->service->store, version);
+        if (!stored)
+            continue;
+
+        KM_STEP(describe(call, stored, &out->history[out->n_history++]));
+        if (version == wanted)
+            out->text = stored->text;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_get(struct km_call *call)
+{
+    const Kmw__PolicyGet *in = call->in->policy_get;
+    Kmw__PolicyReply *out = km_call_alloc(call, 1, sizeof(*out));
+
+    if (!out)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+
+    kmw__policy_reply__init(out);
+    out->version = km_store_policy_version(call->service->store);
+    KM_STEP(add_history(call, out));
+
+    Kml__Policy *trial = km_store_trial_policy(call->service->store);
+    if (trial)
+        KM_STEP(describe(call, trial, &out->trial));
+
+    if (in->is_trial && !trial)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "no policy is in report-only mode; see `keymoot policy apply --help`");
+    if (in->is_trial)
+        out->text = trial->text;
+    if (out->text.len == 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the cluster has no such version of the policy; see `keymoot policy "
+                          "history`");
+
+    /* The command that applied this policy may have been interrupted. */
+    KM_STEP(km_change_await_revocations(call));
+
+    call->out.result_case = KMW__REPLY__RESULT_POLICY;
+    call->out.policy = out;
+    return KM_FLOW_REPLY;
+}
+
+KM_DEFINE_OP(km_op_policy_get, km_effects_of_action, .execute = execute_get);
+
+/* --- changing --- */
+
+static enum km_flow parse_apply(struct km_call *call)
+{
+    const Kmw__PolicyApply *in = call->in->policy_apply;
+    uint8_t hash[SHA256_DIGEST_LENGTH];
+    size_t hex_size = 2 * sizeof(hash) + 1;
+    char *hex = km_call_alloc(call, hex_size, 1);
+
+    if (in->text.len > KM_DOCUMENT_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a policy has at most 256 KiB");
+    if (strlen(in->comment) > KM_POLICY_COMMENT_MAX || !km_is_printable(in->comment))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the comment must be one line of at most 200 bytes");
+    if (!hex || !SHA256(in->text.data, in->text.len, hash))
+        return km_call_err(call, KM_ERR_NOMEM, "hashing the policy");
+
+    if (in->is_trial)
+        call->action = KM_ACTION_POLICY_TRIAL;
+    km_call_audit_number(call, "replaces", in->expect_version);
+    km_call_audit_text(call, "sha256", km_hex_encode(hash, sizeof(hash), hex, hex_size));
+    km_call_audit_text(call, "comment", in->comment);
+    return KM_FLOW_CONTINUE;
+}
+
+/* Returns the first permission that the caller lacks at `at_ms` to change the policy, or NONE. */
+static enum km_permission find_missing_permission(const struct km_call *call,
+                                                  const struct km_document *document,
+                                                  uint64_t at_ms)
+{
+    static const enum km_permission needed[] = {KM_PERMISSION_INSPECT, KM_PERMISSION_POLICY};
+
+    for (size_t i = 0; i < sizeof(needed) / sizeof(needed[0]); i++) {
+        struct km_query query = km_call_query(call, needed[i], NULL);
+
+        query.now_ms = at_ms;
+        const struct km_rule *rule = km_document_decide(document, &query);
+        if (!rule || rule->forbids)
+            return needed[i];
+    }
+
+    return KM_PERMISSION_NONE;
+}
+
+/* The document allows some officer to change it. That officer may not exist, or may be unable to
+ * connect from the networks that it names, so the caller must keep the permission too: now, and
+ * after all end dates unless the caller's access already has one. */
+static enum km_err check_caller(const struct km_call *call, const struct km_document *document,
+                                struct km_error *error)
+{
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t later_ms = now_ms + BEYOND_END_DATES_MS;
+    enum km_permission missing = find_missing_permission(call, document, now_ms);
+
+    if (missing == KM_PERMISSION_NONE &&
+        find_missing_permission(call, call->document, later_ms) == KM_PERMISSION_NONE)
+        missing = find_missing_permission(call, document, later_ms);
+    if (missing != KM_PERMISSION_NONE)
+        return km_fail(
+            error, KM_ERR_CONF,
+            "it would lock out %s, which needs \"%s\" from this address without an end date; let "
+            "another officer remove your access",
+            call->identity->who, km_permission_name(missing));
+
+    return KM_OK;
+}
+
+/* If the caller's own fingerprint is wrong, the others probably are too, and nobody could approve a
+ * correction. The policy in force may already pin another key of the caller. */
+static enum km_err check_pinned_key(const struct km_call *call, const struct km_document *document,
+                                    struct km_error *error)
+{
+    const uint8_t *pinned = km_document_pinned_key(document, call->identity->who);
+    const uint8_t *in_force = km_document_pinned_key(call->document, call->identity->who);
+
+    if (!pinned || memcmp(pinned, call->identity->tls_key, KM_TLS_KEY_LEN) == 0 ||
+        (in_force && memcmp(pinned, in_force, KM_TLS_KEY_LEN) == 0))
+        return KM_OK;
+
+    return km_fail(
+        error, KM_ERR_CONF,
+        "approvers pins another key for %s than the one that sent it; copy the line from "
+        "`keymoot pki show`, or apply it with the new key",
+        call->identity->who);
+}
+
+static enum km_err check_document(const struct km_call *call, const struct km_document *document,
+                                  struct km_error *error)
+{
+    const char *cluster = call->service->conf.cluster;
+
+    if (document->cluster && strcmp(document->cluster, cluster) != 0)
+        return km_fail(error, KM_ERR_CONF, "it is for cluster %s, but this is %s",
+                       document->cluster, cluster);
+
+    enum km_err err =
+        km_document_check(document, km_replica_time_ms(call->service->replica), error);
+
+    if (!err && !km_call_is_changeable(call, document))
+        err =
+            km_fail(error, KM_ERR_CONF,
+                    "only revoked officers could change it again; compare its rules and approvers "
+                    "with `keymoot identity list`");
+    if (!err)
+        err = check_pinned_key(call, document, error);
+
+    return err ? err : check_caller(call, document, error);
+}
+
+/* A policy's tests can take seconds, so they run only for an authorized caller. */
+static enum km_flow check_apply(struct km_call *call)
+{
+    const Kmw__PolicyApply *in = call->in->policy_apply;
+    struct km_document *document = NULL;
+    struct km_error error = {.reason = "out of memory"};
+
+    if (in->is_trial && in->text.len == 0)
+        return KM_FLOW_CONTINUE;
+
+    enum km_err err =
+        km_document_parse((const char *)in->text.data, in->text.len, &document, &error);
+    if (!err)
+        err = check_document(call, document, &error);
+    km_document_free(document);
+
+    if (!err)
+        return KM_FLOW_CONTINUE;
+
+    km_error_set(&error, "policy not applied: %s", error.reason);
+    return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+}
+
+/* A policy in report-only mode decides nothing, but it is evaluated for every request and can slow
+ * them all. So only its removal is routine. */
+static void effects_of_apply(struct km_call *call, struct km_effects *effects)
+{
+    const Kmw__PolicyApply *in = call->in->policy_apply;
+
+    km_effects_add_step(effects, !in->is_trial || in->text.len > 0);
+}
+
+static void describe_apply(struct km_subject *subject)
+{
+    const Kmw__PolicyApply *in = subject->call->in->policy_apply;
+    uint8_t hash[SHA256_DIGEST_LENGTH];
+    char hex[KM_HEX_SIZE(sizeof(hash))];
+
+    subject->approval.new_policy = in->text;
+    subject->has_failed |= !SHA256(in->text.data, in->text.len, hash);
+
+    if (in->is_trial) {
+        km_subject_say(subject, "try a policy in report-only mode");
+    } else {
+        km_subject_allow_repetition(subject);
+        km_subject_say(subject, "replace version %" PRIu64 " of the policy", in->expect_version);
+    }
+
+    km_subject_say(subject, "SHA-256 of the new text: %s",
+                   km_hex_encode(hash, sizeof(hash), hex, sizeof(hex)));
+    if (in->comment[0] != '\0')
+        km_subject_say(subject, "the requester states: %s", in->comment);
+}
+
+static enum km_flow execute_apply(struct km_call *call)
+{
+    const Kmw__PolicyApply *in = call->in->policy_apply;
+    Kml__Policy policy = KML__POLICY__INIT;
+    Kml__PolicyChange body = KML__POLICY_CHANGE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    /* The request was authorized by this version, so it must not replace a later one. */
+    if (in->expect_version > call->policy->version)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the version to be replaced is not in force; repeat the command");
+
+    policy.text = in->text;
+    policy.author = (char *)(uintptr_t)call->identity->who;
+    policy.comment = in->comment;
+    body.policy = in->text.len > 0 ? &policy : NULL;
+    body.expect_version = in->expect_version;
+    body.is_trial = in->is_trial;
+    command.body_case = KML__COMMAND__BODY_POLICY_CHANGE;
+    command.policy_change = &body;
+    return km_change_commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_policy_apply, effects_of_apply, .parse = parse_apply, .check = check_apply,
+             .describe = describe_apply, .execute = execute_apply);

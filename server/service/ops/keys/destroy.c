@@ -1,0 +1,503 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * C_DestroyObject (PKCS#11 v3.2 5.7.3) and `keymoot key destroy`. They differ only in the objects
+ * that they select. If the class of those has a waiting period, they are only disabled, and
+ * server/jobs/destruction.c erases them later. Runs on a thread that may block.
+ */
+#include "common/util/duration.h"
+#include "server/object/metadata.h"
+#include "server/policy/key_class.h"
+#include "server/policy/transparent.h"
+#include "server/service/ops/operations.h"
+#include "server/store/store_destruction.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+/* What `prepare` passes to `execute`. */
+struct plan {
+    const struct km_resolved_object *named; /* the object that the request names */
+    struct km_resolved_object *objects;     /* those that it changes */
+    size_t n_objects;
+    bool is_whole_key; /* it applies to all versions */
+    uint64_t wait_ms;  /* 0: the objects are erased at once */
+
+    /* Of the key's kml.Series when the objects were chosen; 0 if there was none: */
+    uint32_t newest;
+    uint32_t current;
+};
+
+static bool is_officer(const struct km_call *call)
+{
+    return call->identity->role == KM_ROLE_OFFICER;
+}
+
+static bool is_cancellation(const struct km_call *call)
+{
+    return call->row->op == KMW__REQUEST__OP_KEY_DESTROY && call->in->key_destroy->cancels;
+}
+
+static Kml__Destruction destruction_of(const struct km_call *call, const uint8_t id[KM_ID_LEN])
+{
+    return km_store_destruction(call->service->store, id);
+}
+
+/* --- selecting the objects --- */
+
+/* Adds an object to the plan, unless it has just been erased. A public key never selects a
+ * private key, because any client can relabel it without a PIN. */
+static enum km_flow select_object(struct km_call *call, const uint8_t id[KM_ID_LEN])
+{
+    struct plan *plan = call->prepared;
+    const struct km_object *object = km_store_object(call->service->store, id);
+    bool names_public_key = call->keys[KM_KEY_MAIN]->stored->class == CKO_PUBLIC_KEY;
+
+    if (object && (object->class == CKO_PUBLIC_KEY || !names_public_key))
+        return km_resolve_stored(call, object, &plan->objects[plan->n_objects++]);
+
+    km_object_unref(object);
+    return KM_FLOW_CONTINUE;
+}
+
+/* True if the token has a copy of the private key `key` that is not scheduled for destruction. */
+static bool has_private_copy(const struct km_call *call, const struct km_object *key)
+{
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *copy;
+    bool is_found = false;
+
+    while (!is_found && (copy = km_store_next_copy(call->service->store, call->token.id,
+                                                   key->fingerprint, &cursor))) {
+        is_found = copy->class == CKO_PRIVATE_KEY && memcmp(copy->id, key->id, KM_ID_LEN) != 0 &&
+                   destruction_of(call, copy->id).erase_ms == 0;
+        km_object_unref(copy);
+    }
+
+    return is_found;
+}
+
+/* The public key stays as long as a copy of the private key does. */
+static enum km_flow select_unrotated_key(struct km_call *call, const struct km_resolved_object *key)
+{
+    struct km_resolved_object public_key;
+
+    KM_STEP(select_object(call, key->stored->id));
+    if (key->stored->class != CKO_PRIVATE_KEY ||
+        (!is_cancellation(call) && has_private_copy(call, key->stored)))
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_resolve_public_half(call, key, false /* needs_same_name */, &public_key));
+    return public_key.stored ? select_object(call, public_key.stored->id) : KM_FLOW_CONTINUE;
+}
+
+/* Selects version `number`, or all versions if that is 0. */
+static enum km_flow select_versions(struct km_call *call, const Kml__Series *series,
+                                    uint32_t number)
+{
+    for (size_t i = 0; i < series->n_versions; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        for (size_t j = 0; j < version->n_ids; j++)
+            if (number == 0 || version->number == number)
+                KM_STEP(select_object(call, version->ids[j].data));
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* True if a version other than `number` exists and is not scheduled for destruction. */
+static bool has_other_versions(const struct km_call *call, const Kml__Series *series,
+                               uint32_t number)
+{
+    for (size_t i = 0; i < series->n_versions; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        for (size_t j = 0; j < version->n_ids && version->number != number; j++)
+            if (destruction_of(call, version->ids[j].data).erase_ms == 0)
+                return true;
+    }
+
+    return false;
+}
+
+/* Refuses to destroy one version if applications would lose the others with it. */
+static enum km_flow check_single_version(struct km_call *call, const Kml__Series *series,
+                                         struct plan *plan)
+{
+    uint32_t number = plan->named->policy_object.version.number;
+    bool is_handle = km_transparent_is_handle(&plan->named->policy_object);
+
+    if (number != series->current && !is_handle)
+        return KM_FLOW_CONTINUE;
+
+    if (!has_other_versions(call, series, number)) {
+        plan->is_whole_key = true;
+        return KM_FLOW_CONTINUE;
+    }
+
+    if (is_handle)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "applications use all versions of a transparent key through version 1, "
+                          "so it is destroyed only with the whole key; an officer can disable it "
+                          "with `keymoot key revoke --version 1`");
+    return km_call_rv(
+        call, CKR_ACTION_PROHIBITED,
+        "this is the current version; rotate the key first, or destroy the whole key");
+}
+
+/* The versions of a transparent key are useless without its handle and its current version. */
+static enum km_flow check_single_cancellation(struct km_call *call, const Kml__Series *series)
+{
+    if (series->mode == KML__SERIES__MODE__TRANSPARENT &&
+        destruction_of(call, series->id.data).erase_ms != 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the whole key is scheduled for destruction; cancel that without naming "
+                          "a version");
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* `series` is NULL for a key that was never rotated. */
+static enum km_flow select_objects(struct km_call *call, const Kml__Series *series,
+                                   struct plan *plan)
+{
+    const struct km_resolved_object *named = plan->named;
+    bool is_transparent = series && series->mode == KML__SERIES__MODE__TRANSPARENT;
+    bool is_secret = km_metadata_is_named_secret(named->policy_object.metadata);
+    size_t n_versions = series ? series->n_versions : 1;
+
+    plan->objects =
+        km_call_alloc(call, n_versions * KM_OBJECTS_PER_VERSION, sizeof(*plan->objects));
+    if (!plan->objects)
+        return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
+
+    /* Applications see each version of the other keys as an object of its own. A disabled current
+     * version is what keeps clients from promoting another one, so they must not remove it. */
+    bool is_disabled = series && named->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE;
+
+    if (call->action == KM_ACTION_OBJECT_DESTROY && !is_transparent && !is_secret &&
+        !(is_disabled && named->policy_object.version.number == series->current))
+        return select_object(call, named->stored->id);
+    if (!series)
+        return select_unrotated_key(call, named);
+
+    if (call->action == KM_ACTION_OBJECT_DESTROY)
+        plan->is_whole_key = km_transparent_is_handle(&named->policy_object);
+    else
+        plan->is_whole_key = call->in->key_destroy->key->version == 0;
+
+    if (!plan->is_whole_key && is_cancellation(call))
+        KM_STEP(check_single_cancellation(call, series));
+    else if (!plan->is_whole_key)
+        KM_STEP(check_single_version(call, series, plan));
+
+    return select_versions(call, series,
+                           plan->is_whole_key ? 0 : named->policy_object.version.number);
+}
+
+/* A key is not erased before a version that is waiting already, even if the class has a shorter
+ * period by now. */
+static uint64_t longest_wait_ms(const struct km_call *call)
+{
+    const struct plan *plan = call->prepared;
+    uint64_t longest_ms = 0;
+
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        const struct km_resolved_object *object = &plan->objects[i];
+        uint64_t begun_ms = destruction_of(call, object->stored->id).wait_ms;
+        uint64_t class_ms = km_class_destruction_wait_ms(call->document, &call->token,
+                                                         object->policy_object.metadata);
+
+        if (begun_ms > longest_ms)
+            longest_ms = begun_ms;
+        if (class_ms > longest_ms)
+            longest_ms = class_ms;
+    }
+
+    return longest_ms;
+}
+
+/* An officer takes over a destruction that a client began, so that no client can cancel it. */
+static bool would_change(const struct km_call *call, const struct km_resolved_object *object)
+{
+    Kml__Destruction destruction = destruction_of(call, object->stored->id);
+
+    if (is_cancellation(call))
+        return destruction.erase_ms != 0 && (is_officer(call) || !destruction.is_by_officer);
+    return destruction.erase_ms == 0 || destruction.is_on_hold ||
+           (is_officer(call) && !destruction.is_by_officer);
+}
+
+/* The command names only objects that it changes, because only those need an approval. */
+static void keep_changed_objects(struct km_call *call)
+{
+    struct plan *plan = call->prepared;
+    size_t n = 0;
+
+    for (size_t i = 0; i < plan->n_objects; i++)
+        if (would_change(call, &plan->objects[i]))
+            plan->objects[n++] = plan->objects[i];
+
+    plan->n_objects = n;
+}
+
+static enum km_flow prepare(struct km_call *call)
+{
+    const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
+    struct plan *plan = km_call_alloc(call, 1, sizeof(*plan));
+    const Kml__Series *series;
+
+    if (!plan)
+        return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
+
+    KM_STEP(km_call_series(call, named->stored->id, &series));
+    if (named->policy_object.version.mode != (series ? series->mode : KML__SERIES__MODE__NONE))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the key was rotated during the request");
+
+    call->prepared = plan;
+    plan->named = named;
+    plan->newest = series ? series->newest : 0;
+    plan->current = series ? series->current : 0;
+    KM_STEP(select_objects(call, series, plan));
+
+    plan->wait_ms = longest_wait_ms(call);
+    keep_changed_objects(call);
+
+    if (!is_cancellation(call) && plan->wait_ms > 0)
+        km_call_audit_number(call, "wait_ms", plan->wait_ms);
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- effects and approval --- */
+
+static void effects_of_destruction(struct km_call *call, struct km_effects *effects)
+{
+    const struct plan *plan = call->prepared;
+    struct km_effect effect = {
+        .permission = km_action_permission(call->action),
+        .object = &plan->named->policy_object,
+
+        /* A client cancels with the permission to destroy, but that destroys nothing. */
+        .is_routine = plan->n_objects == 0 || call->action == KM_ACTION_DESTRUCTION_CANCEL_OWN,
+    };
+
+    if (plan->n_objects == 0)
+        km_effects_add(effects, effect);
+
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        effect.object = &plan->objects[i].policy_object;
+        km_effects_add(effects, effect);
+    }
+}
+
+/* Describes the objects that a destruction or its cancellation changes. The digest covers their
+ * versions only for a client, which could otherwise have a key approved under another label. */
+static void describe_objects(struct km_subject *subject, const char *verb)
+{
+    const struct km_call *call = subject->call;
+    const struct plan *plan = call->prepared;
+    const struct km_policy_object *named = &plan->named->policy_object;
+    bool has_versions = named->version.mode != KML__SERIES__MODE__NONE;
+    char name[KM_SUBJECT_NAME_SIZE];
+    char scope[32] = "";
+
+    if (has_versions && plan->is_whole_key)
+        snprintf(scope, sizeof(scope), "all versions of ");
+    else if (has_versions)
+        snprintf(scope, sizeof(scope), "version %" PRIu32 " of ", named->version.number);
+
+    subject->is_commenting = call->identity->role != KM_ROLE_CLIENT;
+    km_subject_say(subject, "%s %s%s in token '%s'", verb, scope,
+                   km_subject_object_name(named->metadata, name), call->token.label);
+
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        const struct km_resolved_object *object = &plan->objects[i];
+        const struct km_version *version = &object->policy_object.version;
+        bool is_current = km_version_is_current(version);
+
+        if (subject->is_commenting)
+            km_subject_bind(subject, object->stored->id, KM_ID_LEN);
+        else
+            km_subject_bind_object(subject, object->stored);
+
+        if (km_subject_list_object(subject, object->stored, is_current /* must_show */) &&
+            has_versions)
+            km_subject_say(subject, "  version %" PRIu32 "%s", version->number,
+                           is_current ? ", the current one" : "");
+    }
+
+    km_subject_end_list(subject, "objects");
+}
+
+static void describe(struct km_subject *subject)
+{
+    const struct plan *plan = subject->call->prepared;
+    char wait[KM_DURATION_TEXT_MAX];
+
+    if (is_cancellation(subject->call)) {
+        describe_objects(subject, "cancel the destruction of");
+        return;
+    }
+
+    describe_objects(subject, "destroy");
+
+    /* After a cancellation, a repeated request would destroy the key a second time. */
+    if (plan->wait_ms == 0)
+        km_subject_allow_repetition(subject);
+    else
+        km_subject_say(subject, "disabled at once, and erased after %s unless this is canceled",
+                       km_duration_text(plan->wait_ms, wait));
+}
+
+/* --- the commands --- */
+
+static enum km_flow list_ids(struct km_call *call, ProtobufCBinaryData **ret)
+{
+    const struct plan *plan = call->prepared;
+    ProtobufCBinaryData *ids = km_call_alloc(call, plan->n_objects, sizeof(*ids));
+
+    if (!ids)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the objects");
+
+    for (size_t i = 0; i < plan->n_objects; i++)
+        ids[i] = plan->objects[i].policy_object.metadata->id;
+
+    *ret = ids;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Answers a request that repeats an earlier one, whose server may have failed before the other
+ * servers had applied it. */
+static enum km_flow reply_unchanged(struct km_call *call)
+{
+    const struct plan *plan = call->prepared;
+    ProtobufCBinaryData id = plan->named->policy_object.metadata->id;
+
+    KM_STEP(km_change_await_revocations(call));
+    if (!call->row->functions->reply)
+        return km_call_done(call);
+    return call->row->functions->reply(call, &(Kml__Result){.ids = &id, .n_ids = 1});
+}
+
+static enum km_flow execute_destroy(struct km_call *call)
+{
+    const struct plan *plan = call->prepared;
+    const uint8_t *series = plan->named->policy_object.version.series;
+    Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (plan->n_objects == 0)
+        return reply_unchanged(call);
+
+    KM_STEP(list_ids(call, &body.ids));
+    body.n_ids = plan->n_objects;
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.wait_ms = plan->wait_ms;
+    body.is_by_officer = is_officer(call);
+    body.series = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)series};
+    body.expect_newest = plan->newest;
+    body.expect_current = plan->current;
+
+    command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
+    command.object_destroy = &body;
+    return km_change_commit(call, &command);
+}
+
+static enum km_flow execute_cancel(struct km_call *call)
+{
+    const struct plan *plan = call->prepared;
+    Kml__DestructionCancel body = KML__DESTRUCTION_CANCEL__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (plan->n_objects == 0 && plan->named->policy_object.erase_ms != 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "an officer has destroyed this key, so only an officer can cancel that");
+    if (plan->n_objects == 0)
+        return reply_unchanged(call);
+
+    KM_STEP(list_ids(call, &body.ids));
+    body.n_ids = plan->n_objects;
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.is_by_officer = is_officer(call);
+
+    command.body_case = KML__COMMAND__BODY_DESTRUCTION_CANCEL;
+    command.destruction_cancel = &body;
+    return km_change_commit(call, &command);
+}
+
+/* --- C_DestroyObject --- */
+
+static enum km_flow parse_object(struct km_call *call)
+{
+    Kmw__Key *key = km_call_alloc(call, 1, sizeof(*key));
+
+    if (!key)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the request");
+
+    kmw__key__init(key);
+    key->id = call->in->object_destroy->id;
+    km_call_name_key(call, KM_KEY_MAIN, key, CKR_OBJECT_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+KM_DEFINE_OP(km_op_object_destroy, effects_of_destruction, .parse = parse_object,
+             .prepare = prepare, .describe = describe, .execute = execute_destroy);
+
+/* --- KeyDestroy --- */
+
+static enum km_flow parse_key(struct km_call *call)
+{
+    const Kmw__KeyDestroy *in = call->in->key_destroy;
+
+    if (in->cancels)
+        call->action =
+            is_officer(call) ? KM_ACTION_DESTRUCTION_CANCEL : KM_ACTION_DESTRUCTION_CANCEL_OWN;
+    if (in->key && in->key->sealed.len > 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the servers do not store session keys");
+
+    km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_OBJECT_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_key(struct km_call *call)
+{
+    return is_cancellation(call) ? execute_cancel(call) : execute_destroy(call);
+}
+
+/* Lists the changed objects that still exist. */
+static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
+{
+    Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__KeyInfo **keys = km_call_alloc(call, result->n_ids, sizeof(*keys));
+    Kmw__KeyInfo *infos = km_call_alloc(call, result->n_ids, sizeof(*infos));
+
+    if (!out || !keys || !infos)
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+
+    kmw__key_list_reply__init(out);
+    out->keys = keys;
+
+    for (size_t i = 0; i < result->n_ids; i++) {
+        const uint8_t *id = result->ids[i].data;
+        const struct km_object *object = km_store_object(call->service->store, id);
+
+        if (!object)
+            continue;
+
+        kmw__key_info__init(&infos[i]);
+        infos[i].id = result->ids[i];
+        infos[i].class_ = object->class;
+        infos[i].key_version = km_store_version_of(call->service->store, id).number;
+        infos[i].erase_ms = destruction_of(call, id).erase_ms;
+        keys[out->n_keys++] = &infos[i];
+        km_object_unref(object);
+    }
+
+    call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
+    call->out.key_list = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_key_destroy, effects_of_destruction, .parse = parse_key, .prepare = prepare,
+             .describe = describe, .execute = execute_key, .reply = reply_key);

@@ -1,0 +1,180 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Lists the keys of a token, and shows one key or secret with its versions. A client gets what it
+ * could also find with its login. The other roles need the permission `inspect`. Runs on a thread
+ * that may block.
+ */
+#include "server/object/metadata.h"
+#include "server/policy/key_class.h"
+#include "server/service/objects/key_info.h"
+#include "server/service/ops/operations.h"
+
+static const struct {
+    CK_ATTRIBUTE_TYPE type;
+    const char *name;
+} usages[] = {
+    {CKA_ENCRYPT, "encrypt"},
+    {CKA_DECRYPT, "decrypt"},
+    {CKA_SIGN, "sign"},
+    {CKA_VERIFY, "verify"},
+    {CKA_WRAP, "wrap"},
+    {CKA_UNWRAP, "unwrap"},
+    {CKA_DERIVE, "derive"},
+    {CKA_ENCAPSULATE, "encapsulate"},
+    {CKA_DECAPSULATE, "decapsulate"},
+};
+
+#define N_USAGES (sizeof(usages) / sizeof(usages[0]))
+
+/* --- list --- */
+
+static enum km_flow choose_action(struct km_call *call)
+{
+    if (call->identity->role != KM_ROLE_CLIENT)
+        call->action = KM_ACTION_KEY_INSPECT;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_list(struct km_call *call)
+{
+    const Kmw__KeyList *in = call->in->key_list;
+    struct km_page page;
+
+    KM_STEP(km_search(call, in->template_, &in->after, 0, &page));
+    return km_reply_keys(call, &page);
+}
+
+KM_DEFINE_OP(km_op_key_list, km_effects_of_action, .parse = choose_action, .execute = execute_list);
+
+/* --- show --- */
+
+static enum km_flow parse_show(struct km_call *call)
+{
+    km_call_name_key(call, KM_KEY_MAIN, call->in->key_show->key, CKR_OBJECT_HANDLE_INVALID);
+    return choose_action(call);
+}
+
+static char *or_empty(const char *text)
+{
+    return (char *)(uintptr_t)(text ? text : "");
+}
+
+static void put_class(const struct km_key_class *class, Kmw__KeyShowReply *out)
+{
+    out->mode = (Kmw__RotationMode) class->rotation.mode;
+    out->owner = or_empty(class->owner);
+    out->purpose = or_empty(class->purpose);
+    out->classification = or_empty(class->classification);
+}
+
+static enum km_flow put_usages(struct km_call *call, const Kml__Metadata *key,
+                               Kmw__KeyShowReply *out)
+{
+    const ProtobufCBinaryData *mechanisms = km_metadata_value(key, CKA_ALLOWED_MECHANISMS);
+
+    out->usages = km_call_alloc(call, N_USAGES, sizeof(*out->usages));
+    if (!out->usages)
+        return km_call_no_memory(call);
+
+    for (size_t i = 0; i < N_USAGES; i++)
+        if (km_metadata_bool(key, usages[i].type, false))
+            out->usages[out->n_usages++] = or_empty(usages[i].name);
+
+    if (mechanisms)
+        out->mechanisms = *mechanisms;
+    out->is_readable = km_metadata_is_secret_or_private_key(key) && km_metadata_is_readable(key);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow describe_destroyed(struct km_call *call, const Kml__Series *series,
+                                       const Kml__SeriesVersion *version, Kmw__KeyInfo **ret)
+{
+    Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
+
+    if (!info)
+        return km_call_no_memory(call);
+
+    kmw__key_info__init(info);
+    info->state = KMW__KEY_STATE__KEY_DESTROYED;
+    info->series = series->id;
+    info->key_version = version->number;
+    info->is_current = version->number == series->current;
+    info->is_prepared = version->is_prepared;
+    *ret = info;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow put_version(struct km_call *call, const Kml__Series *series,
+                                const Kml__SeriesVersion *version, Kmw__KeyShowReply *out)
+{
+    const struct km_object *object = km_store_version_object(
+        call->service->store, call->keys[KM_KEY_MAIN]->stored->id, version->number);
+    Kmw__KeyInfo *info = NULL;
+
+    enum km_flow flow = object ? km_describe_object(call, object, &info)
+                               : describe_destroyed(call, series, version, &info);
+    km_object_unref(object);
+    if (flow != KM_FLOW_CONTINUE || !info)
+        return flow;
+
+    info->created_ms = version->created_ms;
+    info->creator = version->creator;
+    out->versions[out->n_versions++] = info;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow put_versions(struct km_call *call, Kmw__KeyShowReply *out)
+{
+    const Kml__Series *series;
+
+    KM_STEP(km_call_series(call, call->keys[KM_KEY_MAIN]->stored->id, &series));
+    if (!series) {
+        out->versions = &out->key;
+        out->n_versions = 1;
+        return KM_FLOW_CONTINUE;
+    }
+
+    out->mode = (Kmw__RotationMode)series->mode;
+    out->versions = km_call_alloc(call, series->n_versions, sizeof(*out->versions));
+    if (!out->versions)
+        return km_call_no_memory(call);
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        KM_STEP(put_version(call, series, series->versions[i], out));
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_show(struct km_call *call)
+{
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    const Kml__Metadata *metadata = key->policy_object.metadata;
+    const struct km_key_class *class = km_class_of(call->document, &call->token, metadata);
+    Kmw__KeyShowReply *out = km_call_alloc(call, 1, sizeof(*out));
+    struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
+
+    if (!out || !problem)
+        return km_call_no_memory(call);
+
+    kmw__key_show_reply__init(out);
+    if (key->stored)
+        KM_STEP(km_describe_key(call, key->stored, &out->key));
+    if (!out->key)
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "there is no such token object");
+
+    out->next_rotation_ms = out->key->next_rotation_ms;
+    if (out->next_rotation_ms != 0)
+        KM_STEP(km_explain_rotation(call, key->stored, problem));
+    out->rotation_problem = problem->reason;
+
+    out->destruction_wait_ms = km_class_destruction_wait_ms(call->document, &call->token, metadata);
+    if (class)
+        put_class(class, out);
+    KM_STEP(put_usages(call, metadata, out));
+    KM_STEP(put_versions(call, out));
+
+    call->out.result_case = KMW__REPLY__RESULT_KEY_SHOW;
+    call->out.key_show = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_key_show, km_effects_of_action, .parse = parse_show, .execute = execute_show);

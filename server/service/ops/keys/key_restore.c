@@ -1,0 +1,450 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * KeyRestore: adds objects from a backup to a token. The caller can choose among the objects that
+ * this cluster has tagged for a token with this label, but can neither read nor alter them. The
+ * store gives them their states and their places among the versions. Runs on a thread that may
+ * block.
+ */
+#include "common/pkcs11/secret_object.h"
+#include "common/util/clock.h"
+#include "common/wire/message.h"
+#include "server/backend/hsm.h"
+#include "server/backend/router.h"
+#include "server/object/metadata.h"
+#include "server/policy/key_class.h"
+#include "server/recovery/backup_object.h"
+#include "server/service/objects/secret_lookup.h"
+#include "server/service/ops/operations.h"
+
+#include <openssl/crypto.h>
+#include <string.h>
+
+#define NEW_LABEL_MAX 255
+
+/* call->prepared is an array of these, one for each object of the request. */
+struct item {
+    Kml__BackupObject *source;
+    Kml__Metadata *metadata; /* as the object returns */
+    struct km_policy_object facts;
+    struct km_fingerprint fingerprint;
+    bool is_missing;
+    bool has_relatives; /* the token has another version of its key, or its private key */
+    bool is_from_erased_token;
+    Kml__Object record;
+    Kml__Restoration restoration;
+    struct km_identity creator;
+};
+
+static enum km_flow refuse(struct km_call *call, const struct item *item, const char *reason)
+{
+    char name[KM_SUBJECT_NAME_SIZE];
+    struct km_error error = {0};
+
+    km_error_set(&error, "%s %s", km_subject_object_name(item->metadata, name), reason);
+    return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+}
+
+static enum km_flow parse_restore(struct km_call *call)
+{
+    const Kmw__KeyRestore *in = call->in->key_restore;
+
+    if (in->dry_run)
+        km_call_audit_number(call, "dry_run", 1);
+    if (in->n_objects == 0 || in->n_objects > KM_OBJECTS_PER_COMMAND)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a request restores 1 to 64 objects");
+    if (strlen(in->new_label) > NEW_LABEL_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "--new-label has at most 255 bytes");
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- prepare --- */
+
+static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, const uint8_t *key,
+                           struct item *ret)
+{
+    const char *label = call->token.label;
+    struct km_error error = {0};
+    Kml__BackupObject *source = NULL;
+    uint8_t tag[KM_BACKUP_TAG_LEN];
+
+    if (km_message_check(&kml__backup_object__descriptor, packed.data, packed.len, &error) == KM_OK)
+        source = kml__backup_object__unpack(&call->arena.allocator, packed.len, packed.data);
+
+    if (!source || !source->record || source->tag.len != sizeof(tag) ||
+        km_backup_object_tag(source, key, tag) != KM_OK ||
+        CRYPTO_memcmp(tag, source->tag.data, sizeof(tag)) != 0 || !source->place ||
+        source->place->series.len != KM_ID_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the backup is from another cluster or an earlier release, or it was "
+                          "altered; use another backup");
+    if (strlen(source->token) != km_token_label_len(label) ||
+        strncmp(source->token, label, strlen(source->token)) != 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "an object returns only to a token with the label that it had");
+
+    ret->source = source;
+    ret->metadata =
+        kml__metadata__unpack(NULL, source->record->metadata.len, source->record->metadata.data);
+    if (!ret->metadata || !km_call_own_message(call, &ret->metadata->base))
+        return km_call_no_memory(call);
+    if (ret->metadata->id.len != KM_ID_LEN || ret->metadata->token.len != KM_ID_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an object of the backup is malformed");
+
+    ret->facts.metadata = ret->metadata;
+    ret->fingerprint = km_fingerprint_of_metadata(ret->metadata);
+    return KM_FLOW_CONTINUE;
+}
+
+static bool exists(const struct km_call *call, ProtobufCBinaryData id)
+{
+    const struct km_object *stored = km_store_object(call->service->store, id.data);
+    bool is_found = stored != NULL;
+
+    km_object_unref(stored);
+    return is_found;
+}
+
+/* The series of a secret follows from its name and the token's id, which may be a new one. */
+static enum km_flow find_secret_series(struct km_call *call, struct item *item)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(item->metadata, CKA_LABEL);
+    char name[KM_SECRET_NAME_MAX + 1] = "";
+    struct km_named_secret secret;
+
+    if (label && label->len > 0)
+        snprintf(name, sizeof(name), "%.*s", (int)label->len, (const char *)label->data);
+
+    KM_STEP(km_named_secret_lookup(call, name, &secret));
+    memcpy(item->source->place->series.data, secret.id, KM_ID_LEN);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow set_label(struct km_call *call, struct item *item, ProtobufCBinaryData label)
+{
+    Kml__Metadata *old = NULL;
+
+    if (km_metadata_dup(item->metadata, &old) || !km_call_own_message(call, &old->base) ||
+        km_metadata_put(item->metadata, CKA_LABEL, label.data, label.len) ||
+        km_class_inherit(old, item->metadata))
+        return km_call_no_memory(call);
+    return KM_FLOW_CONTINUE;
+}
+
+/* A version that joins an existing key gets that key's label, which may have changed. */
+static enum km_flow choose_label(struct km_call *call, struct item *item)
+{
+    char *text = call->in->key_restore->new_label;
+    const ProtobufCBinaryData wanted = {strlen(text), (uint8_t *)text};
+    const uint8_t *id = item->source->place->series.data;
+    struct km_resolved_object relative = {0};
+    const Kml__Series *series;
+
+    KM_STEP(km_call_series(call, id, &series));
+    const Kml__SeriesVersion *last = series ? km_series_last(series) : NULL;
+    KM_STEP(km_resolve_version(call, id, last ? last->number : 1, &relative));
+
+    if (relative.stored) {
+        const ProtobufCBinaryData *label =
+            km_metadata_value(relative.policy_object.metadata, CKA_LABEL);
+
+        item->has_relatives = true;
+        if (wanted.len > 0 && !(label && km_bytes_are_equal(label, &wanted)))
+            return refuse(call, item, "joins a key that exists; leave out --new-label");
+        return label ? set_label(call, item, *label) : KM_FLOW_CONTINUE;
+    }
+
+    if (wanted.len == 0)
+        return KM_FLOW_CONTINUE;
+    if (km_metadata_is_named_secret(item->metadata))
+        return refuse(call, item, "keeps its name; leave out --new-label");
+
+    const struct km_key_class *class =
+        km_document_classify(call->document, call->token.label, wanted.data, wanted.len);
+    if (class && class != km_class_of(call->document, &call->token, item->metadata))
+        return refuse(call, item,
+                      "cannot have a label of another class; choose another --new-label");
+
+    return set_label(call, item, wanted);
+}
+
+static enum km_flow draft(struct km_call *call, struct item *item)
+{
+    Kml__Metadata *metadata = item->metadata;
+
+    item->is_missing = !exists(call, metadata->id);
+    item->is_from_erased_token = metadata->token_instance != call->token.instance ||
+                                 memcmp(metadata->token.data, call->token.id, KM_ID_LEN) != 0;
+
+    memcpy(metadata->token.data, call->token.id, KM_ID_LEN);
+    metadata->token_instance = call->token.instance;
+    metadata->is_restored = true;
+
+    /* Session keys that were made from the object ended with it, and must not work again. */
+    metadata->revised = ++metadata->version;
+
+    if (km_metadata_is_named_secret(metadata))
+        KM_STEP(find_secret_series(call, item));
+    return KM_FLOW_CONTINUE;
+}
+
+/* If a pair was first rotated after the backup, its series has the id of the private key. A public
+ * key with a label of its own stays outside, because joining would rename it. */
+static void join_pair(struct item *public_key, const struct item *private_key)
+{
+    if (public_key->is_missing &&
+        km_metadata_same_value(public_key->metadata, private_key->metadata, CKA_LABEL) &&
+        public_key->metadata->class_ == CKO_PUBLIC_KEY &&
+        private_key->metadata->class_ == CKO_PRIVATE_KEY &&
+        public_key->source->place->mode == KML__SERIES__MODE__NONE &&
+        private_key->source->place->mode == KML__SERIES__MODE__NONE &&
+        memcmp(public_key->fingerprint.data, private_key->fingerprint.data, KM_FINGERPRINT_LEN) ==
+            0)
+        public_key->source->place->series = private_key->metadata->id;
+}
+
+static enum km_flow prepare_restore(struct km_call *call)
+{
+    const Kmw__KeyRestore *in = call->in->key_restore;
+    struct item *items = km_call_alloc(call, in->n_objects, sizeof(*items));
+    uint8_t *key = km_call_alloc(call, KM_BACKUP_TAG_KEY_LEN, 1); /* the call wipes it */
+
+    if (!items || !key)
+        return km_call_no_memory(call);
+
+    KM_STEP(km_call_sync(call));
+    KM_STEP(km_call_backend(call, km_backup_tag_key(call->service->backend, key), NULL));
+
+    for (size_t i = 0; i < in->n_objects; i++) {
+        KM_STEP(decode(call, in->objects[i], key, &items[i]));
+        KM_STEP(draft(call, &items[i]));
+
+        for (size_t j = 0; j < i; j++) {
+            if (items[j].source->time_ms != items[i].source->time_ms ||
+                km_bytes_are_equal(&items[j].metadata->id, &items[i].metadata->id))
+                return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                                  "a request restores distinct objects of one backup");
+
+            join_pair(&items[i], &items[j]);
+            join_pair(&items[j], &items[i]);
+        }
+    }
+
+    for (size_t i = 0; i < in->n_objects; i++)
+        if (items[i].is_missing)
+            KM_STEP(choose_label(call, &items[i]));
+
+    km_call_audit_number(call, "backup_time_ms", items[0].source->time_ms);
+    call->prepared = items;
+    return KM_FLOW_CONTINUE;
+}
+
+static void effects_of_restore(struct km_call *call, struct km_effects *effects)
+{
+    const struct item *items = call->prepared;
+
+    for (size_t i = 0; i < call->in->key_restore->n_objects; i++) {
+        bool is_routine = call->in->key_restore->dry_run || !items[i].is_missing;
+
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_RESUME,
+                                                   .object = &items[i].facts,
+                                                   .is_routine = is_routine});
+
+        /* The object comes under other PINs than those that protected it. */
+        if (items[i].is_missing && items[i].is_from_erased_token)
+            km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_RESET_PIN,
+                                                       .is_routine = is_routine});
+    }
+}
+
+/* --- check --- */
+
+/* A token keeps its tombstones when it is initialized with another label, so look in all tokens. */
+static bool is_revoked_elsewhere(const struct km_call *call, const struct item *item)
+{
+    const struct km_fingerprint name =
+        km_tombstone_name(item->metadata->id.data, item->fingerprint);
+    struct km_key_location location;
+
+    return item->is_from_erased_token &&
+           km_store_locate_key(call->service->store, name, &location) && location.is_revoked &&
+           memcmp(location.token.id, call->token.id, KM_ID_LEN) != 0;
+}
+
+static enum km_flow make_record(struct km_call *call, struct item *item)
+{
+    struct km_backend *backend = call->service->backend;
+    Kml__Object old = *item->source->record;
+    Kml__Object *record = &item->record;
+    struct km_error error = {0};
+
+    old.status = NULL;
+    kml__object__init(record);
+    if (!km_metadata_has_sealed_value(item->metadata))
+        return km_call_encode(call, &item->metadata->base, &record->metadata);
+
+    if (km_hsm_is_native(&old) || km_hsm_is_adopted(&old))
+        return refuse(
+            call, item,
+            "is a native or adopted HSM key, which no backup holds; if it was adopted, or "
+            "lost in a restore of the cluster, use `keymoot hsm adopt`");
+    if (!km_store_has_keyset_of(call->service->store, &old.seal))
+        return refuse(call, item, "needs an HSM key set that is retired; use a newer backup");
+
+    enum km_backend_result result =
+        backend->ops->reseal(backend, &old, item->metadata, record, &error);
+    if (result == KM_BE_BAD_RECORD && km_seal_is_hsm(&old.seal))
+        return refuse(call, item, "is damaged; use another backup");
+    if (result == KM_BE_BAD_RECORD)
+        return refuse(call, item,
+                      "needs a master key that is retired; use a newer backup, or give the current "
+                      "master key's file with --reseal");
+    KM_STEP(km_call_backend(call, result, &error));
+
+    bool is_owned = km_call_own(call, record->metadata.data, record->metadata.len);
+    is_owned &= km_call_own(call, record->seal.data, record->seal.len);
+    return is_owned ? KM_FLOW_CONTINUE : km_call_no_memory(call);
+}
+
+static void add_restoration(const struct km_call *call, struct item *item, Kml__ObjectCreate *body)
+{
+    const Kml__Metadata *metadata = item->metadata;
+    Kml__Restoration *restoration = &item->restoration;
+
+    kml__restoration__init(restoration);
+    restoration->id = metadata->id;
+    restoration->place = item->source->place;
+    restoration->status = item->source->record->status;
+    restoration->created_ms = metadata->created_ms;
+    restoration->creator = metadata->owner;
+    if (km_identity_parse(metadata->owner, &item->creator) == KM_OK)
+        restoration->creator = item->creator.who;
+
+    /* A key that still has other objects holds its names already. */
+    if (!item->has_relatives) {
+        restoration->needs_unused_label =
+            km_class_requires_unique(call->document, &call->token, metadata);
+        restoration->needs_unused_id =
+            km_class_needs_unused_id(call->document, &call->token, NULL, metadata);
+    }
+
+    body->restorations[body->n_restorations++] = restoration;
+}
+
+static enum km_flow build_command(struct km_call *call)
+{
+    const size_t n = call->in->key_restore->n_objects;
+    struct item *items = call->prepared;
+    Kml__ObjectCreate *body = km_call_alloc(call, 1, sizeof(*body));
+    Kml__Object **records = km_call_alloc(call, n, sizeof(*records));
+    Kml__Restoration **restorations = km_call_alloc(call, n, sizeof(*restorations));
+
+    if (!body || !records || !restorations)
+        return km_call_no_memory(call);
+
+    kml__object_create__init(body);
+    body->objects = records;
+    body->restorations = restorations;
+
+    for (struct item *item = items; item < items + n; item++) {
+        if (!item->is_missing)
+            continue;
+        if (is_revoked_elsewhere(call, item))
+            return refuse(call, item,
+                          "is suspended or revoked in another token, so it cannot return");
+
+        KM_STEP(make_record(call, item));
+        records[body->n_objects++] = &item->record;
+        add_restoration(call, item, body);
+    }
+
+    call->create_command = body;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Builds and tries the command now, so that nobody is asked to approve one that would fail. */
+static enum km_flow check_restore(struct km_call *call)
+{
+    struct km_error error = {0};
+
+    KM_STEP(build_command(call));
+    if (call->create_command->n_objects == 0 || call->in->key_restore->is_continuation ||
+        km_store_check_restore(call->service->store, call->create_command, &error))
+        return KM_FLOW_CONTINUE;
+
+    if (error.rv == CKR_FUNCTION_REJECTED)
+        return km_call_conflict(call, error.reason);
+    return km_call_fail(call, &error);
+}
+
+static void describe_restore(struct km_subject *subject)
+{
+    static const Kmw__KeyRestore no_fields = KMW__KEY_RESTORE__INIT;
+    const struct km_call *call = subject->call;
+    const struct item *items = call->prepared;
+    bool has_new_token = false;
+    char date[KM_UTC_TEXT_MAX];
+    char text[64];
+
+    km_subject_say(subject, "restore objects to token '%s' from the backup of %s",
+                   call->token.label, km_utc_format(items[0].source->time_ms, date));
+
+    /* Bind the tags instead of the request, whose seals differ in each run with --reseal. */
+    subject->request = &no_fields.base;
+    km_subject_bind(subject, call->in->key_restore->new_label,
+                    strlen(call->in->key_restore->new_label));
+
+    for (size_t i = 0; i < call->in->key_restore->n_objects; i++) {
+        km_subject_bind(subject, items[i].source->tag.data, KM_BACKUP_TAG_LEN);
+        if (!items[i].is_missing)
+            continue;
+
+        /* Point out an extractable key, because its owner may have restricted it since. */
+        bool is_extractable = km_metadata_bool(items[i].metadata, CKA_EXTRACTABLE, false);
+        snprintf(text, sizeof(text), "version %u of %s", items[i].source->place->number,
+                 is_extractable ? "the extractable " : "");
+        km_subject_say_object(subject, text, items[i].metadata, items[i].fingerprint);
+        has_new_token |= items[i].is_from_erased_token;
+    }
+
+    if (has_new_token)
+        km_subject_say(subject, "their token was erased; this one has other PINs and belongs to %s",
+                       call->token.owner);
+}
+
+/* --- execute --- */
+
+static enum km_flow report_missing(struct km_call *call, const struct item *items, size_t n)
+{
+    Kmw__KeyRestoreReply *out = km_call_alloc(call, 1, sizeof(*out));
+    protobuf_c_boolean *is_missing = km_call_alloc(call, n, sizeof(*is_missing));
+
+    if (!out || !is_missing)
+        return km_call_no_memory(call);
+
+    for (size_t i = 0; i < n; i++)
+        is_missing[i] = items[i].is_missing;
+
+    kmw__key_restore_reply__init(out);
+    out->is_missing = is_missing;
+    out->n_is_missing = n;
+    call->out.result_case = KMW__REPLY__RESULT_KEY_RESTORE;
+    call->out.key_restore = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+static enum km_flow execute_restore(struct km_call *call)
+{
+    Kml__ObjectCreate body = *call->create_command;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (call->in->key_restore->dry_run)
+        return report_missing(call, call->prepared, call->in->key_restore->n_objects);
+
+    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
+    command.object_create = &body;
+    return body.n_objects > 0 ? km_change_commit(call, &command) : km_call_done(call);
+}
+
+KM_DEFINE_OP(km_op_key_restore, effects_of_restore, .parse = parse_restore,
+             .prepare = prepare_restore, .check = check_restore, .describe = describe_restore,
+             .execute = execute_restore);

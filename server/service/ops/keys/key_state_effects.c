@@ -1,0 +1,291 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The effects of a change of key states, and its description for approvers. Only a change that is
+ * permanent or lifts a restriction needs votes. The digest covers no versions or labels of objects,
+ * because a client could change those to keep an officer from acting. Runs on the call's thread.
+ */
+#include "server/service/ops/keys/key_state.h"
+
+#include "common/util/hex.h"
+#include "server/service/ops/operations.h"
+
+#include <assert.h>
+#include <endian.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* --- effects --- */
+
+/* A walk over the request's keys and their copies, which can differ in class and state. */
+struct copies {
+    struct km_call *call;
+    struct km_effects *effects;
+    bool has_secret; /* a copy of the current key is a secret or private key */
+};
+
+/* `key` is NULL for the state of the fingerprint. */
+static void add_copy(const struct copies *copies, enum km_permission permission,
+                     const struct km_object *key)
+{
+    /* Skip public keys: a client could import one into a class whose rules stop the officer. */
+    if (key && key->class == CKO_PUBLIC_KEY && key->fingerprint.len > 0)
+        return;
+
+    /* If the token lacks the secret, the state applies when that is unwrapped, into any class. */
+    if (key)
+        km_effects_add_sample(copies->call, copies->effects, permission, key);
+    else if (!copies->has_secret)
+        km_effects_add(
+            copies->effects,
+            (struct km_effect){.permission = permission, .is_any_class = true, .is_implied = true});
+}
+
+static void add_change(void *arg, Kml__KeyStatus now, struct km_fingerprint fingerprint,
+                       const struct km_object *key)
+{
+    struct copies *copies = arg;
+    const struct km_state_plan *plan = copies->call->prepared;
+    const Kml__KeyStatus wanted = km_key_state_wanted(copies->call);
+
+    if (plan->resumes_key && (now.state != wanted.state || !now.may_process != !wanted.may_process))
+        add_copy(copies, KM_PERMISSION_RESUME, key);
+    if (now.state != wanted.state && wanted.state > KML__KEY_STATUS__STATE__SUSPENDED)
+        add_copy(copies, KM_PERMISSION_REVOKE, key);
+
+    if (key && fingerprint.len > 0)
+        copies->has_secret |= key->class != CKO_PUBLIC_KEY;
+    else
+        copies->has_secret = false;
+}
+
+/* The rules must allow the action on these keys. Whether it changes them is decided for each copy,
+ * unless the request is for all versions. */
+static void add_keys(const struct km_state_plan *plan, struct km_effects *effects,
+                     const struct km_resolved_object *keys, size_t n)
+{
+    struct km_effect effect = {
+        .permission = km_action_permission(effects->request->action),
+        .covers_versions = plan->series != NULL,
+    };
+
+    effect.is_routine =
+        !plan->series || (effect.permission == KM_PERMISSION_RESUME && !plan->resumes_key);
+
+    for (size_t i = 0; i < n; i++) {
+        effect.object = &keys[i].policy_object;
+        effect.fingerprint = &keys[i].stored->fingerprint;
+        km_effects_add(effects, effect);
+    }
+}
+
+void km_effects_of_key_state(struct km_call *call, struct km_effects *effects)
+{
+    const struct km_state_plan *plan = call->prepared;
+    enum km_permission permission = km_action_permission(call->action);
+    struct copies copies = {.call = call, .effects = effects};
+
+    add_keys(plan, effects, call->listed, call->n_listed);
+    add_keys(plan, effects, plan->holders, plan->n_holders);
+    if (effects->n == 0)
+        km_effects_add(effects, (struct km_effect){.permission = permission,
+                                                   .fingerprint = &plan->fingerprint,
+                                                   .is_routine = true});
+
+    /* A suspension is for emergencies, so no copy that a client makes may prevent or delay it. */
+    if (plan->series || permission == KM_PERMISSION_SUSPEND)
+        return;
+
+    size_t n_named = effects->n;
+    km_key_state_each(call, add_change, &copies);
+
+    /* The handler will resume the key even if another request has just done so. */
+    if (plan->resumes_key && effects->n == n_named)
+        add_copy(&copies, KM_PERMISSION_RESUME, NULL);
+}
+
+/* --- approval --- */
+
+/* What the digest covers of a key and all its copies. The numbers are big-endian. */
+struct bound_key {
+    uint8_t name[KM_FINGERPRINT_LEN]; /* its fingerprint; without one, its id */
+    uint64_t lifted[3];               /* the restriction that a resumption lifts */
+};
+
+static_assert(KM_ID_LEN == KM_FINGERPRINT_LEN, "bound_key.name holds either");
+static_assert(KM_SUBJECT_LINES_MAX >= 4 + 2 * (KM_OBJECTS_PER_COMMAND + KM_SUBJECT_LISTED_MAX),
+              "approvers see every key");
+
+struct state_change {
+    struct km_subject *subject;
+    struct bound_key keys[KM_OBJECTS_PER_COMMAND];
+    size_t n_keys;
+};
+
+static void add_bound_key(struct state_change *change, const uint8_t *name, Kml__KeyStatus status)
+{
+    const struct km_state_plan *plan = change->subject->call->prepared;
+    struct bound_key *key = &change->keys[change->n_keys++];
+
+    memcpy(key->name, name, sizeof(key->name));
+    if (plan->resumes_key) {
+        key->lifted[0] = htobe64(status.state);
+        key->lifted[1] = htobe64(status.may_process != 0);
+        key->lifted[2] = htobe64(status.since_ms);
+    }
+}
+
+static void add_key_state(void *arg, Kml__KeyStatus status, struct km_fingerprint fingerprint,
+                          const struct km_object *key)
+{
+    struct state_change *change = arg;
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    if (!key) {
+        add_bound_key(change, fingerprint.data, status);
+        if (!km_subject_list_copies(change->subject, fingerprint, NULL))
+            km_subject_say(change->subject, "public or destroyed key, fingerprint %s",
+                           km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex)));
+    } else if (fingerprint.len == 0) {
+        add_bound_key(change, key->id, status);
+        km_subject_list_object(change->subject, key, true /* must_show */);
+    }
+}
+
+static int compare_keys(const void *a, const void *b)
+{
+    return memcmp(a, b, sizeof(struct bound_key));
+}
+
+/* The digest must not depend on the copies by which the request names its keys, or their order. */
+static void omit_key_names(struct km_subject *subject)
+{
+    Kmw__KeySetState *request = km_call_alloc(subject->call, 1, sizeof(*request));
+
+    if (!request) {
+        subject->has_failed = true;
+        return;
+    }
+
+    *request = *subject->call->in->key_state;
+    request->n_ids = 0;
+    request->fingerprint.len = 0;
+    subject->request = &request->base;
+}
+
+static void bind_keys(struct state_change *change)
+{
+    struct km_subject *subject = change->subject;
+
+    omit_key_names(subject);
+    qsort(change->keys, change->n_keys, sizeof(change->keys[0]), compare_keys);
+    km_subject_bind(subject, change->keys, change->n_keys * sizeof(change->keys[0]));
+}
+
+static const char *verb_of_state_change(const struct km_call *call)
+{
+    if (call->action == KM_ACTION_KEY_DEACTIVATE)
+        return "permanently retire";
+    if (call->action == KM_ACTION_KEY_REVOKE)
+        return "permanently revoke";
+
+    return km_key_state_wanted(call).may_process ? "partly resume" : "resume";
+}
+
+/* A client can copy a key, and rotate the copy under a harmless label. */
+static void list_copies_of_versions(struct km_subject *subject, const Kml__Series *series)
+{
+    for (size_t i = 0; i < series->n_versions; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        for (size_t j = 0; j < version->n_ids; j++) {
+            const struct km_object *key =
+                km_store_object(subject->call->service->store, version->ids[j].data);
+
+            if (key && (key->class != CKO_PUBLIC_KEY || version->n_ids == 1))
+                km_subject_list_copies(subject, key->fingerprint, key->id);
+            km_object_unref(key);
+        }
+    }
+
+    km_subject_end_list(subject, "copies");
+}
+
+/* Votes against a key must not carry over to the replacement that an officer has made since. */
+static void bind_replacement(struct km_subject *subject, const Kml__Series *series)
+{
+    uint32_t number = 0;
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        if (strncmp(series->versions[i]->creator, "officer/", strlen("officer/")) == 0)
+            number = htobe32(series->versions[i]->number);
+
+    km_subject_bind(subject, &number, sizeof(number));
+}
+
+/* A client could keep an officer from revoking a key by rotating it, so the digest covers a
+ * client's versions only if a resumption lifts their restrictions. */
+static void describe_all_versions(struct km_subject *subject)
+{
+    const struct km_state_plan *plan = subject->call->prepared;
+    const struct km_call *call = subject->call;
+    const Kml__Series *series = plan->series;
+    const struct km_resolved_object *newest = &call->listed[call->n_listed - 1];
+    const Kml__Metadata *metadata = newest->policy_object.metadata;
+
+    km_subject_say(subject, "this applies to all %zu versions of the key, and to their copies",
+                   km_series_count(series));
+    if (!plan->resumes_key)
+        km_subject_say(subject, "and to versions that applications or the schedule add meanwhile");
+    km_subject_say_object(subject, "the newest is ", metadata, newest->stored->fingerprint);
+    list_copies_of_versions(subject, series);
+
+    omit_key_names(subject);
+    km_subject_bind(subject, series->id.data, series->id.len);
+    bind_replacement(subject, series);
+
+    for (size_t i = 0; i < series->n_versions && plan->resumes_key; i++) {
+        struct km_version_state now;
+
+        if (!km_key_state_of_version(call, series->versions[i], &now) ||
+            now.status.state == KML__KEY_STATUS__STATE__ACTIVE)
+            continue;
+
+        const uint64_t lifted[] = {htobe64(series->versions[i]->number), htobe64(now.status.state),
+                                   htobe64(now.status.may_process != 0),
+                                   htobe64(now.status.since_ms)};
+        km_subject_bind(subject, lifted, sizeof(lifted));
+    }
+}
+
+void km_key_state_describe(struct km_subject *subject)
+{
+    const struct km_state_plan *plan = subject->call->prepared;
+    const struct km_call *call = subject->call;
+    const struct km_fingerprint fingerprint = plan->fingerprint;
+    struct state_change change = {.subject = subject};
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    subject->is_commenting = true;
+    km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex));
+    km_subject_say(subject, "%s %s%s in token '%s'", verb_of_state_change(call),
+                   *hex ? "key " : "keys", hex, call->token.label);
+
+    if (km_key_state_wanted(call).may_process)
+        km_subject_say(subject, "the key may then verify, decrypt and unwrap");
+    else if (plan->series && !plan->resumes_key)
+        km_subject_allow_repetition_while(subject, plan->series->newest);
+    else
+        km_subject_allow_repetition(subject);
+
+    if (plan->series) {
+        describe_all_versions(subject);
+        return;
+    }
+
+    if (call->in->key_state->version > 0)
+        km_subject_say(subject, "this applies only to version %u", call->in->key_state->version);
+
+    km_key_state_each(call, add_key_state, &change);
+    km_subject_end_list(subject, "copies of these keys");
+    bind_keys(&change);
+}

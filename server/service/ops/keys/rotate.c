@@ -1,0 +1,481 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * KeyRotate, KeyPromote and KeyRetire (docs/rotation.md). A request can name a key by any of its
+ * objects, so `prepare` replaces the call's key with the secret or private key that the policy has
+ * to decide on. Each request is one log entry. Runs on a thread that may block.
+ */
+#include "server/policy/lineage.h"
+#include "server/service/objects/draft_version.h"
+#include "server/service/ops/operations.h"
+#include "server/service/ops/pkcs11/generate.h"
+
+#include <string.h>
+
+#define PROCESSING_USAGES (KM_USAGE_DECRYPT | KM_USAGE_UNWRAP | KM_USAGE_DECAPSULATE)
+
+/* What `prepare` passes to `execute`. */
+struct plan {
+    struct km_error refusal; /* is reported only to a caller that the policy allows */
+
+    struct km_rotation rotation;
+    const struct km_resolved_object *existing; /* answers the request instead of a new version */
+    struct km_resolved_object public_key;      /* of rotation.model */
+
+    struct km_resolved_object revoked; /* `stored` is NULL if no version is revoked */
+    Kml__KeyStatus status;             /* its new state */
+
+    /* Parts of the log command: */
+    Kml__ObjectCreate creation;
+    Kml__NewVersion version;
+    Kml__SeriesVersion first;
+    ProtobufCBinaryData first_ids[KM_OBJECTS_PER_VERSION];
+    Kml__KeyState revocation;
+    ProtobufCBinaryData revoked_ids[KM_OBJECTS_PER_COMMAND];
+    ProtobufCBinaryData fingerprint;
+};
+
+static ProtobufCBinaryData id_of(const struct km_object *object)
+{
+    return (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+}
+
+static ProtobufCBinaryData series_of(const struct km_resolved_object *key)
+{
+    return (ProtobufCBinaryData){KM_ID_LEN,
+                                 (uint8_t *)(uintptr_t)key->policy_object.version.series};
+}
+
+static bool is_current(const struct km_resolved_object *key)
+{
+    return km_version_is_current(&key->policy_object.version);
+}
+
+static bool is_officer(const struct km_call *call)
+{
+    return call->identity->role == KM_ROLE_OFFICER;
+}
+
+static enum km_flow refuse(struct km_call *call, const char *reason)
+{
+    return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
+}
+
+static bool is_refused(const struct plan *plan)
+{
+    return plan->refusal.reason[0] != '\0';
+}
+
+/* The first step of each `prepare` function. */
+static enum km_flow new_plan(struct km_call *call, struct plan **ret)
+{
+    if (!call->keys[KM_KEY_MAIN]->stored)
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "session keys have no versions");
+
+    call->prepared = *ret = km_call_alloc(call, 1, sizeof(**ret));
+    if (!*ret)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the key's versions");
+
+    return km_call_sync(call);
+}
+
+/* --- revoking a version --- */
+
+/* A version that cannot process data now must not regain that until its key is resumed. */
+static void set_revoked_status(struct plan *plan, Kml__KeyStatus__State state, bool may_process)
+{
+    const struct km_policy_object *key = &plan->revoked.policy_object;
+    bool is_disabled = key->state != KML__KEY_STATUS__STATE__ACTIVE && !key->may_process;
+    bool is_suspended = key->state == KML__KEY_STATUS__STATE__SUSPENDED ||
+                        plan->revoked.stored->is_processing_suspended;
+
+    kml__key_status__init(&plan->status);
+    plan->status.state = state;
+    plan->status.may_process = may_process && !is_disabled;
+    plan->status.is_processing_suspended = may_process && is_disabled && is_suspended;
+}
+
+/* Fills plan->revocation. The state also applies to the public key and to copies. Those that do not
+ * fit into the command are disabled by their fingerprint. */
+static enum km_flow build_revocation(struct km_call *call, struct plan *plan)
+{
+    struct km_store *store = call->service->store;
+    const struct km_object *key = plan->revoked.stored;
+    Kml__KeyState *body = &plan->revocation;
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *copy;
+    size_t bytes = 0;
+
+    kml__key_state__init(body);
+    body->token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body->status = &plan->status;
+    body->ids = plan->revoked_ids;
+    body->ids[body->n_ids++] = id_of(key);
+    if (key->fingerprint.len == 0)
+        return KM_FLOW_CONTINUE;
+
+    plan->fingerprint =
+        (ProtobufCBinaryData){key->fingerprint.len, (uint8_t *)(uintptr_t)key->fingerprint.data};
+    body->fingerprints = &plan->fingerprint;
+    body->n_fingerprints = km_store_feature_level(store) >= KM_FEATURE_LEVEL_QUOTAS;
+
+    while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX &&
+           (copy = km_store_next_copy(store, call->token.id, key->fingerprint, &cursor))) {
+        if (!km_call_own_object(call, copy))
+            return km_call_err(call, KM_ERR_NOMEM, "revoking the version");
+
+        if (memcmp(copy->id, key->id, KM_ID_LEN) != 0)
+            body->ids[body->n_ids++] = id_of(copy);
+        bytes += copy->metadata_len + copy->seal_len;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static void effects_of_revocation(struct km_call *call, struct km_effects *effects)
+{
+    const struct plan *plan = call->prepared;
+    const struct km_object *key = plan->revoked.stored;
+    const struct km_effect effect = {
+        .permission = KM_PERMISSION_REVOKE,
+        .object = &plan->revoked.policy_object,
+        .fingerprint = &key->fingerprint,
+        .is_routine = plan->existing || is_refused(plan) || key->state == plan->status.state,
+    };
+
+    km_effects_add(effects, effect);
+}
+
+static void describe_revocation(struct km_subject *subject)
+{
+    const struct plan *plan = subject->call->prepared;
+    const struct km_resolved_object *key = &plan->revoked;
+    char name[KM_SUBJECT_NAME_SIZE];
+    const Kml__Metadata *metadata = key->policy_object.metadata;
+    bool is_replaced = subject->call->action == KM_ACTION_KEY_REPLACE;
+
+    km_subject_allow_repetition(subject);
+    km_subject_bind(subject, key->stored->id, KM_ID_LEN);
+
+    subject->is_commenting = true;
+    km_subject_say(subject, "permanently %s version %u of %s in token '%s'",
+                   is_replaced ? "revoke" : "retire", key->policy_object.version.number,
+                   km_subject_object_name(metadata, name), subject->call->token.label);
+    km_subject_say_object(subject, "", metadata, key->stored->fingerprint);
+    km_subject_list_copies(subject, key->stored->fingerprint, key->stored->id);
+    km_subject_end_list(subject, "copies");
+
+    if (is_replaced)
+        km_subject_say(subject, "it is marked as compromised, and the key gets a new version");
+    km_subject_say(subject, "the revoked version and its copies may then %s",
+                   plan->status.may_process ? "only verify, decrypt and unwrap"
+                                            : "not be used at all");
+}
+
+/* --- KeyRotate --- */
+
+static enum km_flow parse_rotate(struct km_call *call)
+{
+    const Kmw__KeyRotate *in = call->in->key_rotate;
+
+    if (in->compromised_version > 0) {
+        call->action = KM_ACTION_KEY_REPLACE;
+        km_call_audit_number(call, "compromised_version", in->compromised_version);
+    }
+
+    km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+/* Data that a compromised version protects must stay readable. Its signatures prove nothing. */
+static enum km_flow find_compromised(struct km_call *call, struct plan *plan, uint32_t number)
+{
+    KM_STEP(
+        km_resolve_version(call, series_of(&plan->rotation.current).data, number, &plan->revoked));
+    if (!plan->revoked.stored)
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
+                          "the key has no such version; see `keymoot key show`");
+
+    uint32_t usages = km_lineage_usages(plan->revoked.policy_object.metadata);
+
+    set_revoked_status(plan, KML__KEY_STATUS__STATE__COMPROMISED, usages & PROCESSING_USAGES);
+    return KM_FLOW_CONTINUE;
+}
+
+/* Returns the version that an earlier run of the same command has made, or NULL. */
+static const struct km_resolved_object *find_existing(const struct plan *plan)
+{
+    const struct km_rotation *rotation = &plan->rotation;
+    const struct km_resolved_object *revoked = &plan->revoked;
+
+    if (revoked->stored && revoked->policy_object.state != KML__KEY_STATUS__STATE__COMPROMISED)
+        return NULL;
+    if (rotation->pending.stored)
+        return &rotation->pending;
+
+    bool is_replaced = revoked->stored && rotation->current.policy_object.version.number >
+                                              revoked->policy_object.version.number;
+    return is_replaced ? &rotation->current : NULL;
+}
+
+/* A new version would let applications go on with a key that an administrator has disabled. */
+static void check_state(const struct km_call *call, struct plan *plan)
+{
+    Kml__KeyStatus__State state = plan->rotation.current.policy_object.state;
+    bool revokes_current = plan->revoked.stored && is_current(&plan->revoked);
+
+    if (state == KML__KEY_STATUS__STATE__SUSPENDED && !revokes_current)
+        km_error_set(&plan->refusal, "the key is suspended; an officer can resume it, or replace "
+                                     "it with `keymoot key rotate --compromised`");
+    else if (state != KML__KEY_STATUS__STATE__ACTIVE && !is_officer(call))
+        km_error_set(&plan->refusal,
+                     "the key's current version is revoked; only an officer can rotate it");
+}
+
+static enum km_flow prepare_rotate(struct km_call *call)
+{
+    const Kmw__KeyRotate *in = call->in->key_rotate;
+    struct plan *plan = NULL;
+
+    KM_STEP(new_plan(call, &plan));
+    KM_STEP(km_rotation_read(call, call->keys[KM_KEY_MAIN], &plan->rotation));
+    call->keys[KM_KEY_MAIN] = &plan->rotation.model;
+    if (in->compromised_version > 0)
+        KM_STEP(find_compromised(call, plan, in->compromised_version));
+
+    /* What was just read may come from an earlier attempt at this request. */
+    KM_STEP(km_change_replay(call));
+
+    if (in->expect_newest > 0 && in->expect_newest != plan->rotation.newest) {
+        km_error_set(&plan->refusal, "the newest version is %u, not %u", plan->rotation.newest,
+                     in->expect_newest);
+        return KM_FLOW_CONTINUE;
+    }
+
+    plan->existing = find_existing(plan);
+    if (plan->existing)
+        return KM_FLOW_CONTINUE;
+
+    check_state(call, plan);
+    if (is_refused(plan) ||
+        !km_rotation_check(call, &plan->rotation, (enum km_rotation_mode)in->mode, &plan->refusal))
+        return KM_FLOW_CONTINUE;
+
+    km_call_audit_text(call, "mode", km_rotation_mode_name(plan->rotation.mode));
+    return km_draft_version(call, &plan->rotation, &plan->public_key);
+}
+
+static void effects_of_rotate(struct km_call *call, struct km_effects *effects)
+{
+    const struct plan *plan = call->prepared;
+
+    km_effects_add_action(effects);
+    if (plan->revoked.stored)
+        effects_of_revocation(call, effects);
+}
+
+/* Describes the key as version 1, for its first rotation. */
+static enum km_flow build_first_version(struct km_call *call, struct plan *plan)
+{
+    const Kml__Metadata *key = plan->rotation.model.policy_object.metadata;
+    Kml__SeriesVersion *first = &plan->first;
+    struct km_identity *creator = km_call_alloc(call, 1, sizeof(*creator));
+
+    if (!creator)
+        return km_call_err(call, KM_ERR_NOMEM, "rotating the key");
+
+    kml__series_version__init(first);
+    first->ids = plan->first_ids;
+    if (plan->public_key.stored)
+        first->ids[first->n_ids++] = id_of(plan->public_key.stored);
+    first->ids[first->n_ids++] = key->id;
+
+    first->created_ms = key->created_ms;
+    if (km_identity_parse(key->owner, creator) == KM_OK)
+        first->creator = creator->who;
+
+    plan->version.first = first;
+    plan->version.is_first_restored = key->is_restored;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow build_creation(struct km_call *call, struct plan *plan)
+{
+    const struct km_rotation *rotation = &plan->rotation;
+    Kml__NewVersion *version = &plan->version;
+
+    kml__new_version__init(version);
+    version->series = series_of(&rotation->current);
+    version->mode = (Kml__Series__Mode)rotation->mode;
+    version->awaits_backup = rotation->class && rotation->class->rotation.needs_backup;
+    version->creator = (char *)(uintptr_t)call->identity->who;
+    version->replaces_current = plan->revoked.stored && is_current(&plan->revoked);
+
+    /* Concurrent requests must not leave several versions waiting. */
+    version->expect_newest = rotation->newest;
+    version->has_expectation = call->in->key_rotate->expect_newest > 0 || version->awaits_backup ||
+                               rotation->mode == KM_ROTATION_STAGED || plan->revoked.stored;
+
+    /* Without `first`, the store would begin a new series if this one is destroyed meanwhile. */
+    KM_STEP(build_first_version(call, plan));
+
+    kml__object_create__init(&plan->creation);
+    plan->creation.new_version = version;
+    if (rotation->current.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE)
+        plan->creation.source = id_of(rotation->current.stored);
+    if (!plan->revoked.stored)
+        return KM_FLOW_CONTINUE;
+
+    plan->creation.revocation = &plan->revocation;
+    return build_revocation(call, plan);
+}
+
+static enum km_flow reply_rotate(struct km_call *call, const Kml__Result *result)
+{
+    if (result->n_ids > 0)
+        km_call_audit_number(call, "key_version",
+                             km_store_version_of(call->service->store, result->ids[0].data).number);
+    return km_reply_result(call, result);
+}
+
+static enum km_flow reply_existing(struct km_call *call, const struct plan *plan)
+{
+    const Kml__SeriesVersion *version =
+        km_series_version(plan->rotation.series, plan->existing->policy_object.version.number);
+
+    if (plan->revoked.stored)
+        KM_STEP(km_change_await_revocations(call));
+
+    km_call_audit_number(call, "exists", 1);
+    return reply_rotate(call, &(Kml__Result){.ids = version->ids, .n_ids = version->n_ids});
+}
+
+static enum km_flow execute_rotate(struct km_call *call)
+{
+    struct plan *plan = call->prepared;
+
+    if (is_refused(plan))
+        return refuse(call, plan->refusal.reason);
+    if (plan->existing)
+        return reply_existing(call, plan);
+
+    KM_STEP(build_creation(call, plan));
+    call->create_command = &plan->creation;
+    return km_generate_drafts(call);
+}
+
+KM_DEFINE_OP(km_op_key_rotate, effects_of_rotate, .parse = parse_rotate, .prepare = prepare_rotate,
+             .describe = describe_revocation, .execute = execute_rotate, .reply = reply_rotate);
+
+/* --- KeyPromote and KeyRetire --- */
+
+/* Resolves the selected version into `*ret`, and makes it the call's key. */
+static enum km_flow select_version(struct km_call *call, struct km_resolved_object *ret)
+{
+    const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
+    uint32_t number = named->policy_object.version.number;
+
+    KM_STEP(km_resolve_version(call, named->policy_object.version.series, number, ret));
+    if (!ret->stored)
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the version has been destroyed");
+    if (!km_metadata_is_secret_or_private_key(ret->policy_object.metadata))
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
+                          "the object is not a secret key or a private key");
+
+    call->keys[KM_KEY_MAIN] = ret;
+    km_call_audit_number(call, "key_version", number);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow parse_promote(struct km_call *call)
+{
+    km_call_name_key(call, KM_KEY_MAIN, call->in->key_promote->key, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_promote(struct km_call *call)
+{
+    struct plan *plan = NULL;
+
+    KM_STEP(new_plan(call, &plan));
+    return select_version(call, &plan->rotation.pending);
+}
+
+static enum km_flow execute_promote(struct km_call *call)
+{
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    Kml__VersionPromote body = KML__VERSION_PROMOTE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (key->policy_object.version.mode == KML__SERIES__MODE__NONE)
+        return refuse(call, "the key has only one version; run `keymoot key rotate` first");
+
+    body.series = series_of(key);
+    body.number = key->policy_object.version.number;
+    body.is_by_officer = is_officer(call);
+    command.body_case = KML__COMMAND__BODY_VERSION_PROMOTE;
+    command.version_promote = &body;
+    return km_change_commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_key_promote, km_effects_of_action, .parse = parse_promote,
+             .prepare = prepare_promote, .execute = execute_promote);
+
+static enum km_flow parse_retire(struct km_call *call)
+{
+    km_call_name_key(call, KM_KEY_MAIN, call->in->key_retire->key, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+/* The store checks this again. Repeating a retirement changes nothing, and is allowed. */
+static void check_client_retirement(const struct km_call *call, struct plan *plan)
+{
+    const struct km_policy_object *key = &plan->revoked.policy_object;
+    bool is_retired = key->state == KML__KEY_STATUS__STATE__DEACTIVATED && key->may_process;
+
+    if (key->state != KML__KEY_STATUS__STATE__ACTIVE && !is_retired)
+        km_error_set(&plan->refusal, "the version is not active; ask an officer");
+    else if (km_store_has_copy(call->service->store, plan->revoked.stored))
+        km_error_set(&plan->refusal, "the token has a copy of the version, which would be retired "
+                                     "too; ask an officer");
+}
+
+static enum km_flow prepare_retire(struct km_call *call)
+{
+    struct plan *plan = NULL;
+
+    KM_STEP(new_plan(call, &plan));
+    KM_STEP(select_version(call, &plan->revoked));
+
+    const struct km_policy_object *key = &plan->revoked.policy_object;
+
+    if (is_current(&plan->revoked))
+        km_error_set(&plan->refusal, "the current version cannot be retired; rotate the key or "
+                                     "promote another version first");
+    else if (key->state == KML__KEY_STATUS__STATE__SUSPENDED)
+        km_error_set(&plan->refusal,
+                     "the version is suspended; an officer must resume or revoke it");
+    else if (!is_officer(call))
+        check_client_retirement(call, plan);
+
+    set_revoked_status(plan, KML__KEY_STATUS__STATE__DEACTIVATED, true /* may_process */);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_retire(struct km_call *call)
+{
+    struct plan *plan = call->prepared;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (is_refused(plan))
+        return refuse(call, plan->refusal.reason);
+
+    KM_STEP(build_revocation(call, plan));
+    plan->revocation.spares_current = true;
+    plan->revocation.is_by_client = !is_officer(call);
+    command.body_case = KML__COMMAND__BODY_KEY_STATE;
+    command.key_state = &plan->revocation;
+    return km_change_commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_key_retire, effects_of_revocation, .parse = parse_retire,
+             .prepare = prepare_retire, .describe = describe_revocation, .execute = execute_retire);

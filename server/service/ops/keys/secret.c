@@ -1,0 +1,256 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * SecretPut: creates a secret or adds a version (docs/secrets.md). The request is authorized
+ * against the newest version that this server has. If another one is added meanwhile, the store
+ * reports a conflict and the request is decided again. The value never enters a template or a
+ * draft, so no audit record or approval can show it. Runs on a thread that may block.
+ */
+#include "common/pkcs11/secret_object.h"
+#include "server/object/metadata.h"
+#include "server/policy/key_class.h"
+#include "server/service/objects/secret_generate.h"
+#include "server/service/objects/secret_lookup.h"
+#include "server/service/ops/operations.h"
+
+#include <string.h>
+
+/* What `prepare` passes to `execute`. */
+struct put {
+    struct km_named_secret secret;
+    struct km_resolved_object previous; /* the newest existing version, if there is one */
+    const Kmw__SecretFormat *format;    /* NULL unless the value is generated */
+};
+
+/* --- parse --- */
+
+/* True if a value has fewer than 128 random bits. */
+static bool is_guessable(const Kmw__SecretFormat *format)
+{
+    return format->len < (format->alphabet == KMW__SECRET_FORMAT__ALPHABET__ALPHANUMERIC ? 22 : 16);
+}
+
+static enum km_flow parse_put(struct km_call *call)
+{
+    const Kmw__SecretPut *in = call->in->secret_put;
+    int n_sources = (in->value.len > 0) + (in->generate != NULL) + (in->rotates != 0);
+
+    km_call_audit_text(call, "secret", in->name);
+
+    if (n_sources != 1)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a secret needs either a value that is not empty, or a way to generate "
+                          "one");
+    if (in->value.len > KM_SECRET_VALUE_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the value of a secret has at most 64 KiB");
+    if (in->has_fields && in->value.len == 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a generated value has no fields");
+    if (in->generate &&
+        (in->generate->len < KM_SECRET_RANDOM_MIN || in->generate->len > KM_SECRET_RANDOM_MAX))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a generated value needs a length from 8 to 1024");
+    if (in->generate && call->identity->role == KM_ROLE_OFFICER && is_guessable(in->generate))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "an officer cannot generate a secret that is short enough to guess; use "
+                          "at least 16 bytes, or 22 alphanumeric characters");
+    if (in->expect_newest != 0 && !in->has_expectation)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "expect_newest needs has_expectation");
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- prepare --- */
+
+static enum km_flow find_previous(struct km_call *call, struct put *put)
+{
+    KM_STEP(km_call_sync(call));
+    KM_STEP(km_named_secret_lookup(call, call->in->secret_put->name, &put->secret));
+    KM_STEP(km_resolve_version(call, put->secret.id, put->secret.last_existing, &put->previous));
+
+    /* The newest version may come from an earlier attempt at this request. */
+    KM_STEP(km_change_replay(call));
+
+    if (put->secret.newest > 0 && !put->previous.stored)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "a version of the secret was destroyed during the request");
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow choose_format(struct km_call *call, struct put *put)
+{
+    const struct km_policy_object *previous = &put->previous.policy_object;
+
+    put->format = call->in->secret_put->generate;
+    if (!call->in->secret_put->rotates)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_named_secret_require_visible(call, &put->previous, CKR_OBJECT_HANDLE_INVALID));
+
+    const ProtobufCBinaryData *packed = km_metadata_value(previous->metadata, CKA_KEYMOOT_FORMAT);
+    if (!packed)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the cluster did not generate the newest version, so it cannot rotate "
+                          "the secret; use `keymoot secret put`");
+
+    put->format = kmw__secret_format__unpack(&call->arena.allocator, packed->len, packed->data);
+    return put->format ? KM_FLOW_CONTINUE : km_call_no_memory(call);
+}
+
+static enum km_flow draft_data_object(struct km_call *call)
+{
+    const char *name = call->in->secret_put->name;
+    uint8_t class[8];
+    uint8_t yes = CK_TRUE;
+    uint8_t no = CK_FALSE;
+    const struct {
+        CK_ATTRIBUTE_TYPE type;
+        ProtobufCBinaryData value;
+    } rows[] = {
+        {CKA_CLASS, {sizeof(class), class}},
+        {CKA_LABEL, {strlen(name), (uint8_t *)(uintptr_t)name}},
+        {CKA_TOKEN, {1, &yes}},
+        {CKA_PRIVATE, {1, &yes}},
+        {CKA_MODIFIABLE, {1, &no}},
+        {CKA_COPYABLE, {1, &no}},
+    };
+    Kmw__Template *template = NULL;
+
+    km_attr_put_u64(class, CKO_DATA);
+    KM_STEP(km_draft_template(call, &template));
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
+        km_draft_template_add(template, rows[i].type, &rows[i].value);
+
+    enum km_flow flow = km_draft_new(call, template, KM_PHASE_CREATE, CKO_DATA);
+
+    call->templates[0] = NULL; /* its values do not outlive this function */
+    return flow;
+}
+
+static enum km_flow mark_as_secret(struct km_call *call, const Kmw__SecretFormat *format)
+{
+    Kml__Metadata *draft = call->drafts[0];
+    ProtobufCBinaryData value = call->in->secret_put->value;
+    bool has_fields = call->in->secret_put->has_fields;
+    bool is_deleted = has_fields && value.len == strlen(KM_SECRET_NO_FIELDS) &&
+                      memcmp(value.data, KM_SECRET_NO_FIELDS, value.len) == 0;
+    ProtobufCBinaryData packed;
+
+    km_metadata_remove(draft, CKA_VALUE); /* the empty default; the value is in the seal */
+    if (km_metadata_put_bool(draft, CKA_KEYMOOT_SECRET, true) ||
+        km_metadata_put_bool(draft, CKA_KEYMOOT_HAS_FIELDS, has_fields) ||
+        km_metadata_put_bool(draft, CKA_KEYMOOT_DELETED, is_deleted))
+        return km_call_no_memory(call);
+    if (!format)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_call_encode(call, &format->base, &packed));
+    if (km_metadata_put(draft, CKA_KEYMOOT_FORMAT, packed.data, packed.len))
+        return km_call_no_memory(call);
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_put(struct km_call *call)
+{
+    struct put *put = km_call_alloc(call, 1, sizeof(*put));
+
+    if (!put)
+        return km_call_no_memory(call);
+
+    KM_STEP(find_previous(call, put));
+    KM_STEP(choose_format(call, put));
+
+    /* The draft gets the class of this key. */
+    if (put->previous.stored) {
+        call->keys[KM_KEY_MAIN] = &put->previous;
+        call->action = KM_ACTION_SECRET_UPDATE;
+    }
+
+    call->prepared = put;
+    KM_STEP(draft_data_object(call));
+    return mark_as_secret(call, put->format);
+}
+
+/* True if the caller supplies the value, or a new format, which could be short enough to guess. */
+static bool chooses_value(const struct km_call *call)
+{
+    const struct km_resolved_object *previous = call->keys[KM_KEY_MAIN];
+    const ProtobufCBinaryData *format = km_metadata_value(call->drafts[0], CKA_KEYMOOT_FORMAT);
+
+    return !previous || !format ||
+           !km_attr_is(km_metadata_find(previous->policy_object.metadata, CKA_KEYMOOT_FORMAT),
+                       format);
+}
+
+static void effects_of_put(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_action(effects);
+    if (chooses_value(call))
+        km_effects_add_drafts(effects);
+}
+
+/* --- execute --- */
+
+static enum km_flow check_expectation(struct km_call *call, uint32_t newest)
+{
+    const Kmw__SecretPut *in = call->in->secret_put;
+    struct km_error error = {0};
+
+    if (!in->has_expectation || in->expect_newest == newest)
+        return KM_FLOW_CONTINUE;
+
+    if (newest == 0)
+        km_error_set(&error, "the secret does not exist");
+    else
+        km_error_set(&error, "the newest version is %u, not %u", newest, in->expect_newest);
+    return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, error.reason);
+}
+
+static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *format,
+                               Kml__Object *ret)
+{
+    struct km_backend *backend = call->service->backend;
+    struct km_error error = {0};
+    Kml__Attr value = KML__ATTR__INIT;
+    Kml__Attr *secrets[] = {&value};
+
+    value.type = CKA_VALUE;
+    value.value = call->in->secret_put->value;
+    if (format)
+        KM_STEP(km_named_secret_generate(call, format, &value.value));
+
+    enum km_backend_result result =
+        backend->ops->import(backend, call->drafts[0], secrets, 1, ret, &error);
+    return km_call_take_records(call, result, ret, &error);
+}
+
+static enum km_flow execute_put(struct km_call *call)
+{
+    struct put *put = call->prepared;
+    const struct km_key_class *class = km_class_of(call->document, &call->token, call->drafts[0]);
+    Kml__Object record = KML__OBJECT__INIT;
+    Kml__Object *records[] = {&record};
+    Kml__NewVersion version = KML__NEW_VERSION__INIT;
+    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    KM_STEP(check_expectation(call, put->secret.newest));
+    KM_STEP(seal_value(call, put->format, &record));
+
+    version.series = (ProtobufCBinaryData){KM_ID_LEN, put->secret.id};
+    version.mode = KML__SERIES__MODE__VERSIONED;
+    version.has_expectation = true;
+    version.expect_newest = put->secret.newest;
+    version.may_retry = true;
+    version.awaits_backup = class && class->rotation.needs_backup;
+    version.creator = (char *)(uintptr_t)call->identity->who;
+
+    body.objects = records;
+    body.n_objects = 1;
+    body.new_version = &version;
+    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
+    command.object_create = &body;
+    return km_change_commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_secret_put, effects_of_put, .parse = parse_put, .prepare = prepare_put,
+             .execute = execute_put, .reply = km_reply_result);

@@ -1,0 +1,168 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Sign, verify, encrypt, decrypt and random bytes. A quick operation with a built-in key runs on
+ * the network thread. A slower one continues on the compute pool, and one with an HSM key on the
+ * HSM pool. A request that is already on a blocking thread (for a strict token, for example)
+ * stays there.
+ */
+#include "server/backend/hsm.h"
+#include "server/backend/router.h"
+#include "server/object/metadata.h"
+#include "server/service/objects/generated_iv.h"
+#include "server/service/objects/hsm_keys.h"
+#include "server/service/objects/version_select.h"
+#include "server/service/ops/operations.h"
+#include "server/service/ops/pkcs11/crypto.h"
+
+#include <assert.h>
+
+#define RANDOM_MAX (64u * 1024) /* bytes per request */
+
+/* Fills in the back end's arguments. `param` is the storage for the mechanism. */
+static enum km_flow begin_use(struct km_call *call, Kmw__Mechanism *param, struct km_key_use *ret)
+{
+    *ret = (struct km_key_use){
+        .object = &call->keys[KM_KEY_MAIN]->record, .mech = call->mech, .request = *call->in->use};
+    ret->request.mechanism = param;
+
+    /* Only the service needs these, so they do not go to another process. */
+    ret->request.key = NULL;
+    ret->request.context_pin.len = 0;
+
+    /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
+    if (ret->request.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
+        ret->request.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
+
+    return km_iv_generate(call, param);
+}
+
+static enum km_flow end_use(struct km_call *call, struct km_key_use *use)
+{
+    KM_STEP(km_version_conclude(call, use->result, &use->error));
+    return km_iv_reply(call, use->request.mechanism, use->data, use->len);
+}
+
+/* Performs the authorized operation. The pipeline rechecks the key and the login afterwards. */
+static enum km_flow use_key(struct km_call *call)
+{
+    struct km_backend *backend = call->service->backend;
+    struct km_key_use use;
+    Kmw__Mechanism param;
+    size_t n_sessions;
+
+    KM_STEP(begin_use(call, &param, &use));
+    KM_STEP(km_hsm_session_acquire(call, &n_sessions));
+    do
+        use.result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record, use.mech,
+                                       &use.request, &use.data, &use.len, &use.error);
+    while (km_version_try_next(call, use.result, &use.error));
+    km_hsm_session_release(call, n_sessions);
+
+    return end_use(call, &use);
+}
+
+void km_batch_use_keys(struct km_call *const *calls, size_t n)
+{
+    struct km_key_use uses[KM_BACKEND_BATCH_MAX];
+    Kmw__Mechanism params[KM_BACKEND_BATCH_MAX];
+    struct km_call *owners[KM_BACKEND_BATCH_MAX];
+    size_t n_uses = 0;
+
+    for (size_t i = 0; i < n; i++)
+        if (begin_use(calls[i], &params[n_uses], &uses[n_uses]) == KM_FLOW_CONTINUE)
+            owners[n_uses++] = calls[i];
+    if (n_uses == 0)
+        return;
+
+    struct km_backend *builtin = km_router_builtin(calls[0]->service->backend);
+    builtin->ops->use_batch(builtin, uses, n_uses);
+
+    for (size_t i = 0; i < n_uses; i++) {
+        enum km_flow flow = end_use(owners[i], &uses[i]);
+        assert(flow == KM_FLOW_REPLY);
+    }
+}
+
+/* True if clients should batch operations like this one: it is too short to delay the others in a
+ * batch. An HSM runs the members of a batch in parallel, so RSA qualifies there too. */
+static bool is_batchable(const struct km_call *call, enum km_cost_class cost)
+{
+    if (call->context != KM_CONTEXT_NETWORK)
+        return false;
+    if (!km_call_has_hsm_key(call))
+        return cost == KM_COST_LOW;
+
+    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    return hsm && km_hsm_is_software(hsm) && cost != KM_COST_HIGH &&
+           !km_hsm_may_be_slow(&call->keys[KM_KEY_MAIN]->record, call->mech);
+}
+
+static enum km_flow parse_use(struct km_call *call)
+{
+    static const enum km_action actions[] = {
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN] = KM_ACTION_SIGN,
+        [KMW__CRYPTO_REQUEST__OPERATION__VERIFY] = KM_ACTION_VERIFY,
+        [KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT] = KM_ACTION_ENCRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__DECRYPT] = KM_ACTION_DECRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER] = KM_ACTION_SIGN_RECOVER,
+    };
+    const Kmw__CryptoRequest *use = call->in->use;
+
+    if ((unsigned)use->operation >= sizeof(actions) / sizeof(actions[0]))
+        return km_call_rv(call, CKR_MECHANISM_INVALID, "unknown cryptographic operation");
+
+    call->action = actions[use->operation];
+    call->use = use;
+    call->param = use->mechanism;
+    km_call_name_key(call, KM_KEY_MAIN, use->key, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_use(struct km_call *call)
+{
+    const Kmw__CryptoRequest *use = call->in->use;
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    enum km_cost_class cost = km_mech_cost_class(call->mech, key->policy_object.metadata, use);
+
+    /* Trying versions may take many operations and then wait for the leader. */
+    if (call->n_candidates > 0)
+        cost = KM_COST_HIGH;
+    if (is_batchable(call, cost))
+        call->out.concurrency = call->service->concurrency;
+
+    /* A batch collects its members instead of moving them to a worker. */
+    bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call) && !call->is_in_batch;
+    return is_quick ? use_key(call) : km_call_run_on_worker(call, use_key);
+}
+
+KM_DEFINE_OP(km_op_use, km_effects_of_action, .parse = parse_use, .prepare = km_version_select,
+             .execute = execute_use);
+
+static enum km_flow parse_random(struct km_call *call)
+{
+    if (call->in->random->len > RANDOM_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a request may ask for at most 65536 random bytes");
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_random(struct km_call *call)
+{
+    struct km_backend *backend = call->service->backend;
+    size_t len = call->in->random->len;
+    Kmw__RandomReply *out = km_call_alloc(call, 1, sizeof(*out));
+    uint8_t *data = km_call_alloc(call, len, 1);
+
+    if (!out || !data)
+        return km_call_err(call, KM_ERR_NOMEM, "generating random bytes");
+
+    KM_STEP(km_call_backend(call, backend->ops->random(backend, data, len), NULL));
+
+    kmw__random_reply__init(out);
+    out->data = (ProtobufCBinaryData){len, data};
+    call->out.result_case = KMW__REPLY__RESULT_RANDOM;
+    call->out.random = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_random, km_effects_of_action, .parse = parse_random, .execute = execute_random);

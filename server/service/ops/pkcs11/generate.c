@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * C_GenerateKey and C_GenerateKeyPair (PKCS#11 v3.2 5.18). The back end generates and seals the
+ * keys before the proposal, so that every server applies the same bytes. Runs on a thread that may
+ * block.
+ */
+#include "server/service/ops/pkcs11/generate.h"
+
+#include "common/util/clock.h"
+#include "server/policy/key_class.h"
+#include "server/policy/transparent.h"
+#include "server/service/call/progress.h"
+#include "server/service/objects/keygen_queue.h"
+#include "server/service/ops/operations.h"
+
+static bool is_canceled(const void *call)
+{
+    return km_call_is_abandoned(call);
+}
+
+static enum km_backend_result call_backend(struct km_call *call, Kml__Object *records,
+                                           struct km_error *error)
+{
+    struct km_backend *backend = call->service->backend;
+    const struct km_derivation from_password = {.mech = call->mech, .param = call->param};
+    Kml__Metadata **drafts = call->drafts;
+
+    if (call->mech->scheme == KM_MS_PBKDF2)
+        return backend->ops->derive(backend, &from_password, drafts, 1, records, error);
+    if (call->n_drafts == 1)
+        return backend->ops->generate(backend, call->mech, NULL, drafts[0], NULL, records, error);
+
+    return backend->ops->generate(backend, call->mech, drafts[0], drafts[1], &records[0],
+                                  &records[1], error);
+}
+
+static enum km_flow generate_and_publish(struct km_call *call)
+{
+    Kml__Object records[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
+    struct km_error error = {0};
+
+    KM_STEP(km_keygen_enter(call));
+    KM_STEP(km_change_replay(call)); /* an earlier attempt may have been ahead in the queue */
+
+    int64_t start_ms = km_now_ms();
+    km_backend_set_cancel_check(is_canceled, call);
+
+    enum km_backend_result result = call_backend(call, records, &error);
+    km_backend_set_cancel_check(NULL, NULL);
+
+    if (result != KM_BE_OK && km_call_is_abandoned(call))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the key generation was canceled");
+
+    KM_STEP(km_call_take_records(call, result, records, &error));
+    km_keygen_record(call, km_now_ms() - start_ms);
+
+    return km_drafts_publish(call, records);
+}
+
+/* The call keeps its place in the queue until the key is published, because checking or
+ * discarding the key needs HSMs that respond. */
+enum km_flow km_generate_drafts(struct km_call *call)
+{
+    enum km_flow flow = generate_and_publish(call);
+
+    km_keygen_leave(call);
+    return flow;
+}
+
+static enum km_flow parse_generate(struct km_call *call)
+{
+    call->param = call->in->key_generate->mechanism;
+    call->wants_unused_label = call->in->key_generate->needs_unused_label;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_generate(struct km_call *call)
+{
+    KM_STEP(
+        km_draft_new(call, call->in->key_generate->template_, KM_PHASE_GENERATE, CKO_SECRET_KEY));
+
+    Kml__Metadata *draft = call->drafts[0];
+    if (km_transparent_limit(km_class_of(call->document, &call->token, draft), draft) != KM_OK)
+        return km_call_err(call, KM_ERR_NOMEM, "generating the key");
+    return KM_FLOW_CONTINUE;
+}
+
+KM_DEFINE_OP(km_op_key_generate, km_effects_of_creation, .parse = parse_generate,
+             .prepare = prepare_generate, .execute = km_generate_drafts, .reply = km_reply_result);
+
+static enum km_flow parse_pair(struct km_call *call)
+{
+    call->param = call->in->key_pair_generate->mechanism;
+    call->wants_unused_label = call->in->key_pair_generate->needs_unused_label;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_pair(struct km_call *call)
+{
+    const Kmw__KeyPairGenerate *in = call->in->key_pair_generate;
+
+    KM_STEP(km_draft_new(call, in->public_template, KM_PHASE_GENERATE, CKO_PUBLIC_KEY));
+    KM_STEP(km_draft_new(call, in->private_template, KM_PHASE_GENERATE, CKO_PRIVATE_KEY));
+    return km_drafts_pair(call);
+}
+
+KM_DEFINE_OP(km_op_key_pair_generate, km_effects_of_creation, .parse = parse_pair,
+             .prepare = prepare_pair, .execute = km_generate_drafts, .reply = km_reply_result);
+
+KM_DEFINE_OP(km_op_progress, km_effects_of_action, .execute = km_progress_poll);

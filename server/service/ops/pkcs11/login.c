@@ -1,0 +1,381 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Logins and PINs. A correct PIN needs no log entry. A wrong one is counted in the log, and
+ * until that has succeeded this server compares no further PIN from the same identity for the
+ * token. Short deadlines or an unwritable log therefore give an attacker at most one uncounted
+ * guess per server. PIN checks run on a thread that may block.
+ */
+#include "server/service/ops/pkcs11/login.h"
+
+#include "common/util/clock.h"
+#include "common/util/log_limiter.h"
+#include "server/service/ops/operations.h"
+
+#include <inttypes.h>
+#include <openssl/rand.h>
+#include <string.h>
+
+static enum km_err prove_pin(struct km_call *call, uint64_t user_type,
+                             const ProtobufCBinaryData *pin, struct km_pin_proof *ret)
+{
+    return km_pin_prove(call->service->backend, &call->token, user_type, pin->data, pin->len, ret);
+}
+
+static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt,
+                                    bool is_good, const Kml__Result **ret)
+{
+    Kml__PinAttempt body = KML__PIN_ATTEMPT__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.user_type = attempt->user_type;
+    body.identity = (char *)(uintptr_t)call->identity->uri;
+    body.attempt = (ProtobufCBinaryData){KM_ATTEMPT_LEN, attempt->attempt};
+    body.is_good = is_good;
+    body.expect_instance = attempt->instance;
+    body.expect_generation = attempt->generation;
+
+    command.body_case = KML__COMMAND__BODY_PIN_ATTEMPT;
+    command.pin_attempt = &body;
+    return km_change_propose(call, &command, ret);
+}
+
+/* The failure stays pending unless the store has counted it, or the PIN has changed or is gone. */
+static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *failure,
+                                  const Kml__Result **ret)
+{
+    failure->is_pending = true;
+    KM_STEP(propose_attempt(call, failure, false /* is_good */, ret));
+
+    CK_RV rv = (*ret)->rv;
+    if (rv == CKR_TOKEN_NOT_PRESENT)
+        failure->is_pending = false;
+    if (rv != CKR_PIN_INCORRECT && rv != CKR_PIN_LOCKED && rv != CKR_FUNCTION_REJECTED)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, (*ret)->reason);
+
+    if (rv == CKR_PIN_LOCKED)
+        km_log(KM_LOG_WARN,
+               "login: the %s PIN of token '%s' is locked for %s after %d failed attempts; see "
+               "`keymoot token unlock` (request %016" PRIx64 ")",
+               failure->user_type == CKU_SO ? "SO" : "user", call->token.label, call->identity->who,
+               KM_PIN_TRIES, call->in->id);
+
+    failure->is_pending = false;
+    return KM_FLOW_CONTINUE;
+}
+
+/* The login succeeds even if this cannot be written. */
+static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
+{
+    const Kml__Result *result = NULL;
+    int64_t deadline_ms = call->deadline_ms;
+
+    call->deadline_ms = km_now_ms(); /* wait only KM_CALL_WAIT_MIN_MS */
+    if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_CONTINUE)
+        KM_LOG_LIMITED(KM_LOG_WARN,
+                       "login: failed attempts of %s stay counted: %.300s (request %016" PRIx64 ")",
+                       call->identity->uri, call->error.reason, call->in->id);
+    call->deadline_ms = deadline_ms;
+}
+
+/* Replies to a failed attempt, which was the `failed`-th in a row. */
+static enum km_flow answer_failed(struct km_call *call, uint32_t failed)
+{
+    return failed < KM_PIN_TRIES
+               ? km_call_rv(call, CKR_PIN_INCORRECT, "PIN incorrect")
+               : km_call_rv(call, CKR_PIN_LOCKED,
+                            "PIN locked for this identity after too many failed attempts; an "
+                            "officer can run `keymoot token unlock`");
+}
+
+static uint32_t failures_of(struct km_call *call, uint64_t user_type)
+{
+    uint8_t last[KM_ATTEMPT_LEN];
+
+    return km_store_pin_failed(call->service->store, call->token.id, user_type, call->identity->uri,
+                               last);
+}
+
+/* Brings the failure count and call->token up to date for a comparison. */
+static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, uint64_t generation,
+                                    struct km_pin_failure *failure)
+{
+    uint64_t instance = call->token.instance;
+    const Kml__Result *result = NULL;
+
+    if (failure->is_pending)
+        KM_STEP(count_failure(call, failure, &result));
+    if (failures_of(call, user_type) >= KM_PIN_TRIES) /* it may just have been unlocked */
+        KM_STEP(km_call_sync(call));
+
+    if (!km_store_token(call->service->store, call->token.id, &call->token) ||
+        call->token.instance != instance)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the token was initialized or deleted during the request");
+    if (user_type == CKU_USER && !call->token.has_user_pin)
+        return km_call_rv(call, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN yet");
+
+    uint64_t current = km_pin_binding_of(&call->token, user_type).generation;
+    if (generation > current)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "this server does not know the newest PIN yet");
+    if (generation != 0 && generation != current)
+        return km_call_rv(
+            call, CKR_PIN_EXPIRED,
+            "the PIN was changed after the request was made; the attempt was not counted");
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
+                            const ProtobufCBinaryData *pin, const ProtobufCBinaryData *attempt,
+                            uint64_t generation, struct km_pin_failure *failure)
+{
+    KM_STEP(prepare_attempt(call, user_type, generation, failure));
+
+    struct km_service *service = call->service;
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
+    struct km_pin_proof proof = {0};
+
+    *failure = (struct km_pin_failure){
+        .user_type = user_type, .instance = pin_id.instance, .generation = pin_id.generation};
+    enum km_err err = prove_pin(call, user_type, pin, &proof);
+    bool is_right = !err && proof.is_right;
+    if (!err || err == KM_ERR_TOO_LARGE)
+        err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, &proof,
+                                failure->attempt);
+
+    km_wipe(&proof, sizeof(proof));
+    if (err)
+        return km_call_err(call, err, "checking the PIN");
+
+    uint32_t counted = km_store_pin_counted(service->store, call->token.id, user_type,
+                                            call->identity->uri, failure->attempt);
+    if (counted > 0 && !is_right) /* a retry after a lost reply */
+        return answer_failed(call, counted);
+
+    uint32_t failed = failures_of(call, user_type);
+    if (failed >= KM_PIN_TRIES)
+        return answer_failed(call, failed);
+    if (is_right && failed > 0)
+        reset_failures(call, failure);
+    if (is_right)
+        return KM_FLOW_CONTINUE;
+
+    const Kml__Result *result = NULL;
+    KM_STEP(count_failure(call, failure, &result));
+    if (result->rv == CKR_FUNCTION_REJECTED)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+
+    return km_call_rv(call, result->rv, result->reason);
+}
+
+enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
+                           const ProtobufCBinaryData *attempt, uint64_t generation)
+{
+    struct km_pin_locks *locks = call->service->pin_locks;
+    struct km_pin_failure failure;
+
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
+
+    enum km_err err =
+        km_pin_lock(locks, call->identity->uri, call->token.id, call->deadline_ms, &failure);
+    if (err)
+        return km_call_err(call, err, "waiting for another PIN attempt of this identity");
+
+    enum km_flow flow = try_pin(call, user_type, pin, attempt, generation, &failure);
+
+    km_pin_unlock(locks, call->identity->uri, call->token.id, &failure);
+    return flow;
+}
+
+/* --- tickets --- */
+
+/* Replies with the ticket of a new login as `user_type`, whose age counts from `issued_ms`. */
+static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
+                                 const struct km_pin_proof *proof, uint64_t issued_ms)
+{
+    struct km_ticket ticket = {.issued_ms = issued_ms};
+
+    while (ticket.epoch == 0) /* 0 stands for no login */
+        if (RAND_bytes((unsigned char *)&ticket.epoch, sizeof(ticket.epoch)) != 1)
+            return km_call_err(call, KM_ERR_CRYPTO, "issuing the ticket");
+
+    size_t len = 0;
+    Kmw__LoginReply *out = km_call_alloc(call, 1, sizeof(*out));
+    uint8_t *data = km_call_alloc(call, KM_TICKET_MAX, 1);
+
+    if (!out || !data)
+        return km_call_err(call, KM_ERR_NOMEM, "issuing the ticket");
+
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
+    memcpy(ticket.token, pin_id.token, KM_ID_LEN);
+    ticket.instance = pin_id.instance;
+    ticket.generation = pin_id.generation;
+    ticket.user_type = user_type;
+    ticket.mac_generation = km_store_mac_generation(call->service->store);
+    memcpy(ticket.history, call->token.history, KM_HISTORY_LEN);
+    strcpy(ticket.identity, call->identity->uri);
+
+    enum km_err err = km_ticket_issue(call->service->backend, &ticket, proof, data, &len);
+    if (err)
+        return km_call_err(call, err, "issuing the ticket");
+
+    kmw__login_reply__init(out);
+    out->ticket = (ProtobufCBinaryData){len, data};
+    call->out.result_case = KMW__REPLY__RESULT_LOGIN;
+    call->out.login = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+enum km_flow km_pin_check_user_type(struct km_call *call, uint64_t user_type)
+{
+    if (user_type != CKU_USER && user_type != CKU_SO)
+        return km_call_rv(call, CKR_USER_TYPE_INVALID, "the user type must be CKU_USER or CKU_SO");
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow parse_login(struct km_call *call)
+{
+    if (call->in->login->user_type == CKU_SO)
+        call->action = KM_ACTION_LOGIN_SO;
+    return km_pin_check_user_type(call, call->in->login->user_type);
+}
+
+static enum km_flow execute_login(struct km_call *call)
+{
+    const Kmw__Login *in = call->in->login;
+    struct km_pin_proof proof;
+
+    KM_STEP(km_pin_verify(call, in->user_type, &in->pin, &in->attempt, in->generation));
+
+    enum km_err err = prove_pin(call, in->user_type, &in->pin, &proof);
+    if (err)
+        return km_call_err(call, err, "issuing the ticket");
+
+    return reply_ticket(call, in->user_type, &proof, km_replica_time_ms(call->service->replica));
+}
+
+KM_DEFINE_OP(km_op_login, km_effects_of_action, .parse = parse_login, .execute = execute_login);
+
+/* --- PINs --- */
+
+enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin)
+{
+    Kml__PinChange body = KML__PIN_CHANGE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    uint8_t verifier[32];
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
+
+    body.expect_instance = pin_id.instance;
+    body.expect_generation = pin_id.generation++;
+
+    enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation, &pin_id,
+                                      pin->data, pin->len, verifier);
+    if (err)
+        return km_call_err(call, err, "changing the PIN");
+
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.user_type = user_type;
+    body.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
+    command.body_case = KML__COMMAND__BODY_PIN_CHANGE;
+    command.pin_change = &body;
+    return km_change_commit(call, &command);
+}
+
+enum km_flow km_pin_equals(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
+                           bool *ret)
+{
+    struct km_pin_proof proof = {0};
+
+    enum km_err err = prove_pin(call, user_type, pin, &proof);
+    if (err)
+        return km_call_err(call, err, "comparing the PIN");
+
+    *ret = proof.is_right;
+    km_wipe(&proof, sizeof(proof));
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_pin_check_len(struct km_call *call, const ProtobufCBinaryData *pin)
+{
+    if (pin->len < KM_PIN_LEN_MIN || pin->len > KM_PIN_LEN_MAX)
+        return km_call_rv(call, CKR_PIN_LEN_RANGE, "a PIN has 4 to 255 bytes");
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow parse_pin_init(struct km_call *call)
+{
+    return km_pin_check_len(call, &call->in->pin_init->pin);
+}
+
+/* By replacing the PIN, the SO takes over the user's keys as an officer would. */
+static void effects_of_pin_init(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_action(effects);
+    if (call->token.has_user_pin)
+        km_effects_add(
+            effects, (struct km_effect){.permission = KM_PERMISSION_RESET_PIN, .is_implied = true});
+}
+
+static void describe_pin_init(struct km_subject *subject)
+{
+    km_subject_say(subject, "replace the user PIN of token '%s', as its SO",
+                   subject->call->token.label);
+}
+
+static enum km_flow execute_pin_init(struct km_call *call)
+{
+    return km_pin_change(call, CKU_USER, &call->in->pin_init->pin);
+}
+
+KM_DEFINE_OP(km_op_pin_init, effects_of_pin_init, .parse = parse_pin_init,
+             .describe = describe_pin_init, .execute = execute_pin_init);
+
+static enum km_flow parse_pin_set(struct km_call *call)
+{
+    const Kmw__PinSet *in = call->in->pin_set;
+
+    KM_STEP(km_pin_check_user_type(call, in->user_type));
+    km_call_audit_text(call, "user_type", in->user_type == CKU_SO ? "so" : "user");
+    return km_pin_check_len(call, &in->new_pin);
+}
+
+static enum km_flow execute_pin_set(struct km_call *call)
+{
+    const Kmw__PinSet *in = call->in->pin_set;
+
+    KM_STEP(km_pin_verify(call, in->user_type, &in->old_pin, &in->attempt, in->generation));
+    return km_pin_change(call, in->user_type, &in->new_pin);
+}
+
+/* A login that changes its own PIN gets a ticket for the new one. The change's hash covers the
+ * old ticket, so the first attempt has verified it, and the next generation is the one that this
+ * change set. Private session keys become invalid with the old PIN. */
+static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *result)
+{
+    const Kmw__PinSet *in = call->in->pin_set;
+    struct km_ticket next = call->ticket;
+    struct km_pin_proof proof;
+    bool is_ahead;
+
+    (void)result;
+    if (next.user_type != in->user_type ||
+        !km_store_token(call->service->store, call->token.id, &call->token))
+        return km_call_done(call);
+
+    enum km_err err = prove_pin(call, in->user_type, &in->new_pin, &proof);
+    if (err)
+        return km_call_err(call, err, "issuing the ticket");
+
+    next.generation++;
+    if (!proof.is_right ||
+        !km_ticket_is_valid(&next, &call->token, call->identity->uri, &is_ahead, NULL))
+        return km_call_done(call);
+
+    return reply_ticket(call, next.user_type, &proof, next.issued_ms);
+}
+
+KM_DEFINE_OP(km_op_pin_set, km_effects_of_action, .parse = parse_pin_set,
+             .execute = execute_pin_set, .reply = reply_pin_set);

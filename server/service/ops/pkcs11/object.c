@@ -1,0 +1,299 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Creating, copying, changing, reading and finding objects (PKCS#11 v3.2 5.7). Runs on a thread
+ * that may block.
+ */
+#include "common/pkcs11/attr.h"
+#include "server/object/metadata.h"
+#include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
+#include "server/service/objects/local_use.h"
+#include "server/service/objects/search.h"
+#include "server/service/ops/operations.h"
+
+/* Makes the record for the call's draft: with a new secret, the source object's secret, or none. */
+static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
+{
+    struct km_backend *backend = call->service->backend;
+    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+    Kml__Metadata *metadata = call->drafts[0];
+    bool is_value_cleared = metadata->class_ == CKO_DATA && km_metadata_find(metadata, CKA_VALUE);
+    struct km_error error = {0};
+
+    if (call->n_secrets > 0) {
+        enum km_backend_result result =
+            backend->ops->import(backend, metadata, call->secrets, call->n_secrets, ret, &error);
+        return km_call_take_records(call, result, ret, &error);
+    }
+
+    if (source && source->record.seal.len > 0 && !is_value_cleared)
+        return km_call_take_records(
+            call, backend->ops->reseal(backend, &source->record, metadata, ret, &error), ret,
+            &error);
+
+    if (metadata->is_session)
+        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                          "session objects without a secret stay in the module");
+    return km_call_encode(call, &metadata->base, &ret->metadata);
+}
+
+/* --- create and copy --- */
+
+static enum km_flow parse_create(struct km_call *call)
+{
+    call->wants_unused_label = call->in->object_create->needs_unused_label;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_create(struct km_call *call)
+{
+    return km_draft_new(call, call->in->object_create->template_, KM_PHASE_CREATE, CKO_DATA);
+}
+
+static enum km_flow execute_create(struct km_call *call)
+{
+    Kml__Object record = KML__OBJECT__INIT;
+
+    KM_STEP(make_record(call, &record));
+    return km_drafts_publish(call, &record);
+}
+
+KM_DEFINE_OP(km_op_object_create, km_effects_of_creation, .parse = parse_create,
+             .prepare = prepare_create, .execute = execute_create, .reply = km_reply_result);
+
+static enum km_flow parse_copy(struct km_call *call)
+{
+    km_call_name_key(call, KM_KEY_MAIN, call->in->object_copy->source, CKR_OBJECT_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_copy(struct km_call *call)
+{
+    call->reads_secret = true;
+    return km_draft_copy(call, call->in->object_copy->template_);
+}
+
+KM_DEFINE_OP(km_op_object_copy, km_effects_of_creation, .parse = parse_copy,
+             .prepare = prepare_copy, .execute = execute_create, .reply = km_reply_result);
+
+/* --- set --- */
+
+static enum km_flow parse_set(struct km_call *call)
+{
+    km_call_name_key(call, KM_KEY_MAIN, call->in->object_set->key, CKR_OBJECT_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_set(struct km_call *call)
+{
+    return km_draft_update(call, call->in->object_set->template_);
+}
+
+/* True if no later change can restore the object. Setting CKA_SENSITIVE counts too: it makes a key
+ * useless to an application that has to read it. */
+static bool is_permanent(const Kml__Metadata *object, const Kmw__Template *changes)
+{
+    for (size_t i = 0; i < changes->n_attrs; i++) {
+        const Kmw__Attr *attr = changes->attrs[i];
+        const struct km_attr_row *row = km_attr_row(attr->type, object->class_, object->key_type);
+
+        if (row && (row->flags & (KM_AF_STICKY_TRUE | KM_AF_STICKY_FALSE | KM_AF_SEALED)) &&
+            !km_attr_is(km_metadata_find(object, attr->type), &attr->value))
+            return true;
+    }
+
+    return false;
+}
+
+static void effects_of_set(struct km_call *call, struct km_effects *effects)
+{
+    const struct km_policy_object *object = effects->request->key;
+
+    if (object->metadata->is_session)
+        return;
+
+    km_effects_add_action(effects);
+    if (is_permanent(object->metadata, call->changes))
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_DESTROY,
+                                                   .object = object,
+                                                   .is_implied = true});
+}
+
+static void describe_set(struct km_subject *subject)
+{
+    const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
+    const Kml__Metadata *metadata = object->policy_object.metadata;
+    const Kmw__Template *changes = subject->call->changes;
+
+    km_subject_allow_repetition(subject);
+    km_subject_summarize(subject, "permanently change", object);
+
+    for (size_t i = 0; i < changes->n_attrs; i++) {
+        const Kmw__Attr *attr = changes->attrs[i];
+        const char *name = km_attr_name(attr->type);
+
+        if (km_attr_is(km_metadata_find(metadata, attr->type), &attr->value))
+            continue;
+
+        if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
+            km_subject_say(subject, "%s becomes %s", name, attr->value.data[0] ? "true" : "false");
+        else
+            km_subject_say(subject, "%s is overwritten", name);
+    }
+}
+
+static enum km_flow execute_set(struct km_call *call)
+{
+    const struct km_object *stored = call->keys[KM_KEY_MAIN]->stored;
+    Kml__Object record = KML__OBJECT__INIT;
+    Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    KM_STEP(make_record(call, &record));
+    if (!stored)
+        return km_drafts_publish(call, &record);
+
+    body.object = &record;
+    body.expect_version = stored->version;
+    body.needs_unused_id =
+        km_class_needs_unused_id(call->document, &call->token,
+                                 call->keys[KM_KEY_MAIN]->policy_object.metadata, call->drafts[0]);
+    command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
+    command.object_replace = &body;
+    return km_change_commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_object_set, effects_of_set, .parse = parse_set, .prepare = prepare_set,
+             .describe = describe_set, .execute = execute_set, .reply = km_reply_result);
+
+/* --- get --- */
+
+static enum km_flow parse_get(struct km_call *call)
+{
+    const Kmw__ObjectGet *in = call->in->object_get;
+
+    if (in->with_secrets && in->local_use_mechanism != 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "with_secrets and local_use_mechanism exclude each other");
+
+    km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_OBJECT_HANDLE_INVALID);
+    call->needs_current_version = true;
+    call->asks_for_export = in->with_secrets;
+    call->is_audited = in->with_secrets || in->local_use_mechanism != 0;
+    return KM_FLOW_CONTINUE;
+}
+
+static void make_export(struct km_call *call)
+{
+    call->action = KM_ACTION_OBJECT_EXPORT;
+    call->reads_secret = true;
+}
+
+static Kmw__LocalUse local_use_of(const struct km_call *call)
+{
+    return km_local_use_decide(call, call->in->object_get->local_use_mechanism);
+}
+
+/* The request is an export if the policy permits local use, and otherwise reads no secret. */
+static enum km_flow prepare_local_use(struct km_call *call)
+{
+    uint32_t lifetime_ms = local_use_of(call).lifetime_ms;
+
+    call->is_audited = lifetime_ms > 0;
+    if (lifetime_ms > 0) {
+        make_export(call);
+        km_call_audit_number(call, "local_use_ms", lifetime_ms);
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow reply_local_use(struct km_call *call)
+{
+    Kmw__LocalUse *use = km_call_alloc(call, 1, sizeof(*use));
+
+    if (!use)
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+
+    *use = local_use_of(call);
+    call->out.objects->local_use = use;
+    return KM_FLOW_CONTINUE;
+}
+
+/* A request for a sensitive key's secrets still gets the other attributes (PKCS#11 v3.2 5.7.5). */
+static enum km_flow prepare_get(struct km_call *call)
+{
+    const struct km_policy_object *object = &call->keys[KM_KEY_MAIN]->policy_object;
+
+    if (call->in->object_get->local_use_mechanism != 0)
+        return prepare_local_use(call);
+
+    if (call->in->object_get->with_secrets && !km_lineage_is_protected(object->metadata))
+        make_export(call);
+    if (km_metadata_is_named_secret(object->metadata))
+        km_call_audit_number(call, "key_version", object->version.number);
+
+    return KM_FLOW_CONTINUE;
+}
+
+static void effects_of_get(struct km_call *call, struct km_effects *effects)
+{
+    if (km_metadata_has_sealed_value(call->keys[KM_KEY_MAIN]->policy_object.metadata))
+        km_effects_add_action(effects);
+}
+
+static void describe_get(struct km_subject *subject)
+{
+    const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
+
+    km_subject_summarize(subject, "read the value of", object);
+    if (object->policy_object.version.mode != KML__SERIES__MODE__NONE)
+        km_subject_say(subject, "version %u", object->policy_object.version.number);
+}
+
+static enum km_flow execute_get(struct km_call *call)
+{
+    struct km_error error = {0};
+    struct km_backend *backend = call->service->backend;
+    const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
+    Kmw__Template *secrets = NULL;
+
+    if (call->reads_secret && object->record.seal.len > 0) {
+        struct km_secret packed = KM_SECRET_EMPTY;
+
+        KM_STEP(km_call_backend(
+            call, backend->ops->reveal(backend, &object->record, &packed, &error), &error));
+        secrets = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
+        km_secret_free(&packed);
+        if (!secrets)
+            return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+    }
+
+    KM_STEP(km_reply_objects(call, 1));
+    KM_STEP(km_reply_object(call, &object->policy_object, secrets));
+    if (secrets && call->in->object_get->local_use_mechanism != 0)
+        KM_STEP(reply_local_use(call));
+
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_object_get, effects_of_get, .parse = parse_get, .prepare = prepare_get,
+             .describe = describe_get, .execute = execute_get);
+
+/* --- find --- */
+
+static enum km_flow execute_find(struct km_call *call)
+{
+    const Kmw__ObjectFind *in = call->in->object_find;
+    struct km_page page;
+
+    KM_STEP(km_search(call, in->template_, &in->after, in->max, &page));
+
+    KM_STEP(km_reply_objects(call, page.n_objects));
+    for (size_t i = 0; i < page.n_objects; i++)
+        KM_STEP(km_reply_object(call, &page.objects[i].policy_object, NULL));
+    call->out.objects->more = page.has_more;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_object_find, km_effects_of_action, .execute = execute_find);

@@ -1,0 +1,539 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Lists, creates, reinitializes and configures tokens, and registers the client sessions under
+ * which changes are numbered. Runs on a thread that may block.
+ */
+#include "server/service/ops/pkcs11/token.h"
+
+#include "common/util/hex.h"
+#include "common/util/sanitize.h"
+#include "server/backend/router.h"
+#include "server/policy/algorithm.h"
+#include "server/service/objects/omission.h"
+#include "server/service/ops/operations.h"
+#include "server/service/ops/pkcs11/login.h"
+
+#include <openssl/rand.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define LABEL_MAX 32
+
+static uint64_t pin_flags(uint32_t failed, uint64_t low, uint64_t final, uint64_t locked)
+{
+    if (failed >= KM_PIN_TRIES)
+        return locked;
+    if (failed + 1 == KM_PIN_TRIES)
+        return low | final;
+    return failed > 0 ? low : 0;
+}
+
+static uint64_t flags_of(struct km_call *call, const struct km_token *token)
+{
+    uint8_t last[KM_ATTEMPT_LEN];
+    struct km_store *store = call->service->store;
+    uint64_t flags = CKF_RNG | CKF_LOGIN_REQUIRED | CKF_TOKEN_INITIALIZED |
+                     (token->has_user_pin ? CKF_USER_PIN_INITIALIZED : 0);
+
+    flags |= pin_flags(km_store_pin_failed(store, token->id, CKU_USER, call->identity->uri, last),
+                       CKF_USER_PIN_COUNT_LOW, CKF_USER_PIN_FINAL_TRY, CKF_USER_PIN_LOCKED);
+    flags |= pin_flags(km_store_pin_failed(store, token->id, CKU_SO, call->identity->uri, last),
+                       CKF_SO_PIN_COUNT_LOW, CKF_SO_PIN_FINAL_TRY, CKF_SO_PIN_LOCKED);
+    return flags;
+}
+
+/* `token` must live as long as the call. */
+static void put_info(struct km_call *call, const struct km_token *token, Kmw__TokenInfo *info)
+{
+    kmw__token_info__init(info);
+    info->id = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)token->id};
+    info->slot = token->slot;
+    info->label = (char *)(uintptr_t)token->label;
+    info->serial = (char *)(uintptr_t)token->serial;
+    info->model = (char *)(uintptr_t)call->service->conf.model;
+    info->flags = flags_of(call, token);
+    info->pin_len_min = KM_PIN_LEN_MIN;
+    info->pin_len_max = KM_PIN_LEN_MAX;
+    info->instance = token->instance;
+    info->version = token->version;
+    info->objects = token->objects;
+    info->is_strict = token->is_strict;
+    info->user_pin = token->user_generation;
+    info->so_pin = token->so_generation;
+    info->in_hsm = !strcmp(km_call_backend_for(call, token->label), "hsm");
+}
+
+/* Returns "client/app" for "spiffe://prod/client/app", in memory that the call owns, or NULL. */
+static char *who_of(struct km_call *call, const char *uri)
+{
+    struct km_identity identity;
+    const char *text = km_identity_parse(uri, &identity) == KM_OK ? identity.who : uri;
+    char *copy = km_call_alloc(call, strlen(text) + 1, 1);
+
+    return copy ? strcpy(copy, text) : NULL;
+}
+
+struct failure_list {
+    struct km_call *call;
+    Kmw__TokenInfo *info;
+    size_t capacity;
+    bool has_failed;
+};
+
+static void count_failures(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
+{
+    (void)identity, (void)user_type, (void)failed;
+    ((struct failure_list *)arg)->capacity++;
+}
+
+static void add_failures(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
+{
+    struct failure_list *list = arg;
+
+    if (list->info->n_pin_failures == list->capacity) /* there are more than were counted */
+        return;
+
+    Kmw__PinFailures *failures = km_call_alloc(list->call, 1, sizeof(*failures));
+    char *who = who_of(list->call, identity);
+    if (!failures || !who) {
+        list->has_failed = true;
+        return;
+    }
+
+    kmw__pin_failures__init(failures);
+    failures->identity = who;
+    failures->user_type = user_type;
+    failures->failed = failed;
+    failures->is_locked = failed >= KM_PIN_TRIES;
+    list->info->pin_failures[list->info->n_pin_failures++] = failures;
+}
+
+/* Adds what only administrators may know, because it names other identities. */
+static enum km_flow put_identities(struct km_call *call, const struct km_token *token,
+                                   Kmw__TokenInfo *info)
+{
+    struct km_policy_request request = {.action = KM_ACTION_KEY_INSPECT, .token = token};
+    struct failure_list list = {.call = call, .info = info};
+
+    if (km_call_decide(call, &request).rv != CKR_OK)
+        return KM_FLOW_CONTINUE;
+
+    km_store_each_pin_failures(call->service->store, token->id, count_failures, &list);
+    info->owner = who_of(call, token->owner);
+    info->pin_failures = km_call_alloc(call, list.capacity + 1, sizeof(*info->pin_failures));
+    if (info->pin_failures)
+        km_store_each_pin_failures(call->service->store, token->id, add_failures, &list);
+
+    if (!info->owner || !info->pin_failures || list.has_failed)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the tokens");
+    return KM_FLOW_CONTINUE;
+}
+
+static bool is_visible(const struct km_call *call, const struct km_token *token)
+{
+    struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = token};
+
+    return km_call_decide(call, &request).rv == CKR_OK;
+}
+
+/* Reads all tokens into memory that the call owns. */
+static enum km_flow read_tokens(struct km_call *call, struct km_token **ret, size_t *ret_n)
+{
+    enum km_err err = km_store_tokens(call->service->store, ret, ret_n);
+    if (err)
+        return km_call_err(call, err, "reading the tokens");
+
+    return km_call_own(call, *ret, *ret_n * sizeof(**ret))
+               ? KM_FLOW_CONTINUE
+               : km_call_err(call, KM_ERR_NOMEM, "reading the tokens");
+}
+
+typedef bool offers_fn(struct km_backend *backend, const struct km_mech *mech,
+                       CK_MECHANISM_INFO *ret);
+
+/* Lists the mechanisms that the callback reports as supported. False: out of memory. */
+static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenListReply *out)
+{
+    struct km_backend *backend = call->service->backend;
+    size_t n = 0;
+    const struct km_mech *mechs = km_mechs(&n);
+    Kmw__MechanismInfo **list = km_call_alloc(call, n, sizeof(*list));
+    Kmw__MechanismInfo *infos = km_call_alloc(call, n, sizeof(*infos));
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    CK_MECHANISM_INFO info;
+
+    if (!list || !infos)
+        return false;
+
+    out->mechanisms = list;
+    for (size_t i = 0; i < n; i++) {
+        if (!offers(backend, &mechs[i], &info))
+            continue;
+
+        km_algorithm_limit_mechanism(call->document, &mechs[i], now_ms, &info);
+
+        Kmw__MechanismInfo *next = &infos[out->n_mechanisms];
+        kmw__mechanism_info__init(next);
+        next->type = mechs[i].type;
+        next->flags = info.flags;
+        next->min = info.ulMinKeySize;
+        next->max = info.ulMaxKeySize;
+        list[out->n_mechanisms++] = next;
+    }
+
+    return true;
+}
+
+static bool may_create_token(const struct km_call *call)
+{
+    return km_call_may(call, KM_ACTION_TOKEN_CREATE, NULL) &&
+           km_policy_may_create_token(call->document, call->identity,
+                                      km_replica_time_ms(call->service->replica));
+}
+
+static enum km_flow execute_list(struct km_call *call)
+{
+    const char *wanted = call->in->token_list->wanted_label;
+    struct km_omission omission = {0};
+    struct km_token *tokens = NULL;
+    size_t n = 0;
+
+    KM_STEP(read_tokens(call, &tokens, &n));
+    Kmw__TokenListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__TokenInfo **list = km_call_alloc(call, n + 1, sizeof(*list));
+    Kmw__TokenInfo *infos = km_call_alloc(call, n + 1, sizeof(*infos));
+
+    if (!out || !list || !infos)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the tokens");
+
+    kmw__token_list_reply__init(out);
+    out->tokens = list;
+
+    for (size_t i = 0; i < n; i++) {
+        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+        bool is_named = wanted[0] != '\0' && strcmp(wanted, tokens[i].label) == 0;
+
+        if (!km_omission_check(call, &omission, &request, is_named))
+            continue;
+
+        put_info(call, &tokens[i], &infos[out->n_tokens]);
+        KM_STEP(put_identities(call, &tokens[i], &infos[out->n_tokens]));
+        list[out->n_tokens] = &infos[out->n_tokens];
+        out->n_tokens++;
+    }
+
+    if (may_create_token(call))
+        out->free_slot = km_store_free_slot(call->service->store);
+
+    /* A new application that is offered a free slot has not been refused. */
+    bool is_empty = out->n_tokens == 0 && out->free_slot == 0;
+    KM_STEP(
+        km_omission_report(call, &omission, is_empty || omission.interest == KM_INTEREST_NAMED));
+
+    struct km_backend *backend = call->service->backend;
+    bool hsm_mechanisms = call->in->token_list->hsm_mechanisms;
+    if (hsm_mechanisms && !km_router_hsm(backend))
+        return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
+    if (!put_mechanisms(
+            call, hsm_mechanisms ? km_router_hsm_mechanism_info : backend->ops->mechanism_info,
+            out))
+        return km_call_err(call, KM_ERR_NOMEM, "listing the mechanisms");
+
+    /* The HSM has not been available since this server started. */
+    if (out->n_mechanisms == 0)
+        return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
+
+    call->out.result_case = KMW__REPLY__RESULT_TOKEN_LIST;
+    call->out.token_list = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_token_list, km_effects_of_action, .execute = execute_list);
+
+static enum km_flow execute_register(struct km_call *call)
+{
+    Kml__ClientRegister body = KML__CLIENT_REGISTER__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    const Kml__Result *result = NULL;
+    Kmw__ClientRegisterReply *out = km_call_alloc(call, 1, sizeof(*out));
+
+    if (!out)
+        return km_call_err(call, KM_ERR_NOMEM, "registering the client session");
+
+    body.identity = (char *)(uintptr_t)call->identity->uri;
+    command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
+    command.client_register = &body;
+    KM_STEP(km_change_propose(call, &command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    km_call_audit_number(call, "session", result->session);
+
+    kmw__client_register_reply__init(out);
+    out->session = result->session;
+    out->window = KM_CLIENT_WINDOW;
+    out->ttl_ms = KM_CLIENT_TTL_MS;
+    call->out.result_case = KMW__REPLY__RESULT_CLIENT_REGISTER;
+    call->out.client_register = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_client_register, km_effects_of_action, .execute = execute_register);
+
+/* --- erasing a token --- */
+
+struct erasure {
+    struct km_call *call;
+    struct km_effects *effects;
+};
+
+static bool add_erased_object(void *arg, const struct km_object *object)
+{
+    const struct erasure *erasure = arg;
+
+    km_effects_add_sample(erasure->call, erasure->effects, KM_PERMISSION_DELETE_TOKEN, object);
+    return true;
+}
+
+/* The command expects the token's version, so it cannot erase an object that is added later. */
+void km_effects_of_erasure(struct km_call *call, struct km_effects *effects)
+{
+    struct erasure erasure = {call, effects};
+
+    km_effects_add_action(effects);
+    if (call->has_token)
+        km_store_walk_token(call->service->store, call->token.id, add_erased_object, &erasure);
+}
+
+static bool list_erased_object(void *subject, const struct km_object *object)
+{
+    km_subject_bind(subject, object->id, KM_ID_LEN);
+    km_subject_list_object(subject, object, false /* must_show */);
+    return true;
+}
+
+void km_token_describe_erasure(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+
+    km_subject_allow_repetition(subject);
+    km_subject_say(subject, "%s token '%s' and destroy all its objects",
+                   call->label ? "reinitialize" : "delete", call->token.label);
+    if (call->label)
+        km_subject_say(subject, "the new label is '%s'", call->label);
+
+    /* Leave labels out of the digest, or a client could keep an officer from acting. */
+    subject->is_commenting = true;
+    km_store_walk_token(call->service->store, call->token.id, list_erased_object, subject);
+    km_subject_end_list(subject, "objects");
+}
+
+/* --- initializing a token --- */
+
+/* `pin_id` names the token's instance and the SO PIN's generation after the change. */
+static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
+                                const struct km_pin_binding *pin_id,
+                                const ProtobufCBinaryData *so_pin)
+{
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Pin so = KML__PIN__INIT;
+    uint8_t verifier[32];
+
+    enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation, pin_id,
+                                      so_pin->data, so_pin->len, verifier);
+    if (err)
+        return km_call_err(call, err, "initializing the token");
+
+    so.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
+    so.generation = pin_id->generation;
+    body->so = &so;
+    body->label = (char *)(uintptr_t)call->label;
+    command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
+    command.token_init = body;
+    return km_change_commit(call, &command);
+}
+
+enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *owner,
+                             const ProtobufCBinaryData *so_pin, const ProtobufCBinaryData *user_pin)
+{
+    Kml__TokenInit body = KML__TOKEN_INIT__INIT;
+    uint8_t id[KM_ID_LEN];
+    uint8_t user_verifier[32];
+    char serial[17];
+
+    if (RAND_bytes(id, sizeof(id)) != 1)
+        return km_call_err(call, KM_ERR_CRYPTO, "initializing the token");
+
+    if (user_pin) {
+        enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation,
+                                          &(struct km_pin_binding){id, 1, CKU_USER, 1},
+                                          user_pin->data, user_pin->len, user_verifier);
+        if (err)
+            return km_call_err(call, err, "initializing the token");
+
+        body.user_verifier = (ProtobufCBinaryData){sizeof(user_verifier), user_verifier};
+    }
+
+    km_hex_encode(id, 8, serial, sizeof(serial));
+    body.id = (ProtobufCBinaryData){sizeof(id), id};
+    body.slot = slot;
+    body.serial = serial;
+    body.owner = (char *)(uintptr_t)owner;
+    return commit_init(call, &body, &(struct km_pin_binding){id, 1, CKU_SO, 1}, so_pin);
+}
+
+/* Reinitializing a token requires its SO PIN. The change's number serves as the id of the PIN
+ * attempt. */
+static enum km_flow init_again(struct km_call *call)
+{
+    Kml__TokenInit body = KML__TOKEN_INIT__INIT;
+    const Kmw__Change *change = call->in->change;
+    uint64_t attempt[2] = {change ? change->session : 0, change ? change->number : 0};
+    const ProtobufCBinaryData attempt_id = {sizeof(attempt), (uint8_t *)attempt};
+
+    body.expect_version = call->token.version; /* km_pin_verify reads the token again */
+    KM_STEP(km_pin_verify(call, CKU_SO, &call->in->token_init->so_pin, &attempt_id, 0));
+    km_call_audit_number(call, "destroyed_objects", call->token.objects);
+
+    body.id = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.serial = call->token.serial;
+    body.owner = call->token.owner;
+    body.expect_instance = call->token.instance;
+    body.slot = call->token.slot;
+
+    const struct km_pin_binding pin_id = {call->token.id, call->token.instance + 1, CKU_SO,
+                                          call->token.so_generation + 1};
+    return commit_init(call, &body, &pin_id, &call->in->token_init->so_pin);
+}
+
+enum km_flow km_token_parse_label(struct km_call *call, char *label)
+{
+    /* PKCS#11 pads labels with spaces, so the rules must not tell "pay " from "pay". */
+    for (size_t len = strlen(label); len > 0 && label[len - 1] == ' '; len--)
+        label[len - 1] = '\0';
+
+    call->label = label;
+    km_call_audit_text(call, "label", label);
+
+    if (strlen(label) > LABEL_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label has at most 32 bytes");
+    if (!km_is_printable(label))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a token's label must be UTF-8 without control characters");
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow parse_init(struct km_call *call)
+{
+    const Kmw__TokenInit *in = call->in->token_init;
+
+    km_call_audit_number(call, "slot", in->slot);
+    KM_STEP(km_token_parse_label(call, in->label));
+    return km_pin_check_len(call, &in->so_pin);
+}
+
+/* C_InitToken names a slot: that of an existing token, or the free one. */
+static enum km_flow prepare_init(struct km_call *call)
+{
+    uint64_t slot = call->in->token_init->slot;
+    struct km_omission omission = {0};
+    struct km_token *tokens = NULL;
+    size_t n = 0;
+
+    KM_STEP(km_call_sync(call));
+    KM_STEP(read_tokens(call, &tokens, &n));
+
+    for (size_t i = 0; i < n; i++) {
+        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+
+        if (tokens[i].slot == slot &&
+            km_omission_check(call, &omission, &request, true /* is_named */)) {
+            call->token = tokens[i];
+            call->has_token = true;
+            return KM_FLOW_CONTINUE;
+        }
+    }
+
+    KM_STEP(km_omission_report(call, &omission, true /* is_empty */));
+    if (slot != km_store_free_slot(call->service->store))
+        return km_call_rv(call, CKR_SLOT_ID_INVALID, "no such slot for this identity");
+
+    call->action = KM_ACTION_TOKEN_CREATE;
+    return KM_FLOW_CONTINUE;
+}
+
+static void effects_of_init(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_of_erasure(call, effects);
+    if (call->has_token && !km_token_label_equal(call->token.label, call->label))
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_CREATE_TOKEN});
+}
+
+static enum km_flow execute_init(struct km_call *call)
+{
+    const Kmw__TokenInit *in = call->in->token_init;
+
+    if (call->action != KM_ACTION_TOKEN_CREATE)
+        return init_again(call);
+
+    return km_token_create(call, in->slot, call->identity->uri, &in->so_pin, NULL /* user_pin */);
+}
+
+enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
+{
+    Kmw__TokenInitReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__TokenInfo *info = km_call_alloc(call, 1, sizeof(*info));
+
+    if (!out || !info)
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+
+    if (result->n_ids != 1 || result->ids[0].len != KM_ID_LEN)
+        return km_call_err(call, KM_ERR_CORRUPT, "reading the new token");
+
+    call->has_token = km_store_token(call->service->store, result->ids[0].data, &call->token);
+    if (!call->has_token)
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
+                          "the change was made, but the token has been deleted since");
+    if (call->is_replay && !is_visible(call, &call->token))
+        return km_call_rv(
+            call, CKR_TOKEN_NOT_PRESENT,
+            "the change was made, but this identity no longer has access to the token");
+
+    put_info(call, &call->token, info);
+    kmw__token_init_reply__init(out);
+    out->token = info;
+    call->out.result_case = KMW__REPLY__RESULT_TOKEN_INIT;
+    call->out.token_init = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_token_init, effects_of_init, .parse = parse_init, .prepare = prepare_init,
+             .describe = km_token_describe_erasure, .execute = execute_init,
+             .reply = km_token_reply);
+
+/* --- consistency settings --- */
+
+static enum km_flow parse_set(struct km_call *call)
+{
+    km_call_audit_number(call, "strict", call->in->token_set->is_strict);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_set(struct km_call *call)
+{
+    const Kmw__TokenSet *in = call->in->token_set;
+    Kml__TokenSet body = KML__TOKEN_SET__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.expect_instance = call->token.instance;
+    body.is_strict = in->is_strict;
+    command.body_case = KML__COMMAND__BODY_TOKEN_SET;
+    command.token_set = &body;
+    return km_change_commit(call, &command);
+}
+
+KM_DEFINE_OP(km_op_token_set, km_effects_of_action, .parse = parse_set, .execute = execute_set,
+             .reply = km_token_reply);

@@ -1,0 +1,131 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * C_WrapKey, C_UnwrapKey and their authenticated forms (PKCS#11 v3.2 5.18.4 to 5.18.7). Wrapping
+ * runs on the compute or HSM pool, unwrapping on a thread that may block.
+ */
+#include "server/policy/separation.h"
+#include "server/service/objects/generated_iv.h"
+#include "server/service/objects/hsm_keys.h"
+#include "server/service/objects/version_select.h"
+#include "server/service/ops/operations.h"
+
+static enum km_flow parse_wrap(struct km_call *call)
+{
+    const Kmw__KeyWrap *in = call->in->key_wrap;
+
+    call->param = in->mechanism;
+    call->takes_public_key = true;
+    call->asks_for_export = true;
+    km_call_name_key(call, KM_KEY_MAIN, in->wrapping_key, CKR_WRAPPING_KEY_HANDLE_INVALID);
+    km_call_name_key(call, KM_KEY_TARGET, in->key, CKR_KEY_HANDLE_INVALID);
+
+    /* Checking a client's public key takes too long for a network thread. */
+    return call->context < KM_CONTEXT_COMPUTE ? KM_FLOW_NEEDS_WORKER : KM_FLOW_CONTINUE;
+}
+
+static void effects_of_wrap(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_of_action(call, effects);
+    km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_EXPORT,
+                                               .object = effects->request->target});
+}
+
+static void describe_wrap(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+
+    km_subject_summarize(subject, "export a wrapped copy of", call->keys[KM_KEY_TARGET]);
+    km_subject_add_object(subject, "wrapped under ", call->keys[KM_KEY_MAIN]);
+    km_subject_say(subject, "mechanism %s", call->mech->name);
+}
+
+static enum km_flow wrap_key(struct km_call *call)
+{
+    struct km_backend *backend = call->service->backend;
+    const Kml__Object *wrapping_key = &call->keys[KM_KEY_MAIN]->record;
+    const Kml__Object *key = &call->keys[KM_KEY_TARGET]->record;
+    uint8_t *data = NULL;
+    size_t len = 0;
+    struct km_error error = {0};
+    Kmw__Mechanism param;
+
+    KM_STEP(km_iv_generate(call, &param));
+
+    enum km_backend_result result =
+        backend->ops->wrap(backend, wrapping_key, key, call->mech, &param, &data, &len, &error);
+
+    KM_STEP(km_call_backend(call, result, &error));
+    return km_iv_reply(call, &param, data, len);
+}
+
+static enum km_flow execute_wrap(struct km_call *call)
+{
+    return km_call_run_on_worker(call, wrap_key);
+}
+
+KM_DEFINE_OP(km_op_key_wrap, effects_of_wrap, .parse = parse_wrap, .prepare = km_version_select,
+             .describe = describe_wrap, .execute = execute_wrap);
+
+static enum km_flow parse_unwrap(struct km_call *call)
+{
+    const Kmw__KeyUnwrap *in = call->in->key_unwrap;
+
+    call->param = in->mechanism;
+    km_call_name_key(call, KM_KEY_MAIN, in->unwrapping_key, CKR_UNWRAPPING_KEY_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_unwrap(struct km_call *call)
+{
+    KM_STEP(km_version_select(call));
+    return km_draft_from_keys(call, call->in->key_unwrap->template_, CKA_UNWRAP_TEMPLATE,
+                              KM_PHASE_UNWRAP, CKO_SECRET_KEY);
+}
+
+static void effects_of_unwrap(struct km_call *call, struct km_effects *effects)
+{
+    const struct km_policy_object *key = effects->request->key;
+
+    km_effects_add_action(effects);
+    if (km_separation_may_reveal(effects->request, key->metadata))
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_EXPORT,
+                                                   .object = key,
+                                                   .is_implied = true});
+
+    /* The result is not temporary, and a refusal tells whether the token has the same key. */
+    if (key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_UNWRAP,
+                                                   .metadata = call->drafts[0]});
+
+    km_effects_add_drafts(effects);
+}
+
+static void describe_unwrap(struct km_subject *subject)
+{
+    km_subject_summarize(subject, "reveal keys wrapped under", subject->call->keys[KM_KEY_MAIN]);
+    km_subject_say(subject, "mechanism %s", subject->call->mech->name);
+}
+
+static enum km_flow execute_unwrap(struct km_call *call)
+{
+    struct km_backend *backend = call->service->backend;
+    Kml__Object record = KML__OBJECT__INIT;
+    struct km_error error = {0};
+    enum km_backend_result result;
+
+    size_t n_sessions;
+    KM_STEP(km_hsm_session_acquire(call, &n_sessions));
+    do
+        result =
+            backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
+                                 &call->in->key_unwrap->wrapped, call->drafts[0], &record, &error);
+    while (km_version_try_next(call, result, &error));
+    km_hsm_session_release(call, n_sessions);
+
+    KM_STEP(km_version_conclude(call, result, &error));
+    KM_STEP(km_call_take_records(call, result, &record, &error));
+    return km_drafts_publish(call, &record);
+}
+
+KM_DEFINE_OP(km_op_key_unwrap, effects_of_unwrap, .parse = parse_unwrap, .prepare = prepare_unwrap,
+             .describe = describe_unwrap, .execute = execute_unwrap, .reply = km_reply_result);

@@ -1,0 +1,387 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Keeps one client (common/client/client.h) for each other server, authenticated with this
+ * server's certificate. A client is created on first use and lives as long as the service, even
+ * if its server leaves the cluster. Any thread that may block.
+ */
+#include "server/service/state/peer_hsm_check.h"
+
+#include "common/client/client.h"
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/clock.h"
+#include "common/wire/sp.h"
+
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+#include <time.h>
+
+#define MEMBERS_MAX 32
+#define REQUEST_MS KM_PEER_REQUEST_MS /* timeout of one request to a nearby server */
+#define PAUSE_MS 50                   /* between two rounds */
+#define BACKOFF_MS 5000 /* for this long, a server that did not answer is asked last */
+
+struct peer {
+    struct peer *next;
+    uint64_t id;
+    char address[256];
+    unsigned timeout_ms;
+    struct km_client *client;
+    atomic_bool has_no_hsm;    /* the server reported that it has no HSM */
+    atomic_llong failed_at_ms; /* when it last failed to answer; 0: it answers */
+};
+
+struct km_peer_checker {
+    struct km_server_credentials conf;
+    struct km_replica *replica;
+    pthread_mutex_t lock;
+    struct peer *first;
+};
+
+enum km_err km_peer_checker_new(const struct km_server_credentials *conf,
+                                struct km_replica *replica, struct km_peer_checker **ret)
+{
+    struct km_peer_checker *checker = calloc(1, sizeof(*checker));
+    if (!checker)
+        return KM_ERR_NOMEM;
+
+    checker->conf = *conf;
+    checker->replica = replica;
+    pthread_mutex_init(&checker->lock, NULL);
+    *ret = checker;
+    return KM_OK;
+}
+
+void km_peer_checker_free(struct km_peer_checker *checker)
+{
+    if (!checker)
+        return;
+
+    for (struct peer *peer = checker->first, *next; peer; peer = next) {
+        next = peer->next;
+        km_client_free(peer->client);
+        free(peer);
+    }
+
+    pthread_mutex_destroy(&checker->lock);
+    free(checker);
+}
+
+static void add_address(struct km_client_conf *conf, const char *name, const char *address)
+{
+    struct km_client_server *server = &conf->servers[conf->n_servers++];
+
+    snprintf(server->name, sizeof(server->name), "%s", name);
+    snprintf(server->address, sizeof(server->address), "%s", address);
+}
+
+/* `preferred` is another address of the same server, or NULL. */
+static struct km_client *client_new(const struct km_server_credentials *conf, const char *name,
+                                    const char *preferred, const char *address, unsigned timeout_ms,
+                                    bool is_pinned)
+{
+    struct km_client_conf client = {.timeout_ms = timeout_ms,
+                                    .connect_timeout_ms = timeout_ms,
+                                    .attempt_timeout_ms = timeout_ms,
+                                    .cluster = strdup(conf->cluster),
+                                    .certificate = strdup(conf->certificate),
+                                    .key = strdup(conf->key),
+                                    .ca = strdup(conf->ca),
+                                    .is_failure_expected = true,
+                                    .is_pinned = is_pinned};
+    struct km_client *ret = NULL;
+    struct km_error error = {0};
+
+    if (preferred && strcmp(preferred, address) != 0)
+        add_address(&client, name, preferred);
+    add_address(&client, name, address);
+
+    bool has_memory = client.cluster && client.certificate && client.key && client.ca;
+    if (!has_memory || km_client_new(&client, NULL /* previous */, &ret, &error))
+        km_client_conf_fini(&client);
+    return ret;
+}
+
+struct km_client *km_server_client_new(const struct km_server_credentials *conf, const char *name,
+                                       const char *address, unsigned timeout_ms)
+{
+    return client_new(conf, name, NULL /* preferred */, address, timeout_ms, false /* is_pinned */);
+}
+
+/* A request on a new connection takes four round trips, and more if packets are lost. A longer
+ * timeout needs a new client, so it grows in steps. */
+static unsigned timeout_for(const struct km_member *member)
+{
+    return REQUEST_MS * (1 + MIN(member->round_trip_us / 150000, 4));
+}
+
+static struct km_client *member_client_new(const struct km_peer_checker *checker,
+                                           const struct km_member *member, bool is_pinned)
+{
+    const struct km_member *configured = km_replica_configured_member(checker->replica, member);
+
+    return client_new(&checker->conf, member->name, configured ? configured->address : NULL,
+                      member->address, timeout_for(member), is_pinned);
+}
+
+struct km_client *km_peer_client_new(const struct km_peer_checker *checker,
+                                     const struct km_member *member)
+{
+    return member_client_new(checker, member, true /* is_pinned */);
+}
+
+/* The caller holds the lock. Returns NULL if the client cannot be created. */
+static struct peer *add_peer(struct km_peer_checker *checker, const struct km_member *member)
+{
+    struct peer *peer = calloc(1, sizeof(*peer));
+    if (!peer)
+        return NULL;
+
+    peer->client = member_client_new(checker, member, false /* is_pinned */);
+    if (!peer->client) {
+        free(peer);
+        return NULL;
+    }
+
+    peer->id = member->id;
+    peer->timeout_ms = timeout_for(member);
+    snprintf(peer->address, sizeof(peer->address), "%s", member->address);
+    peer->next = checker->first;
+    checker->first = peer;
+    return peer;
+}
+
+static struct peer *peer_of(struct km_peer_checker *checker, const struct km_member *member)
+{
+    pthread_mutex_lock(&checker->lock);
+    struct peer *peer = checker->first;
+    while (peer && (peer->id != member->id || strcmp(peer->address, member->address) ||
+                    peer->timeout_ms < timeout_for(member)))
+        peer = peer->next;
+    if (!peer)
+        peer = add_peer(checker, member);
+
+    pthread_mutex_unlock(&checker->lock);
+    return peer;
+}
+
+static enum km_err send_check(struct peer *peer, const ProtobufCBinaryData *object,
+                              Kmw__Reply **ret)
+{
+    Kmw__HsmCheck body = KMW__HSM_CHECK__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.object = *object;
+    request.op_case = KMW__REQUEST__OP_HSM_CHECK;
+    request.hsm_check = &body;
+
+    enum km_err err = km_client_call(peer->client, &request, true /* retryable */, &reply);
+    peer->failed_at_ms = err ? km_now_ms() : 0;
+    if (err || reply->rv == CKR_FUNCTION_REJECTED)
+        km_client_disconnect(peer->client); /* reconnecting loads a renewed certificate */
+    else
+        peer->has_no_hsm = reply->rv == CKR_FUNCTION_NOT_SUPPORTED;
+
+    *ret = reply;
+    return err;
+}
+
+static void check_peer(struct peer *peer, const struct km_member *member,
+                       const ProtobufCBinaryData *object, struct km_key_check *ret)
+{
+    Kmw__Reply *reply = NULL;
+    enum km_err err = send_check(peer, object, &reply);
+    bool has_status =
+        !err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK;
+
+    if (has_status && !strcmp(reply->hsm_check->state, "up")) {
+        ret->able++;
+    } else if (!peer->has_no_hsm) {
+        ret->unable++;
+        ret->keyless += !err && reply->rv == CKR_KEY_HANDLE_INVALID;
+        ret->refusing += !err && reply->rv == CKR_FUNCTION_FAILED;
+        const char *reason = km_err_text(err);
+        if (!err)
+            reason = has_status ? reply->hsm_check->reason : reply->reason;
+        km_error_set(&ret->error, "%.32s: %s", member->name, reason);
+    }
+
+    if (reply)
+        kmw__reply__free_unpacked(reply, NULL);
+}
+
+static bool has_failed_recently(const struct peer *peer)
+{
+    long long at = peer->failed_at_ms;
+    return at != 0 && km_now_ms() - at < BACKOFF_MS;
+}
+
+static void add_load(struct peer *peer, int64_t waited_ms, struct km_peer_hsm_load *load)
+{
+    static const ProtobufCBinaryData no_object = {0, NULL};
+    Kmw__Reply *reply = NULL;
+
+    if (send_check(peer, &no_object, &reply) != KM_OK)
+        return;
+
+    if (reply->result_case == KMW__REPLY__RESULT_HSM_CHECK) {
+        const Kmw__HsmStatus *status = reply->hsm_check;
+        bool is_busy = strcmp(status->state, "busy") == 0;
+
+        load->n_busy += is_busy;
+        if (is_busy || status->is_generating || status->generation_wait_ms > waited_ms + REQUEST_MS)
+            load->n_generating++;
+        else if (strcmp(status->state, "up") == 0)
+            load->n_free++;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *checker, int64_t waited_ms)
+{
+    struct km_member members[MEMBERS_MAX];
+    struct km_peer_hsm_load load = {0};
+    struct km_replica_status status;
+
+    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++) {
+        struct peer *peer =
+            members[i].id == checker->conf.self ? NULL : peer_of(checker, &members[i]);
+
+        if (peer && (members[i].is_up || !has_failed_recently(peer)))
+            add_load(peer, waited_ms, &load);
+    }
+
+    return load;
+}
+
+/* Asks each other member at most once. A server that is down costs a timeout, so it is asked
+ * last. While `is_early`, it is skipped if a reachable server may still succeed. */
+static void check_round(struct km_peer_checker *checker, const struct km_member *members, size_t n,
+                        const ProtobufCBinaryData *object, unsigned enough, bool is_early,
+                        struct km_key_check *ret)
+{
+    struct peer *deferred[MEMBERS_MAX] = {NULL};
+
+    memset(ret, 0, sizeof(*ret));
+    for (size_t i = 0; i < n; i++) {
+        if (members[i].id == checker->conf.self)
+            continue;
+
+        deferred[i] = peer_of(checker, &members[i]);
+        if (!deferred[i]) {
+            ret->unable++;
+            continue;
+        }
+
+        if (members[i].is_up && !has_failed_recently(deferred[i]) && ret->able < enough) {
+            check_peer(deferred[i], &members[i], object, ret);
+            deferred[i] = NULL;
+        }
+    }
+
+    for (size_t i = 0; i < n && ret->able < enough; i++)
+        if (deferred[i] && (members[i].is_up || !is_early || ret->unable == 0))
+            check_peer(deferred[i], &members[i], object, ret);
+}
+
+void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryData *object,
+                       unsigned enough, unsigned wait_ms, struct km_key_check *ret)
+{
+    static const struct timespec pause = {0, PAUSE_MS * 1000000};
+    int64_t end = km_now_ms() + wait_ms;
+    struct km_replica_status status;
+    struct km_member *members = calloc(MEMBERS_MAX, sizeof(*members));
+
+    *ret = (struct km_key_check){.unable = 1};
+    if (!members)
+        return;
+
+    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
+    size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
+    for (bool was_refused = false;;) {
+        check_round(checker, members, n, object, enough, km_now_ms() < end - wait_ms / 2, ret);
+        if (ret->able >= enough || ret->unable == 0 || km_now_ms() >= end)
+            break;
+
+        /* A single general error may be a sporadic one. */
+        if (was_refused && ret->refusing == ret->unable)
+            break;
+        was_refused = ret->refusing == ret->unable;
+        nanosleep(&pause, NULL);
+    }
+
+    free(members);
+}
+
+enum km_holding km_peer_check_holding(struct km_peer_checker *checker,
+                                      const struct km_member *member,
+                                      const ProtobufCBinaryData *object)
+{
+    struct peer *peer = peer_of(checker, member);
+    struct km_key_check count = {0};
+
+    if (!peer || (!member->is_up && has_failed_recently(peer)))
+        return KM_HOLDING_UNKNOWN;
+
+    check_peer(peer, member, object, &count);
+    if (count.able > 0)
+        return KM_HOLDING_YES;
+
+    return count.unable == count.keyless ? KM_HOLDING_NO : KM_HOLDING_UNKNOWN;
+}
+
+/* Returns false if the member is known to have no HSM. */
+static bool survey_member(struct km_peer_checker *checker, const struct km_member *member,
+                          struct km_peer_hsm *ret)
+{
+    static const ProtobufCBinaryData no_object;
+    struct peer *peer = peer_of(checker, member);
+    Kmw__Reply *reply = NULL;
+
+    *ret = (struct km_peer_hsm){.state = "unreachable"};
+    snprintf(ret->server, sizeof(ret->server), "%s", member->name);
+    if (!peer)
+        return true;
+    if ((has_failed_recently(peer) && !member->is_up) ||
+        send_check(peer, &no_object, &reply) != KM_OK)
+        return !peer->has_no_hsm;
+
+    if (reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK) {
+        snprintf(ret->state, sizeof(ret->state), "%s", reply->hsm_check->state);
+        km_keyset_list_decode(reply->hsm_check->key_sets, &ret->sets);
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return !peer->has_no_hsm;
+}
+
+struct km_peer_hsms *km_peer_check_keysets(struct km_peer_checker *checker)
+{
+    struct km_member members[MEMBERS_MAX];
+    struct km_replica_status status;
+
+    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
+    size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
+
+    struct km_peer_hsms *peers = calloc(1, sizeof(*peers) + n * sizeof(peers->list[0]));
+    for (size_t i = 0; peers && i < n; i++)
+        if (members[i].id != checker->conf.self &&
+            survey_member(checker, &members[i], &peers->list[peers->n]))
+            peers->n++;
+    return peers;
+}
+
+const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers,
+                                          const struct km_keyset_info *set)
+{
+    for (size_t i = 0; i < peers->n; i++)
+        if (!km_keyset_list_has(&peers->list[i].sets, set))
+            return &peers->list[i];
+    return NULL;
+}

@@ -1,0 +1,102 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Asks the other servers about their HSMs: whether they work, which key sets they have, and
+ * whether they can use a new key. A key that only one HSM can use would be lost with it, so
+ * other servers check a new key before its record is written (docs/hsm.md).
+ */
+#ifndef KM_SERVICE_STATE_PEER_HSM_CHECK_H
+#define KM_SERVICE_STATE_PEER_HSM_CHECK_H
+
+#include "common/wire/wire.pb-c.h"
+#include "server/object/keyset_list.h"
+#include "server/raft/replica.h"
+
+struct km_peer_checker;
+
+#define KM_PEER_REQUEST_MS 1500 /* the usual timeout of a request to another server */
+
+/* This server's identity for requests to other servers. The strings are borrowed. */
+struct km_server_credentials {
+    const char *cluster;
+    const char *certificate; /* path */
+    const char *key;         /* path */
+    const char *ca;          /* path */
+    uint64_t self;           /* this server's id */
+};
+
+/* Returns a client for the server `name` at `address`, with `timeout_ms` for each request. NULL:
+ * the certificate cannot be read, or out of memory. Free it with km_client_free. */
+struct km_client *km_server_client_new(const struct km_server_credentials *conf, const char *name,
+                                       const char *address, unsigned timeout_ms);
+
+/* Creates a checker, which connects on first use. `conf` is copied; `replica` is borrowed.
+ * Errors: KM_ERR_NOMEM. */
+enum km_err km_peer_checker_new(const struct km_server_credentials *conf,
+                                struct km_replica *replica,
+                                struct km_peer_checker **ret) KM_CHECKED;
+
+/* Closes the connections and frees the checker. NULL is allowed. */
+void km_peer_checker_free(struct km_peer_checker *checker);
+
+/* Returns a client for `member` whose requests fail at once while that server refuses connections.
+ * NULL and ownership: as km_server_client_new. */
+struct km_client *km_peer_client_new(const struct km_peer_checker *checker,
+                                     const struct km_member *member);
+
+struct km_peer_hsm_load {
+    /* HSMs that are generating a slow key, or have waited to do so for longer than the caller. */
+    unsigned n_generating;
+    unsigned n_free; /* the other HSMs that are up */
+    unsigned n_busy; /* HSMs that a generation blocks */
+};
+
+/* Asks each reachable member once how busy its HSM is. `waited_ms`: how long the caller has been
+ * waiting to generate a key. Blocks. */
+struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *checker, int64_t waited_ms);
+
+/* The result of checking a key on the other servers. */
+struct km_key_check {
+    unsigned able; /* HSMs that work and can use the key */
+
+    /* HSMs that cannot, and servers that did not answer unless they are known to have no HSM. */
+    unsigned unable;
+    unsigned keyless;      /* of those, working HSMs that lack the key */
+    unsigned refusing;     /* of those, working HSMs that refuse it */
+    struct km_error error; /* why the last of them failed */
+};
+
+/* Asks the other servers in turn whether their HSMs can use `object`, a packed kml.Object, until
+ * `enough` can. Those that cannot are asked again for up to `wait_ms`, because an HSM may still
+ * receive a replica of the key, or recover. If they all refuse the key, they are asked only twice.
+ * Blocks. */
+void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryData *object,
+                       unsigned enough, unsigned wait_ms, struct km_key_check *ret);
+
+enum km_holding { KM_HOLDING_UNKNOWN, KM_HOLDING_NO, KM_HOLDING_YES };
+
+/* Asks another member once whether its HSM can use the packed kml.Object. Blocks. */
+enum km_holding km_peer_check_holding(struct km_peer_checker *checker,
+                                      const struct km_member *member,
+                                      const ProtobufCBinaryData *object);
+
+/* The HSM of another member. */
+struct km_peer_hsm {
+    char server[65];
+    char state[16];             /* as in kmw.HsmStatus, or "unreachable" */
+    struct km_keyset_list sets; /* empty unless the HSM answers */
+};
+
+struct km_peer_hsms {
+    size_t n;
+    struct km_peer_hsm list[];
+};
+
+/* Asks every other member for its key sets, and leaves out those known to have no HSM. Blocks. The
+ * caller frees the result; NULL: out of memory. */
+struct km_peer_hsms *km_peer_check_keysets(struct km_peer_checker *checker);
+
+/* Returns the first HSM that is not known to have `set`, or NULL. */
+const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers,
+                                          const struct km_keyset_info *set);
+
+#endif

@@ -1,0 +1,39 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The policy in force, in parsed form. It is parsed again when the store has another. Any thread.
+ */
+#ifndef KM_SERVICE_STATE_POLICY_CACHE_H
+#define KM_SERVICE_STATE_POLICY_CACHE_H
+
+#include "common/policy/document.h"
+#include "server/store/store.h"
+
+/* Immutable and reference-counted. */
+struct km_active_policy {
+    uint64_t version;             /* 0: the starter policy */
+    struct km_document *document; /* never NULL */
+    struct km_document *trial;    /* the policy in report-only mode, or NULL */
+};
+
+struct km_policy_cache;
+
+/* Returns a cache for `store`, which is borrowed, or NULL if out of memory. */
+struct km_policy_cache *km_policy_cache_new(struct km_store *store);
+
+/* Frees the cache. References to its policies stay valid. Accepts NULL. */
+void km_policy_cache_free(struct km_policy_cache *cache);
+
+/* Returns a reference to the policy that the store has now. The caller releases it with
+ * km_active_policy_unref. Returns NULL and sets `error`, which may be NULL, if it cannot be parsed.
+ */
+const struct km_active_policy *km_policy_cache_get(struct km_policy_cache *cache,
+                                                   struct km_error *error);
+
+/* True if km_policy_cache_get would still return `policy`. Lock-free. */
+bool km_policy_cache_is_current(const struct km_policy_cache *cache,
+                                const struct km_active_policy *policy);
+
+/* Releases a reference. Accepts NULL. */
+void km_active_policy_unref(const struct km_active_policy *policy);
+
+#endif

@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Gives requests and background jobs access to the state of the service. Any thread.
+ */
+#include "server/service/state/state.h"
+
+#include "server/service/state/state_private.h"
+#include "server/store/store_identity.h"
+
+#include <stdlib.h>
+
+const struct km_active_policy *km_service_policy(const struct km_service *service)
+{
+    return km_policy_cache_get(service->policy_cache, NULL);
+}
+
+uint64_t km_service_rate_limited(const struct km_service *service)
+{
+    return service->n_rate_limited;
+}
+
+struct km_master_keys *km_service_master_keys(const struct km_service *service)
+{
+    return service->master_keys;
+}
+
+struct km_peer_checker *km_service_peer_checker(const struct km_service *service)
+{
+    return service->peer_checker;
+}
+
+struct km_keyset_status *km_service_keyset_status(const struct km_service *service)
+{
+    return service->keyset_status;
+}
+
+struct km_alert_queue *km_service_alert_queue(const struct km_service *service)
+{
+    return service->alert_queue;
+}
+
+struct km_statistics *km_service_statistics(const struct km_service *service)
+{
+    return service->statistics;
+}
+
+void km_service_evict_key(struct km_service *service, const struct km_object *object)
+{
+    Kml__Object record = km_object_record(object);
+
+    service->backend->ops->evict(service->backend, &record);
+}
+
+bool km_service_is_key_revoked(void *store, const char *who, const uint8_t *key)
+{
+    return km_store_is_revoked(store, who, key);
+}
+
+Kml__Command *km_command_dup(const Kml__Command *command)
+{
+    size_t len = kml__command__get_packed_size(command);
+    uint8_t *packed = malloc(len ? len : 1);
+
+    if (!packed)
+        return NULL;
+
+    kml__command__pack(command, packed);
+    Kml__Command *copy = kml__command__unpack(NULL, len, packed);
+    free(packed);
+    return copy;
+}
+
+enum km_err km_service_propose(struct km_service *service, Kml__Command *command,
+                               unsigned timeout_ms, Kml__Result **ret)
+{
+    uint64_t index;
+
+    command->version = KM_LOG_VERSION;
+    Kml__Command *copy = km_command_dup(command);
+    if (!copy)
+        return KM_ERR_NOMEM;
+
+    return km_replica_change(service->replica, copy, timeout_ms, &index, ret);
+}

@@ -1,0 +1,80 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The configuration of the service, and the parts of its state that background jobs use. Any
+ * thread.
+ */
+#ifndef KM_SERVICE_STATE_STATE_H
+#define KM_SERVICE_STATE_STATE_H
+
+#include "server/backend/backend.h"
+#include "server/raft/replica.h"
+#include "server/service/state/peer_hsm_check.h"
+#include "server/service/state/policy_cache.h"
+#include "server/util/samples.h"
+
+struct km_service;
+struct km_audit;
+
+/* All pointers are borrowed as long as the service exists. */
+struct km_service_conf {
+    const char *cluster;
+    uint64_t server_id;
+    const char *server_name;    /* as in the server's certificate; NULL: it has none */
+    const char *master_keys[2]; /* master_key and next_master_key of server.conf; NULL: none */
+    const char *model;          /* CK_TOKEN_INFO.model of every token: "keymoot" or "DEV" */
+
+    unsigned workers;          /* threads for slow cryptography */
+    unsigned blocking_workers; /* threads for requests that wait for the log or other servers */
+    unsigned hsm_threads;      /* threads for operations with HSM keys; 0 without an HSM */
+    unsigned keygen_threads;   /* threads for slow key generation; 0: as many as `workers` */
+    unsigned queue_max;        /* queued and running requests, before the reply is BUSY */
+    unsigned request_timeout_ms;
+
+    /* Adds the metrics that the service does not keep itself; may be NULL. Any thread. */
+    void (*collect_metrics)(void *arg, struct km_samples *samples);
+    void *collect_metrics_arg;
+
+    /* For a server with an HSM: */
+    unsigned min_hsms;    /* HSMs, including this one, on which a new key must work */
+    const char *hsm_mode; /* "wrap" or "native" */
+    struct km_server_credentials credentials; /* for requests to other servers */
+};
+
+/* Returns a reference to the policy in force, or NULL if it cannot be loaded. The caller releases
+ * it with km_active_policy_unref. */
+const struct km_active_policy *km_service_policy(const struct km_service *service);
+
+/* Returns how many requests the policy's rate limits have refused. Any thread. */
+uint64_t km_service_rate_limited(const struct km_service *service);
+
+/* Returns the service's master keys, borrowed. */
+struct km_master_keys *km_service_master_keys(const struct km_service *service);
+
+/* Returns the service's peer checker, borrowed. Never NULL on a server with an HSM. */
+struct km_peer_checker *km_service_peer_checker(const struct km_service *service);
+
+/* Returns the service's key set status, borrowed. */
+struct km_keyset_status *km_service_keyset_status(const struct km_service *service);
+
+/* Returns the service's alert queue, borrowed. */
+struct km_alert_queue *km_service_alert_queue(const struct km_service *service);
+
+/* Returns the service's statistics, borrowed. */
+struct km_statistics *km_service_statistics(const struct km_service *service);
+
+/* Makes the back end wipe its cached key for an object that has left the store. */
+void km_service_evict_key(struct km_service *service, const struct km_object *object);
+
+/* km_store_is_revoked as a km_is_revoked_fn. */
+bool km_service_is_key_revoked(void *store, const char *who, const uint8_t *key);
+
+/* Returns a deep copy for km_replica_propose to take. NULL: out of memory. */
+Kml__Command *km_command_dup(const Kml__Command *command);
+
+/* Proposes a command on the server's own behalf, without an audit record, and waits up to
+ * `timeout_ms`. The caller frees `*ret` with kml__result__free_unpacked. Errors: as
+ * km_replica_change. */
+enum km_err km_service_propose(struct km_service *service, Kml__Command *command,
+                               unsigned timeout_ms, Kml__Result **ret) KM_CHECKED;
+
+#endif

@@ -1,0 +1,220 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Finds the warnings from the replicated state and the server's certificates. Servers word the same
+ * finding alike, so that a command can show it once. Any thread.
+ */
+#include "server/service/state/warnings.h"
+
+#include "common/policy/document_check.h"
+#include "server/service/state/policy_cache.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_identity.h"
+#include "server/store/store_table.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+
+#define DATE_SIZE 16
+#define IF_UNUSED "; if it is no longer used, an officer runs `keymoot identity revoke`"
+#define FIND_WAITING "find them with `keymoot key list --versions` and `keymoot secret list`; "
+
+static const struct km_warning topics[KM_WARNING_TOPICS] = {
+    [KM_WARNING_CA] = {"ca", .remedy = "replace the CA as docs/certificates.md describes"},
+    [KM_WARNING_SERVER_CERTIFICATE] = {"server-certificate",
+                                       .remedy =
+                                           "renew it with `keymoot pki renew` or, through your CA, "
+                                           "with `keymoot pki request`, and install it"},
+    [KM_WARNING_CLIENTS_EXPIRING] = {"clients-expiring",
+                                     .remedy = "run `keymoot doctor` on its machine" IF_UNUSED},
+    [KM_WARNING_CLIENTS_EXPIRED] =
+        {"clients-expired",
+         .remedy = "replace it with `keymoot identity invite` or `keymoot pki renew`" IF_UNUSED},
+    [KM_WARNING_ERASURE] = {"erasure",
+                            .remedy = FIND_WAITING
+                            "to keep one, give --cancel to `key destroy` or `secret delete`"},
+    [KM_WARNING_ERASURE_ON_HOLD] =
+        {"erasure-on-hold",
+         .remedy = FIND_WAITING
+         "to keep one, run `key destroy --cancel` or `secret delete --cancel`; to erase it, repeat "
+         "its destruction, with --version unless all versions are on hold"},
+    [KM_WARNING_POLICY] = {"policy",
+                           .remedy = "an officer replaces any revoked approvers, corrects the file "
+                                     "until `keymoot policy check` has no warning, and applies it"},
+    [KM_WARNING_HISTORY] = {"history",
+                            .remedy =
+                                "its log names them; follow \"Two histories\" in docs/backup.md"},
+};
+
+/* --- certificates --- */
+
+void km_service_set_certificates(struct km_service *service, const struct km_tls *tls)
+{
+    struct km_validity ca = km_tls_ca_validity(tls);
+
+    service->certificate_start_s = km_tls_self(tls)->not_before;
+    service->certificate_end_s = km_tls_self(tls)->not_after;
+    service->ca_start_s = ca.start_s;
+    service->ca_end_s = ca.end_s;
+}
+
+struct km_validity km_service_certificate(const struct km_service *service)
+{
+    return (struct km_validity){service->certificate_start_s, service->certificate_end_s};
+}
+
+static const char *format_date(time_t time, char ret[DATE_SIZE])
+{
+    struct tm utc;
+
+    if (!gmtime_r(&time, &utc) || strftime(ret, DATE_SIZE, "%Y-%m-%d", &utc) == 0)
+        return "an unknown date";
+    return ret;
+}
+
+static void check_own_certificates(const struct km_service *service, long long now_s,
+                                   struct km_warning *ret)
+{
+    const struct km_validity own = km_service_certificate(service);
+    const struct km_validity ca = {service->ca_start_s, service->ca_end_s};
+    char date[DATE_SIZE];
+
+    if (ca.end_s != 0 && km_expiry_is_near(ca, now_s))
+        km_error_set(&ret[KM_WARNING_CA].message, "the CA expires on %s, which stops the cluster",
+                     format_date(ca.end_s, date));
+
+    /* Renewing does not help a certificate that ends with its CA. */
+    if (own.end_s < ca.end_s && km_expiry_is_near(own, now_s))
+        km_error_set(&ret[KM_WARNING_SERVER_CERTIFICATE].message,
+                     "the certificate of server %s expires on %s", service->conf.server_name,
+                     format_date(own.end_s, date));
+}
+
+/* A number of identities, and the one whose expiry is closest to the present. */
+struct identities {
+    size_t n;
+    char who[KM_WHO_MAX];
+    long long end_s;
+};
+
+struct survey {
+    const struct km_document *document; /* may be NULL */
+    long long now_s;
+    long long ca_end_s;
+    struct identities expiring;
+    struct identities expired;
+};
+
+static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct survey *survey = arg;
+    const Kml__Identity *record = value;
+    const uint8_t *pinned =
+        survey->document ? km_document_pinned_key(survey->document, record->who) : NULL;
+    const struct km_validity validity = km_identity_validity(record, pinned);
+    long long end_s = validity.end_s;
+    bool is_expired = end_s < survey->now_s;
+    struct identities *group = is_expired ? &survey->expired : &survey->expiring;
+
+    (void)key;
+    if (end_s == 0 || !km_expiry_is_near(validity, survey->now_s))
+        return true;
+
+    /* The CA's own warning covers the certificates that end with it. */
+    if (survey->ca_end_s != 0 && end_s >= survey->ca_end_s)
+        return true;
+
+    bool is_closer = is_expired ? end_s > group->end_s : end_s < group->end_s;
+    if (group->n++ == 0 || is_closer) {
+        snprintf(group->who, sizeof(group->who), "%s", record->who);
+        group->end_s = end_s;
+    }
+
+    return true;
+}
+
+static void describe_identities(const struct identities *group, const char *verb,
+                                struct km_error *ret)
+{
+    char date[DATE_SIZE];
+
+    if (group->n > 0)
+        km_error_set(ret, "the certificate of %s %s on %s", group->who, verb,
+                     format_date(group->end_s, date));
+    if (group->n > 1)
+        km_error_set(ret, "%s; `keymoot identity list` shows %zu more", ret->reason, group->n - 1);
+}
+
+static void check_identities(const struct km_service *service, const struct km_document *document,
+                             long long now_s, struct km_warning *ret)
+{
+    struct survey survey = {.document = document, .now_s = now_s, .ca_end_s = service->ca_end_s};
+
+    km_store_table_each(service->store, KM_TABLE_IDENTITIES, survey_identity, &survey);
+    describe_identities(&survey.expiring, "expires", &ret[KM_WARNING_CLIENTS_EXPIRING].message);
+    describe_identities(&survey.expired, "expired", &ret[KM_WARNING_CLIENTS_EXPIRED].message);
+}
+
+/* --- erasures and the policy --- */
+
+struct erasures {
+    size_t n_scheduled;
+    size_t n_on_hold;
+};
+
+static bool count_erasure(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct erasures *erasures = arg;
+    const Kml__Destruction *destruction = value;
+
+    (void)key;
+    if (destruction->is_on_hold)
+        erasures->n_on_hold++;
+    else
+        erasures->n_scheduled++;
+    return true;
+}
+
+static void check_erasures(struct km_store *store, struct km_warning *ret)
+{
+    struct erasures erasures = {0};
+
+    km_store_table_each(store, KM_TABLE_DESTRUCTIONS, count_erasure, &erasures);
+    if (erasures.n_scheduled > 0)
+        km_error_set(&ret[KM_WARNING_ERASURE].message, "objects that wait for erasure: %zu",
+                     erasures.n_scheduled);
+    if (erasures.n_on_hold > 0)
+        km_error_set(&ret[KM_WARNING_ERASURE_ON_HOLD].message,
+                     "disabled objects whose erasure is on hold since a restore or recovery: %zu",
+                     erasures.n_on_hold);
+}
+
+static void check_policy(struct km_store *store, const struct km_document *document,
+                         uint64_t now_ms, struct km_error *ret)
+{
+    if (!km_document_allows_unattended_backups(document, now_ms))
+        km_error_set(ret, "the policy stops the backup timer");
+    else if (km_document_find_approval_without_spare(document, km_service_is_key_revoked, store))
+        km_error_set(ret, "the policy has no spare approver, so one lost key locks it");
+}
+
+void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS])
+{
+    uint64_t now_ms = km_replica_time_ms(service->replica);
+    const struct km_active_policy *policy = km_service_policy(service);
+    const struct km_document *document = policy ? policy->document : NULL;
+
+    memcpy(ret, topics, sizeof(topics));
+    check_own_certificates(service, (long long)(now_ms / 1000), ret);
+    check_identities(service, document, (long long)(now_ms / 1000), ret);
+    check_erasures(service->store, ret);
+    if (document)
+        check_policy(service->store, document, now_ms, &ret[KM_WARNING_POLICY].message);
+    km_active_policy_unref(policy);
+
+    if (km_replica_hears_other_history(service->replica))
+        km_error_set(
+            &ret[KM_WARNING_HISTORY].message,
+            "servers of another history connect to server %s, so there may be two clusters",
+            service->conf.server_name);
+}

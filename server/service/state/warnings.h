@@ -1,0 +1,41 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * What a person must see to while the cluster still works. `cluster status`, `doctor`, the console
+ * and the alert rules show these findings and have no thresholds of their own. Any thread.
+ */
+#ifndef KM_SERVICE_STATE_WARNINGS_H
+#define KM_SERVICE_STATE_WARNINGS_H
+
+#include "common/wire/channel.h"
+
+struct km_service;
+
+enum km_warning_topic {
+    KM_WARNING_CA,
+    KM_WARNING_SERVER_CERTIFICATE,
+    KM_WARNING_CLIENTS_EXPIRING,
+    KM_WARNING_CLIENTS_EXPIRED,
+    KM_WARNING_ERASURE,
+    KM_WARNING_ERASURE_ON_HOLD,
+    KM_WARNING_POLICY,
+    KM_WARNING_HISTORY,
+    KM_WARNING_TOPICS
+};
+
+struct km_warning {
+    const char *topic;       /* static */
+    const char *remedy;      /* static */
+    struct km_error message; /* its reason is empty if all is well */
+};
+
+/* Fills one entry for each topic. Visits every identity and every scheduled destruction. */
+void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS]);
+
+/* Records the validity of the server's certificate and of its CA. `tls` is borrowed for the call.
+ */
+void km_service_set_certificates(struct km_service *service, const struct km_tls *tls);
+
+/* Returns the recorded validity of the server's certificate, or zeros. */
+struct km_validity km_service_certificate(const struct km_service *service);
+
+#endif
