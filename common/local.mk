@@ -21,7 +21,7 @@ EXTRA_DIST += conf/policy
 CLEANFILES += common/policy/starter.c
 common/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
 	$(AM_V_GEN)$(MKDIR_P) $(@D) && { \
-	    echo '#include "common/policy/document.h"'; \
+	    echo '#include "common/policy/policy.h"'; \
 	    echo 'const char km_starter_policy[] ='; \
 	    sed -e 's/[\\"?]/\\&/g' -e 's/.*/    "&\\n"/' $(srcdir)/conf/policy/starter.yaml; \
 	    echo ';'; \
@@ -56,26 +56,26 @@ common_libkmtools_la_SOURCES = \
 	common/crypto/invitation.h \
 	common/crypto/issuer.c \
 	common/crypto/issuer.h \
+	common/policy/action.c \
+	common/policy/action.h \
 	common/policy/actions.def \
 	common/policy/algorithm.def \
 	common/policy/algorithm_table.c \
 	common/policy/algorithm_table.h \
-	common/policy/document.c \
-	common/policy/document.h \
-	common/policy/document_check.c \
-	common/policy/document_check.h \
-	common/policy/document_lockout.c \
-	common/policy/document_overlap.c \
-	common/policy/document_overlap.h \
-	common/policy/document_private.h \
+	common/policy/check.c \
+	common/policy/check.h \
+	common/policy/lockout.c \
+	common/policy/operations.def \
+	common/policy/overlap.c \
+	common/policy/overlap.h \
 	common/policy/parser.c \
 	common/policy/parser.h \
 	common/policy/parser_sections.c \
 	common/policy/parser_selector.c \
 	common/policy/parser_tests.c \
-	common/policy/permission.c \
-	common/policy/permission.h \
-	common/policy/permissions.def \
+	common/policy/policy.c \
+	common/policy/policy.h \
+	common/policy/policy_private.h \
 	common/policy/rule_index.c \
 	common/policy/rule_index.h \
 	common/policy/selector.c \

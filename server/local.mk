@@ -321,6 +321,8 @@ server_libkmserver_la_SOURCES = \
 	server/policy/algorithm.c \
 	server/policy/algorithm.h \
 	server/policy/attributes.h \
+	server/policy/decision.c \
+	server/policy/decision.h \
 	server/policy/effect.c \
 	server/policy/effect.h \
 	server/policy/key_class.c \
@@ -330,8 +332,6 @@ server_libkmserver_la_SOURCES = \
 	server/policy/mech_effects.c \
 	server/policy/mech_effects.def \
 	server/policy/mech_effects.h \
-	server/policy/policy.c \
-	server/policy/policy.h \
 	server/policy/query.c \
 	server/policy/requirements.c \
 	server/policy/rotation.c \

@@ -18,7 +18,7 @@ struct change {
     const char *config;
     unsigned timeout_s;
     const char *comment;
-    bool is_trial;
+    bool is_report_only;
     struct km_confirm_options confirm;
 
     struct km_client *client;
@@ -50,26 +50,26 @@ static void end(struct change *change)
 
 static enum cli_exit check_text(struct cli_text text)
 {
-    struct km_document *document = NULL;
-    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &document);
+    struct km_policy *policy = NULL;
+    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &policy);
 
     if (code == CLI_OK)
-        code = policy_check(text.name, document);
-    km_document_free(document);
+        code = policy_check(text.name, policy);
+    km_policy_free(policy);
     return code;
 }
 
 /* Follows the differences, so that a long list of them does not hide the warnings. */
 static enum cli_exit print_warnings(struct cli_text text)
 {
-    struct km_document *document = NULL;
+    struct km_policy *policy = NULL;
 
     fflush(stdout);
-    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &document);
+    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &policy);
     if (code == CLI_OK)
-        policy_warn(text.name, document);
+        policy_warn(text.name, policy);
 
-    km_document_free(document);
+    km_policy_free(policy);
     return code;
 }
 
@@ -97,7 +97,7 @@ static enum cli_exit send_change(const struct change *change, ProtobufCBinaryDat
 
     apply.text = text;
     apply.expect_version = change->in_force->policy->version;
-    apply.is_trial = change->is_trial;
+    apply.is_report_only = change->is_report_only;
     if (change->comment)
         apply.comment = (char *)(uintptr_t)change->comment;
     request.op_case = KMW__REQUEST__OP_POLICY_APPLY;
@@ -124,7 +124,7 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
         return code;
 
     struct km_confirm_options confirm = change->confirm;
-    confirm.yes |= change->is_trial;
+    confirm.yes |= change->is_report_only;
     code = cli_confirm(&confirm, "Apply this policy?");
     if (code != CLI_PROCEED)
         return code;
@@ -133,7 +133,7 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     if (code != CLI_OK)
         return code;
 
-    if (change->is_trial)
+    if (change->is_report_only)
         printf("The policy is in report-only mode, and version %" PRIu64 " stays in force.\n"
                "`keymoot audit search --would-deny` lists the requests that it would deny.\n",
                version);
@@ -182,7 +182,7 @@ enum cli_exit cli_policy_apply(const struct cli_command *self, int argc, char **
     struct cli_text text = {0};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &text.name, "FILE", .help = "policy file", .is_required = true},
-        {"report-only", KM_OPT_FLAG, &change.is_trial, NULL,
+        {"report-only", KM_OPT_FLAG, &change.is_report_only, NULL,
          .help = "keep the policy in force, and audit what this one would deny"},
         CHANGE_OPTIONS(&change),
         {0},
@@ -212,9 +212,9 @@ enum cli_exit cli_policy_apply(const struct cli_command *self, int argc, char **
     return code;
 }
 
-static enum cli_exit end_trial(const struct change *change)
+static enum cli_exit end_report_only(const struct change *change)
 {
-    if (!change->in_force->policy->trial) {
+    if (!change->in_force->policy->report_only) {
         puts("No policy is in report-only mode.");
         return CLI_OK;
     }
@@ -257,7 +257,7 @@ enum cli_exit cli_policy_rollback(const struct cli_command *self, int argc, char
     const struct km_option options[] = {
         {NULL, KM_OPT_NUMBER, &version, "VERSION", .help = "version to return to",
          .max = POLICY_VERSION_MAX},
-        {"report-only", KM_OPT_FLAG, &change.is_trial, NULL,
+        {"report-only", KM_OPT_FLAG, &change.is_report_only, NULL,
          .help = "instead, remove the policy that is in report-only mode"},
         CHANGE_OPTIONS(&change),
         {0},
@@ -272,13 +272,13 @@ enum cli_exit cli_policy_rollback(const struct cli_command *self, int argc, char
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_PROCEED)
         return code;
-    if (change.is_trial == (version != POLICY_IN_FORCE))
+    if (change.is_report_only == (version != POLICY_IN_FORCE))
         return KM_LOG_FAILURE(CLI_USAGE, "give either a version from `keymoot policy history` or "
                                          "--report-only");
 
     code = begin(&change);
     if (code == CLI_OK)
-        code = change.is_trial ? end_trial(&change) : roll_back(change, version);
+        code = change.is_report_only ? end_report_only(&change) : roll_back(change, version);
 
     end(&change);
     return code;

@@ -4,7 +4,7 @@
  */
 #include "cli/governance/policy_file.h"
 
-#include "common/policy/document_check.h"
+#include "common/policy/check.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -21,24 +21,24 @@ enum cli_exit policy_file_read(const char *path, uint8_t **ret, size_t *ret_len)
 {
     struct km_error error = {0};
 
-    if (km_file_read(path, KM_DOCUMENT_MAX, ret, ret_len, &error) != KM_OK)
+    if (km_file_read(path, KM_POLICY_TEXT_MAX, ret, ret_len, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
     return CLI_OK;
 }
 
 enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
-                           struct km_document **ret)
+                           struct km_policy **ret)
 {
     struct km_error error = {0};
 
-    if (km_document_parse((const char *)text, len, ret, &error) == KM_OK)
+    if (km_policy_parse((const char *)text, len, ret, &error) == KM_OK)
         return CLI_OK;
 
     print_finding(&name, error.reason);
     return CLI_CONF;
 }
 
-enum cli_exit policy_file_load(const char *path, struct km_document **ret)
+enum cli_exit policy_file_load(const char *path, struct km_policy **ret)
 {
     uint8_t *text = NULL;
     size_t len = 0;
@@ -51,23 +51,23 @@ enum cli_exit policy_file_load(const char *path, struct km_document **ret)
     return code;
 }
 
-enum cli_exit policy_check(const char *name, const struct km_document *document)
+enum cli_exit policy_check(const char *name, const struct km_policy *policy)
 {
     uint64_t now_ms = km_utc_ms();
 
-    return km_document_report_errors(document, now_ms, print_finding, &name) ? CLI_FAILED : CLI_OK;
+    return km_policy_report_errors(policy, now_ms, print_finding, &name) ? CLI_FAILED : CLI_OK;
 }
 
-size_t policy_warn(const char *name, const struct km_document *document)
+size_t policy_warn(const char *name, const struct km_policy *policy)
 {
-    return km_document_report_warnings(document, km_utc_ms(), print_finding, &name);
+    return km_policy_report_warnings(policy, km_utc_ms(), print_finding, &name);
 }
 
-void policy_print_custodians(const struct km_document *document)
+void policy_print_custodians(const struct km_policy *policy)
 {
-    if (document->custodians.n > 0)
+    if (policy->custodians.n > 0)
         printf("A backup for pinned custodians needs no approval if its quorum is at least %u.\n",
-               document->custodians.quorum);
+               policy->custodians.quorum);
 }
 
 static const char *plural(size_t n)
@@ -75,17 +75,17 @@ static const char *plural(size_t n)
     return n == 1 ? "" : "s";
 }
 
-static enum cli_exit check(const char *path, const struct km_document *document)
+static enum cli_exit check(const char *path, const struct km_policy *policy)
 {
-    size_t n_tests = km_document_count_tests(document);
-    size_t n_warnings = policy_warn(path, document);
+    size_t n_tests = km_policy_count_tests(policy);
+    size_t n_warnings = policy_warn(path, policy);
 
-    if (policy_check(path, document) != CLI_OK)
+    if (policy_check(path, policy) != CLI_OK)
         return CLI_FAILED;
 
-    policy_print_custodians(document);
-    printf("%s is valid: %zu rule%s, %zu test%s passed, %zu warning%s\n", path, document->n_rules,
-           plural(document->n_rules), n_tests, plural(n_tests), n_warnings, plural(n_warnings));
+    policy_print_custodians(policy);
+    printf("%s is valid: %zu rule%s, %zu test%s passed, %zu warning%s\n", path, policy->n_rules,
+           plural(policy->n_rules), n_tests, plural(n_tests), n_warnings, plural(n_warnings));
     return CLI_OK;
 }
 
@@ -105,16 +105,16 @@ enum cli_exit cli_policy_check(const struct cli_command *self, int argc, char **
         "Warnings do not affect it.",
         "policy.yaml",
     };
-    struct km_document *document = NULL;
+    struct km_policy *policy = NULL;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_PROCEED)
         return code;
 
-    code = policy_file_load(path, &document);
+    code = policy_file_load(path, &policy);
     if (code == CLI_OK)
-        code = check(path, document);
+        code = check(path, policy);
 
-    km_document_free(document);
+    km_policy_free(policy);
     return code;
 }

@@ -6,8 +6,8 @@
 #include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
 
-#include "common/policy/document_check.h"
-#include "common/policy/permission.h"
+#include "common/policy/check.h"
+#include "common/policy/action.h"
 #include "common/policy/selector.h"
 #include "common/policy/syntax.h"
 #include "common/util/clock.h"
@@ -59,7 +59,7 @@ static enum cli_exit complete_query(struct arguments *arguments)
         return KM_LOG_FAILURE(CLI_USAGE, "--who: expected ROLE/NAME, such as client/web-1");
     if (role == KM_ROLE_SERVER)
         return KM_LOG_FAILURE(CLI_USAGE, "--who: servers are not subject to the rules");
-    if (!km_parse_permission(arguments->action, &query->permission))
+    if (!km_parse_action(arguments->action, &query->action))
         return KM_LOG_FAILURE(CLI_USAGE, "--action: expected one action, such as sign or "
                                          "create-token; docs/policy.md lists them");
 
@@ -78,7 +78,7 @@ static enum cli_exit complete_query(struct arguments *arguments)
 }
 
 static enum cli_exit load_from_cluster(const struct arguments *arguments,
-                                       struct explanation *explanation, struct km_document **ret)
+                                       struct explanation *explanation, struct km_policy **ret)
 {
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
@@ -100,13 +100,13 @@ static enum cli_exit load_from_cluster(const struct arguments *arguments,
 }
 
 /* Keys keep a class that the policy no longer has, so this is not an error. */
-static void warn_of_unknown_class(const struct km_document *document, const char *class)
+static void warn_of_unknown_class(const struct km_policy *policy, const char *class)
 {
     if (!class || class[0] == '\0')
         return;
 
-    for (size_t i = 0; i < document->n_classes; i++)
-        if (strcmp(document->classes[i].name, class) == 0)
+    for (size_t i = 0; i < policy->n_classes; i++)
+        if (strcmp(policy->classes[i].name, class) == 0)
             return;
     km_log(KM_LOG_WARN, "the policy has no class %s; check the spelling", class);
 }
@@ -156,18 +156,18 @@ static unsigned compare_rule(const struct km_rule *rule, const struct km_query *
 
 /* Adds the rules that could reverse the decision, among those whose `who` includes the caller or
  * among the others. Each names caller and action, or fails only one condition. */
-static void add_near_rules(const struct km_document *document, const struct km_query *query,
+static void add_near_rules(const struct km_policy *policy, const struct km_query *query,
                            bool names_caller, struct explanation *explanation)
 {
     bool is_denied = explanation->verdict.outcome == KM_VERDICT_DENY;
 
-    for (size_t i = 0; i < document->n_rules && explanation->n_near < NEAR_RULES_MAX; i++) {
-        const struct km_rule *rule = &document->rules[i];
+    for (size_t i = 0; i < policy->n_rules && explanation->n_near < NEAR_RULES_MAX; i++) {
+        const struct km_rule *rule = &policy->rules[i];
 
         if (rule->forbids == is_denied ||
             km_condition_holds(KM_CONDITION_WHO, &rule->selector, query) != names_caller)
             continue;
-        if (!(km_who_permissions(&rule->selector.who) & KM_PERMISSION_BIT(query->permission)))
+        if (!(km_who_actions(&rule->selector.who) & KM_ACTION_BIT(query->action)))
             continue;
 
         bool names_action = km_condition_holds(KM_CONDITION_ACTION, &rule->selector, query);
@@ -178,52 +178,52 @@ static void add_near_rules(const struct km_document *document, const struct km_q
 }
 
 /* Returns a new array of the further effects that would make the decision stricter. */
-static json_t *list_further_effects(const struct km_document *document,
-                                    const struct km_query *query, enum km_verdict_kind outcome)
+static json_t *list_further_effects(const struct km_policy *policy, const struct km_query *query,
+                                    enum km_verdict_kind outcome)
 {
     json_t *rows = json_array();
 
     for (const struct km_further_effect *each = km_further_effects; each->actions; each++) {
-        struct km_verdict verdict = km_document_evaluate_with(document, query, each);
+        struct km_verdict verdict = km_policy_evaluate_with(policy, query, each);
         if (verdict.outcome == outcome)
             continue;
 
         json_t *row =
-            json_pack("{s:s, s:s, s:s, s:s}", "action", km_permission_name(each->permission),
-                      "condition", each->condition, "decision", km_verdict_names[verdict.outcome],
-                      "rule", verdict.approval ? verdict.approval->id : verdict.rule_id);
+            json_pack("{s:s, s:s, s:s, s:s}", "action", km_action_name(each->action), "condition",
+                      each->condition, "decision", km_verdict_names[verdict.outcome], "rule",
+                      verdict.approval ? verdict.approval->id : verdict.rule_id);
         cli_check_allocation(json_array_append_new(rows, row) == 0);
     }
 
     return rows;
 }
 
-static void explain(const struct km_document *document, const struct km_query *query,
+static void explain(const struct km_policy *policy, const struct km_query *query,
                     struct explanation *explanation)
 {
-    explanation->verdict = km_document_evaluate(document, query);
-    explanation->further = list_further_effects(document, query, explanation->verdict.outcome);
+    explanation->verdict = km_policy_evaluate(policy, query);
+    explanation->further = list_further_effects(policy, query, explanation->verdict.outcome);
     if (strcmp(explanation->verdict.rule_id, KM_RULE_ROLE) == 0 ||
         strcmp(explanation->verdict.rule_id, KM_RULE_DESTRUCTION) == 0)
         return;
 
-    add_near_rules(document, query, true /* names_caller */, explanation);
+    add_near_rules(policy, query, true /* names_caller */, explanation);
     if (explanation->n_near == 0)
-        add_near_rules(document, query, false /* names_caller */, explanation);
+        add_near_rules(policy, query, false /* names_caller */, explanation);
 }
 
 /* --- output; the parser has refused all text that is not printable --- */
 
-static void print_approval(const struct km_document *document, const struct km_approval_rule *rule)
+static void print_approval(const struct km_policy *policy, const struct km_approval_rule *rule)
 {
     char within[KM_DURATION_TEXT_MAX];
 
     printf("Approval:  %s (line %u): within %s, by %u of", rule->id, rule->position.line,
            km_duration_text(rule->within_ms, within), rule->need);
 
-    for (size_t i = 0; i < document->n_approvers; i++)
-        if (km_patterns_match(&rule->by, document->approvers[i].who))
-            printf(" %s", document->approvers[i].who);
+    for (size_t i = 0; i < policy->n_approvers; i++)
+        if (km_patterns_match(&rule->by, policy->approvers[i].who))
+            printf(" %s", policy->approvers[i].who);
     putchar('\n');
 }
 
@@ -242,14 +242,14 @@ static void print_further_effects(const json_t *rows)
     }
 }
 
-static void print_text(const struct km_document *document, const char *source,
+static void print_text(const struct km_policy *policy, const char *source,
                        const struct explanation *explanation)
 {
     const struct km_verdict *verdict = &explanation->verdict;
-    char actions[KM_PERMISSIONS_TEXT_SIZE];
+    char actions[KM_ACTIONS_TEXT_SIZE];
 
     printf("Policy:    %s\n", source);
-    if (strchr(km_permissions_text(verdict->permissions, actions), ' '))
+    if (strchr(km_actions_text(verdict->actions, actions), ' '))
         printf("Counts as: %s\n", actions);
     printf("Decision:  %s\n",
            verdict->approval ? "allow, once approved" : km_verdict_names[verdict->outcome]);
@@ -264,9 +264,9 @@ static void print_text(const struct km_document *document, const char *source,
     if (verdict->rule && verdict->rule->reason)
         printf("Reason:    %s\n", verdict->rule->reason);
     if (verdict->approval)
-        print_approval(document, verdict->approval);
-    if (verdict->approval && (verdict->permissions & KM_PERMISSION_BIT(KM_PERMISSION_BACKUP)))
-        policy_print_custodians(document);
+        print_approval(policy, verdict->approval);
+    if (verdict->approval && (verdict->actions & KM_ACTION_BIT(KM_ACTION_BACKUP)))
+        policy_print_custodians(policy);
     print_further_effects(explanation->further);
 
     if (explanation->n_near > 0)
@@ -300,23 +300,23 @@ static void print_json(const struct explanation *explanation)
 static enum cli_exit run(const struct arguments *arguments)
 {
     struct explanation explanation = {0};
-    struct km_document *document = NULL;
+    struct km_policy *policy = NULL;
 
-    enum cli_exit code = arguments->file ? policy_file_load(arguments->file, &document)
-                                         : load_from_cluster(arguments, &explanation, &document);
+    enum cli_exit code = arguments->file ? policy_file_load(arguments->file, &policy)
+                                         : load_from_cluster(arguments, &explanation, &policy);
     if (code != CLI_OK)
         return code;
 
-    warn_of_unknown_class(document, arguments->query.class);
-    explain(document, &arguments->query, &explanation);
+    warn_of_unknown_class(policy, arguments->query.class);
+    explain(policy, &arguments->query, &explanation);
 
     if (arguments->is_json)
         print_json(&explanation);
     else
-        print_text(document, arguments->file ? arguments->file : explanation.source, &explanation);
+        print_text(policy, arguments->file ? arguments->file : explanation.source, &explanation);
 
     json_decref(explanation.further);
-    km_document_free(document);
+    km_policy_free(policy);
     return CLI_OK;
 }
 

@@ -7,8 +7,10 @@
 
 #include "cli/client/cluster.h"
 
-#define POLICY_IN_FORCE UINT_MAX    /* instead of a version */
-#define POLICY_TRIAL (UINT_MAX - 1) /* instead of a version: the policy in report-only mode */
+#define POLICY_IN_FORCE UINT_MAX /* instead of a version */
+#define POLICY_REPORT_ONLY                                                 \
+    (UINT_MAX - 1) /* instead of a version: the policy in report-only mode \
+                    */
 #define POLICY_VERSION_MAX (UINT_MAX - 2)
 
 /* Fetches the text of `version`, and the history. `(*ret)->policy` is not NULL. Ownership and

@@ -7,25 +7,25 @@
 #define KM_CLI_GOVERNANCE_POLICY_FILE_H
 
 #include "cli/core/cli.h"
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 
 /* Reads the text of a policy file. The caller frees `*ret`. Errors, logged: CLI_CONF. */
 enum cli_exit policy_file_read(const char *path, uint8_t **ret, size_t *ret_len);
 
 /* Parses a text that messages call `name`. The caller frees `*ret`. Errors, printed: CLI_CONF. */
 enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
-                           struct km_document **ret);
+                           struct km_policy **ret);
 
 /* Reads and parses a policy file, with the results and errors of the two functions above. */
-enum cli_exit policy_file_load(const char *path, struct km_document **ret);
+enum cli_exit policy_file_load(const char *path, struct km_policy **ret);
 
 /* Prints which backups the pinned custodians exempt from approval, if there are any. */
-void policy_print_custodians(const struct km_document *document);
+void policy_print_custodians(const struct km_policy *policy);
 
 /* Prints the policy's warnings, and returns their number. */
-size_t policy_warn(const char *name, const struct km_document *document);
+size_t policy_warn(const char *name, const struct km_policy *policy);
 
-/* Makes the checks of km_document_check. Errors, printed: CLI_FAILED. */
-enum cli_exit policy_check(const char *name, const struct km_document *document);
+/* Makes the checks of km_policy_check. Errors, printed: CLI_FAILED. */
+enum cli_exit policy_check(const char *name, const struct km_policy *policy);
 
 #endif

@@ -18,7 +18,7 @@ enum cli_exit policy_fetch(struct km_client *client, unsigned version, Kmw__Repl
 
     get.has_version = version <= POLICY_VERSION_MAX;
     get.version = get.has_version ? version : 0;
-    get.is_trial = version == POLICY_TRIAL;
+    get.is_report_only = version == POLICY_REPORT_ONLY;
     request.op_case = KMW__REQUEST__OP_POLICY_GET;
     request.policy_get = &get;
 
@@ -39,11 +39,12 @@ enum cli_exit cli_policy_show(const struct cli_command *self, int argc, char **a
     const char *config = NULL;
     unsigned version = POLICY_IN_FORCE;
     unsigned timeout_s = 0;
-    bool is_trial = false;
+    bool is_report_only = false;
     const struct km_option options[] = {
         {"version", KM_OPT_NUMBER, &version, "N",
          .help = "an earlier version; 0 is the starter policy", .max = POLICY_VERSION_MAX},
-        {"report-only", KM_OPT_FLAG, &is_trial, NULL, .help = "the policy in report-only mode"},
+        {"report-only", KM_OPT_FLAG, &is_report_only, NULL,
+         .help = "the policy in report-only mode"},
         CLUSTER_CONFIG_OPTION(&config),
         CLUSTER_TIMEOUT_OPTION(&timeout_s),
         {0},
@@ -59,12 +60,12 @@ enum cli_exit cli_policy_show(const struct cli_command *self, int argc, char **a
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_PROCEED)
         return code;
-    if (is_trial && version != POLICY_IN_FORCE)
+    if (is_report_only && version != POLICY_IN_FORCE)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --version or --report-only");
 
     code = cluster_open(config, timeout_s, &client);
     if (code == CLI_OK)
-        code = policy_fetch(client, is_trial ? POLICY_TRIAL : version, &reply);
+        code = policy_fetch(client, is_report_only ? POLICY_REPORT_ONLY : version, &reply);
     if (code == CLI_OK)
         cli_print_text(stdout, reply->policy->text);
 
@@ -113,8 +114,8 @@ static void print_history(const Kmw__PolicyReply *policy, bool is_json)
         add_row(table, policy->history[i], is_in_force ? "in force" : "replaced", is_json);
     }
 
-    if (policy->trial)
-        add_row(table, policy->trial, "report-only", is_json);
+    if (policy->report_only)
+        add_row(table, policy->report_only, "report-only", is_json);
 
     cli_table_print(table);
     cli_table_free(table);

@@ -6,7 +6,7 @@
 #include "cli/client/key.h"
 #include "cli/client/key_request.h"
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 

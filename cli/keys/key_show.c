@@ -6,7 +6,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "common/wire/timers.h"
 
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #define KM_COMMON_POLICY_ALGORITHM_TABLE_H
 
 #include "common/pkcs11/cryptoki.h"
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 
 struct km_algorithm {
     const char *name;

@@ -51,7 +51,7 @@ bool km_parser_expected(struct km_parser *parser, const struct km_node *node, co
 
 void *km_parser_alloc(struct km_parser *parser, size_t n, size_t size)
 {
-    void *memory = km_arena_array(&parser->document->private->arena, n, size);
+    void *memory = km_arena_array(&parser->policy->private->arena, n, size);
 
     if (!memory)
         parser->err = KM_ERR_NOMEM;

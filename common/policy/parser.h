@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Turns the YAML tree into a document. Each kind of mapping is a table of struct km_field.
+ * Turns the YAML tree into a policy. Each kind of mapping is a table of struct km_field.
  *
  *   parser.c            mappings, lists and plain values
  *   parser_selector.c   groups, and the keys of a selector
- *   parser_sections.c   the sections, and km_document_parse
+ *   parser_sections.c   the sections, and km_policy_parse
  *   parser_tests.c      the section `tests`
  *
  * Every function that returns bool returns false after it has recorded an error in the parser.
@@ -12,10 +12,10 @@
 #ifndef KM_COMMON_POLICY_PARSER_H
 #define KM_COMMON_POLICY_PARSER_H
 
-#include "common/policy/document_private.h"
+#include "common/policy/policy_private.h"
 #include "common/policy/yaml_tree.h"
 
-/* Patterns and networks in a document, after groups are expanded. Bounds the work of a lookup. */
+/* Patterns and networks in a policy, after groups are expanded. Bounds the work of a lookup. */
 #define KM_PATTERNS_MAX 100000
 
 struct km_group {
@@ -24,8 +24,8 @@ struct km_group {
 };
 
 struct km_parser {
-    struct km_document *document;
-    struct km_arena scratch; /* the tree, and whatever else the document does not keep */
+    struct km_policy *policy;
+    struct km_arena scratch; /* the tree, and whatever else the policy does not keep */
     struct km_group *groups;
     size_t n_groups;
     struct km_seen_id *ids;
@@ -68,7 +68,7 @@ bool km_parser_fail(struct km_parser *parser, const struct km_node *node, const 
 /* Records that `node` is not `expected`, such as "true or false", and returns false. */
 bool km_parser_expected(struct km_parser *parser, const struct km_node *node, const char *expected);
 
-/* Returns `n` zeroed elements that the document owns, or NULL after recording the error. */
+/* Returns `n` zeroed elements that the policy owns, or NULL after recording the error. */
 void *km_parser_alloc(struct km_parser *parser, size_t n, size_t size);
 
 /* Counts `n` more patterns or networks against KM_PATTERNS_MAX. */
@@ -110,15 +110,15 @@ km_read_fn km_read_until;    /* uint64_t: the first millisecond that is not incl
 
 km_read_fn km_read_groups;   /* none: fills parser->groups */
 km_read_fn km_read_who;      /* struct km_patterns, with groups expanded */
-km_read_fn km_read_actions;  /* uint64_t: KM_PERMISSION_BIT values */
+km_read_fn km_read_actions;  /* uint64_t: KM_ACTION_BIT values */
 km_read_fn km_read_tokens;   /* struct km_patterns */
-km_read_fn km_read_class;    /* const char *: a pattern that matches a class of the document */
+km_read_fn km_read_class;    /* const char *: a pattern that matches a class of the policy */
 km_read_fn km_read_classes;  /* struct km_patterns */
 km_read_fn km_read_networks; /* struct km_selector */
 km_read_fn km_read_hours;    /* struct km_hours */
 
 /* --- parser_tests.c --- */
 
-km_read_fn km_read_tests; /* struct km_document */
+km_read_fn km_read_tests; /* struct km_policy */
 
 #endif

@@ -7,7 +7,7 @@
 #include "common/policy/parser.h"
 
 #include "common/policy/algorithm_table.h"
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "common/policy/syntax.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
@@ -24,7 +24,7 @@
 
 static const char *default_algorithms[] = {"default"};
 
-static const struct km_document defaults = {
+static const struct km_policy defaults = {
     .algorithms = {default_algorithms, 1},
     .quotas = {.tokens_per_identity = 64,
                .objects_per_identity = 250000,
@@ -108,7 +108,7 @@ static bool read_token_entry(struct km_parser *parser, const struct km_node *nod
 
 static bool read_token_entries(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document_private *private = ((struct km_document *)ret)->private;
+    struct km_policy_private *private = ((struct km_policy *)ret)->private;
 
     private->tokens = km_read_entries(parser, node, KM_NODE_LIST, read_token_entry,
                                       sizeof(*private->tokens), &private->n_tokens);
@@ -149,17 +149,17 @@ static bool read_retiring_entry(struct km_parser *parser, const struct km_node *
 
 static bool read_retiring(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document *document = ret;
+    struct km_policy *policy = ret;
 
-    document->retiring = km_read_entries(parser, node, KM_NODE_LIST, read_retiring_entry,
-                                         sizeof(*document->retiring), &document->n_retiring);
-    return document->retiring;
+    policy->retiring = km_read_entries(parser, node, KM_NODE_LIST, read_retiring_entry,
+                                       sizeof(*policy->retiring), &policy->n_retiring);
+    return policy->retiring;
 }
 
 static bool read_algorithms(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
-        KM_OPTIONAL("allow", read_algorithm_list, struct km_document, algorithms),
+        KM_OPTIONAL("allow", read_algorithm_list, struct km_policy, algorithms),
         {.key = "retiring", .read = read_retiring},
         {0},
     };
@@ -249,11 +249,11 @@ static bool read_class(struct km_parser *parser, const struct km_node *node, voi
 
 static bool read_classes(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document *document = ret;
+    struct km_policy *policy = ret;
 
-    document->classes = km_read_entries(parser, node, KM_NODE_MAPPING, read_class,
-                                        sizeof(*document->classes), &document->n_classes);
-    return document->classes;
+    policy->classes = km_read_entries(parser, node, KM_NODE_MAPPING, read_class,
+                                      sizeof(*policy->classes), &policy->n_classes);
+    return policy->classes;
 }
 
 /* --- rules --- */
@@ -262,8 +262,8 @@ static bool read_rule(struct km_parser *parser, const struct km_node *node, void
 {
     static const struct km_field fields[] = {
         KM_REQUIRED("id", km_read_id, struct km_rule, id),
-        KM_OPTIONAL("allow", km_read_actions, struct km_rule, selector.permissions),
-        KM_OPTIONAL("forbid", km_read_actions, struct km_rule, selector.permissions),
+        KM_OPTIONAL("allow", km_read_actions, struct km_rule, selector.actions),
+        KM_OPTIONAL("forbid", km_read_actions, struct km_rule, selector.actions),
         KM_SELECTOR_FIELDS(struct km_rule),
         KM_OPTIONAL("reason", km_read_text, struct km_rule, reason),
         {0},
@@ -291,12 +291,12 @@ static bool read_rule(struct km_parser *parser, const struct km_node *node, void
 
 static bool read_rules(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document *document = ret;
+    struct km_policy *policy = ret;
 
-    document->private->rules_position = node->key->position;
-    document->rules = km_read_entries(parser, node, KM_NODE_LIST, read_rule,
-                                      sizeof(*document->rules), &document->n_rules);
-    return document->rules;
+    policy->private->rules_position = node->key->position;
+    policy->rules = km_read_entries(parser, node, KM_NODE_LIST, read_rule, sizeof(*policy->rules),
+                                    &policy->n_rules);
+    return policy->rules;
 }
 
 /* --- rate limits and quotas --- */
@@ -321,7 +321,7 @@ static bool read_rate_limit(struct km_parser *parser, const struct km_node *node
 {
     static const struct km_field fields[] = {
         KM_REQUIRED("id", km_read_id, struct km_rate_limit, id),
-        KM_OPTIONAL("action", km_read_actions, struct km_rate_limit, selector.permissions),
+        KM_OPTIONAL("action", km_read_actions, struct km_rate_limit, selector.actions),
         KM_SELECTOR_FIELDS(struct km_rate_limit),
         {.key = "rate", .read = read_limit_rate, .is_required = true},
         {0},
@@ -329,18 +329,17 @@ static bool read_rate_limit(struct km_parser *parser, const struct km_node *node
     struct km_rate_limit *limit = ret;
 
     limit->position = node->position;
-    limit->selector.permissions = KM_PERMISSIONS_ALL;
+    limit->selector.actions = KM_ACTIONS_ALL;
     return km_read_fields(parser, node, fields, limit);
 }
 
 static bool read_rate_limits(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document *document = ret;
+    struct km_policy *policy = ret;
 
-    document->rate_limits =
-        km_read_entries(parser, node, KM_NODE_LIST, read_rate_limit, sizeof(*document->rate_limits),
-                        &document->n_rate_limits);
-    return document->rate_limits;
+    policy->rate_limits = km_read_entries(parser, node, KM_NODE_LIST, read_rate_limit,
+                                          sizeof(*policy->rate_limits), &policy->n_rate_limits);
+    return policy->rate_limits;
 }
 
 static bool read_mib_total(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -419,11 +418,11 @@ static struct km_pinned_key *read_pinned_keys(struct km_parser *parser, const st
 
 static bool read_approvers(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document *document = ret;
+    struct km_policy *policy = ret;
 
-    document->approvers = read_pinned_keys(
-        parser, node, KM_ROLE_OFFICER, "one officer, such as officer/ana", &document->n_approvers);
-    return document->approvers != NULL;
+    policy->approvers = read_pinned_keys(parser, node, KM_ROLE_OFFICER,
+                                         "one officer, such as officer/ana", &policy->n_approvers);
+    return policy->approvers != NULL;
 }
 
 static bool read_custodian_keys(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -458,14 +457,14 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
 {
     static const struct km_field fields[] = {
         KM_REQUIRED("id", km_read_id, struct km_approval_rule, id),
-        KM_REQUIRED("action", km_read_actions, struct km_approval_rule, selector.permissions),
+        KM_REQUIRED("action", km_read_actions, struct km_approval_rule, selector.actions),
         KM_SELECTOR_FIELDS(struct km_approval_rule),
         KM_REQUIRED("by", km_read_who, struct km_approval_rule, by),
         KM_REQUIRED("need", km_read_count, struct km_approval_rule, need),
         KM_OPTIONAL("within", km_read_duration, struct km_approval_rule, within_ms),
         {0},
     };
-    const struct km_document *document = parser->document;
+    const struct km_policy *policy = parser->policy;
     struct km_approval_rule *approval = ret;
 
     approval->position = node->position;
@@ -473,15 +472,14 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
     if (!km_read_fields(parser, node, fields, approval))
         return false;
 
-    uint64_t refused = approval->selector.permissions & ~KM_PERMISSIONS_APPROVABLE;
+    uint64_t refused = approval->selector.actions & ~KM_ACTIONS_APPROVABLE;
     if (refused)
         return km_parser_fail(parser, km_node_get(node, "action"),
                               "%s can never need approval; list only other actions, or restrict it "
                               "with a rule",
-                              km_permission_name(__builtin_ctzll(refused)));
+                              km_action_name(__builtin_ctzll(refused)));
 
-    unsigned n_approvers =
-        km_document_count_approvers(document, approval, NULL /* is_revoked */, NULL);
+    unsigned n_approvers = km_policy_count_approvers(policy, approval, NULL /* is_revoked */, NULL);
     if (n_approvers < approval->need)
         return km_parser_fail(parser, km_node_get(node, "need"),
                               "%s needs %u approvals, but only %u of those in \"by\" have a key in "
@@ -492,11 +490,11 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
 
 static bool read_approvals(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document *document = ret;
+    struct km_policy *policy = ret;
 
-    document->approvals = km_read_entries(parser, node, KM_NODE_LIST, read_approval,
-                                          sizeof(*document->approvals), &document->n_approvals);
-    return document->approvals;
+    policy->approvals = km_read_entries(parser, node, KM_NODE_LIST, read_approval,
+                                        sizeof(*policy->approvals), &policy->n_approvals);
+    return policy->approvals;
 }
 
 /* --- alerts --- */
@@ -547,7 +545,7 @@ static bool read_alert(struct km_parser *parser, const struct km_node *node, voi
     static const struct km_field fields[] = {
         KM_REQUIRED("id", km_read_id, struct km_alert_rule, id),
         KM_REQUIRED("when", read_alert_kind, struct km_alert_rule, kind),
-        KM_OPTIONAL("action", km_read_actions, struct km_alert_rule, selector.permissions),
+        KM_OPTIONAL("action", km_read_actions, struct km_alert_rule, selector.actions),
         KM_SELECTOR_FIELDS(struct km_alert_rule),
         KM_OPTIONAL("usual_hours", km_read_hours, struct km_alert_rule, usual_hours),
         {.key = "rate", .read = read_alert_rate},
@@ -557,7 +555,7 @@ static bool read_alert(struct km_parser *parser, const struct km_node *node, voi
     struct km_alert_rule *alert = ret;
 
     alert->position = node->position;
-    alert->selector.permissions = KM_PERMISSIONS_ALL;
+    alert->selector.actions = KM_ACTIONS_ALL;
     if (!km_read_fields(parser, node, fields, alert))
         return false;
 
@@ -569,11 +567,11 @@ static bool read_alert(struct km_parser *parser, const struct km_node *node, voi
 
 static bool read_alerts(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document *document = ret;
+    struct km_policy *policy = ret;
 
-    document->alerts = km_read_entries(parser, node, KM_NODE_LIST, read_alert,
-                                       sizeof(*document->alerts), &document->n_alerts);
-    return document->alerts;
+    policy->alerts = km_read_entries(parser, node, KM_NODE_LIST, read_alert,
+                                     sizeof(*policy->alerts), &policy->n_alerts);
+    return policy->alerts;
 }
 
 /* --- audit --- */
@@ -633,99 +631,98 @@ static bool read_audit(struct km_parser *parser, const struct km_node *node, voi
     return km_read_fields(parser, node, fields, ret);
 }
 
-/* --- the document --- */
+/* --- the policy --- */
 
 /* A section can refer to those above it. */
 static const struct km_field sections[] = {
     {.key = "format", .read = read_format, .is_required = true},
-    KM_OPTIONAL("cluster", km_read_name, struct km_document, cluster),
+    KM_OPTIONAL("cluster", km_read_name, struct km_policy, cluster),
     {.key = "groups", .read = km_read_groups},
     {.key = "tokens", .read = read_token_entries},
     {.key = "algorithms", .read = read_algorithms},
     {.key = "classes", .read = read_classes},
     {.key = "rules", .read = read_rules, .is_required = true},
     {.key = "rate_limits", .read = read_rate_limits},
-    KM_OPTIONAL("quotas", read_quotas, struct km_document, quotas),
+    KM_OPTIONAL("quotas", read_quotas, struct km_policy, quotas),
     {.key = "approvers", .read = read_approvers},
     {.key = "approvals", .read = read_approvals},
-    KM_OPTIONAL("custodians", read_custodians, struct km_document, custodians),
+    KM_OPTIONAL("custodians", read_custodians, struct km_policy, custodians),
     {.key = "alerts", .read = read_alerts},
-    KM_OPTIONAL("audit", read_audit, struct km_document, audit),
+    KM_OPTIONAL("audit", read_audit, struct km_policy, audit),
     {.key = "tests", .read = km_read_tests},
     {0},
 };
 
-static struct km_document *document_new(void)
+static struct km_policy *policy_new(void)
 {
-    struct km_document *document = malloc(sizeof(*document));
-    struct km_document_private *private = calloc(1, sizeof(*private));
+    struct km_policy *policy = malloc(sizeof(*policy));
+    struct km_policy_private *private = calloc(1, sizeof(*private));
 
-    if (!document || !private) {
-        free(document);
+    if (!policy || !private) {
+        free(policy);
         free(private);
         return NULL;
     }
 
-    *document = defaults;
-    document->private = private;
+    *policy = defaults;
+    policy->private = private;
     km_arena_init(&private->arena);
-    return document;
+    return policy;
 }
 
-void km_document_free(struct km_document *document)
+void km_policy_free(struct km_policy *policy)
 {
-    if (!document)
+    if (!policy)
         return;
 
-    km_arena_fini(&document->private->arena);
-    free(document->private);
-    free(document);
+    km_arena_fini(&policy->private->arena);
+    free(policy->private);
+    free(policy);
 }
 
 static enum km_err read_document(struct km_parser *parser, const char *text, size_t len)
 {
-    struct km_document *document = parser->document;
-    struct km_document_private *private = document->private;
+    struct km_policy *policy = parser->policy;
+    struct km_policy_private *private = policy->private;
     const struct km_node *root = NULL;
 
     enum km_err err = km_yaml_parse(text, len, &parser->scratch, &root, parser->error);
     if (err != KM_OK)
         return err;
-    if (!km_read_fields(parser, root, sections, document))
+    if (!km_read_fields(parser, root, sections, policy))
         return parser->err;
 
-    err = km_rule_index_init(&private->allow_index, document, false /* forbids */, &private->arena);
+    err = km_rule_index_init(&private->allow_index, policy, false /* forbids */, &private->arena);
     if (err != KM_OK)
         return err;
-    return km_rule_index_init(&private->forbid_index, document, true /* forbids */,
-                              &private->arena);
+    return km_rule_index_init(&private->forbid_index, policy, true /* forbids */, &private->arena);
 }
 
-enum km_err km_document_parse(const char *text, size_t len, struct km_document **ret,
-                              struct km_error *error)
+enum km_err km_policy_parse(const char *text, size_t len, struct km_policy **ret,
+                            struct km_error *error)
 {
     struct km_parser parser = {.error = error};
     enum km_err err = KM_ERR_NOMEM;
 
-    if (len > KM_DOCUMENT_MAX)
+    if (len > KM_POLICY_TEXT_MAX)
         return km_fail_at(error, (struct km_position){1, 1},
                           "the policy is larger than %u KiB; combine rules with groups and "
                           "patterns",
-                          KM_DOCUMENT_MAX / 1024);
+                          KM_POLICY_TEXT_MAX / 1024);
 
     km_arena_init(&parser.scratch);
-    parser.document = document_new();
-    if (parser.document)
+    parser.policy = policy_new();
+    if (parser.policy)
         err = read_document(&parser, text, len);
     km_arena_fini(&parser.scratch);
 
     if (err == KM_ERR_NOMEM)
         km_error_set(error, "1:1: out of memory");
     if (err != KM_OK) {
-        km_document_free(parser.document);
+        km_policy_free(parser.policy);
         return err;
     }
 
-    *ret = parser.document;
+    *ret = parser.policy;
     return KM_OK;
 }

@@ -5,7 +5,7 @@
  */
 #include "common/policy/parser.h"
 
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "common/policy/syntax.h"
 
 #include <stdio.h>
@@ -120,22 +120,22 @@ bool km_read_groups(struct km_parser *parser, const struct km_node *node, void *
 static bool add_action(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const char *const words[] = {
-#define KM_PERMISSION(id, name) name,
-#include "common/policy/permissions.def"
-#undef KM_PERMISSION
+#define KM_ACTION(id, name) name,
+#include "common/policy/actions.def"
+#undef KM_ACTION
         "use", "all", NULL};
-    uint64_t *permissions = ret;
+    uint64_t *actions = ret;
     unsigned index = 0;
 
     if (!km_read_word(parser, node, words, &index))
         return false;
 
-    if (index < KM_N_PERMISSIONS)
-        *permissions |= KM_PERMISSION_BIT(index);
+    if (index < KM_N_ACTIONS)
+        *actions |= KM_ACTION_BIT(index);
     else if (strcmp(words[index], "use") == 0)
-        *permissions |= KM_PERMISSIONS_USE;
+        *actions |= KM_ACTIONS_USE;
     else
-        *permissions |= KM_PERMISSIONS_ALL;
+        *actions |= KM_ACTIONS_ALL;
     return true;
 }
 
@@ -168,14 +168,14 @@ bool km_read_tokens(struct km_parser *parser, const struct km_node *node, void *
 
 bool km_read_class(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    const struct km_document *document = parser->document;
+    const struct km_policy *policy = parser->policy;
     const struct km_patterns pattern = {ret, 1};
 
     if (!km_read_pattern(parser, node, ret))
         return false;
 
-    for (size_t i = 0; i < document->n_classes; i++)
-        if (km_patterns_match(&pattern, document->classes[i].name))
+    for (size_t i = 0; i < policy->n_classes; i++)
+        if (km_patterns_match(&pattern, policy->classes[i].name))
             return true;
     return km_parser_fail(parser, node, "unknown class \"%s\"; define it in classes", node->text);
 }

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads the section `tests`. document_check.c runs them. Any thread.
+ * Reads the section `tests`. check.c runs them. Any thread.
  */
 #include "common/policy/parser.h"
 
 #include "common/policy/syntax.h"
 
-/* A test can compare each pattern of the document once for each class, and servers run tests. */
+/* A test can compare each pattern of the policy once for each class, and servers run tests. */
 #define TEST_WORK_MAX 100000000
 
 static bool read_identity(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -20,7 +20,7 @@ static bool read_identity(struct km_parser *parser, const struct km_node *node, 
 
 static bool read_action(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    return km_parse_permission(node->text, ret) ||
+    return km_parse_action(node->text, ret) ||
            km_parser_expected(parser, node, "one action, such as sign or create-token");
 }
 
@@ -60,7 +60,7 @@ static bool read_test(struct km_parser *parser, const struct km_node *node, void
 {
     static const struct km_field fields[] = {
         KM_REQUIRED("who", read_identity, struct km_policy_test, query.who),
-        KM_REQUIRED("action", read_action, struct km_policy_test, query.permission),
+        KM_REQUIRED("action", read_action, struct km_policy_test, query.action),
         KM_OPTIONAL("token", km_read_pattern, struct km_policy_test, query.token),
         KM_OPTIONAL("owner", km_read_bool, struct km_policy_test, query.is_owner),
         KM_OPTIONAL("class", read_class, struct km_policy_test, query.class),
@@ -83,8 +83,8 @@ static bool read_test(struct km_parser *parser, const struct km_node *node, void
 
 bool km_read_tests(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    struct km_document_private *private = ((struct km_document *)ret)->private;
-    size_t n_max = TEST_WORK_MAX / (parser->n_patterns + 1) / (parser->document->n_classes + 1);
+    struct km_policy_private *private = ((struct km_policy *)ret)->private;
+    size_t n_max = TEST_WORK_MAX / (parser->n_patterns + 1) / (parser->policy->n_classes + 1);
 
     if (node->n_children > n_max)
         return km_parser_fail(parser, node,

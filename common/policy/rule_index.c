@@ -25,7 +25,7 @@ static int compare_key(const struct km_rule_index_entry *entry, const char *key,
     return memcmp(entry->key, key, key_len);
 }
 
-/* Orders by key, and then by position in the document. */
+/* Orders by key, and then by position in the policy. */
 static int compare_entries(const void *left, const void *right)
 {
     const struct km_rule_index_entry *a = left;
@@ -48,21 +48,21 @@ static void add_entry(struct km_rule_index *index, const struct km_rule *rule, c
     index->entries[index->n_entries++] = (struct km_rule_index_entry){pattern, len, rule};
 }
 
-enum km_err km_rule_index_init(struct km_rule_index *index, const struct km_document *document,
+enum km_err km_rule_index_init(struct km_rule_index *index, const struct km_policy *policy,
                                bool forbids, struct km_arena *arena)
 {
     size_t n = 0;
 
-    for (size_t i = 0; i < document->n_rules; i++)
-        if (document->rules[i].forbids == forbids)
-            n += document->rules[i].selector.who.n;
+    for (size_t i = 0; i < policy->n_rules; i++)
+        if (policy->rules[i].forbids == forbids)
+            n += policy->rules[i].selector.who.n;
 
     index->entries = km_arena_array(arena, n, sizeof(*index->entries));
     if (!index->entries)
         return KM_ERR_NOMEM;
 
-    for (size_t i = 0; i < document->n_rules; i++) {
-        const struct km_rule *rule = &document->rules[i];
+    for (size_t i = 0; i < policy->n_rules; i++) {
+        const struct km_rule *rule = &policy->rules[i];
 
         for (size_t j = 0; rule->forbids == forbids && j < rule->selector.who.n; j++)
             add_entry(index, rule, rule->selector.who.items[j]);
@@ -93,7 +93,7 @@ static size_t lower_bound(const struct km_rule_index *index, const char *key, si
 /* Like km_rule_index_find, among the entries whose key is the first `key_len` bytes of the
  * identity. */
 static const struct km_rule *find_by_key(const struct km_rule_index *index, size_t key_len,
-                                         const struct km_query *query, uint64_t permissions)
+                                         const struct km_query *query, uint64_t actions)
 {
     const struct km_rule *previous = NULL;
 
@@ -102,7 +102,7 @@ static const struct km_rule *find_by_key(const struct km_rule_index *index, size
 
         if (compare_key(&index->entries[i], query->who, key_len) != 0)
             break;
-        if (rule != previous && (rule->selector.permissions & permissions) &&
+        if (rule != previous && (rule->selector.actions & actions) &&
             km_selector_matches_any_action(&rule->selector, query))
             return rule;
 
@@ -113,16 +113,16 @@ static const struct km_rule *find_by_key(const struct km_rule_index *index, size
 }
 
 const struct km_rule *km_rule_index_find(const struct km_rule_index *index,
-                                         const struct km_query *query, uint64_t permissions)
+                                         const struct km_query *query, uint64_t actions)
 {
     size_t who_len = strlen(query->who);
-    const struct km_rule *first = find_by_key(index, who_len + 1, query, permissions);
+    const struct km_rule *first = find_by_key(index, who_len + 1, query, actions);
 
     for (size_t len = 0; len <= who_len && len < KM_INDEX_KEY_MAX; len++) {
         if (!index->has_prefix_of_len[len])
             continue;
 
-        const struct km_rule *rule = find_by_key(index, len, query, permissions);
+        const struct km_rule *rule = find_by_key(index, len, query, actions);
         if (rule && (!first || rule < first))
             first = rule;
     }

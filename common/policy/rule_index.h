@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_POLICY_RULE_INDEX_H
 #define KM_COMMON_POLICY_RULE_INDEX_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "common/util/arena.h"
 
 #define KM_INDEX_KEY_MAX (2 * KM_NAME_MAX + 2) /* bytes of ROLE/NAME, including the NUL */
@@ -17,14 +17,14 @@ struct km_rule_index {
     bool has_prefix_of_len[KM_INDEX_KEY_MAX];
 };
 
-/* Fills a zeroed index with the document's forbid rules or its allow rules. The index lives in
+/* Fills a zeroed index with the policy's forbid rules or its allow rules. The index lives in
  * `arena` and borrows the rules. Errors: KM_ERR_NOMEM. */
-enum km_err km_rule_index_init(struct km_rule_index *index, const struct km_document *document,
+enum km_err km_rule_index_init(struct km_rule_index *index, const struct km_policy *policy,
                                bool forbids, struct km_arena *arena) KM_CHECKED;
 
-/* Returns the first rule in the document that has one of `permissions` and whose other conditions
+/* Returns the first rule in the policy that has one of `actions` and whose other conditions
  * `query` meets (borrowed), or NULL. */
 const struct km_rule *km_rule_index_find(const struct km_rule_index *index,
-                                         const struct km_query *query, uint64_t permissions);
+                                         const struct km_query *query, uint64_t actions);
 
 #endif

@@ -82,7 +82,7 @@ bool km_condition_holds(enum km_condition condition, const struct km_selector *s
 {
     switch (condition) {
     case KM_CONDITION_ACTION:
-        return selector->permissions & KM_PERMISSION_BIT(query->permission);
+        return selector->actions & KM_ACTION_BIT(query->action);
     case KM_CONDITION_OWNER:
         return !selector->is_owner_only || query->is_owner;
     case KM_CONDITION_UNTIL:

@@ -5,7 +5,7 @@
 #ifndef KM_COMMON_POLICY_SELECTOR_H
 #define KM_COMMON_POLICY_SELECTOR_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 
 enum km_condition {
     KM_CONDITION_ACTION,

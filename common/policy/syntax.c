@@ -218,11 +218,11 @@ bool km_parse_who(const char *text, enum km_role *ret)
     return km_role_parse(role, ret) == KM_OK && km_is_name(text + len + 1);
 }
 
-bool km_parse_permission(const char *text, enum km_permission *ret)
+bool km_parse_action(const char *text, enum km_action *ret)
 {
-    for (enum km_permission permission = 0; permission < KM_N_PERMISSIONS; permission++) {
-        if (strcmp(text, km_permission_name(permission)) == 0) {
-            *ret = permission;
+    for (enum km_action action = 0; action < KM_N_ACTIONS; action++) {
+        if (strcmp(text, km_action_name(action)) == 0) {
+            *ret = action;
             return true;
         }
     }

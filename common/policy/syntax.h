@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_POLICY_SYNTAX_H
 #define KM_COMMON_POLICY_SYNTAX_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 
 /* What km_parse_time accepts, for error messages. */
 #define KM_TIME_SYNTAX "a date such as 2027-01-15, or a UTC time such as 2027-01-15T18:00:00Z"
@@ -39,6 +39,6 @@ bool km_parse_network(const char *text, struct km_network *ret);
 bool km_parse_who(const char *text, enum km_role *ret);
 
 /* The name of a single action, such as "sign". */
-bool km_parse_permission(const char *text, enum km_permission *ret);
+bool km_parse_action(const char *text, enum km_action *ret);
 
 #endif

@@ -7,7 +7,7 @@
 #ifndef KM_COMMON_POLICY_YAML_TREE_H
 #define KM_COMMON_POLICY_YAML_TREE_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "common/util/arena.h"
 
 #define KM_YAML_DEPTH_MAX 8    /* nested lists and mappings */

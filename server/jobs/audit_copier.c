@@ -120,17 +120,17 @@ static bool read_after(struct round *round, uint64_t server, uint64_t head,
  * two holders could pass a former member's log back and forth forever. */
 static bool has_expired(struct round *round, uint64_t server, uint64_t head)
 {
-    const struct km_active_policy *policy = km_service_policy(round->env->service);
+    const struct km_policies *policies = km_service_policies(round->env->service);
     struct km_audit_page page = {.lines = round->lines};
     Kmw__AuditFilter filter = KMW__AUDIT_FILTER__INIT;
     Kmw__AuditRead request = KMW__AUDIT_READ__INIT;
     char dir[KM_AUDIT_DIR_MAX];
 
-    if (!policy)
+    if (!policies)
         return false;
 
-    filter.since_ms = km_utc_ms() - MIN(policy->document->audit.retention_ms, km_utc_ms());
-    km_active_policy_unref(policy);
+    filter.since_ms = km_utc_ms() - MIN(policies->enforced->audit.retention_ms, km_utc_ms());
+    km_policies_unref(policies);
     request.server = server;
     request.from = head;
     request.to = head;

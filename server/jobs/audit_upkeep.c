@@ -70,18 +70,18 @@ static uint64_t raft_bytes(const struct km_job_env *env)
 
 static void maintain(const struct km_job_env *env)
 {
-    const struct km_active_policy *policy = km_service_policy(env->service);
+    const struct km_policies *policies = km_service_policies(env->service);
 
-    if (!policy)
+    if (!policies)
         return;
 
     const struct km_audit_limits limits = {
-        .retention_ms = policy->document->audit.retention_ms,
-        .quota_bytes = policy->document->audit.quota_bytes,
-        .protect_ms = policy->document->audit.protect_ms,
-        .stops_when_full = policy->document->audit.stops_when_full,
+        .retention_ms = policies->enforced->audit.retention_ms,
+        .quota_bytes = policies->enforced->audit.quota_bytes,
+        .protect_ms = policies->enforced->audit.protect_ms,
+        .stops_when_full = policies->enforced->audit.stops_when_full,
     };
-    km_active_policy_unref(policy);
+    km_policies_unref(policies);
 
     /* Neither one wrong clock nor an outdated policy may expire records. */
     bool is_current =

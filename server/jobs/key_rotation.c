@@ -35,7 +35,7 @@
 
 struct round {
     struct km_key_rotation *job;
-    const struct km_document *document;
+    const struct km_policy *policy;
     const struct km_token *token;
     uint64_t horizon_ms; /* keys that are due before this time are rotated */
     size_t n_objects;
@@ -68,7 +68,7 @@ static uint32_t newest_if_due(const struct round *round, const struct km_object 
                               const Kml__Metadata *metadata)
 {
     struct km_store *store = round->job->env->store;
-    const struct km_key_class *class = km_class_of(round->document, round->token, metadata);
+    const struct km_key_class *class = km_class_of(round->policy, round->token, metadata);
     uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms, round->horizon_ms);
 
     if (due_ms == 0 || due_ms > round->horizon_ms)
@@ -152,7 +152,7 @@ static bool is_overdue(const struct round *round, const struct km_object *object
                        const Kml__Metadata *metadata)
 {
     const struct km_job_env *env = round->job->env;
-    const struct km_key_class *class = km_class_of(round->document, round->token, metadata);
+    const struct km_key_class *class = km_class_of(round->policy, round->token, metadata);
     uint64_t now_ms = round->job->pass_ms;
     uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms, now_ms);
 
@@ -262,12 +262,12 @@ static void continue_pass(struct round *round)
 }
 
 /* Returns the time from the start of one pass to the next, or 0 if no class has a schedule. */
-static uint64_t interval_of(const struct km_document *document)
+static uint64_t interval_of(const struct km_policy *policy)
 {
     uint64_t interval_ms = 0;
 
-    for (size_t i = 0; i < document->n_classes; i++) {
-        uint64_t every_ms = document->classes[i].rotation.every_ms;
+    for (size_t i = 0; i < policy->n_classes; i++) {
+        uint64_t every_ms = policy->classes[i].rotation.every_ms;
         uint64_t wanted_ms = MIN(MAX(every_ms / PASSES_PER_PERIOD, IDLE_MS), INTERVAL_MAX_MS);
 
         if (every_ms > 0 && (interval_ms == 0 || wanted_ms < interval_ms))
@@ -277,13 +277,13 @@ static uint64_t interval_of(const struct km_document *document)
     return interval_ms;
 }
 
-static void run_round(struct km_key_rotation *job, const struct km_active_policy *policy)
+static void run_round(struct km_key_rotation *job, const struct km_policies *policies)
 {
     uint64_t now_ms = km_replica_time_ms(job->env->replica);
-    uint64_t interval_ms = interval_of(policy->document);
+    uint64_t interval_ms = interval_of(policies->enforced);
     uint64_t wait_ms = job->must_retry ? MIN(interval_ms, RETRY_INTERVAL_MS) : interval_ms;
     bool needs_pass = now_ms >= job->pass_ms + wait_ms || now_ms < job->pass_ms ||
-                      policy->version != job->policy_version;
+                      policies->version != job->policy_version;
 
     if (interval_ms == 0) {
         job->is_in_pass = false;
@@ -294,7 +294,7 @@ static void run_round(struct km_key_rotation *job, const struct km_active_policy
     if (!job->is_in_pass && needs_pass) {
         job->is_in_pass = true;
         job->pass_ms = now_ms;
-        job->policy_version = policy->version;
+        job->policy_version = policies->version;
         job->must_retry = false;
         job->n_overdue = 0;
         job->slot = 0;
@@ -304,7 +304,7 @@ static void run_round(struct km_key_rotation *job, const struct km_active_policy
     /* Schedules of a few seconds are checked in every round, and need no head start. */
     struct round round = {
         .job = job,
-        .document = policy->document,
+        .policy = policies->enforced,
         .horizon_ms = now_ms + interval_ms - IDLE_MS,
     };
     if (job->is_in_pass)
@@ -326,11 +326,11 @@ unsigned km_job_rotate_keys(void *arg)
     if (!km_replica_has_lease(env->replica) || !km_service_is_operational(env->service, NULL))
         return IDLE_MS;
 
-    const struct km_active_policy *policy = km_service_policy(env->service);
-    if (!policy)
+    const struct km_policies *policies = km_service_policies(env->service);
+    if (!policies)
         return IDLE_MS;
 
-    run_round(job, policy);
-    km_active_policy_unref(policy);
+    run_round(job, policies);
+    km_policies_unref(policies);
     return job->is_in_pass ? PAUSE_MS : IDLE_MS;
 }

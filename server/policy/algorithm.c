@@ -80,13 +80,13 @@ static struct km_decision deny(const struct km_algorithm *algorithm, CK_RV rv, c
 }
 
 /* Returns the `retiring` entry with the earliest date that names the algorithm, or NULL. */
-static const struct km_retiring_algorithm *find_retiring(const struct km_document *document,
+static const struct km_retiring_algorithm *find_retiring(const struct km_policy *policy,
                                                          const struct km_algorithm *algorithm)
 {
     const struct km_retiring_algorithm *earliest = NULL;
 
-    for (size_t i = 0; i < document->n_retiring; i++) {
-        const struct km_retiring_algorithm *entry = &document->retiring[i];
+    for (size_t i = 0; i < policy->n_retiring; i++) {
+        const struct km_retiring_algorithm *entry = &policy->retiring[i];
 
         if (km_algorithm_matches(algorithm, entry->pattern) &&
             (!earliest || entry->until_ms < earliest->until_ms))
@@ -102,11 +102,11 @@ static bool class_allows(const struct km_key_class *class, const struct km_algor
            km_algorithm_is_listed(algorithm, &class->algorithms);
 }
 
-static struct km_decision check(const struct km_document *document,
+static struct km_decision check(const struct km_policy *policy,
                                 const struct km_algorithm *algorithm, enum purpose purpose,
                                 uint64_t now_ms, CK_RV rv)
 {
-    const struct km_retiring_algorithm *retiring = find_retiring(document, algorithm);
+    const struct km_retiring_algorithm *retiring = find_retiring(policy, algorithm);
 
     if (retiring && purpose == NEW_KEY)
         return deny(algorithm, rv, "algorithms.retiring",
@@ -114,13 +114,13 @@ static struct km_decision check(const struct km_document *document,
     if (retiring && purpose == PROTECT && now_ms >= retiring->until_ms)
         return deny(algorithm, rv, "algorithms.retiring",
                     "the policy allows only old data to be processed with the algorithm");
-    if (!retiring && !km_algorithm_is_listed(algorithm, &document->algorithms))
+    if (!retiring && !km_algorithm_is_listed(algorithm, &policy->algorithms))
         return deny(algorithm, rv, "algorithms.allow", "the policy does not allow the algorithm");
 
     return KM_ALLOW;
 }
 
-static struct km_decision check_class(const struct km_document *document,
+static struct km_decision check_class(const struct km_policy *policy,
                                       const struct km_policy_request *request,
                                       const Kml__Metadata *key,
                                       const struct km_algorithm *algorithm, CK_RV rv)
@@ -130,8 +130,8 @@ static struct km_decision check_class(const struct km_document *document,
         return KM_ALLOW;
 
     const struct km_key_class *class = key->scope == KML__METADATA__SCOPE__TEMPORARY
-                                           ? km_class_by_label(document, request->token, key)
-                                           : km_class_of(document, request->token, key);
+                                           ? km_class_by_label(policy, request->token, key)
+                                           : km_class_of(policy, request->token, key);
     if (!class_allows(class, algorithm))
         return deny(algorithm, rv, "classes.algorithms",
                     "the key's class does not allow the algorithm");
@@ -139,7 +139,7 @@ static struct km_decision check_class(const struct km_document *document,
     return KM_ALLOW;
 }
 
-static struct km_decision check_key(const struct km_document *document,
+static struct km_decision check_key(const struct km_policy *policy,
                                     const struct km_policy_request *request,
                                     const Kml__Metadata *key, enum purpose purpose, uint64_t now_ms)
 {
@@ -149,79 +149,83 @@ static struct km_decision check_key(const struct km_document *document,
     if (!algorithm)
         return KM_ALLOW;
     if (purpose == NEW_KEY)
-        rv = request->action == KM_ACTION_UNWRAP ? CKR_WRAPPED_KEY_LEN_RANGE : CKR_KEY_SIZE_RANGE;
+        rv = request->operation == KM_OPERATION_UNWRAP ? CKR_WRAPPED_KEY_LEN_RANGE
+                                                       : CKR_KEY_SIZE_RANGE;
 
-    KM_REQUIRE(check(document, algorithm, purpose, now_ms, rv));
-    return check_class(document, request, key, algorithm, rv);
+    KM_RETURN_IF_DENIED(check(policy, algorithm, purpose, now_ms, rv));
+    return check_class(policy, request, key, algorithm, rv);
 }
 
 static bool signs_with_sha1(const struct km_policy_request *request)
 {
-    if (km_action_function(request->action) != CKF_SIGN)
+    if (km_operation_function(request->operation) != CKF_SIGN)
         return false;
 
     return request->mech->digest == CKM_SHA_1 ||
            (request->mech->scheme == KM_MS_PSS && request->param->hash == CKM_SHA_1);
 }
 
-struct km_decision km_algorithm_decide_use(const struct km_document *document,
+struct km_decision km_algorithm_decide_use(const struct km_policy *policy,
                                            const struct km_policy_request *request,
                                            bool applies_protection, uint64_t now_ms)
 {
     enum purpose purpose = applies_protection ? PROTECT : PROCESS;
 
     /* Applications verify the signatures of old certificates. */
-    if (request->action == KM_ACTION_VERIFY && request->key->metadata->class_ == CKO_PUBLIC_KEY)
+    if (request->operation == KM_OPERATION_VERIFY &&
+        request->key->metadata->class_ == CKO_PUBLIC_KEY)
         return KM_ALLOW;
 
     if (signs_with_sha1(request)) {
         CK_RV rv = request->mech->digest == CKM_SHA_1 ? CKR_MECHANISM_INVALID
                                                       : CKR_MECHANISM_PARAM_INVALID;
 
-        KM_REQUIRE(check(document, &km_sha1_signatures, PROTECT, now_ms, rv));
-        KM_REQUIRE(check_class(document, request, request->key->metadata, &km_sha1_signatures, rv));
+        KM_RETURN_IF_DENIED(check(policy, &km_sha1_signatures, PROTECT, now_ms, rv));
+        KM_RETURN_IF_DENIED(
+            check_class(policy, request, request->key->metadata, &km_sha1_signatures, rv));
     }
 
     if (request->other)
-        KM_REQUIRE(check_key(document, request, request->other->metadata, purpose, now_ms));
+        KM_RETURN_IF_DENIED(check_key(policy, request, request->other->metadata, purpose, now_ms));
 
-    return check_key(document, request, request->key->metadata, purpose, now_ms);
+    return check_key(policy, request, request->key->metadata, purpose, now_ms);
 }
 
-struct km_decision km_algorithm_decide_drafts(const struct km_document *document,
+struct km_decision km_algorithm_decide_drafts(const struct km_policy *policy,
                                               const struct km_policy_request *request,
                                               uint64_t now_ms)
 {
-    bool is_copy = request->action == KM_ACTION_OBJECT_COPY;
+    bool is_copy = request->operation == KM_OPERATION_OBJECT_COPY;
 
-    if (request->action == KM_ACTION_OBJECT_SET || (is_copy && !request->key->metadata->is_session))
+    if (request->operation == KM_OPERATION_OBJECT_SET ||
+        (is_copy && !request->key->metadata->is_session))
         return KM_ALLOW;
     if (request->made)
-        return check_key(document, request, request->made, NEW_KEY, now_ms);
+        return check_key(policy, request, request->made, NEW_KEY, now_ms);
 
     for (size_t i = 0; i < request->n_drafts; i++) {
         const Kml__Metadata *draft = request->drafts[i];
 
         /* Until a pair is generated, only its public key has a size. */
         if (km_metadata_is_secret_or_private_key(draft) || request->n_drafts > 1)
-            KM_REQUIRE(check_key(document, request, draft, NEW_KEY, now_ms));
+            KM_RETURN_IF_DENIED(check_key(policy, request, draft, NEW_KEY, now_ms));
     }
 
     return KM_ALLOW;
 }
 
-void km_algorithm_limit_mechanism(const struct km_document *document, const struct km_mech *mech,
+void km_algorithm_limit_mechanism(const struct km_policy *policy, const struct km_mech *mech,
                                   uint64_t now_ms, CK_MECHANISM_INFO *info)
 {
     const struct km_algorithm *small_rsa = km_algorithm_find(CKK_RSA, RSA_LEGACY_BITS, "");
     enum purpose purpose = (mech->flags & CKF_GENERATE_KEY_PAIR) ? NEW_KEY : PROTECT;
 
     if (mech->digest == CKM_SHA_1 &&
-        check(document, &km_sha1_signatures, PROTECT, now_ms, CKR_MECHANISM_INVALID).rv != CKR_OK)
+        check(policy, &km_sha1_signatures, PROTECT, now_ms, CKR_MECHANISM_INVALID).rv != CKR_OK)
         info->flags &= ~CKF_SIGN;
 
     if (mech->key_type == CKK_RSA &&
-        check(document, small_rsa, purpose, now_ms, CKR_KEY_SIZE_RANGE).rv != CKR_OK)
+        check(policy, small_rsa, purpose, now_ms, CKR_KEY_SIZE_RANGE).rv != CKR_OK)
         info->ulMinKeySize = MAX(info->ulMinKeySize, RSA_MODERN_BITS);
 }
 
@@ -238,7 +242,7 @@ static const char *last_day(const struct km_retiring_algorithm *retiring, char r
     return ret;
 }
 
-bool km_algorithm_complies(const struct km_document *document, const struct km_key_class *class,
+bool km_algorithm_complies(const struct km_policy *policy, const struct km_key_class *class,
                            const Kml__Metadata *key, uint64_t now_ms, struct km_error *error)
 {
     const struct km_algorithm *algorithm = algorithm_of(key);
@@ -247,7 +251,7 @@ bool km_algorithm_complies(const struct km_document *document, const struct km_k
     if (!algorithm)
         return true;
 
-    const struct km_retiring_algorithm *retiring = find_retiring(document, algorithm);
+    const struct km_retiring_algorithm *retiring = find_retiring(policy, algorithm);
 
     if (!class_allows(class, algorithm))
         km_error_set(error, "the class does not allow %s", algorithm->name);
@@ -255,7 +259,7 @@ bool km_algorithm_complies(const struct km_document *document, const struct km_k
         km_error_set(error, "%s %s on %s", algorithm->name,
                      now_ms < retiring->until_ms ? "retires" : "was retired",
                      last_day(retiring, day));
-    else if (!km_algorithm_is_listed(algorithm, &document->algorithms))
+    else if (!km_algorithm_is_listed(algorithm, &policy->algorithms))
         km_error_set(error, "the policy does not allow %s", algorithm->name);
     else
         return true;

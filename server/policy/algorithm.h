@@ -7,20 +7,20 @@
 #define KM_POLICY_ALGORITHM_H
 
 #include "common/pkcs11/mech.h"
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "server/object/object.pb-c.h"
 
 /* Returns the name of the key's algorithm (static), or "" if the object has none. */
 const char *km_algorithm_name_of(const Kml__Metadata *key);
 
 /* Returns false, with the reason in `error`, if the algorithm of `key` is retiring, or if the
- * document or `class` (may be NULL) does not allow it. */
-bool km_algorithm_complies(const struct km_document *document, const struct km_key_class *class,
+ * policy or `class` (may be NULL) does not allow it. */
+bool km_algorithm_complies(const struct km_policy *policy, const struct km_key_class *class,
                            const Kml__Metadata *key, uint64_t now_ms, struct km_error *error);
 
 /* Removes from `info` what the policy rules out for `mech` at `now_ms`: SHA-1 signatures, and RSA
  * keys of less than 2048 bits. */
-void km_algorithm_limit_mechanism(const struct km_document *document, const struct km_mech *mech,
+void km_algorithm_limit_mechanism(const struct km_policy *policy, const struct km_mech *mech,
                                   uint64_t now_ms, CK_MECHANISM_INFO *info);
 
 #endif

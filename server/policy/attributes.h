@@ -7,11 +7,12 @@
 #define KM_POLICY_ATTRIBUTES_H
 
 #include "common/pkcs11/attr.h"
-#include "server/policy/policy.h"
+#include "server/policy/decision.h"
 
-/* Decides whether the class, type, usages and allowed mechanisms of a key permit `action`, which
+/* Decides whether the class, type, usages and allowed mechanisms of a key permit `operation`, which
  * must be one that uses a key. */
-struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata, enum km_action action,
+struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata,
+                                            enum km_operation_type operation,
                                             const struct km_mech *mech);
 
 /* Returns why an attribute cannot change to the well-formed `value` (static, for km_attr_refuse),

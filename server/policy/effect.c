@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The list of a request's effects, and the effects that follow from its action alone. Each
+ * The list of a request's effects, and the effects that follow from its operation alone. Each
  * operation in server/service/ops adds its own. No state; any thread.
  */
 #include "server/policy/effect.h"
 
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "server/policy/lineage.h"
 #include "server/policy/mech_effects.h"
 
@@ -39,7 +39,7 @@ static bool grow(struct km_effects *effects)
 
 void km_effects_add(struct km_effects *effects, struct km_effect effect)
 {
-    assert(effect.permission != KM_PERMISSION_NONE);
+    assert(effect.action != KM_ACTION_NONE);
 
     if (effects->n == effects->capacity && !grow(effects)) {
         effects->has_failed = true;
@@ -56,33 +56,32 @@ static void add_computable(struct km_effects *effects, const struct km_policy_ob
 {
     struct km_mech_effects computable = km_mech_effects(effects->request, key);
 
-    for (enum km_permission use = KM_PERMISSION_SIGN; use <= KM_PERMISSION_DERIVE; use++) {
+    for (enum km_action use = KM_ACTION_SIGN; use <= KM_ACTION_DERIVE; use++) {
         const struct km_effect effect = {
-            .permission = use,
+            .action = use,
             .object = key,
             .advice = computable.advice,
-            .is_required_of_key = computable.required_of_key & KM_PERMISSION_BIT(use),
+            .is_required_of_key = computable.required_of_key & KM_ACTION_BIT(use),
         };
 
-        if (computable.permissions & KM_PERMISSION_BIT(use))
+        if (computable.actions & KM_ACTION_BIT(use))
             km_effects_add(effects, effect);
     }
 }
 
-void km_effects_add_action(struct km_effects *effects)
+void km_effects_add_operation(struct km_effects *effects)
 {
     const struct km_policy_request *request = effects->request;
-    enum km_permission permission = km_action_permission(request->action);
+    enum km_action action = km_operation_action(request->operation);
 
-    if (permission == KM_PERMISSION_NONE || permission == KM_PERMISSION_CREATE ||
-        permission == KM_PERMISSION_IMPORT ||
-        (permission == KM_PERMISSION_CREATE_TOKEN && !request->label))
+    if (action == KM_ACTION_NONE || action == KM_ACTION_CREATE || action == KM_ACTION_IMPORT ||
+        (action == KM_ACTION_CREATE_TOKEN && !request->label))
         return;
 
     struct km_effect effect = {
-        .permission = permission,
+        .action = action,
         .object = request->key,
-        .is_required_of_key = KM_PERMISSIONS_USE & KM_PERMISSION_BIT(permission),
+        .is_required_of_key = KM_ACTIONS_USE & KM_ACTION_BIT(action),
     };
     km_effects_add(effects, effect);
 
@@ -94,18 +93,17 @@ void km_effects_add_action(struct km_effects *effects)
     add_computable(effects, request->other);
 }
 
-enum km_permission km_draft_permission(const struct km_policy_request *request,
-                                       const Kml__Metadata *draft)
+enum km_action km_draft_action(const struct km_policy_request *request, const Kml__Metadata *draft)
 {
     if (draft->class_ == CKO_DATA)
-        return KM_PERMISSION_CREATE;
+        return KM_ACTION_CREATE;
 
     /* A caller can go on using a session key outside the rules, even if it was generated. */
-    if (request->action == KM_ACTION_OBJECT_COPY)
-        return request->key->metadata->is_session ? KM_PERMISSION_IMPORT : KM_PERMISSION_CREATE;
+    if (request->operation == KM_OPERATION_OBJECT_COPY)
+        return request->key->metadata->is_session ? KM_ACTION_IMPORT : KM_ACTION_CREATE;
 
     /* Unwrapping, deriving and decapsulating can all yield a value that the caller knows. */
-    return km_lineage_is_generated(draft) ? KM_PERMISSION_CREATE : KM_PERMISSION_IMPORT;
+    return km_lineage_is_generated(draft) ? KM_ACTION_CREATE : KM_ACTION_IMPORT;
 }
 
 void km_effects_add_drafts(struct km_effects *effects)
@@ -114,7 +112,7 @@ void km_effects_add_drafts(struct km_effects *effects)
 
     for (size_t i = 0; i < request->n_drafts; i++)
         if (!request->drafts[i]->is_session)
-            km_effects_add(effects, (struct km_effect){.permission = km_draft_permission(
-                                                           request, request->drafts[i]),
-                                                       .metadata = request->drafts[i]});
+            km_effects_add(
+                effects, (struct km_effect){.action = km_draft_action(request, request->drafts[i]),
+                                            .metadata = request->drafts[i]});
 }

@@ -7,9 +7,9 @@
 #ifndef KM_POLICY_EFFECT_H
 #define KM_POLICY_EFFECT_H
 
-#include "server/policy/policy.h"
+#include "server/policy/decision.h"
 
-/* Room for the effects of km_effects_add_action: each use of two keys. */
+/* Room for the effects of km_effects_add_operation: each use of two keys. */
 #define KM_EFFECTS_INLINE 16
 
 /* An action on one object or, without one, on the request's token or the cluster. All pointers are
@@ -24,7 +24,7 @@ struct km_effect {
     /* Why the request's mechanism amounts to this effect, and a safer one (static), or NULL. */
     const char *advice;
 
-    enum km_permission permission;
+    enum km_action action;
     bool is_required_of_key; /* a use that the state and attributes of `object` must allow */
     bool covers_versions;    /* it extends to all versions of `object`, and to their copies */
 
@@ -55,23 +55,22 @@ void km_effects_init(struct km_effects *effects, const struct km_policy_request 
  * of memory, as do the following functions. */
 void km_effects_add(struct km_effects *effects, struct km_effect effect);
 
-/* Adds the permission of the request's action (actions.def), on its keys if it has any, and all
- * that its mechanism can compute (mech_effects.h). Adds nothing for an action that needs no
- * permission, or needs one only for new objects. */
-void km_effects_add_action(struct km_effects *effects);
+/* Adds the action of the request's operation (operations.def), on its keys if it has any, and all
+ * that its mechanism can compute (mech_effects.h). Adds nothing for an operation that needs no
+ * action, or needs one only for new objects. */
+void km_effects_add_operation(struct km_effects *effects);
 
-/* Returns the permission for adding `draft`, a new object of `request`: create or import. */
-enum km_permission km_draft_permission(const struct km_policy_request *request,
-                                       const Kml__Metadata *draft);
+/* Returns the action for adding `draft`, a new object of `request`: create or import. */
+enum km_action km_draft_action(const struct km_policy_request *request, const Kml__Metadata *draft);
 
 /* Adds the creation or import of the request's new token objects. */
 void km_effects_add_drafts(struct km_effects *effects);
 
-/* Writes the queries that `document` must decide for one effect of `request`, and returns their
- * number. There are none for servers and for temporary keys. The queries borrow from `document`
+/* Writes the queries that `policy` must decide for one effect of `request`, and returns their
+ * number. There are none for servers and for temporary keys. The queries borrow from `policy`
  * and from the request's identity, token and label. */
-size_t km_effect_queries(const struct km_document *document,
-                         const struct km_policy_request *request, const struct km_effect *effect,
-                         uint64_t now_ms, struct km_query ret[KM_QUERIES_PER_EFFECT]);
+size_t km_effect_queries(const struct km_policy *policy, const struct km_policy_request *request,
+                         const struct km_effect *effect, uint64_t now_ms,
+                         struct km_query ret[KM_QUERIES_PER_EFFECT]);
 
 #endif

@@ -4,7 +4,7 @@
  */
 #include "server/policy/key_class.h"
 
-#include "common/policy/document_private.h"
+#include "common/policy/policy_private.h"
 
 #include <string.h>
 
@@ -22,59 +22,59 @@ static const ProtobufCBinaryData *first_label(const Kml__Metadata *object)
     return object->has_first_label ? &object->first_label : current_label(object);
 }
 
-const struct km_key_class *km_class_by_label(const struct km_document *document,
+const struct km_key_class *km_class_by_label(const struct km_policy *policy,
                                              const struct km_token *token,
                                              const Kml__Metadata *object)
 {
     const ProtobufCBinaryData *label = first_label(object);
 
-    return km_document_classify(document, token->label, label->len > 0 ? label->data : (void *)"",
-                                label->len);
+    return km_policy_classify(policy, token->label, label->len > 0 ? label->data : (void *)"",
+                              label->len);
 }
 
-const struct km_key_class *km_class_of(const struct km_document *document,
-                                       const struct km_token *token, const Kml__Metadata *object)
+const struct km_key_class *km_class_of(const struct km_policy *policy, const struct km_token *token,
+                                       const Kml__Metadata *object)
 {
     if (object->scope == KML__METADATA__SCOPE__TEMPORARY)
         return NULL;
 
-    for (size_t i = 0; i < document->n_classes; i++)
-        if (strcmp(document->classes[i].name, object->key_class) == 0)
-            return &document->classes[i];
+    for (size_t i = 0; i < policy->n_classes; i++)
+        if (strcmp(policy->classes[i].name, object->key_class) == 0)
+            return &policy->classes[i];
 
-    return km_class_by_label(document, token, object);
+    return km_class_by_label(policy, token, object);
 }
 
-const char *km_class_name_of(const struct km_document *document, const struct km_token *token,
+const char *km_class_name_of(const struct km_policy *policy, const struct km_token *token,
                              const Kml__Metadata *object)
 {
-    const struct km_key_class *class = km_class_of(document, token, object);
+    const struct km_key_class *class = km_class_of(policy, token, object);
 
     return class ? class->name : "";
 }
 
-uint64_t km_class_destruction_wait_ms(const struct km_document *document,
-                                      const struct km_token *token, const Kml__Metadata *object)
+uint64_t km_class_destruction_wait_ms(const struct km_policy *policy, const struct km_token *token,
+                                      const Kml__Metadata *object)
 {
     if (object->is_session ||
         (object->class_ != CKO_PUBLIC_KEY && !km_metadata_has_sealed_value(object)))
         return 0;
 
-    const struct km_key_class *class = km_class_of(document, token, object);
+    const struct km_key_class *class = km_class_of(policy, token, object);
     return class ? class->destruction_wait_ms : 0;
 }
 
-bool km_class_requires_unique(const struct km_document *document, const struct km_token *token,
+bool km_class_requires_unique(const struct km_policy *policy, const struct km_token *token,
                               const Kml__Metadata *object)
 {
-    const struct km_key_class *class = km_class_of(document, token, object);
+    const struct km_key_class *class = km_class_of(policy, token, object);
 
     return class && class->require.is_unique && object->class_ != CKO_DATA &&
            object->class_ != CKO_CERTIFICATE;
 }
 
 /* Unlike a label, an id does not select a class, so it is unique among all keys of the token. */
-bool km_class_needs_unused_id(const struct km_document *document, const struct km_token *token,
+bool km_class_needs_unused_id(const struct km_policy *policy, const struct km_token *token,
                               const Kml__Metadata *old, const Kml__Metadata *draft)
 {
     const ProtobufCBinaryData *id = km_metadata_value(draft, CKA_ID);
@@ -84,18 +84,18 @@ bool km_class_needs_unused_id(const struct km_document *document, const struct k
     if (old && km_attr_is(km_metadata_find(old, CKA_ID), id))
         return false;
 
-    for (size_t i = 0; i < document->n_classes; i++)
-        if (document->classes[i].require.is_unique &&
-            km_class_covers_token(&document->classes[i], token->label))
+    for (size_t i = 0; i < policy->n_classes; i++)
+        if (policy->classes[i].require.is_unique &&
+            km_class_covers_token(&policy->classes[i], token->label))
             return true;
 
     return false;
 }
 
-enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
+enum km_err km_class_assign(const struct km_policy *policy, const struct km_token *token,
                             Kml__Metadata *draft)
 {
-    return km_metadata_string(&draft->key_class, km_class_name_of(document, token, draft));
+    return km_metadata_string(&draft->key_class, km_class_name_of(policy, token, draft));
 }
 
 enum km_err km_class_inherit(const Kml__Metadata *source, Kml__Metadata *draft)

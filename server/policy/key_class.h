@@ -8,40 +8,40 @@
 #ifndef KM_POLICY_KEY_CLASS_H
 #define KM_POLICY_KEY_CLASS_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "server/object/metadata.h"
 #include "server/store/store.h"
 
 /* Returns the class (borrowed) of an object in `token`, or NULL if it has none. */
-const struct km_key_class *km_class_of(const struct km_document *document,
-                                       const struct km_token *token, const Kml__Metadata *object);
+const struct km_key_class *km_class_of(const struct km_policy *policy, const struct km_token *token,
+                                       const Kml__Metadata *object);
 
 /* Returns the class (borrowed) that the object's first label matches, or NULL. Unlike km_class_of,
  * this also finds one for a temporary key. */
-const struct km_key_class *km_class_by_label(const struct km_document *document,
+const struct km_key_class *km_class_by_label(const struct km_policy *policy,
                                              const struct km_token *token,
                                              const Kml__Metadata *object);
 
 /* Like km_class_of, but returns the name of the class, or "". */
-const char *km_class_name_of(const struct km_document *document, const struct km_token *token,
+const char *km_class_name_of(const struct km_policy *policy, const struct km_token *token,
                              const Kml__Metadata *object);
 
 /* Returns the time between destroying `object` and erasing it. It is 0 for session objects,
  * certificates and public data objects, whatever their class. */
-uint64_t km_class_destruction_wait_ms(const struct km_document *document,
-                                      const struct km_token *token, const Kml__Metadata *object);
+uint64_t km_class_destruction_wait_ms(const struct km_policy *policy, const struct km_token *token,
+                                      const Kml__Metadata *object);
 
 /* True if `object` is a key whose class requires a unique label and CKA_ID. */
-bool km_class_requires_unique(const struct km_document *document, const struct km_token *token,
+bool km_class_requires_unique(const struct km_policy *policy, const struct km_token *token,
                               const Kml__Metadata *object);
 
 /* True if `draft` is a token key that takes a CKA_ID, and some class in its token requires unique
  * keys. `old` is the object that it replaces, or NULL. */
-bool km_class_needs_unused_id(const struct km_document *document, const struct km_token *token,
+bool km_class_needs_unused_id(const struct km_policy *policy, const struct km_token *token,
                               const Kml__Metadata *old, const Kml__Metadata *draft);
 
 /* Gives `draft` the class that matches its label. Errors: KM_ERR_NOMEM. */
-enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
+enum km_err km_class_assign(const struct km_policy *policy, const struct km_token *token,
                             Kml__Metadata *draft) KM_CHECKED;
 
 /* Gives `draft` the class of `source`, under this and every later policy. Errors: KM_ERR_NOMEM. */

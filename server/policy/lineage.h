@@ -40,7 +40,7 @@ enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin
 void km_lineage_inherit_limits(const Kml__Metadata *previous, Kml__Metadata *metadata);
 
 /* Gives both keys of a new pair the same lineage: that of the private key `metadata`, plus the
- * public key's permissions to wrap and encapsulate. */
+ * public key's actions to wrap and encapsulate. */
 void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata);
 
 /* Copies a KEK pair's CKA_UNWRAP_TEMPLATE into the public key's lineage, for decisions about

@@ -9,10 +9,10 @@
 
 #include "common/crypto/symmetric.h"
 #include "common/pkcs11/attr.h"
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "server/policy/lineage.h"
 
-#define BIT(name) KM_PERMISSION_BIT(KM_PERMISSION_##name)
+#define BIT(name) KM_ACTION_BIT(KM_ACTION_##name)
 
 /* Shorter tags count as guessable. Those of GCM are weaker than their length (SP 800-38D
  * appendix C, SP 800-38B appendix A). */
@@ -58,23 +58,23 @@ _Static_assert((int)N_ROWS == KM_MS_COUNT, "every scheme needs a row in mech_eff
 
 /* The actions that another action can amount to. */
 static const struct use {
-    enum km_permission permission;
+    enum km_action action;
     CK_FLAGS function;
     uint32_t purpose; /* the usages that give a key this purpose */
 } uses[] = {
-    {KM_PERMISSION_SIGN, CKF_SIGN, KM_USAGE_SIGN | KM_USAGE_VERIFY},
-    {KM_PERMISSION_ENCRYPT, CKF_ENCRYPT, KM_USAGE_ENCRYPT | KM_USAGE_DECRYPT},
-    {KM_PERMISSION_DECRYPT, CKF_DECRYPT, KM_USAGE_ENCRYPT | KM_USAGE_DECRYPT},
-    {KM_PERMISSION_WRAP, CKF_WRAP, KM_USAGE_WRAPPING},
-    {KM_PERMISSION_UNWRAP, CKF_UNWRAP, KM_USAGE_WRAPPING},
-    {KM_PERMISSION_DERIVE, CKF_DERIVE, KM_USAGE_DERIVE},
+    {KM_ACTION_SIGN, CKF_SIGN, KM_USAGE_SIGN | KM_USAGE_VERIFY},
+    {KM_ACTION_ENCRYPT, CKF_ENCRYPT, KM_USAGE_ENCRYPT | KM_USAGE_DECRYPT},
+    {KM_ACTION_DECRYPT, CKF_DECRYPT, KM_USAGE_ENCRYPT | KM_USAGE_DECRYPT},
+    {KM_ACTION_WRAP, CKF_WRAP, KM_USAGE_WRAPPING},
+    {KM_ACTION_UNWRAP, CKF_UNWRAP, KM_USAGE_WRAPPING},
+    {KM_ACTION_DERIVE, CKF_DERIVE, KM_USAGE_DERIVE},
 };
 
 /* --- what a request exposes --- */
 
 static bool protects(const struct km_policy_request *request)
 {
-    return km_permission_protects(km_action_permission(request->action));
+    return km_action_protects(km_operation_action(request->operation));
 }
 
 static bool is_full_mac(const struct km_mech *mech, const Kmw__Mechanism *param)
@@ -174,7 +174,7 @@ static bool can_use(const Kml__Metadata *key, const struct km_mech *mech)
 
 static bool computes(unsigned primitives, const struct use *use, const Kml__Metadata *key)
 {
-    bool is_protecting = km_permission_protects(use->permission);
+    bool is_protecting = km_action_protects(use->action);
     size_t n;
     const struct km_mech *mechs = km_mechs(&n);
 
@@ -218,7 +218,7 @@ static const char *advise(const struct km_policy_request *request, unsigned expo
         return "raw RSA can sign; use CKM_RSA_PKCS_OAEP, or see raw_use_until in docs/policy.md";
     if (exposed == ROOT)
         return "PKCS #1 v1.5 decryption can compute any RSA operation, unlike CKM_RSA_PKCS_OAEP";
-    if (request->action == KM_ACTION_VERIFY)
+    if (request->operation == KM_OPERATION_VERIFY)
         return "this can compute MACs; verify whole ones, or see raw_use_until in docs/policy.md";
     if ((exposed & ~WHOLE_MESSAGES) && (request->mech->flags & CKF_ENCRYPT))
         return "this cipher mode can compute other uses of the key, unlike CKM_AES_GCM with a "
@@ -230,7 +230,7 @@ static const char *advise(const struct km_policy_request *request, unsigned expo
 struct km_mech_effects km_mech_effects(const struct km_policy_request *request,
                                        const struct km_policy_object *key)
 {
-    enum km_permission own = km_action_permission(request->action);
+    enum km_action own = km_operation_action(request->operation);
     struct km_mech_effects effects = {0};
 
     if (!request->mech || !key || !km_metadata_is_secret_or_private_key(key->metadata))
@@ -242,15 +242,14 @@ struct km_mech_effects km_mech_effects(const struct km_policy_request *request,
 
     uint32_t usages = usages_of(key->metadata, exposed);
     for (const struct use *use = uses; use < uses + sizeof(uses) / sizeof(uses[0]); use++)
-        if (use->permission != own && (usages & use->purpose) &&
-            computes(exposed, use, key->metadata))
-            effects.permissions |= KM_PERMISSION_BIT(use->permission);
+        if (use->action != own && (usages & use->purpose) && computes(exposed, use, key->metadata))
+            effects.actions |= KM_ACTION_BIT(use->action);
 
     /* A raw signature and a raw decryption are one operation, whatever the key is meant for. */
     if (request->mech->scheme == KM_MS_RAW)
-        effects.permissions |= (BIT(SIGN) | BIT(DECRYPT)) & ~KM_PERMISSION_BIT(own);
+        effects.actions |= (BIT(SIGN) | BIT(DECRYPT)) & ~KM_ACTION_BIT(own);
 
-    effects.required_of_key = effects.permissions & required_of_key(request);
+    effects.required_of_key = effects.actions & required_of_key(request);
     effects.advice = advise(request, exposed);
     return effects;
 }

@@ -6,18 +6,18 @@
 #ifndef KM_POLICY_MECH_EFFECTS_H
 #define KM_POLICY_MECH_EFFECTS_H
 
-#include "server/policy/policy.h"
+#include "server/policy/decision.h"
 
-/* The sets consist of KM_PERMISSION_BIT values, and exclude the request's own permission. */
+/* The sets consist of KM_ACTION_BIT values, and exclude the request's own action. */
 struct km_mech_effects {
-    uint64_t permissions; /* the policy must allow all of these */
+    uint64_t actions; /* the policy must allow all of these */
 
     /* The subset that the key's state and attributes must allow too. It omits what the only way to
      * read existing data amounts to, because a revocation or a cleared attribute is permanent. It
      * also omits symmetric encryption, which programs do with keys that lack CKA_DECRYPT. */
     uint64_t required_of_key;
 
-    /* If `permissions` is not empty: the cause and a safer mechanism, for a denial (static). */
+    /* If `actions` is not empty: the cause and a safer mechanism, for a denial (static). */
     const char *advice;
 };
 

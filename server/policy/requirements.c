@@ -31,22 +31,22 @@ static bool differs(const Kml__Metadata *old, const Kml__Metadata *draft, CK_ATT
 }
 
 /* An object can inherit a class that its label does not match, but applications go by the label. */
-static struct km_decision check_label(const struct km_document *document,
-                                      const struct km_token *token, const Kml__Metadata *draft)
+static struct km_decision check_label(const struct km_policy *policy, const struct km_token *token,
+                                      const Kml__Metadata *draft)
 {
     const ProtobufCBinaryData *label = km_metadata_value(draft, CKA_LABEL);
     if (!label || draft->is_session)
         return KM_ALLOW;
 
     const struct km_key_class *class =
-        km_document_classify(document, token->label, label->data, label->len);
-    if (has_requirements(class) && class != km_class_of(document, token, draft))
+        km_policy_classify(policy, token->label, label->data, label->len);
+    if (has_requirements(class) && class != km_class_of(policy, token, draft))
         return REFUSE("choose another label; this one is reserved for the class", class);
 
     return KM_ALLOW;
 }
 
-static struct km_decision check_change(const struct km_document *document,
+static struct km_decision check_change(const struct km_policy *policy,
                                        const struct km_policy_request *request,
                                        const Kml__Metadata *draft)
 {
@@ -57,11 +57,11 @@ static struct km_decision check_change(const struct km_document *document,
     /* Some programs generate a pair without a CKA_ID, and then compute one from the public key. */
     bool loses_id = id && id->len > 0 && differs(old, draft, CKA_ID);
 
-    if (km_class_requires_unique(document, request->token, draft) && (is_relabeled || loses_id))
+    if (km_class_requires_unique(policy, request->token, draft) && (is_relabeled || loses_id))
         return REFUSE("make a copy instead; a key keeps its label and CKA_ID in the class",
-                      km_class_of(document, request->token, draft));
+                      km_class_of(policy, request->token, draft));
 
-    return is_relabeled ? check_label(document, request->token, draft) : KM_ALLOW;
+    return is_relabeled ? check_label(policy, request->token, draft) : KM_ALLOW;
 }
 
 static bool is_sensitive(const Kml__Metadata *key)
@@ -70,15 +70,15 @@ static bool is_sensitive(const Kml__Metadata *key)
            !km_metadata_bool(key, CKA_EXTRACTABLE, true);
 }
 
-static struct km_decision check_new(const struct km_document *document,
+static struct km_decision check_new(const struct km_policy *policy,
                                     const struct km_policy_request *request,
                                     const Kml__Metadata *draft)
 {
-    const struct km_key_class *class = km_class_of(document, request->token, draft);
+    const struct km_key_class *class = km_class_of(policy, request->token, draft);
 
     /* A new version has the label of its predecessor, which may be older than the class. */
-    if (km_action_permission(request->action) != KM_PERMISSION_ROTATE)
-        KM_REQUIRE(check_label(document, request->token, draft));
+    if (km_operation_action(request->operation) != KM_ACTION_ROTATE)
+        KM_RETURN_IF_DENIED(check_label(policy, request->token, draft));
     if (!has_requirements(class) || draft->class_ == CKO_CERTIFICATE)
         return KM_ALLOW;
 
@@ -89,12 +89,12 @@ static struct km_decision check_new(const struct km_document *document,
         return REFUSE("set CKA_TOKEN for both keys of a pair in the class", class);
 
     /* Rotation and destruction find the public key by its label, and must not leave it behind. */
-    if (class->require.is_unique && request->action == KM_ACTION_GENERATE_PAIR &&
+    if (class->require.is_unique && request->operation == KM_OPERATION_GENERATE_PAIR &&
         differs(request->drafts[0], request->drafts[1], CKA_LABEL))
         return REFUSE("give both keys of a pair the same label in the class", class);
 
-    bool is_generated = km_lineage_is_generated(draft) &&
-                        km_draft_permission(request, draft) == KM_PERMISSION_CREATE;
+    bool is_generated =
+        km_lineage_is_generated(draft) && km_draft_action(request, draft) == KM_ACTION_CREATE;
     if (class->require.is_generated && !is_generated)
         return REFUSE(
             "generate the key in the token, or have an officer lift `generated` for the class",
@@ -107,7 +107,7 @@ static struct km_decision check_new(const struct km_document *document,
     return KM_ALLOW;
 }
 
-struct km_decision km_requirements_decide(const struct km_document *document,
+struct km_decision km_requirements_decide(const struct km_policy *policy,
                                           const struct km_policy_request *request)
 {
     bool changes_token = false;
@@ -122,15 +122,15 @@ struct km_decision km_requirements_decide(const struct km_document *document,
         if (draft->class_ == CKO_DATA)
             continue;
 
-        if (lacks_login(request) && km_class_needs_unused_id(document, request->token, old, draft))
+        if (lacks_login(request) && km_class_needs_unused_id(policy, request->token, old, draft))
             return KM_POLICY_DENY(
                 CKR_USER_NOT_LOGGED_IN, "classes",
                 "log in to give a key a CKA_ID, which must be unique in this token", NULL);
 
         if (old)
-            KM_REQUIRE(check_change(document, request, draft));
+            KM_RETURN_IF_DENIED(check_change(policy, request, draft));
         else
-            KM_REQUIRE(check_new(document, request, draft));
+            KM_RETURN_IF_DENIED(check_new(policy, request, draft));
     }
 
     return KM_ALLOW;

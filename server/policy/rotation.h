@@ -6,7 +6,7 @@
 #ifndef KM_POLICY_ROTATION_H
 #define KM_POLICY_ROTATION_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "server/object/object.pb-c.h"
 
 /* Returns the reason why `key` cannot be rotated transparently (static), or NULL if it can. The

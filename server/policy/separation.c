@@ -106,7 +106,7 @@ static bool is_authenticated(const struct km_policy_request *request)
         return true;
     case KM_MS_GCM:
     case KM_MS_CCM:
-        return request->param->generate_iv || request->action == KM_ACTION_UNWRAP;
+        return request->param->generate_iv || request->operation == KM_OPERATION_UNWRAP;
     default:
         return false;
     }
@@ -225,9 +225,9 @@ static struct km_decision check_wrap(enum km_separation_mode mode,
     const Kml__Metadata *key = request->target->metadata;
     unsigned strength = km_lineage_strength(key);
 
-    KM_REQUIRE(check_wrapping_mechanism(mode, request, imposed, CKR_KEY_NOT_WRAPPABLE));
+    KM_RETURN_IF_DENIED(check_wrapping_mechanism(mode, request, imposed, CKR_KEY_NOT_WRAPPABLE));
     if (km_lineage_is_kek(wrapping_key))
-        KM_REQUIRE(check_xts(key, imposed, CKR_KEY_NOT_WRAPPABLE));
+        KM_RETURN_IF_DENIED(check_xts(key, imposed, CKR_KEY_NOT_WRAPPABLE));
     if (!km_lineage_is_protected(key))
         return KM_ALLOW;
 
@@ -235,7 +235,7 @@ static struct km_decision check_wrap(enum km_separation_mode mode,
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.wrap",
                        "a key that wraps sensitive keys cannot be wrapped itself");
 
-    KM_REQUIRE(check_rsa_aes(request, CKR_KEY_NOT_WRAPPABLE));
+    KM_RETURN_IF_DENIED(check_rsa_aes(request, CKR_KEY_NOT_WRAPPABLE));
 
     /* By marking a public key as trusted, the SO vouches for its private key. That does not
      * count if the private key is on this token and can do more than unwrap. */
@@ -268,7 +268,8 @@ static struct km_decision check_unwrap(enum km_separation_mode mode,
 {
     const Kml__Metadata *result = request->drafts[0];
 
-    KM_REQUIRE(check_wrapping_mechanism(mode, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
+    KM_RETURN_IF_DENIED(
+        check_wrapping_mechanism(mode, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
 
     /* Success or failure tells whether the padding was valid (Bleichenbacher, CRYPTO 1998). */
     if (request->mech->scheme == KM_MS_PKCS1 && !km_metadata_bool(key, CKA_DECRYPT, false))
@@ -282,7 +283,7 @@ static struct km_decision check_unwrap(enum km_separation_mode mode,
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
                        "this key unwraps only into sensitive keys; set CKA_SENSITIVE");
     if (mode == KM_SEPARATION_STRICT)
-        KM_REQUIRE(check_purpose_is_fixed(key, imposed, result));
+        KM_RETURN_IF_DENIED(check_purpose_is_fixed(key, imposed, result));
 
     if (!km_lineage_is_kek(key))
         return KM_ALLOW;
@@ -290,7 +291,7 @@ static struct km_decision check_unwrap(enum km_separation_mode mode,
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
                        "this key unwraps only into private objects; set CKA_PRIVATE");
 
-    KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
+    KM_RETURN_IF_DENIED(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
 
     uint32_t controlled = mode == KM_SEPARATION_STRICT ? KM_USAGE_ALL : KM_USAGE_WRAPPING;
     if (km_lineage_usages(result) & controlled & ~key->lineage->unwrap_usages)
@@ -326,9 +327,9 @@ static struct km_decision check_results(enum km_separation_mode mode,
         CK_ULONG len = km_metadata_ulong(request->drafts[i], CKA_VALUE_LEN, 0);
 
         if (mode == KM_SEPARATION_STRICT)
-            KM_REQUIRE(check_purpose_is_fixed(base, imposed, request->drafts[i]));
+            KM_RETURN_IF_DENIED(check_purpose_is_fixed(base, imposed, request->drafts[i]));
 
-        KM_REQUIRE(check_xts(request->drafts[i], imposed, CKR_TEMPLATE_INCONSISTENT));
+        KM_RETURN_IF_DENIED(check_xts(request->drafts[i], imposed, CKR_TEMPLATE_INCONSISTENT));
 
         if (len != 0 && len != derived_len(mode, base, imposed))
             return KM_DENY(
@@ -381,9 +382,10 @@ static struct km_decision check_unwrapped_result(enum km_separation_mode mode,
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
                        "the mechanism is not authenticated");
 
-    KM_REQUIRE(check_wrapping_mechanism(mode, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
-    KM_REQUIRE(check_rsa_aes(request, CKR_KEY_FUNCTION_NOT_PERMITTED));
-    KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
+    KM_RETURN_IF_DENIED(
+        check_wrapping_mechanism(mode, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
+    KM_RETURN_IF_DENIED(check_rsa_aes(request, CKR_KEY_FUNCTION_NOT_PERMITTED));
+    KM_RETURN_IF_DENIED(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
     return result->class_ == CKO_SECRET_KEY ? check_purpose_is_fixed(key, imposed, result)
                                             : KM_ALLOW;
 }
@@ -404,7 +406,7 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
             return true;
     }
 
-    if (request->action == KM_ACTION_UNWRAP)
+    if (request->operation == KM_OPERATION_UNWRAP)
         return request->n_drafts > 0 && apply(check_unwrapped_result, KM_SEPARATION_STRICT, request,
                                               &key, CKA_UNWRAP_TEMPLATE)
                                                 .rv != CKR_OK;
@@ -417,7 +419,8 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
 static struct km_decision check_single_purpose(const struct km_policy_request *request)
 {
     /* These can only remove usages, and must work on keys created before the mode became strict. */
-    if (request->action == KM_ACTION_OBJECT_SET || request->action == KM_ACTION_OBJECT_COPY)
+    if (request->operation == KM_OPERATION_OBJECT_SET ||
+        request->operation == KM_OPERATION_OBJECT_COPY)
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++)
@@ -455,7 +458,7 @@ static struct km_decision check_bound(enum km_separation_mode mode,
     bool protects_results = !km_attr_bool(imposed->attrs, imposed->n_attrs, CKA_EXTRACTABLE, true);
     if (!protects_results && !km_lineage_reveals_base(request->mech, key))
         return KM_ALLOW;
-    if (request->action == KM_ACTION_UNWRAP)
+    if (request->operation == KM_OPERATION_UNWRAP)
         return check_unwrap(mode, request, key, imposed);
     return check_derive(mode, request, key, imposed);
 }
@@ -464,13 +467,13 @@ struct km_decision km_separation_decide_bound(const struct km_policy_request *re
 {
     const enum km_separation_mode mode = KM_SEPARATION_LINEAGE;
 
-    switch (request->action) {
-    case KM_ACTION_UNWRAP:
+    switch (request->operation) {
+    case KM_OPERATION_UNWRAP:
         return apply(check_bound, mode, request, request->key, CKA_UNWRAP_TEMPLATE);
-    case KM_ACTION_DECAPSULATE:
+    case KM_OPERATION_DECAPSULATE:
         return apply(check_bound, mode, request, request->key, CKA_DECAPSULATE_TEMPLATE);
-    case KM_ACTION_DERIVE:
-        KM_REQUIRE(apply(check_bound, mode, request, request->key, CKA_DERIVE_TEMPLATE));
+    case KM_OPERATION_DERIVE:
+        KM_RETURN_IF_DENIED(apply(check_bound, mode, request, request->key, CKA_DERIVE_TEMPLATE));
         return apply(check_bound, mode, request, request->other, CKA_DERIVE_TEMPLATE);
     default:
         return KM_ALLOW;
@@ -483,17 +486,17 @@ struct km_decision km_separation_decide(enum km_separation_mode mode,
     if (mode == KM_SEPARATION_OFF)
         return km_separation_decide_bound(request);
     if (mode == KM_SEPARATION_STRICT)
-        KM_REQUIRE(check_single_purpose(request));
+        KM_RETURN_IF_DENIED(check_single_purpose(request));
 
-    switch (request->action) {
-    case KM_ACTION_WRAP:
+    switch (request->operation) {
+    case KM_OPERATION_WRAP:
         return apply(check_wrap, mode, request, request->key, CKA_UNWRAP_TEMPLATE);
-    case KM_ACTION_UNWRAP:
+    case KM_OPERATION_UNWRAP:
         return apply(check_unwrap, mode, request, request->key, CKA_UNWRAP_TEMPLATE);
-    case KM_ACTION_DECAPSULATE:
+    case KM_OPERATION_DECAPSULATE:
         return apply(check_derive, mode, request, request->key, CKA_DECAPSULATE_TEMPLATE);
-    case KM_ACTION_DERIVE:
-        KM_REQUIRE(apply(check_derive, mode, request, request->key, CKA_DERIVE_TEMPLATE));
+    case KM_OPERATION_DERIVE:
+        KM_RETURN_IF_DENIED(apply(check_derive, mode, request, request->key, CKA_DERIVE_TEMPLATE));
         return apply(check_derive, mode, request, request->other, CKA_DERIVE_TEMPLATE);
     default:
         return KM_ALLOW;

@@ -5,20 +5,20 @@
 #ifndef KM_POLICY_SEPARATION_H
 #define KM_POLICY_SEPARATION_H
 
-#include "server/policy/policy.h"
+#include "server/policy/decision.h"
 
 /* True if the results of a derivation, decapsulation or unwrapping could reveal a key that is
  * derived from `base` or wrapped under it, even if the caller can neither read nor wrap them. Does
- * not depend on the token's mode. Uses only the request's action, mechanism, parameter and drafts,
- * and for an unwrapping its key. Lack of memory yields true. */
+ * not depend on the token's mode. Uses only the request's operation, mechanism, parameter and
+ * drafts, and for an unwrapping its key. Lack of memory yields true. */
 bool km_separation_may_reveal(const struct km_policy_request *request, const Kml__Metadata *base);
 
 /* True for an unextractable key that was not created in the mode "off". Lowering the mode does not
  * expose such a key, because a back end's process cannot tell that from an attack. */
 bool km_separation_binds(const Kml__Metadata *key);
 
-/* Applies the rules that those keys keep in every mode. Uses only the request's action, mechanism,
- * parameter, drafts and the metadata of its keys. */
+/* Applies the rules that those keys keep in every mode. Uses only the request's operation,
+ * mechanism, parameter, drafts and the metadata of its keys. */
 struct km_decision km_separation_decide_bound(const struct km_policy_request *request);
 
 #endif

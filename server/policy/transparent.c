@@ -126,7 +126,7 @@ struct km_decision km_transparent_decide_use(const struct km_policy_request *req
     const Kml__Lineage *lineage = key->metadata->lineage;
     bool is_rotated = km_transparent_is_rotated(key);
 
-    KM_REQUIRE(check_not_hidden(key, CKR_KEY_HANDLE_INVALID));
+    KM_RETURN_IF_DENIED(check_not_hidden(key, CKR_KEY_HANDLE_INVALID));
     if (is_rotated && applies_protection && !km_version_is_current(&key->version))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "rotation",
                        "only the current version of this key may encrypt and wrap");
@@ -143,9 +143,9 @@ struct km_decision km_transparent_decide_use(const struct km_policy_request *req
 
 struct km_decision km_transparent_decide_object(const struct km_policy_request *request)
 {
-    if (request->action == KM_ACTION_OBJECT_SET)
+    if (request->operation == KM_OPERATION_OBJECT_SET)
         return check_not_hidden(request->key, CKR_OBJECT_HANDLE_INVALID);
-    if (request->action == KM_ACTION_OBJECT_COPY && km_transparent_is_rotated(request->key))
+    if (request->operation == KM_OPERATION_OBJECT_COPY && km_transparent_is_rotated(request->key))
         return KM_DENY(CKR_ACTION_PROHIBITED, "rotation",
                        "a transparently rotated key cannot be copied, because the copy would lack "
                        "its other versions");

@@ -6,7 +6,7 @@
 #ifndef KM_POLICY_TRANSPARENT_H
 #define KM_POLICY_TRANSPARENT_H
 
-#include "server/policy/policy.h"
+#include "server/policy/decision.h"
 
 /* Gives a key that is being generated in `class` (may be NULL) the limits that transparent rotation
  * requires, if the class has that mode and the key's template permits. Errors: KM_ERR_NOMEM. */

@@ -210,12 +210,12 @@ static void print_summary(const char *path, const struct km_server_conf *conf,
 static void print_json(const struct report *report)
 {
     json_t *running = report->has_run_checks ? json_boolean(report->is_running) : json_null();
-    json_t *document = json_pack("{s:s, s:o, s:o}", "user", km_preflight_user(), "running", running,
-                                 "results", report->results);
+    json_t *policy = json_pack("{s:s, s:o, s:o}", "user", km_preflight_user(), "running", running,
+                               "results", report->results);
 
-    json_dumpf(document, stdout, JSON_INDENT(2));
+    json_dumpf(policy, stdout, JSON_INDENT(2));
     putchar('\n');
-    json_decref(document);
+    json_decref(policy);
 }
 
 int km_check_main(const char *path, const char *user, bool is_json)

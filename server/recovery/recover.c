@@ -11,7 +11,7 @@
 #include "server/recovery/key_check.h"
 #include "server/recovery/known_servers.h"
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"

@@ -147,4 +147,4 @@ static enum km_flow execute_batch(struct km_call *call)
     return KM_FLOW_PENDING;
 }
 
-KM_DEFINE_OP(km_op_batch, km_effects_of_action, .execute = execute_batch);
+KM_DEFINE_OP(km_op_batch, km_effects_of_operation, .execute = execute_batch);

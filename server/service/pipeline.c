@@ -57,8 +57,8 @@
 #define URGENT KM_ROW_URGENT
 #define NO_LEASE KM_ROW_NO_LEASE
 static const struct km_op_row rows[] = {
-#define KM_OP(op, name, action, kind, flags, functions)                                  \
-    {KMW__REQUEST__OP_##op, name, KM_ACTION_##action, KM_KIND_##kind, flags, &functions, \
+#define KM_OP(op, name, operation, kind, flags, functions)                                     \
+    {KMW__REQUEST__OP_##op, name, KM_OPERATION_##operation, KM_KIND_##kind, flags, &functions, \
      &functions##_effects},
 #include "server/service/call/dispatch.def"
 #undef KM_OP
@@ -107,7 +107,7 @@ bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
 /* `what` names the request in a denial. */
 static enum km_flow check_role(struct km_call *call, const char *what)
 {
-    struct km_policy_request request = {.action = call->action, .is_preliminary = true};
+    struct km_policy_request request = {.operation = call->operation, .is_preliminary = true};
     struct km_decision decision = km_call_decide(call, &request);
     struct km_error error = {0};
 
@@ -160,7 +160,7 @@ static enum km_flow validate(struct km_call *call)
     if (call->row->functions->parse)
         KM_STEP(call->row->functions->parse(call));
 
-    CK_FLAGS function = km_action_function(call->action);
+    CK_FLAGS function = km_operation_function(call->operation);
     if (function == 0)
         return KM_FLOW_CONTINUE;
 
@@ -313,8 +313,8 @@ static enum km_flow resolve(struct km_call *call)
         KM_STEP(check_master_key(call)); /* the keys may be newer than the keyring */
     if (call->row->functions->prepare)
         KM_STEP(call->row->functions->prepare(call));
-    if (call->action != call->row->action)
-        KM_STEP(check_role(call, km_action_name(call->action)));
+    if (call->operation != call->row->operation)
+        KM_STEP(check_role(call, km_operation_name(call->operation)));
 
     return call->mech ? check_work(call) : KM_FLOW_CONTINUE;
 }
@@ -336,12 +336,12 @@ static enum km_flow verify_context_pin(struct km_call *call)
 }
 
 /* The policy in report-only mode decides nothing; the audit record only names its denial. */
-static void consult_trial_policy(struct km_call *call)
+static void consult_report_only_policy(struct km_call *call)
 {
-    if (!call->policy->trial)
+    if (!call->policies->report_only)
         return;
 
-    struct km_decision decision = km_authorize_under(call, call->policy->trial);
+    struct km_decision decision = km_authorize_under(call, call->policies->report_only);
     if (decision.rv != CKR_OK)
         call->would_deny = decision.rule;
 }
@@ -350,12 +350,12 @@ static enum km_flow authorize(struct km_call *call)
 {
     KM_STEP(km_authorize_list_effects(call));
 
-    struct km_decision decision = km_authorize_under(call, call->document);
+    struct km_decision decision = km_authorize_under(call, call->policy);
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
 
     call->allowing_rule = decision.rule;
-    consult_trial_policy(call);
+    consult_report_only_policy(call);
     return decision.needs_pin ? verify_context_pin(call) : KM_FLOW_CONTINUE;
 }
 
@@ -459,7 +459,7 @@ static void note_last_use(const struct km_call *call)
         return;
 
     /* A rotation has a mechanism, but only to generate the new version. */
-    if (km_action_permission(call->action) == KM_PERMISSION_ROTATE)
+    if (km_operation_action(call->operation) == KM_ACTION_ROTATE)
         return;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++)
@@ -503,7 +503,7 @@ void km_pipeline_finish(struct km_call *call)
 
     /* A new policy can hide objects, so it invalidates the module's cache too. */
     if (call->has_token && km_store_token(service->store, call->token.id, &call->token))
-        call->out.token_version = call->token.version + call->policy->version;
+        call->out.token_version = call->token.version + call->policies->version;
 
     call->out.version = KM_WIRE_VERSION;
     call->out.index = km_store_index(service->store);

@@ -39,7 +39,7 @@ static void add_version(struct km_state *state, Kml__Policy policy)
 
     key = htobe64(policy.version - KM_POLICY_HISTORY);
     km_table_remove(state, KM_TABLE_POLICIES, &key, sizeof(key));
-    km_table_remove(state, KM_TABLE_TRIAL_POLICY, NULL, 0);
+    km_table_remove(state, KM_TABLE_REPORT_ONLY_POLICY, NULL, 0);
 }
 
 bool km_apply_policy_change(struct km_state *state, const Kml__PolicyChange *body,
@@ -53,8 +53,8 @@ bool km_apply_policy_change(struct km_state *state, const Kml__PolicyChange *bod
                          "; compare it with `keymoot policy diff` and try again",
                          version);
 
-    if (body->is_trial && !body->policy) {
-        km_table_remove(state, KM_TABLE_TRIAL_POLICY, NULL, 0);
+    if (body->is_report_only && !body->policy) {
+        km_table_remove(state, KM_TABLE_REPORT_ONLY_POLICY, NULL, 0);
         return true;
     }
 
@@ -63,10 +63,10 @@ bool km_apply_policy_change(struct km_state *state, const Kml__PolicyChange *bod
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the policy is empty or its comment is too long");
 
     Kml__Policy policy = *body->policy;
-    if (body->is_trial) {
+    if (body->is_report_only) {
         policy.version = 0;
         policy.time_ms = state->time_ms;
-        km_table_put(state, KM_TABLE_TRIAL_POLICY, NULL, 0, &policy.base);
+        km_table_put(state, KM_TABLE_REPORT_ONLY_POLICY, NULL, 0, &policy.base);
     } else {
         add_version(state, policy);
     }
@@ -101,9 +101,9 @@ Kml__Policy *km_store_current_policy(struct km_store *store)
     }
 }
 
-Kml__Policy *km_store_trial_policy(struct km_store *store)
+Kml__Policy *km_store_report_only_policy(struct km_store *store)
 {
-    return km_store_table_get(store, KM_TABLE_TRIAL_POLICY, NULL, 0);
+    return km_store_table_get(store, KM_TABLE_REPORT_ONLY_POLICY, NULL, 0);
 }
 
 void km_store_replace_policy(struct km_store *store, ProtobufCBinaryData text, const char *comment)

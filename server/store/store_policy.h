@@ -21,7 +21,7 @@ Kml__Policy *km_store_policy(struct km_store *store, uint64_t version);
 Kml__Policy *km_store_current_policy(struct km_store *store);
 
 /* Like km_store_policy, for the policy in report-only mode. */
-Kml__Policy *km_store_trial_policy(struct km_store *store);
+Kml__Policy *km_store_report_only_policy(struct km_store *store);
 
 /* Stores `text` as the next version without a log entry, in a state that is being restored or
  * recovered. Copies its arguments. */

@@ -5,7 +5,7 @@
  */
 #include "tests/fuzz/fuzz.h"
 
-#include "common/policy/document_check.h"
+#include "common/policy/check.h"
 #include "common/util/sanitize.h"
 
 #include <stdio.h>
@@ -58,12 +58,12 @@ static void check_message(void *context, const char *message)
     assert(km_is_printable(message));
 }
 
-static const struct km_rule *scan(const struct km_document *document, const struct km_query *query)
+static const struct km_rule *scan(const struct km_policy *policy, const struct km_query *query)
 {
     const struct km_rule *allow = NULL;
 
-    for (size_t i = 0; i < document->n_rules; i++) {
-        const struct km_rule *rule = &document->rules[i];
+    for (size_t i = 0; i < policy->n_rules; i++) {
+        const struct km_rule *rule = &policy->rules[i];
 
         if (!km_selector_matches(&rule->selector, query))
             continue;
@@ -76,39 +76,39 @@ static const struct km_rule *scan(const struct km_document *document, const stru
     return allow;
 }
 
-static void check_lookups(const struct km_document *document, const char *who)
+static void check_lookups(const struct km_policy *policy, const char *who)
 {
     static const uint8_t address[KM_ADDRESS_LEN] = {[10] = 0xff, 0xff, 192, 0, 2, 7};
     struct km_query query = {
         .who = who, .token = "web", .class = "card", .address = address, .now_ms = NOW_MS};
 
-    for (query.permission = 0; query.permission < KM_N_PERMISSIONS; query.permission++) {
-        assert(km_document_decide(document, &query) == scan(document, &query));
-        assert(km_document_evaluate(document, &query).rule_id);
+    for (query.action = 0; query.action < KM_N_ACTIONS; query.action++) {
+        assert(km_policy_find_rule(policy, &query) == scan(policy, &query));
+        assert(km_policy_evaluate(policy, &query).rule_id);
     }
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     static const char *const callers[] = {"client/web-1", "client/db", "officer/a", "operator/ops"};
-    struct km_document *document = NULL;
+    struct km_policy *policy = NULL;
     struct km_error error = {0};
 
-    if (km_document_parse((const char *)data, len, &document, &error) != KM_OK) {
-        assert(!document);
+    if (km_policy_parse((const char *)data, len, &policy, &error) != KM_OK) {
+        assert(!policy);
         check_message(NULL, error.reason);
         return 0;
     }
 
-    size_t n_errors = km_document_report_errors(document, NOW_MS, check_message, NULL);
-    assert((n_errors == 0) == (km_document_check(document, NOW_MS, &error) == KM_OK));
-    km_document_report_warnings(document, NOW_MS, check_message, NULL);
+    size_t n_errors = km_policy_report_errors(policy, NOW_MS, check_message, NULL);
+    assert((n_errors == 0) == (km_policy_check(policy, NOW_MS, &error) == KM_OK));
+    km_policy_report_warnings(policy, NOW_MS, check_message, NULL);
 
     for (size_t i = 0; i < ARRAY_LEN(callers); i++)
-        check_lookups(document, callers[i]);
-    km_document_classify(document, "web", data, len);
-    km_document_token_settings(document, "web");
+        check_lookups(policy, callers[i]);
+    km_policy_classify(policy, "web", data, len);
+    km_policy_token_settings(policy, "web");
 
-    km_document_free(document);
+    km_policy_free(policy);
     return 0;
 }

@@ -211,7 +211,7 @@ static const char *const commands[] = {
     "approval_use { id: 1 attempt: 16 }",
     "approval_vote { id: 1 voter { who: 'officer/ben' tls_key: 32 } rejects: 1 }",
     "policy_change { policy { text: 'format: 1' author: 'officer/ana' } }",
-    "policy_change { policy { text: 'format: 1' } expect_version: 1 is_trial: 1 }",
+    "policy_change { policy { text: 'format: 1' } expect_version: 1 is_report_only: 1 }",
     "alert_raise { reports { alert { " ALERT "} networks: 32 } reports { alert { " ALERT "} } }",
     "alert_clear { who: 'client/alice' id: 1 }",
     "identity_seen { sightings { credential { " ANA "} serial: '01' not_after_s: 9 } }",

@@ -747,9 +747,9 @@ static void seed_administration(void)
     send_request(officer, CHANGE, "token_delete { token: $token.main instance: 1 }");
     use(MAY_FAIL | LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
 
-    send_request(officer, CHANGE, "policy_apply { text: " POLICY " is_trial: 1 }");
+    send_request(officer, CHANGE, "policy_apply { text: " POLICY " is_report_only: 1 }");
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
-    send_request(officer, PLAIN, "policy_get { is_trial: 1 }");
+    send_request(officer, PLAIN, "policy_get { is_report_only: 1 }");
     send_request(officer, CHANGE, "policy_apply { text: " POLICY " comment: 'c' }");
     use(MAY_FAIL, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     send_request(officer, LAST, "policy_get { has_version: 1 version: 0 }");

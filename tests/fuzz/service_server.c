@@ -6,7 +6,7 @@
 #define OPENSSL_SUPPRESS_DEPRECATED /* the alternative to RAND_METHOD is a whole provider */
 #include "tests/fuzz/service_server.h"
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "common/util/clock.h"
 #include "server/audit/audit.h"
 #include "server/backend/builtin/builtin.h"
@@ -200,14 +200,14 @@ static enum km_backend_result failing_mac(struct km_backend *backend, const char
 /* --- the server --- */
 
 /* Replaces the starter policy, so that each input can choose its own key separation mode. */
-WRAP(km_document_parse);
-enum km_err __wrap_km_document_parse(const char *text, size_t len, struct km_document **ret,
-                                     struct km_error *error)
+WRAP(km_policy_parse);
+enum km_err __wrap_km_policy_parse(const char *text, size_t len, struct km_policy **ret,
+                                   struct km_error *error)
 {
     char policy[512];
 
     if (len != strlen(km_starter_policy) || memcmp(text, km_starter_policy, len) != 0)
-        return __real_km_document_parse(text, len, ret, error);
+        return __real_km_policy_parse(text, len, ret, error);
 
     snprintf(policy, sizeof(policy),
              "format: 1\n"
@@ -217,7 +217,7 @@ enum km_err __wrap_km_document_parse(const char *text, size_t len, struct km_doc
              "  - {id: own, who: [client/owner, client/grantee], allow: all, owner_only: true}\n"
              "  - {id: main, who: client/grantee, allow: all, token: main}\n",
              server.separation);
-    return __real_km_document_parse(policy, strlen(policy), ret, error);
+    return __real_km_policy_parse(policy, strlen(policy), ret, error);
 }
 
 static void configure(const Kmf__Script *script)

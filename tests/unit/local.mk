@@ -12,7 +12,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_client tests/unit/test_client_listener \
 	tests/unit/test_client_listener_limits tests/unit/test_client_network tests/unit/test_codec \
 	tests/unit/test_conf tests/unit/test_decode tests/unit/test_dialer tests/unit/test_disk \
-	tests/unit/test_disk_crash tests/unit/test_disk_damage tests/unit/test_document \
+	tests/unit/test_disk_crash tests/unit/test_disk_damage tests/unit/test_policy_language \
 	tests/unit/test_executor tests/unit/test_file tests/unit/test_guard tests/unit/test_handle \
 	tests/unit/test_hsm_ceremony tests/unit/test_hsm_faults tests/unit/test_hsm_presets \
 	tests/unit/test_identity tests/unit/test_key_cache tests/unit/test_lease \
@@ -145,7 +145,7 @@ tests_unit_test_hsm_presets_SOURCES = tests/unit/test_hsm_presets.c $(hsm_fixtur
 tests_unit_test_hsm_presets_LDADD = $(unit_libs)
 EXTRA_tests_unit_test_hsm_presets_DEPENDENCIES = $(fake_hsm)
 
-tests_unit_test_document_LDADD = $(store_libs)
+tests_unit_test_policy_language_LDADD = $(store_libs)
 
 tests_unit_test_identity_LDADD = $(common_libs)
 

@@ -8,7 +8,7 @@
 
 #include "common/audit/reader.h"
 #include "server/audit/refusals.h"
-#include "server/policy/policy.h"
+#include "server/policy/decision.h"
 #include "server/recovery/backup_object.h"
 #include "server/service/state/state_private.h"
 #include "tests/unit/wait.h"
@@ -74,18 +74,18 @@ static ProtobufCBinaryData *key_from_backup(void)
     return &packed;
 }
 
-struct km_decision __real_km_policy_decide(const struct km_document *document,
+struct km_decision __real_km_policy_decide(const struct km_policy *policy,
                                            const struct km_policy_request *request,
                                            uint64_t now_ms);
-struct km_decision __wrap_km_policy_decide(const struct km_document *document,
+struct km_decision __wrap_km_policy_decide(const struct km_policy *policy,
                                            const struct km_policy_request *request,
                                            uint64_t now_ms);
 
-struct km_decision __wrap_km_policy_decide(const struct km_document *document,
+struct km_decision __wrap_km_policy_decide(const struct km_policy *policy,
                                            const struct km_policy_request *request, uint64_t now_ms)
 {
-    bool is_lookup =
-        request->action == KM_ACTION_TOKEN_SEE || request->action == KM_ACTION_OBJECT_SEE;
+    bool is_lookup = request->operation == KM_OPERATION_TOKEN_SEE ||
+                     request->operation == KM_OPERATION_OBJECT_SEE;
 
     if (mode == SUSPEND_AFTER_DECIDING && !is_lookup && !request->is_preliminary) {
         mode = DENY_NOTHING;
@@ -99,10 +99,10 @@ struct km_decision __wrap_km_policy_decide(const struct km_document *document,
 
     if (mode == DENY_EVERYTHING ||
         (mode == DENY_AFTER_RESOLVING && !is_lookup && !request->is_preliminary) ||
-        (mode == DENY_VISIBILITY && request->action == KM_ACTION_OBJECT_SEE))
+        (mode == DENY_VISIBILITY && request->operation == KM_OPERATION_OBJECT_SEE))
         return (struct km_decision){
             .rv = DENIED, .rule = "deny-all", .reason = "denied by the test"};
-    return __real_km_policy_decide(document, request, now_ms);
+    return __real_km_policy_decide(policy, request, now_ms);
 }
 
 /* The tests count denial records, so the audit log's rate limit is disabled. */
@@ -273,7 +273,7 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         return request;
 
     case KMW__REQUEST__OP_POLICY_APPLY:
-        request->policy_apply->is_trial = true; /* without a text, this ends a trial */
+        request->policy_apply->is_report_only = true; /* without a text, this ends a trial */
         return request;
 
     case KMW__REQUEST__OP_TOKEN_CREATE:

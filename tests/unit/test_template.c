@@ -5,7 +5,7 @@
  */
 #include "tests/unit/tmpl.h"
 
-#include "server/policy/policy.h"
+#include "server/policy/decision.h"
 
 #include <string.h>
 
@@ -29,15 +29,15 @@ static bool is_true(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 }
 
 /* The policy's decision on `metadata` for a logged-in user. `draft` and `mech` may be NULL. */
-static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__Metadata *draft,
-                    const struct km_mech *mech, uint64_t now_ms)
+static CK_RV decide(enum km_operation_type operation, const Kml__Metadata *metadata,
+                    Kml__Metadata *draft, const struct km_mech *mech, uint64_t now_ms)
 {
     struct km_identity identity;
-    struct km_document *document = NULL;
+    struct km_policy *policy = NULL;
     const struct km_policy_request request = {
         .identity = &identity,
         .token = &(struct km_token){.label = "test", .owner = "spiffe://unit/client/app"},
-        .action = action,
+        .operation = operation,
         .login = KM_LOGIN_USER,
         .mech = mech,
         .param = &(Kmw__Mechanism)KMW__MECHANISM__INIT,
@@ -47,11 +47,11 @@ static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__M
     };
 
     assert_int_equal(km_identity_parse(request.token->owner, &identity), KM_OK);
-    assert_int_equal(
-        km_document_parse(km_starter_policy, strlen(km_starter_policy), &document, NULL), KM_OK);
+    assert_int_equal(km_policy_parse(km_starter_policy, strlen(km_starter_policy), &policy, NULL),
+                     KM_OK);
 
-    struct km_decision decision = km_policy_decide(document, &request, now_ms);
-    km_document_free(document);
+    struct km_decision decision = km_policy_decide(policy, &request, now_ms);
+    km_policy_free(policy);
 
     assert_true(decision.rv == CKR_OK || (decision.rule && decision.reason));
     return decision.rv;
@@ -59,7 +59,7 @@ static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__M
 
 static bool is_readable(const Kml__Metadata *metadata)
 {
-    return decide(KM_ACTION_OBJECT_EXPORT, metadata, NULL, NULL, 0) == CKR_OK;
+    return decide(KM_OPERATION_OBJECT_EXPORT, metadata, NULL, NULL, 0) == CKR_OK;
 }
 
 static CK_RV set(const Kml__Metadata *metadata, Kmw__Template *t, bool is_so, Kml__Metadata **ret)
@@ -72,7 +72,7 @@ static CK_RV set(const Kml__Metadata *metadata, Kmw__Template *t, bool is_so, Km
     assert_true((rv == CKR_OK) == (changed != NULL));
     assert_true(rv == CKR_OK || error.reason[0] != 0);
     if (rv == CKR_OK)
-        rv = decide(KM_ACTION_OBJECT_SET, metadata, changed, NULL, 0);
+        rv = decide(KM_OPERATION_OBJECT_SET, metadata, changed, NULL, 0);
     if (ret != NULL)
         *ret = changed;
     else if (changed != NULL)
@@ -90,7 +90,7 @@ static CK_RV copy(const Kml__Metadata *metadata, Kmw__Template *t, Kml__Metadata
     assert_true((rv == CKR_OK) == (copied != NULL));
     assert_true(rv == CKR_OK || error.reason[0] != 0);
     if (rv == CKR_OK)
-        rv = decide(KM_ACTION_OBJECT_COPY, metadata, copied, NULL, 0);
+        rv = decide(KM_OPERATION_OBJECT_COPY, metadata, copied, NULL, 0);
     if (ret != NULL)
         *ret = copied;
     else if (copied != NULL)
@@ -471,8 +471,9 @@ static void read_only_attributes_cannot_be_changed(void **state)
                      CKR_TEMPLATE_INCONSISTENT);
     assert_int_equal(set(fixed, TMPL(A_STR(CKA_LABEL, "x")), false, NULL), CKR_ACTION_PROHIBITED);
     assert_int_equal(copy(fixed, TMPL(A_STR(CKA_LABEL, "x")), NULL), CKR_ACTION_PROHIBITED);
-    assert_int_equal(decide(KM_ACTION_OBJECT_DESTROY, fixed, NULL, NULL, 0), CKR_ACTION_PROHIBITED);
-    assert_int_equal(decide(KM_ACTION_OBJECT_DESTROY, metadata, NULL, NULL, 0), CKR_OK);
+    assert_int_equal(decide(KM_OPERATION_OBJECT_DESTROY, fixed, NULL, NULL, 0),
+                     CKR_ACTION_PROHIBITED);
+    assert_int_equal(decide(KM_OPERATION_OBJECT_DESTROY, metadata, NULL, NULL, 0), CKR_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     kml__metadata__free_unpacked(fixed, NULL);
 }
@@ -518,11 +519,11 @@ static void copies_are_new_objects(void **state)
 }
 
 static CK_RV decide_use(const Kml__Metadata *metadata, CK_MECHANISM_TYPE type,
-                        enum km_action action, uint64_t now)
+                        enum km_operation_type operation, uint64_t now)
 {
-    if (!(km_mech(type)->flags & km_action_function(action)))
+    if (!(km_mech(type)->flags & km_operation_function(operation)))
         return CKR_MECHANISM_INVALID;
-    return decide(action, metadata, NULL, km_mech(type), now);
+    return decide(operation, metadata, NULL, km_mech(type), now);
 }
 
 static void a_key_permits_only_its_mechanisms_and_operations(void **state)
@@ -538,17 +539,21 @@ static void a_key_permits_only_its_mechanisms_and_operations(void **state)
 
     rsa =
         generated(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048)), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY);
-    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_ACTION_SIGN, now), CKR_OK);
-    assert_int_equal(decide_use(ec, CKM_ECDSA_SHA384, KM_ACTION_SIGN, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_ACTION_VERIFY, now), CKR_KEY_TYPE_INCONSISTENT);
-    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_ACTION_ENCRYPT, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(decide_use(ec, CKM_RSA_PKCS, KM_ACTION_SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
-    assert_int_equal(decide_use(ec, CKM_ECDSA_SHA1, KM_ACTION_SIGN, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, now), CKR_OK);
-    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, now),
+    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_OPERATION_SIGN, now), CKR_OK);
+    assert_int_equal(decide_use(ec, CKM_ECDSA_SHA384, KM_OPERATION_SIGN, now),
+                     CKR_MECHANISM_INVALID);
+    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_OPERATION_VERIFY, now),
+                     CKR_KEY_TYPE_INCONSISTENT);
+    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_OPERATION_ENCRYPT, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(decide_use(ec, CKM_RSA_PKCS, KM_OPERATION_SIGN, now),
+                     CKR_KEY_TYPE_INCONSISTENT);
+    assert_int_equal(decide_use(ec, CKM_ECDSA_SHA1, KM_OPERATION_SIGN, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_OPERATION_ENCRYPT, now), CKR_OK);
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_OPERATION_DECRYPT, now),
                      CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(decide_use(rsa, CKM_RSA_PKCS, KM_ACTION_ENCRYPT, now), CKR_OK);
-    assert_int_equal(decide_use(rsa, CKM_RSA_PKCS, KM_ACTION_SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
+    assert_int_equal(decide_use(rsa, CKM_RSA_PKCS, KM_OPERATION_ENCRYPT, now), CKR_OK);
+    assert_int_equal(decide_use(rsa, CKM_RSA_PKCS, KM_OPERATION_SIGN, now),
+                     CKR_KEY_TYPE_INCONSISTENT);
     kml__metadata__free_unpacked(ec, NULL);
     kml__metadata__free_unpacked(aes, NULL);
     kml__metadata__free_unpacked(rsa, NULL);
@@ -561,14 +566,14 @@ static void validity_dates_limit_encryption_but_not_decryption(void **state)
 
     (void)state;
 
-    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 - 1),
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_OPERATION_ENCRYPT, NOV_22_2026 - 1),
                      CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026), CKR_OK);
-    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS - 1),
-                     CKR_OK);
-    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS),
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_OPERATION_ENCRYPT, NOV_22_2026), CKR_OK);
+    assert_int_equal(
+        decide_use(aes, CKM_AES_GCM, KM_OPERATION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS - 1), CKR_OK);
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_OPERATION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS),
                      CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, NOV_22_2026 + 2 * DAY_MS),
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_OPERATION_DECRYPT, NOV_22_2026 + 2 * DAY_MS),
                      CKR_OK);
     kml__metadata__free_unpacked(aes, NULL);
 }

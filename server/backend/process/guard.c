@@ -220,38 +220,39 @@ static CK_RV check_reseal(const struct check *check)
 
 /* --- using a key --- */
 
-static CK_RV check_mechanism(const struct check *check, enum km_action action,
+static CK_RV check_mechanism(const struct check *check, enum km_operation_type operation,
                              const Kmw__Mechanism *param)
 {
     if (!check->mech || !param)
         return refuse_field(check, "mechanism");
 
-    REQUIRE(km_mech_check_param(check->mech, km_action_function(action), param, check->error));
-    if (action == KM_ACTION_GENERATE)
+    REQUIRE(
+        km_mech_check_param(check->mech, km_operation_function(operation), param, check->error));
+    if (operation == KM_OPERATION_GENERATE)
         return CKR_OK;
-    return enforce(check, km_attributes_decide_use(check->key, action, check->mech));
+    return enforce(check, km_attributes_decide_use(check->key, operation, check->mech));
 }
 
 static CK_RV check_use(const struct check *check)
 {
-    static const enum km_action actions[] = {
-        [KMW__CRYPTO_REQUEST__OPERATION__SIGN] = KM_ACTION_SIGN,
-        [KMW__CRYPTO_REQUEST__OPERATION__VERIFY] = KM_ACTION_VERIFY,
-        [KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT] = KM_ACTION_ENCRYPT,
-        [KMW__CRYPTO_REQUEST__OPERATION__DECRYPT] = KM_ACTION_DECRYPT,
+    static const enum km_operation_type operations[] = {
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN] = KM_OPERATION_SIGN,
+        [KMW__CRYPTO_REQUEST__OPERATION__VERIFY] = KM_OPERATION_VERIFY,
+        [KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT] = KM_OPERATION_ENCRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__DECRYPT] = KM_OPERATION_DECRYPT,
     };
     const Kmw__CryptoRequest *use = check->request->use;
 
-    if (!use || (unsigned)use->operation >= COUNT(actions))
+    if (!use || (unsigned)use->operation >= COUNT(operations))
         return refuse_field(check, "operation");
 
     /* The service sends C_SignRecover as SIGN, because the computation is the same. */
-    enum km_action action = actions[use->operation];
-    if (action == KM_ACTION_SIGN && !km_metadata_bool(check->key, CKA_SIGN, false) &&
+    enum km_operation_type operation = operations[use->operation];
+    if (operation == KM_OPERATION_SIGN && !km_metadata_bool(check->key, CKA_SIGN, false) &&
         km_metadata_bool(check->key, CKA_SIGN_RECOVER, false))
-        action = KM_ACTION_SIGN_RECOVER;
+        operation = KM_OPERATION_SIGN_RECOVER;
 
-    REQUIRE(check_mechanism(check, action, use->mechanism));
+    REQUIRE(check_mechanism(check, operation, use->mechanism));
     return km_mech_check_use(check->mech, use, check->error);
 }
 
@@ -300,7 +301,7 @@ static CK_RV check_secrets(const struct check *check, const Kml__Metadata *key)
 
 static CK_RV check_wrap(const struct check *check)
 {
-    REQUIRE(check_mechanism(check, KM_ACTION_WRAP, check->request->param));
+    REQUIRE(check_mechanism(check, KM_OPERATION_WRAP, check->request->param));
     if (check->other)
         return check_extractable(check, check->other);
 
@@ -345,19 +346,21 @@ static CK_RV check_source(const struct check *check, const Kml__Metadata *source
     return rv;
 }
 
-static bool yields_class(const struct km_mech *mech, enum km_action action, CK_OBJECT_CLASS class)
+static bool yields_class(const struct km_mech *mech, enum km_operation_type operation,
+                         CK_OBJECT_CLASS class)
 {
     if (mech->type == CKM_HKDF_DATA)
         return class == CKO_DATA;
-    return class == CKO_SECRET_KEY || (class == CKO_PRIVATE_KEY && action == KM_ACTION_UNWRAP);
+    return class == CKO_SECRET_KEY ||
+           (class == CKO_PRIVATE_KEY && operation == KM_OPERATION_UNWRAP);
 }
 
-static CK_RV check_separation(const struct check *check, enum km_action action)
+static CK_RV check_separation(const struct check *check, enum km_operation_type operation)
 {
     const struct km_policy_object key = {.metadata = check->key};
     const struct km_policy_object other = {.metadata = check->other};
     const struct km_policy_request request = {
-        .action = action,
+        .operation = operation,
         .mech = check->mech,
         .param = check->request->param,
         .key = &key,
@@ -369,18 +372,18 @@ static CK_RV check_separation(const struct check *check, enum km_action action)
     return enforce(check, km_separation_decide_bound(&request));
 }
 
-static CK_RV check_results(const struct check *check, enum km_action action,
+static CK_RV check_results(const struct check *check, enum km_operation_type operation,
                            CK_ATTRIBUTE_TYPE template_type)
 {
     const Kmw__Mechanism *param = check->request->param;
     const struct km_mech *mech = check->mech;
     size_t output_len = check->request->data_len;
 
-    REQUIRE(check_mechanism(check, action, param));
+    REQUIRE(check_mechanism(check, operation, param));
     if (!param->other != !check->other)
         return refuse_field(check, "second key");
     if (check->other)
-        REQUIRE(enforce(check, km_attributes_decide_use(check->other, action, mech)));
+        REQUIRE(enforce(check, km_attributes_decide_use(check->other, operation, mech)));
 
     bool yields_several = mech->param == KM_MP_SP800 || mech->param == KM_MP_SP800_FEEDBACK;
     if (output_len > KM_ATTR_VALUE_MAX || (check->n_drafts > 1 && !yields_several))
@@ -390,7 +393,7 @@ static CK_RV check_results(const struct check *check, enum km_action action,
         const Kml__Metadata *draft = check->drafts[i];
 
         REQUIRE(check_new(check, draft));
-        if (!yields_class(mech, action, draft->class_))
+        if (!yields_class(mech, operation, draft->class_))
             return refuse_field(check, "class");
         REQUIRE(check_source(check, check->key, template_type, draft));
         REQUIRE(check_source(check, check->other, template_type, draft));
@@ -399,32 +402,32 @@ static CK_RV check_results(const struct check *check, enum km_action action,
         output_len += len < KM_ATTR_VALUE_MAX ? len : KM_ATTR_VALUE_MAX;
     }
 
-    REQUIRE(check_separation(check, action));
+    REQUIRE(check_separation(check, operation));
     return km_mech_check_work(mech, param, output_len, check->error);
 }
 
 static CK_RV check_derive(const struct check *check)
 {
     if (check->key)
-        return check_results(check, KM_ACTION_DERIVE, CKA_DERIVE_TEMPLATE);
+        return check_results(check, KM_OPERATION_DERIVE, CKA_DERIVE_TEMPLATE);
     if (check->request->mechanism == CKM_PKCS5_PBKD2)
-        return check_results(check, KM_ACTION_GENERATE, CKA_DERIVE_TEMPLATE);
+        return check_results(check, KM_OPERATION_GENERATE, CKA_DERIVE_TEMPLATE);
     return refuse_field(check, "key");
 }
 
 static CK_RV check_unwrap(const struct check *check)
 {
-    return check_results(check, KM_ACTION_UNWRAP, CKA_UNWRAP_TEMPLATE);
+    return check_results(check, KM_OPERATION_UNWRAP, CKA_UNWRAP_TEMPLATE);
 }
 
 static CK_RV check_encapsulate(const struct check *check)
 {
-    return check_results(check, KM_ACTION_ENCAPSULATE, CKA_ENCAPSULATE_TEMPLATE);
+    return check_results(check, KM_OPERATION_ENCAPSULATE, CKA_ENCAPSULATE_TEMPLATE);
 }
 
 static CK_RV check_decapsulate(const struct check *check)
 {
-    return check_results(check, KM_ACTION_DECAPSULATE, CKA_DECAPSULATE_TEMPLATE);
+    return check_results(check, KM_OPERATION_DECAPSULATE, CKA_DECAPSULATE_TEMPLATE);
 }
 
 /* --- requests --- */

@@ -5,7 +5,7 @@
  */
 #include "server/service/call/audit.h"
 
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "common/util/clock.h"
 #include "server/object/metadata.h"
 #include "server/service/call/call.h"
@@ -23,7 +23,7 @@
 struct record {
     struct km_audit_event event;
     struct km_audit_object objects[OBJECTS_MAX];
-    char actions[KM_PERMISSIONS_TEXT_SIZE];
+    char actions[KM_ACTIONS_TEXT_SIZE];
 };
 
 static void add_arg(struct km_call *call, struct km_audit_arg arg)
@@ -47,12 +47,11 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call)
     if (call->identity->role == KM_ROLE_CLIENT)
         return KM_AUDIT_APPLICATION;
 
-    /* These changes also need registrations, which have no permission, and votes. */
-    enum km_permission permission = km_action_permission(call->action);
-    bool is_emergency = permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
-                        permission == KM_PERMISSION_REVOKE_IDENTITY ||
-                        permission == KM_PERMISSION_REVOKE_OFFICER ||
-                        permission == KM_PERMISSION_NONE || (call->row->flags & KM_ROW_URGENT);
+    /* These changes also need registrations, which have no action, and votes. */
+    enum km_action action = km_operation_action(call->operation);
+    bool is_emergency = action == KM_ACTION_SUSPEND || action == KM_ACTION_POLICY ||
+                        action == KM_ACTION_REVOKE_IDENTITY || action == KM_ACTION_REVOKE_OFFICER ||
+                        action == KM_ACTION_NONE || (call->row->flags & KM_ROW_URGENT);
 
     return is_emergency ? KM_AUDIT_EMERGENCY : KM_AUDIT_ADMINISTRATION;
 }
@@ -132,11 +131,11 @@ static bool has_object(const struct record *record, const ProtobufCBinaryData *i
 /* Adds the actions of the effects, and those of their objects that the request does not name. */
 static void add_effects(struct record *record, const struct km_call *call)
 {
-    uint64_t permissions = 0;
+    uint64_t actions = 0;
 
     for (size_t i = 0; i < call->n_queries; i++)
-        permissions |= KM_PERMISSION_BIT(call->queries[i].permission);
-    record->event.actions = km_permissions_text(permissions, record->actions);
+        actions |= KM_ACTION_BIT(call->queries[i].action);
+    record->event.actions = km_actions_text(actions, record->actions);
 
     for (size_t i = 0; i < call->effects->n && record->event.n_objects < KM_OBJECTS_PER_COMMAND;
          i++) {
@@ -180,14 +179,15 @@ static void describe(const struct km_call *call, struct record *ret)
         .objects = ret->objects,
         .args = call->args,
         .n_args = call->n_args,
-        .has_policy_version = call->policy != NULL,
-        .policy_version = call->policy ? call->policy->version : 0,
+        .has_policy_version = call->policies != NULL,
+        .policy_version = call->policies ? call->policies->version : 0,
         .priority = km_call_audit_priority(call),
     };
     if (!call->row)
         return;
 
-    event->operation = call->is_authenticated ? km_action_name(call->action) : call->row->name;
+    event->operation =
+        call->is_authenticated ? km_operation_name(call->operation) : call->row->name;
     event->request_id = call->in->id;
     event->token_label = call->has_token || call->is_token_hidden ? call->token.label : NULL;
     event->program = call->in->program;
@@ -294,7 +294,7 @@ static enum km_audit_budget budget_of(const struct km_call *call)
     /* Rate limits count neither replays nor all of the requests that are not audited. */
     if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK && !call->rule)
         return call->is_replay || !call->is_audited ||
-                       km_action_permission(call->action) == KM_PERMISSION_AUDIT
+                       km_operation_action(call->operation) == KM_ACTION_AUDIT
                    ? KM_AUDIT_BUDGET_READS
                    : KM_AUDIT_BUDGET_NONE;
 

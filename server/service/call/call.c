@@ -38,13 +38,13 @@ void km_call_free(struct km_call *call)
 
 void km_call_reset(struct km_call *call)
 {
-    size_t start = offsetof(struct km_call, action);
+    size_t start = offsetof(struct km_call, operation);
 
     km_call_clean(call);
     memset((char *)call + start, 0, offsetof(struct km_call, out) - start);
     kmw__reply__init(&call->out);
 
-    call->action = call->row->action;
+    call->operation = call->row->operation;
     call->is_audited = call->row->flags & KM_ROW_AUDITED;
 }
 
@@ -119,26 +119,25 @@ enum km_flow km_call_load_policy(struct km_call *call)
 {
     struct km_policy_cache *cache = call->service->policy_cache;
 
-    if (call->policy && km_policy_cache_is_current(cache, call->policy))
+    if (call->policies && km_policy_cache_is_current(cache, call->policies))
         return KM_FLOW_CONTINUE;
 
-    const struct km_active_policy *policy = km_policy_cache_get(cache, &call->error);
-    if (!policy)
+    const struct km_policies *policies = km_policy_cache_get(cache, &call->error);
+    if (!policies)
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
-    if (!km_call_own_policy(call, policy))
+    if (!km_call_own_policy(call, policies))
         return km_call_err(call, KM_ERR_NOMEM, "loading the policy");
 
-    call->policy = policy;
-    call->document = policy->document;
+    call->policies = policies;
+    call->policy = policies->enforced;
     return KM_FLOW_CONTINUE;
 }
 
-struct km_query km_call_query(const struct km_call *call, enum km_permission permission,
-                              const char *class)
+struct km_query km_call_query(const struct km_call *call, enum km_action action, const char *class)
 {
     return (struct km_query){
         .who = call->identity->who,
-        .permission = permission,
+        .action = action,
         .token = call->has_token ? call->token.label : NULL,
         .is_owner = call->has_token && strcmp(call->token.owner, call->identity->uri) == 0,
         .class = class,
@@ -163,25 +162,25 @@ void km_call_complete_request(const struct km_call *call, struct km_policy_reque
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
 {
     km_call_complete_request(call, request);
-    return km_policy_decide(call->document, request, km_replica_time_ms(call->service->replica));
+    return km_policy_decide(call->policy, request, km_replica_time_ms(call->service->replica));
 }
 
-void km_call_consult_trial(struct km_call *call, struct km_policy_request *request)
+void km_call_consult_report_only(struct km_call *call, struct km_policy_request *request)
 {
-    if (!call->policy->trial || call->would_deny)
+    if (!call->policies->report_only || call->would_deny)
         return;
 
     km_call_complete_request(call, request);
-    struct km_decision decision =
-        km_policy_decide(call->policy->trial, request, km_replica_time_ms(call->service->replica));
+    struct km_decision decision = km_policy_decide(call->policies->report_only, request,
+                                                   km_replica_time_ms(call->service->replica));
     if (decision.rv != CKR_OK)
         call->would_deny = decision.rule;
 }
 
-bool km_call_may(const struct km_call *call, enum km_action action,
+bool km_call_may(const struct km_call *call, enum km_operation_type operation,
                  const struct km_policy_object *object)
 {
-    struct km_policy_request request = {.action = action, .key = object};
+    struct km_policy_request request = {.operation = operation, .key = object};
 
     return km_call_decide(call, &request).rv == CKR_OK;
 }

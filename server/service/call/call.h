@@ -72,7 +72,7 @@ struct km_call {
     /* km_call_reset clears everything from here to `out`. */
 
     /* Set by the operation's `parse` function: */
-    enum km_action action;
+    enum km_operation_type operation;
     const Kmw__Mechanism *param;
     const Kmw__CryptoRequest *use; /* the data and the PIN of a key use, or NULL */
     const char *label;             /* the new label of a token */
@@ -90,8 +90,8 @@ struct km_call {
     bool asks_for_export;       /* even if it is refused before its effects are known */
 
     /* Verified by the pipeline: */
-    const struct km_active_policy *policy; /* set before the first stage; see km_call_load_policy */
-    const struct km_document *document;    /* policy->document */
+    const struct km_policies *policies; /* set before the first stage; see km_call_load_policy */
+    const struct km_policy *policy;     /* policies->enforced */
     const struct km_mech *mech;
     bool has_token;
     struct km_token token;
@@ -118,9 +118,9 @@ struct km_call {
 
     /* Set by the authorize stage: */
     const struct km_effects *effects; /* also if the request is denied */
-    struct km_query *queries;         /* the distinct queries of the effects under `document` */
+    struct km_query *queries;         /* the distinct queries of the effects under `policy` */
     size_t n_queries;
-    const char *allowing_rule; /* the document's rule that allowed the request, or NULL */
+    const char *allowing_rule; /* the policy's rule that allowed the request, or NULL */
     const char *would_deny; /* the rule of the policy in report-only mode that denies it, or NULL */
 
     /* Progress: */
@@ -128,11 +128,11 @@ struct km_call {
     uint8_t hash[32];                    /* identifies the content of a change */
     const char *rule;                    /* the policy rule that denied the request */
     char blocking_rule[KM_NAME_MAX + 1]; /* of the alert that blocks the identity, or empty */
-    bool is_token_hidden; /* `token` is set, but the document does not let the caller see it */
+    bool is_token_hidden; /* `token` is set, but the policy does not let the caller see it */
     const Kml__Metadata *hidden_object; /* likewise, or NULL */
     bool is_denied_by_omission;         /* alerts count a denial that the reply does not show */
     size_t decoded_bytes;               /* see km_call_charge_decoding */
-    size_t n_limits_charged; /* the document's rate limits that km_rate_limit_charge has passed */
+    size_t n_limits_charged;    /* the policy's rate limits that km_rate_limit_charge has passed */
     bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
     bool is_authenticated;
     bool is_behind;    /* the store lacks entries that the client has seen */
@@ -195,14 +195,13 @@ bool km_call_has_hsm_key(const struct km_call *call);
 void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key,
                       CK_RV invalid);
 
-/* Sets call->policy to the policy that the store has now. Pointers into the previous one stay valid
- * as long as the call. Errors: RETRY_OTHER. */
+/* Sets call->policies and call->policy to the policy that the store has now. Pointers into the
+ * previous one stay valid as long as the call. Errors: RETRY_OTHER. */
 enum km_flow km_call_load_policy(struct km_call *call);
 
-/* Returns the query for the caller's use of `permission` in the call's token, if it has one.
+/* Returns the query for the caller's use of `action` in the call's token, if it has one.
  * `class` is as in struct km_query. The result borrows from the call. */
-struct km_query km_call_query(const struct km_call *call, enum km_permission permission,
-                              const char *class);
+struct km_query km_call_query(const struct km_call *call, enum km_action action, const char *class);
 
 /* Completes `request` with the call's identity, login and (unless it has one) token. */
 void km_call_complete_request(const struct km_call *call, struct km_policy_request *request);
@@ -212,10 +211,10 @@ struct km_decision km_call_decide(const struct km_call *call, struct km_policy_r
 
 /* Sets call->would_deny if the policy in report-only mode denies `request`, which is completed as
  * by km_call_decide. */
-void km_call_consult_trial(struct km_call *call, struct km_policy_request *request);
+void km_call_consult_report_only(struct km_call *call, struct km_policy_request *request);
 
-/* True if the policy allows `action` on `object` (NULL: none). For filtering lists. */
-bool km_call_may(const struct km_call *call, enum km_action action,
+/* True if the policy allows `operation` on `object` (NULL: none). For filtering lists. */
+bool km_call_may(const struct km_call *call, enum km_operation_type operation,
                  const struct km_policy_object *object);
 
 /* Reads this server's certificate, key and CA, which may have been renewed. May block. Release

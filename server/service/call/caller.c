@@ -79,10 +79,10 @@ enum km_flow km_caller_check(struct km_call *call)
     return km_caller_check_standing(call);
 }
 
-bool km_call_is_changeable(const struct km_call *call, const struct km_document *document)
+bool km_call_is_changeable(const struct km_call *call, const struct km_policy *policy)
 {
-    return km_document_is_changeable(document, km_replica_time_ms(call->service->replica),
-                                     km_service_is_key_revoked, call->service->store);
+    return km_policy_is_changeable(policy, km_replica_time_ms(call->service->replica),
+                                   km_service_is_key_revoked, call->service->store);
 }
 
 /* --- for the client listener --- */

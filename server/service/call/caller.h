@@ -7,7 +7,7 @@
 #ifndef KM_SERVICE_CALL_CALLER_H
 #define KM_SERVICE_CALL_CALLER_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "server/service/call/flow.h"
 #include "server/store/store_identity.h"
 #include <openssl/types.h>
@@ -22,8 +22,8 @@ enum km_flow km_caller_authenticate(struct km_call *call);
  * KM_ROW_NO_LEASE. With a lease, the store has every revocation that has returned. */
 enum km_flow km_caller_check(struct km_call *call);
 
-/* True if enough officers are not revoked to change the policy `document`. */
-bool km_call_is_changeable(const struct km_call *call, const struct km_document *document);
+/* True if enough officers are not revoked to change `policy`. */
+bool km_call_is_changeable(const struct km_call *call, const struct km_policy *policy);
 
 /* The functions for struct km_client_listener_conf; `service` is a struct km_service. */
 enum km_err km_service_check_issuer(void *service, X509 *cert);

@@ -52,7 +52,7 @@ static void clean(const struct km_call *call, enum cleanup_kind kind, void *data
             km_service_evict_key(call->service, object);
         km_object_unref(object);
     } else if (kind == UNREF_POLICY) {
-        km_active_policy_unref(data);
+        km_policies_unref(data);
     } else if (kind == FREE_CALL) {
         km_call_free(data);
     } else if (kind == END_LARGE_READ) {
@@ -87,9 +87,9 @@ bool km_call_own_message(struct km_call *call, ProtobufCMessage *message)
     return add_cleanup(call, FREE_MESSAGE, message, 0);
 }
 
-bool km_call_own_policy(struct km_call *call, const struct km_active_policy *policy)
+bool km_call_own_policy(struct km_call *call, const struct km_policies *policies)
 {
-    return add_cleanup(call, UNREF_POLICY, (void *)(uintptr_t)policy, 0);
+    return add_cleanup(call, UNREF_POLICY, (void *)(uintptr_t)policies, 0);
 }
 
 bool km_call_own_call(struct km_call *call, struct km_call *other)

@@ -24,7 +24,7 @@ bool km_call_own(struct km_call *call, void *data, size_t len);
 bool km_call_own_message(struct km_call *call, ProtobufCMessage *message);
 
 /* Takes a reference to a policy. */
-bool km_call_own_policy(struct km_call *call, const struct km_active_policy *policy);
+bool km_call_own_policy(struct km_call *call, const struct km_policies *policies);
 
 /* Takes another call, such as a member of a batch. */
 bool km_call_own_call(struct km_call *call, struct km_call *other);

@@ -51,7 +51,7 @@ typedef void km_effects_fn(struct km_call *call, struct km_effects *effects);
 /* The functions of an operation, in the order in which the pipeline calls them. Only `execute` is
  * required. */
 struct km_op {
-    /* Checks the request's fields, and names its action, mechanism, keys and audit arguments. */
+    /* Checks the request's fields, and names its operation, mechanism, keys and audit arguments. */
     enum km_flow (*parse)(struct km_call *call);
     /* Drafts the objects to be created or changed. The keys are resolved, but nothing is authorized
      * yet. */
@@ -76,8 +76,8 @@ struct km_op {
 /* A row of dispatch.def. */
 struct km_op_row {
     Kmw__Request__OpCase op;
-    const char *name;      /* in metrics */
-    enum km_action action; /* `parse` and `prepare` may choose a more specific one */
+    const char *name;                 /* in metrics */
+    enum km_operation_type operation; /* `parse` and `prepare` may choose a more specific one */
     enum km_op_kind kind;
     unsigned flags; /* enum km_row_flag */
     const struct km_op *functions;

@@ -127,7 +127,7 @@ enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decisi
         km_error_set(&error, "%s; %s", error.reason, decision->advice);
 
     call->rule = decision->rule;
-    call->out.is_policy_denial = decision->is_by_document;
+    call->out.is_policy_denial = decision->is_by_policy;
     return km_call_rv(call, decision->rv, error.reason);
 }
 

@@ -8,7 +8,7 @@
 #define KM_SERVICE_CALL_RESULT_H
 
 #include "server/backend/backend.h"
-#include "server/policy/policy.h"
+#include "server/policy/decision.h"
 #include "server/service/call/flow.h"
 
 #define KM_REPLY_REASON_MAX 240 /* bytes, including the terminating NUL */

@@ -25,9 +25,9 @@ static const char *const op_names[KM_N_OPS] = {
 };
 
 /* The operations that are told apart for each token and identity. The rest count as one more. */
-static const enum km_permission key_uses[] = {
-    KM_PERMISSION_SIGN, KM_PERMISSION_VERIFY, KM_PERMISSION_ENCRYPT, KM_PERMISSION_DECRYPT,
-    KM_PERMISSION_WRAP, KM_PERMISSION_UNWRAP, KM_PERMISSION_DERIVE,
+static const enum km_action key_uses[] = {
+    KM_ACTION_SIGN, KM_ACTION_VERIFY, KM_ACTION_ENCRYPT, KM_ACTION_DECRYPT,
+    KM_ACTION_WRAP, KM_ACTION_UNWRAP, KM_ACTION_DERIVE,
 };
 #define N_KEY_USES (sizeof(key_uses) / sizeof(key_uses[0]))
 
@@ -118,7 +118,7 @@ static void count_by_name(struct km_statistics *statistics, const struct km_call
 {
     unsigned use = 0;
 
-    while (use < N_KEY_USES && key_uses[use] != km_action_permission(call->action))
+    while (use < N_KEY_USES && key_uses[use] != km_operation_action(call->operation))
         use++;
 
     unsigned index = use * N_OUTCOMES + outcome;
@@ -141,7 +141,7 @@ static void count_by_name(struct km_statistics *statistics, const struct km_call
 static bool has_added_version(const struct km_call *call)
 {
     return call->is_committed && !call->is_replay && call->n_drafts > 0 &&
-           km_action_permission(call->action) == KM_PERMISSION_ROTATE;
+           km_operation_action(call->operation) == KM_ACTION_ROTATE;
 }
 
 void km_statistics_count(struct km_statistics *statistics, const struct km_call *call, unsigned op)
@@ -157,8 +157,8 @@ void km_statistics_count(struct km_statistics *statistics, const struct km_call 
         count_by_name(statistics, call, outcome, now_us / 1000);
 
     /* A key can be probed through either, so the alert "failed-decryptions" counts both too. */
-    enum km_permission permission = km_action_permission(call->action);
-    if (permission == KM_PERMISSION_DECRYPT || permission == KM_PERMISSION_UNWRAP)
+    enum km_action action = km_operation_action(call->operation);
+    if (action == KM_ACTION_DECRYPT || action == KM_ACTION_UNWRAP)
         add(&statistics->decryptions[outcome], 1);
 
     if (outcome == SUCCESS && has_added_version(call)) {
@@ -230,7 +230,7 @@ static size_t read_counts(struct km_named_counters *counters, struct km_samples 
 static void collect_key_use(const struct km_named_counts *named, const char *label, size_t use,
                             struct km_samples *samples)
 {
-    const char *operation = use < N_KEY_USES ? km_permission_name(key_uses[use]) : "other";
+    const char *operation = use < N_KEY_USES ? km_action_name(key_uses[use]) : "other";
     const uint64_t *counts = &named->counts[use * N_OUTCOMES];
     uint64_t total = 0;
 

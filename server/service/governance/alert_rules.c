@@ -6,7 +6,7 @@
  */
 #include "server/service/governance/alert_rules.h"
 
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "common/policy/selector.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
@@ -54,7 +54,7 @@ enum km_flow km_alerts_check_block(struct km_call *call)
 
 /* --- the requests that a rule applies to --- */
 
-/* True for a denial by the document or because of the role. */
+/* True for a denial by the policy or because of the role. */
 static bool is_denial(const struct km_call *call)
 {
     return (call->out.is_policy_denial && !call->is_pending) || call->out.is_wrong_role ||
@@ -82,28 +82,28 @@ static const Kml__Metadata *object_of(const struct km_call *call, bool prefers_t
     return object ? object->policy_object.metadata : NULL;
 }
 
-/* Matches a request that did not ask the rules for `permission`. Only a rule that is not limited to
- * some actions selects KM_PERMISSION_NONE. */
+/* Matches a request that did not ask the rules for `action`. Only a rule that is not limited to
+ * some actions selects KM_ACTION_NONE. */
 static bool selects_as(const struct km_alert_rule *rule, const struct km_call *call,
-                       enum km_permission permission)
+                       enum km_action action)
 {
     const struct km_token *token = token_of(call);
-    const Kml__Metadata *object = object_of(call, permission == KM_PERMISSION_EXPORT);
-    const char *class = object ? km_class_name_of(call->document, token, object) : NULL;
-    struct km_query query = km_call_query(call, permission, class);
+    const Kml__Metadata *object = object_of(call, action == KM_ACTION_EXPORT);
+    const char *class = object ? km_class_name_of(call->policy, token, object) : NULL;
+    struct km_query query = km_call_query(call, action, class);
 
     query.token = token ? token->label : NULL;
-    if (permission != KM_PERMISSION_NONE)
+    if (action != KM_ACTION_NONE)
         return km_selector_matches(&rule->selector, &query);
 
-    return rule->selector.permissions == KM_PERMISSIONS_ALL &&
+    return rule->selector.actions == KM_ACTIONS_ALL &&
            km_selector_matches_any_action(&rule->selector, &query);
 }
 
 static bool selects_request(const struct km_alert_rule *rule, const struct km_call *call)
 {
     if (call->n_queries == 0)
-        return selects_as(rule, call, km_action_permission(call->action));
+        return selects_as(rule, call, km_operation_action(call->operation));
 
     for (size_t i = 0; i < call->n_queries; i++)
         if (km_selector_matches(&rule->selector, &call->queries[i]))
@@ -111,20 +111,20 @@ static bool selects_request(const struct km_alert_rule *rule, const struct km_ca
     return false;
 }
 
-/* Leaves out requests that need no permission, such as searches, unless they were denied. */
+/* Leaves out requests that need no action, such as searches, unless they were denied. */
 static bool selects_action(const struct km_alert_rule *rule, const struct km_call *call)
 {
     return (call->n_queries > 0 || is_denial(call)) && selects_request(rule, call);
 }
 
-/* A rule that names no action also counts the audited requests that need no permission. */
+/* A rule that names no action also counts the audited requests that need no action. */
 static bool selects_for_rate(const struct km_alert_rule *rule, const struct km_call *call)
 {
     if (selects_action(rule, call))
         return true;
 
     return call->n_queries == 0 && call->is_audited && !call->is_replay &&
-           selects_as(rule, call, KM_PERMISSION_NONE);
+           selects_as(rule, call, KM_ACTION_NONE);
 }
 
 /* Applications routinely read their data objects, and the keys that they derive for one connection.
@@ -138,7 +138,7 @@ static bool selects_export(const struct km_alert_rule *rule, const struct km_cal
         const struct km_query *query = &call->queries[i];
         bool is_routine = !is_denial(call) && (query->is_routine || !is_key);
 
-        if (query->permission == KM_PERMISSION_EXPORT && !is_routine &&
+        if (query->action == KM_ACTION_EXPORT && !is_routine &&
             km_selector_matches(&rule->selector, query))
             return true;
     }
@@ -148,7 +148,7 @@ static bool selects_export(const struct km_alert_rule *rule, const struct km_cal
     bool is_hidden = call->n_queries == 0 && is_denial(call);
 
     return call->asks_for_export && (is_sensitive || is_hidden) &&
-           selects_as(rule, call, KM_PERMISSION_EXPORT);
+           selects_as(rule, call, KM_ACTION_EXPORT);
 }
 
 static bool is_failed_decryption(const struct km_call *call)
@@ -190,7 +190,7 @@ static struct km_alert_event event_of(const struct km_alert_rule *rule, const st
         .kind = rule->kind,
         .blocks = rule->blocks && can_be_blocked(call->identity),
         .time_ms = km_replica_time_ms(call->service->replica),
-        .operation = km_action_name(call->action),
+        .operation = km_operation_name(call->operation),
         .has_token = token != NULL,
     };
 
@@ -285,7 +285,7 @@ static void apply_rule(const struct km_alert_rule *rule, const struct km_call *c
 void km_alerts_observe(struct km_call *call)
 {
     if (!call->has_valid_certificate || call->identity->role == KM_ROLE_SERVER ||
-        call->blocking_rule[0] != '\0' || call->document->n_alerts == 0)
+        call->blocking_rule[0] != '\0' || call->policy->n_alerts == 0)
         return;
 
     /* Whoever holds an invitation for the identity's name can make these requests. */
@@ -298,6 +298,6 @@ void km_alerts_observe(struct km_call *call)
         (!call->has_used_key && !km_replica_has_lease(call->service->replica)))
         return;
 
-    for (size_t i = 0; i < call->document->n_alerts; i++)
-        apply_rule(&call->document->alerts[i], call);
+    for (size_t i = 0; i < call->policy->n_alerts; i++)
+        apply_rule(&call->policy->alerts[i], call);
 }

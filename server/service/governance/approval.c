@@ -44,7 +44,7 @@ static CK_RV refusal_rv(const struct km_call *call)
         return CKR_KEY_NOT_WRAPPABLE;
 
     for (size_t i = 0; i < call->n_queries; i++)
-        if (call->queries[i].permission == KM_PERMISSION_EXPORT)
+        if (call->queries[i].action == KM_ACTION_EXPORT)
             return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     return CKR_ACTION_PROHIBITED;
@@ -53,7 +53,7 @@ static CK_RV refusal_rv(const struct km_call *call)
 static enum km_flow refuse(struct km_call *call, const char *rule, const char *reason)
 {
     const struct km_decision decision = {
-        .rv = refusal_rv(call), .rule = rule, .reason = reason, .is_by_document = true};
+        .rv = refusal_rv(call), .rule = rule, .reason = reason, .is_by_policy = true};
 
     return km_call_deny(call, &decision);
 }
@@ -85,7 +85,7 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
     approval.source = source;
     approval.requester = (char *)(uintptr_t)call->identity->who;
     approval.requester_key = km_credential_of(call->identity).key;
-    approval.policy_version = call->policy->version;
+    approval.policy_version = call->policies->version;
 
     body.approval = &approval;
     body.within_ms = subject->within_ms;
@@ -129,8 +129,8 @@ static enum km_flow decide(struct km_call *call, const struct km_subject *subjec
 {
     KM_STEP(km_call_audit_approval(call, approval->id));
 
-    for (size_t i = 0; i < call->document->n_approvals; i++) {
-        const struct km_approval_rule *rule = &call->document->approvals[i];
+    for (size_t i = 0; i < call->policy->n_approvals; i++) {
+        const struct km_approval_rule *rule = &call->policy->approvals[i];
 
         if (subject->matches[i] &&
             km_quorum_count(call, rule, approval) < km_quorum_need(call, rule, approval))

@@ -35,8 +35,8 @@ unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rul
     if (approval->excluded[0] == '\0')
         return rule->need;
 
-    for (size_t i = 0; i < call->document->n_approvers && n < rule->need; i++)
-        n += km_quorum_includes(call, rule, &call->document->approvers[i], approval);
+    for (size_t i = 0; i < call->policy->n_approvers && n < rule->need; i++)
+        n += km_quorum_includes(call, rule, &call->policy->approvers[i], approval);
 
     return n > 0 ? n : 1;
 }
@@ -59,8 +59,8 @@ unsigned km_quorum_count(const struct km_call *call, const struct km_approval_ru
 {
     unsigned n = 0;
 
-    for (size_t i = 0; i < call->document->n_approvers; i++) {
-        const struct km_pinned_key *approver = &call->document->approvers[i];
+    for (size_t i = 0; i < call->policy->n_approvers; i++) {
+        const struct km_pinned_key *approver = &call->policy->approvers[i];
 
         if (km_quorum_has_vote(approver, approval) &&
             km_quorum_includes(call, rule, approver, approval))

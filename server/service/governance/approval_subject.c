@@ -74,12 +74,12 @@ void km_subject_allow_repetition_while(struct km_subject *subject, uint64_t gene
 void km_subject_describe_arguments(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
-    const char *action = km_action_name(call->action);
+    const char *operation = km_operation_name(call->operation);
 
     if (call->has_token)
-        km_subject_say(subject, "%s in token '%s'", action, call->token.label);
+        km_subject_say(subject, "%s in token '%s'", operation, call->token.label);
     else
-        km_subject_say(subject, "%s", action);
+        km_subject_say(subject, "%s", operation);
 
     if (call->keys[KM_KEY_MAIN])
         km_subject_add_object(subject, "", call->keys[KM_KEY_MAIN]);
@@ -117,7 +117,7 @@ static void bind_request(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
     const char *type = subject->request->descriptor->name;
-    const uint64_t versions[] = {htobe64(call->policy->version),
+    const uint64_t versions[] = {htobe64(call->policies->version),
                                  htobe64(call->has_token ? call->token.instance : 0)};
     size_t len = protobuf_c_message_get_packed_size(subject->request);
 
@@ -147,8 +147,8 @@ static bool applies_to(const struct km_approval_rule *rule, const struct km_call
 
 static bool needs_approval(const struct km_call *call)
 {
-    for (size_t i = 0; i < call->document->n_approvals; i++)
-        if (applies_to(&call->document->approvals[i], call))
+    for (size_t i = 0; i < call->policy->n_approvals; i++)
+        if (applies_to(&call->policy->approvals[i], call))
             return true;
 
     return false;
@@ -156,11 +156,11 @@ static bool needs_approval(const struct km_call *call)
 
 static void list_rules(struct km_subject *subject)
 {
-    const struct km_document *document = subject->call->document;
+    const struct km_policy *policy = subject->call->policy;
     Kml__Approval *approval = &subject->approval;
 
-    for (size_t i = 0; i < document->n_approvals; i++) {
-        const struct km_approval_rule *rule = &document->approvals[i];
+    for (size_t i = 0; i < policy->n_approvals; i++) {
+        const struct km_approval_rule *rule = &policy->approvals[i];
 
         subject->matches[i] = applies_to(rule, subject->call);
         if (!subject->matches[i])
@@ -211,7 +211,7 @@ enum km_flow km_subject_set_digest(struct km_subject *subject, uint32_t generati
 
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret)
 {
-    size_t n_rules = call->document->n_approvals;
+    size_t n_rules = call->policy->n_approvals;
 
     if (!needs_approval(call))
         return KM_FLOW_CONTINUE;

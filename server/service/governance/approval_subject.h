@@ -65,7 +65,7 @@ void km_subject_allow_repetition(struct km_subject *subject);
  * `generation` has the same value as at the approval's first use. */
 void km_subject_allow_repetition_while(struct km_subject *subject, uint64_t generation);
 
-/* Describes the request as its audit record does: by its action, token, key and arguments. */
+/* Describes the request as its audit record does: by its operation, token, key and arguments. */
 void km_subject_describe_arguments(struct km_subject *subject);
 
 /* --- approval_subject_object.c --- */

@@ -56,7 +56,7 @@ void km_subject_bind_object(struct km_subject *subject, const struct km_object *
 void km_subject_say_object(struct km_subject *subject, const char *role,
                            const Kml__Metadata *object, struct km_fingerprint fingerprint)
 {
-    const char *class = km_class_name_of(subject->call->document, &subject->call->token, object);
+    const char *class = km_class_name_of(subject->call->policy, &subject->call->token, object);
     char name[KM_SUBJECT_NAME_SIZE];
     char id[KM_HEX_SIZE(KM_ID_LEN)];
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];

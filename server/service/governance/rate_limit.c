@@ -5,7 +5,7 @@
  */
 #include "server/service/governance/rate_limit.h"
 
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "common/policy/selector.h"
 #include "common/util/clock.h"
 #include "common/util/duration.h"
@@ -31,11 +31,11 @@
 /* No limit may keep the officers from correcting the policy. */
 static bool is_exempt(const struct km_call *call, const struct km_query *query)
 {
-    return call->identity->role == KM_ROLE_OFFICER && (query->permission == KM_PERMISSION_POLICY ||
-                                                       query->permission == KM_PERMISSION_INSPECT);
+    return call->identity->role == KM_ROLE_OFFICER &&
+           (query->action == KM_ACTION_POLICY || query->action == KM_ACTION_INSPECT);
 }
 
-/* True for a request that adds to the audit log although it needs no permission, such as a login,
+/* True for a request that adds to the audit log although it needs no action, such as a login,
  * a registration or the use of a session key. */
 static bool is_audited_without_query(const struct km_call *call)
 {
@@ -46,9 +46,9 @@ static bool applies_to(const struct km_rate_limit *limit, const struct km_call *
 {
     /* Officers need registrations and approvals to correct the policy. */
     if (is_audited_without_query(call) && call->identity->role != KM_ROLE_OFFICER) {
-        struct km_query query = km_call_query(call, KM_PERMISSION_NONE, NULL);
+        struct km_query query = km_call_query(call, KM_ACTION_NONE, NULL);
 
-        return limit->selector.permissions == KM_PERMISSIONS_ALL &&
+        return limit->selector.actions == KM_ACTIONS_ALL &&
                km_selector_matches_any_action(&limit->selector, &query);
     }
 
@@ -90,7 +90,8 @@ static bool sees_a_token(const struct km_call *call)
         return false;
 
     for (size_t i = 0; i < n && !is_visible; i++) {
-        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+        struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
+                                            .token = &tokens[i]};
 
         is_visible = km_call_decide(call, &request).rv == CKR_OK;
     }
@@ -101,18 +102,18 @@ static bool sees_a_token(const struct km_call *call)
 
 static bool is_allowed_anything(const struct km_call *call)
 {
-    struct km_query query = km_call_query(call, KM_PERMISSION_NONE, NULL);
-    uint64_t possible = km_role_permissions(call->identity->role);
+    struct km_query query = km_call_query(call, KM_ACTION_NONE, NULL);
+    uint64_t possible = km_role_actions(call->identity->role);
 
-    for (query.permission = 0; query.permission < KM_PERMISSION_NONE; query.permission++) {
-        const struct km_rule *rule = km_document_decide(call->document, &query);
+    for (query.action = 0; query.action < KM_ACTION_NONE; query.action++) {
+        const struct km_rule *rule = km_policy_find_rule(call->policy, &query);
 
-        if (rule && !rule->forbids && (possible & KM_PERMISSION_BIT(query.permission)))
+        if (rule && !rule->forbids && (possible & KM_ACTION_BIT(query.action)))
             return true;
     }
 
-    if ((possible & KM_PERMISSION_BIT(KM_PERMISSION_CREATE_TOKEN)) &&
-        km_policy_may_create_token(call->document, call->identity, query.now_ms))
+    if ((possible & KM_ACTION_BIT(KM_ACTION_CREATE_TOKEN)) &&
+        km_policy_may_create_token(call->policy, call->identity, query.now_ms))
         return true;
 
     return sees_a_token(call);
@@ -128,7 +129,7 @@ static enum km_flow limit_unauthorized(struct km_call *call)
         .rv = CKR_ACTION_PROHIBITED,
         .rule = KM_RULE_DEFAULT,
         .reason = "the policy allows this identity nothing",
-        .is_by_document = true,
+        .is_by_policy = true,
     };
 
     if (!is_audited_without_query(call) || call->has_token ||
@@ -182,14 +183,14 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
 
 enum km_flow km_rate_limit_charge(struct km_call *call)
 {
-    const struct km_document *document = call->document;
+    const struct km_policy *policy = call->policy;
 
     KM_STEP(limit_unauthorized(call));
     KM_STEP(limit_emergencies(call));
     KM_STEP(km_rate_limit_check_audit_share(call));
 
-    for (; call->n_limits_charged < document->n_rate_limits; call->n_limits_charged++) {
-        const struct km_rate_limit *limit = &document->rate_limits[call->n_limits_charged];
+    for (; call->n_limits_charged < policy->n_rate_limits; call->n_limits_charged++) {
+        const struct km_rate_limit *limit = &policy->rate_limits[call->n_limits_charged];
         struct km_rate rate = rate_of(limit, call);
 
         if (!applies_to(limit, call))
@@ -212,7 +213,7 @@ enum km_flow km_rate_limit_charge(struct km_call *call)
 void km_rate_limit_refund(struct km_call *call)
 {
     while (call->n_limits_charged > 0) {
-        const struct km_rate_limit *limit = &call->document->rate_limits[--call->n_limits_charged];
+        const struct km_rate_limit *limit = &call->policy->rate_limits[--call->n_limits_charged];
         struct km_rate rate = rate_of(limit, call);
 
         if (applies_to(limit, call))

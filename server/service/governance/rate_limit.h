@@ -9,7 +9,7 @@
 
 /* Counts an authorized call once against each limit that it matches. Errors, after which it counts
  * against none: CKR_FUNCTION_FAILED, with the limit as the rule that denied; CKR_ACTION_PROHIBITED
- * if the rules allow the identity nothing and it has made many requests that need no permission;
+ * if the rules allow the identity nothing and it has made many requests that need no action;
  * RETRY_OTHER if an operator has made many requests while the audit log has no space. */
 enum km_flow km_rate_limit_charge(struct km_call *call);
 

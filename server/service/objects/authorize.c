@@ -21,7 +21,7 @@ static bool is_same_access(const struct km_query *a, const struct km_query *b)
 {
     bool is_same_class = a->class && b->class ? !strcmp(a->class, b->class) : a->class == b->class;
 
-    return is_same_class && a->permission == b->permission && a->is_any_class == b->is_any_class &&
+    return is_same_class && a->action == b->action && a->is_any_class == b->is_any_class &&
            a->is_routine == b->is_routine;
 }
 
@@ -45,8 +45,8 @@ static enum km_flow list_queries(struct km_call *call)
 
     for (size_t i = 0; i < effects->n; i++) {
         struct km_query queries[KM_QUERIES_PER_EFFECT];
-        size_t n = km_effect_queries(call->document, effects->request, &effects->items[i], now_ms,
-                                     queries);
+        size_t n =
+            km_effect_queries(call->policy, effects->request, &effects->items[i], now_ms, queries);
 
         for (size_t j = 0; j < n; j++)
             add_query(call, &queries[j]);
@@ -64,7 +64,7 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
         return km_call_err(call, KM_ERR_NOMEM, "authorizing the request");
 
     *request = (struct km_policy_request){
-        .action = call->action,
+        .operation = call->operation,
         .label = call->label,
         .mech = call->mech,
         .param = call->param,
@@ -88,10 +88,9 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
     return list_queries(call);
 }
 
-struct km_decision km_authorize_under(const struct km_call *call,
-                                      const struct km_document *document)
+struct km_decision km_authorize_under(const struct km_call *call, const struct km_policy *policy)
 {
-    return km_policy_decide(document, call->effects->request,
+    return km_policy_decide(policy, call->effects->request,
                             km_replica_time_ms(call->service->replica));
 }
 
@@ -119,7 +118,7 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
 
-    km_call_consult_trial(call, &request);
+    km_call_consult_report_only(call, &request);
     return KM_FLOW_CONTINUE;
 }
 

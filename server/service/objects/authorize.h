@@ -10,10 +10,9 @@
 /* Sets call->effects and call->queries for a prepared call. Errors: out of memory. */
 enum km_flow km_authorize_list_effects(struct km_call *call);
 
-/* Decides the call's effects under `document`, which need not be the policy in force. Changes
+/* Decides the call's effects under `policy`, which need not be the policy in force. Changes
  * nothing. */
-struct km_decision km_authorize_under(const struct km_call *call,
-                                      const struct km_document *document);
+struct km_decision km_authorize_under(const struct km_call *call, const struct km_policy *policy);
 
 /* Decides again on the objects that a back end has made from the call's drafts, because only they
  * show the size and the fingerprint of a key. Errors: a denial; out of memory. */

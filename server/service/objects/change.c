@@ -173,7 +173,7 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
 {
     Kml__Result *result = NULL;
     Kml__Credential actor = km_credential_of(call->identity);
-    Kml__Quota quota = quota_of(&call->document->quotas);
+    Kml__Quota quota = quota_of(&call->policy->quotas);
     Kml__Command attributed = *command;
 
     attributed.actor = &actor;

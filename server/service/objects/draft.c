@@ -141,7 +141,7 @@ static bool is_temporary(const struct km_resolved_object *key)
 /* An unwrapped key may be one that the rules cover, whichever key unwraps it. */
 static Kml__Metadata__Scope scope_of(const struct km_call *call, const Kml__Metadata *draft)
 {
-    if (!draft->is_session || call->action == KM_ACTION_UNWRAP)
+    if (!draft->is_session || call->operation == KM_OPERATION_UNWRAP)
         return KML__METADATA__SCOPE__FULL;
     if (is_temporary(call->keys[KM_KEY_MAIN]) && is_temporary(call->keys[KM_KEY_OTHER]))
         return KML__METADATA__SCOPE__TEMPORARY;
@@ -159,11 +159,11 @@ static enum km_err classify_new(const struct km_call *call, Kml__Metadata *draft
         const Kml__Metadata *source =
             call->keys[role] ? call->keys[role]->policy_object.metadata : NULL;
 
-        if (source && km_class_of(call->document, &call->token, source))
+        if (source && km_class_of(call->policy, &call->token, source))
             return km_class_inherit(source, draft);
     }
 
-    return km_class_assign(call->document, &call->token, draft);
+    return km_class_assign(call->policy, &call->token, draft);
 }
 
 /* A copy or a new version is the same key, so it keeps even the absence of a class. */
@@ -174,7 +174,7 @@ static enum km_err classify_changed(const struct km_call *call, Kml__Metadata *d
     if (!draft->is_session)
         draft->scope = KML__METADATA__SCOPE__FULL;
     if (is_temporary(source))
-        return km_class_assign(call->document, &call->token, draft);
+        return km_class_assign(call->policy, &call->token, draft);
 
     return km_class_inherit(source->policy_object.metadata, draft);
 }
@@ -194,7 +194,7 @@ static bool cluster_has_hsms(const struct km_service *service)
 
 const char *km_call_backend_for(const struct km_call *call, const char *label)
 {
-    enum km_backend_choice choice = km_document_token_settings(call->document, label).backend;
+    enum km_backend_choice choice = km_policy_token_settings(call->policy, label).backend;
 
     if (choice == KM_BACKEND_DEFAULT)
         return cluster_has_hsms(call->service) ? "hsm" : "builtin";
@@ -252,7 +252,7 @@ static bool creates_unseparated_keys(const struct km_call *call)
         if (call->keys[role] && km_separation_binds(call->keys[role]->policy_object.metadata))
             return false;
 
-    return km_document_token_settings(call->document, call->token.label).separation ==
+    return km_policy_token_settings(call->policy, call->token.label).separation ==
            KM_SEPARATION_OFF;
 }
 
@@ -323,7 +323,7 @@ static enum km_flow share_label(struct km_call *call, Kml__Metadata *public_key,
     const ProtobufCBinaryData *label = km_metadata_value(private_key, CKA_LABEL);
 
     if (!label || (own && own->len > 0) ||
-        !km_class_requires_unique(call->document, &call->token, private_key))
+        !km_class_requires_unique(call->policy, &call->token, private_key))
         return KM_FLOW_CONTINUE;
 
     return check_memory(call, km_metadata_put(public_key, CKA_LABEL, label->data, label->len));
@@ -382,11 +382,11 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
                             Kml__Metadata *metadata)
 {
     enum km_separation_mode mode =
-        km_document_token_settings(call->document, call->token.label).separation;
+        km_policy_token_settings(call->policy, call->token.label).separation;
     const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->policy_object.metadata;
     const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
 
-    if (call->action != KM_ACTION_UNWRAP)
+    if (call->operation != KM_OPERATION_UNWRAP)
         return check_memory(call, km_lineage_inherit(mode, source,
                                                      other ? other->policy_object.metadata : NULL,
                                                      call->mech, metadata));
@@ -498,12 +498,13 @@ static bool needs_unused_label(const struct km_call *call)
         return false;
 
     for (size_t i = 0; i < call->n_drafts; i++)
-        if (km_class_requires_unique(call->document, &call->token, call->drafts[i]))
+        if (km_class_requires_unique(call->policy, &call->token, call->drafts[i]))
             return true;
 
     /* An officer must not add a key that applications would take for one of theirs. */
     if (call->identity->role == KM_ROLE_OFFICER)
-        return call->action == KM_ACTION_GENERATE || call->action == KM_ACTION_GENERATE_PAIR;
+        return call->operation == KM_OPERATION_GENERATE ||
+               call->operation == KM_OPERATION_GENERATE_PAIR;
 
     /* Without a login, a refusal would reveal the labels of private keys. */
     return call->wants_unused_label && call->drafts[call->n_drafts - 1]->is_private;
@@ -530,7 +531,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
         /* A new version has a random id, or that of its key. */
         if (!body.new_version &&
-            km_class_needs_unused_id(call->document, &call->token, NULL, call->drafts[i]))
+            km_class_needs_unused_id(call->policy, &call->token, NULL, call->drafts[i]))
             body.needs_unused_id = true;
 
         if (body.mark_index == 0 && call->drafts[i]->mark && km_hsm_is_native(&records[i]))
@@ -538,7 +539,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     }
 
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
-    if (call->action == KM_ACTION_OBJECT_COPY && source->stored)
+    if (call->operation == KM_OPERATION_OBJECT_COPY && source->stored)
         body.source = source->policy_object.metadata->id;
 
     body.needs_unused_label = needs_unused_label(call);

@@ -154,7 +154,7 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
                               struct km_resolved_object *ret_public)
 {
     const Kml__Metadata *key = rotation->model.policy_object.metadata;
-    const struct km_key_class *class = km_class_of(call->document, &call->token, key);
+    const struct km_key_class *class = km_class_of(call->policy, &call->token, key);
     bool is_pair = key->class_ == CKO_PRIVATE_KEY;
     Kmw__Template *template = NULL;
 

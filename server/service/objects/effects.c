@@ -17,53 +17,53 @@
 
 /* --- declaring --- */
 
-void km_effects_of_action(struct km_call *call, struct km_effects *effects)
+void km_effects_of_operation(struct km_call *call, struct km_effects *effects)
 {
     (void)call;
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
 }
 
 void km_effects_of_creation(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_of_action(call, effects);
+    km_effects_of_operation(call, effects);
     km_effects_add_drafts(effects);
 }
 
 void km_effects_add_step(struct km_effects *effects, bool makes_change)
 {
-    enum km_permission permission = km_action_permission(effects->request->action);
+    enum km_action action = km_operation_action(effects->request->operation);
 
-    km_effects_add(effects,
-                   (struct km_effect){.permission = permission, .is_routine = !makes_change});
+    km_effects_add(effects, (struct km_effect){.action = action, .is_routine = !makes_change});
 }
 
-/* `document` may be NULL. */
-static bool treats_alike(const struct km_document *document, const struct km_token *token,
+/* `policy` may be NULL. */
+static bool treats_alike(const struct km_policy *policy, const struct km_token *token,
                          const Kml__Metadata *a, const Kml__Metadata *b)
 {
-    return !document || (km_class_of(document, token, a) == km_class_of(document, token, b) &&
-                         km_class_destruction_wait_ms(document, token, a) ==
-                             km_class_destruction_wait_ms(document, token, b));
+    return !policy || (km_class_of(policy, token, a) == km_class_of(policy, token, b) &&
+                       km_class_destruction_wait_ms(policy, token, a) ==
+                           km_class_destruction_wait_ms(policy, token, b));
 }
 
 static bool has_sample(const struct km_call *call, const struct km_effects *effects,
-                       enum km_permission permission, const struct km_policy_object *object)
+                       enum km_action action, const struct km_policy_object *object)
 {
     for (size_t i = 0; i < effects->n; i++) {
         const struct km_effect *effect = &effects->items[i];
 
-        if (effect->permission == permission && effect->object && !effect->is_routine &&
+        if (effect->action == action && effect->object && !effect->is_routine &&
             (effect->object->erase_ms == 0) == (object->erase_ms == 0) &&
-            treats_alike(call->document, &call->token, effect->metadata, object->metadata) &&
-            treats_alike(call->policy->trial, &call->token, effect->metadata, object->metadata))
+            treats_alike(call->policy, &call->token, effect->metadata, object->metadata) &&
+            treats_alike(call->policies->report_only, &call->token, effect->metadata,
+                         object->metadata))
             return true;
     }
 
     return false;
 }
 
-void km_effects_add_sample(struct km_call *call, struct km_effects *effects,
-                           enum km_permission permission, const struct km_object *object)
+void km_effects_add_sample(struct km_call *call, struct km_effects *effects, enum km_action action,
+                           const struct km_object *object)
 {
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
     if (!metadata) {
@@ -72,7 +72,7 @@ void km_effects_add_sample(struct km_call *call, struct km_effects *effects,
     }
 
     const struct km_policy_object facts = km_policy_object_of(call, object, metadata);
-    if (has_sample(call, effects, permission, &facts)) {
+    if (has_sample(call, effects, action, &facts)) {
         kml__metadata__free_unpacked(metadata, NULL);
         return;
     }
@@ -84,8 +84,8 @@ void km_effects_add_sample(struct km_call *call, struct km_effects *effects,
     }
 
     *sample = facts;
-    km_effects_add(effects, (struct km_effect){
-                                .permission = permission, .object = sample, .is_implied = true});
+    km_effects_add(effects,
+                   (struct km_effect){.action = action, .object = sample, .is_implied = true});
 }
 
 /* --- checking --- */

@@ -8,8 +8,8 @@
 
 #include "server/service/call/call.h"
 
-/* The km_effects_fn of an operation that does only what its action says, with its mechanism. */
-void km_effects_of_action(struct km_call *call, struct km_effects *effects);
+/* The km_effects_fn of an operation that has only its own action, with its mechanism. */
+void km_effects_of_operation(struct km_call *call, struct km_effects *effects);
 
 /* The km_effects_fn of an operation that also creates its drafts. */
 void km_effects_of_creation(struct km_call *call, struct km_effects *effects);
@@ -20,8 +20,8 @@ void km_effects_add_step(struct km_effects *effects, bool makes_change);
 
 /* Adds an implied effect on `object` (borrowed), which is one of arbitrarily many. To keep the list
  * short, one object stands for all that the policy treats alike. */
-void km_effects_add_sample(struct km_call *call, struct km_effects *effects,
-                           enum km_permission permission, const struct km_object *object);
+void km_effects_add_sample(struct km_call *call, struct km_effects *effects, enum km_action action,
+                           const struct km_object *object);
 
 /* Checks that `command` changes only objects that are among the call's effects. Errors: BUSY, so
  * that the request is decided again. */

@@ -119,7 +119,7 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
                      pending->number);
     else if (rotation.current.policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
         km_error_set(ret, "the schedule skips a key whose current version is not active");
-    else if (!km_algorithm_complies(call->document, rotation.class,
+    else if (!km_algorithm_complies(call->policy, rotation.class,
                                     rotation.model.policy_object.metadata, now_ms, NULL))
         km_error_set(ret, "the policy allows no new keys of this algorithm; create another key");
     else
@@ -131,7 +131,7 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
 static enum km_flow put_compliance(struct km_call *call, const struct km_object *object,
                                    const Kml__Metadata *metadata, Kmw__KeyInfo *info)
 {
-    const struct km_key_class *class = km_class_of(call->document, &call->token, metadata);
+    const struct km_key_class *class = km_class_of(call->policy, &call->token, metadata);
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
     struct km_error violation = {0};
     struct km_error cause = {0};
@@ -140,7 +140,7 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
     if (!info->violations)
         return km_call_no_memory(call);
 
-    if (!km_algorithm_complies(call->document, class, metadata, now_ms, &violation))
+    if (!km_algorithm_complies(call->policy, class, metadata, now_ms, &violation))
         KM_STEP(copy_text(call, violation.reason, &info->violations[info->n_violations++]));
 
     if (km_rotation_due_ms(class, info->created_ms, now_ms) == 0)
@@ -164,7 +164,7 @@ static enum km_flow put_names(struct km_call *call, const struct km_object *obje
 {
     info->class_ = object->class;
     info->key_type = object->key_type;
-    info->key_class = (char *)(uintptr_t)km_class_name_of(call->document, &call->token, metadata);
+    info->key_class = (char *)(uintptr_t)km_class_name_of(call->policy, &call->token, metadata);
     info->algorithm = (char *)(uintptr_t)km_algorithm_name_of(metadata);
 
     KM_STEP(copy_bytes(call, object->id, KM_ID_LEN, &info->id));
@@ -264,7 +264,7 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
     const struct km_policy_object key = km_policy_object_of(call, object, metadata);
 
     *ret = NULL;
-    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &key))
+    if (!km_call_may(call, KM_OPERATION_OBJECT_SEE, &key))
         return KM_FLOW_CONTINUE;
 
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));

@@ -6,13 +6,13 @@
  */
 #include "server/service/objects/local_use.h"
 
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "server/service/call/call.h"
 #include "server/service/state/state_private.h"
 
 static bool names_action(const struct km_selector *selector)
 {
-    return selector->permissions != KM_PERMISSIONS_ALL;
+    return selector->actions != KM_ACTIONS_ALL;
 }
 
 static bool alert_watches(const struct km_alert_rule *alert, const struct km_query *query)
@@ -22,42 +22,42 @@ static bool alert_watches(const struct km_alert_rule *alert, const struct km_que
 
     switch (alert->kind) {
     case KM_ALERT_EXPORT:
-        return query->permission == KM_PERMISSION_EXPORT && !query->is_routine;
+        return query->action == KM_ACTION_EXPORT && !query->is_routine;
     case KM_ALERT_FAILED_DECRYPTIONS:
-        return query->permission == KM_PERMISSION_DECRYPT;
+        return query->action == KM_ACTION_DECRYPT;
     default:
         return names_action(&alert->selector);
     }
 }
 
 /* True if an approval, a rate limit or an alert is about this access in particular. */
-static bool is_supervised(const struct km_document *document, const struct km_query *query)
+static bool is_supervised(const struct km_policy *policy, const struct km_query *query)
 {
-    for (size_t i = 0; i < document->n_approvals; i++)
-        if (km_approval_rule_matches(&document->approvals[i], query))
+    for (size_t i = 0; i < policy->n_approvals; i++)
+        if (km_approval_rule_matches(&policy->approvals[i], query))
             return true;
 
-    for (size_t i = 0; i < document->n_rate_limits; i++) {
-        const struct km_selector *selector = &document->rate_limits[i].selector;
+    for (size_t i = 0; i < policy->n_rate_limits; i++) {
+        const struct km_selector *selector = &policy->rate_limits[i].selector;
 
         if (names_action(selector) && km_selector_matches(selector, query))
             return true;
     }
 
-    for (size_t i = 0; i < document->n_alerts; i++)
-        if (alert_watches(&document->alerts[i], query))
+    for (size_t i = 0; i < policy->n_alerts; i++)
+        if (alert_watches(&policy->alerts[i], query))
             return true;
 
     return false;
 }
 
-/* True if the policy allows `action` and does not supervise it. `mech` is NULL for an export. */
-static bool is_unrestricted(const struct km_call *call, enum km_action action,
+/* True if the policy allows `operation` and does not supervise it. `mech` is NULL for an export. */
+static bool is_unrestricted(const struct km_call *call, enum km_operation_type operation,
                             const struct km_mech *mech)
 {
     static const Kmw__Mechanism no_param = KMW__MECHANISM__INIT;
     struct km_policy_request request = {
-        .action = action,
+        .operation = operation,
         .mech = mech,
         .param = mech ? &no_param : NULL,
         .key = &call->keys[KM_KEY_MAIN]->policy_object,
@@ -66,7 +66,7 @@ static bool is_unrestricted(const struct km_call *call, enum km_action action,
 
     km_call_complete_request(call, &request);
     km_effects_init(&effects, &request, NULL /* arena */);
-    km_effects_add_action(&effects);
+    km_effects_add_operation(&effects);
     request.effects = &effects;
 
     struct km_decision decision = km_call_decide(call, &request);
@@ -76,10 +76,10 @@ static bool is_unrestricted(const struct km_call *call, enum km_action action,
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
     for (size_t i = 0; i < effects.n; i++) {
         struct km_query queries[KM_QUERIES_PER_EFFECT];
-        size_t n = km_effect_queries(call->document, &request, &effects.items[i], now_ms, queries);
+        size_t n = km_effect_queries(call->policy, &request, &effects.items[i], now_ms, queries);
 
         for (size_t j = 0; j < n; j++)
-            if (is_supervised(call->document, &queries[j]))
+            if (is_supervised(call->policy, &queries[j]))
                 return false;
     }
 
@@ -96,14 +96,14 @@ Kmw__LocalUse km_local_use_decide(const struct km_call *call, uint64_t type)
         return use;
     if (!key->is_session || key->class_ != CKO_SECRET_KEY || call->token.is_strict)
         return use;
-    if (!is_unrestricted(call, KM_ACTION_OBJECT_EXPORT, NULL))
+    if (!is_unrestricted(call, KM_OPERATION_OBJECT_EXPORT, NULL))
         return use;
 
-    use.may_encrypt = is_unrestricted(call, KM_ACTION_ENCRYPT, mech);
-    use.may_decrypt = is_unrestricted(call, KM_ACTION_DECRYPT, mech);
+    use.may_encrypt = is_unrestricted(call, KM_OPERATION_ENCRYPT, mech);
+    use.may_decrypt = is_unrestricted(call, KM_OPERATION_DECRYPT, mech);
     if (use.may_encrypt || use.may_decrypt)
         use.lifetime_ms =
-            (uint32_t)km_document_token_settings(call->document, call->token.label).local_use_ms;
+            (uint32_t)km_policy_token_settings(call->policy, call->token.label).local_use_ms;
 
     return use;
 }

@@ -16,7 +16,7 @@ bool km_omission_check(const struct km_call *call, struct km_omission *omission,
     struct km_decision decision = km_call_decide(call, request);
     enum km_interest interest = KM_INTEREST_NONE;
 
-    if (!decision.is_by_document)
+    if (!decision.is_by_policy)
         return decision.rv == CKR_OK;
 
     if (is_named)

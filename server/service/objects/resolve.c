@@ -44,7 +44,8 @@ enum km_flow km_resolve_token(struct km_call *call)
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the request names no token");
 
     for (bool is_synced = false;; is_synced = true) {
-        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &call->token};
+        struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
+                                            .token = &call->token};
         struct km_decision decision = {.rv = CKR_TOKEN_NOT_PRESENT};
 
         if (km_store_token(store, id->data, &call->token))
@@ -80,7 +81,7 @@ static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, stru
 static bool has_login_expired(const struct km_call *call, struct km_error *error)
 {
     uint64_t max_age_ms =
-        km_document_token_settings(call->document, call->token.label).login_max_age_ms;
+        km_policy_token_settings(call->policy, call->token.label).login_max_age_ms;
     char max_age[KM_DURATION_TEXT_MAX];
 
     if (max_age_ms == 0 ||
@@ -317,7 +318,7 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
     if (object) {
         KM_STEP(km_resolve_stored(call, object, ret));
 
-        struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE,
+        struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,
                                             .key = &ret->policy_object};
         struct km_decision decision = km_call_decide(call, &request);
         if (decision.rv == CKR_OK)
@@ -325,7 +326,7 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
 
         /* The module would drop a handle that is called invalid, but the rules may allow the object
          * again, for example at another hour. */
-        if (decision.is_by_document) {
+        if (decision.is_by_policy) {
             call->hidden_object = ret->policy_object.metadata;
             return km_call_deny(call, &decision);
         }
@@ -370,7 +371,7 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
     if (key->stored->class != CKO_PRIVATE_KEY)
         return KM_FLOW_CONTINUE;
 
-    bool is_label_unique = km_class_requires_unique(call->document, &call->token, private_key);
+    bool is_label_unique = km_class_requires_unique(call->policy, &call->token, private_key);
 
     for (; n < COPIES_EXAMINED_MAX; n++) {
         const struct km_object *next = km_store_next_copy(call->service->store, call->token.id,

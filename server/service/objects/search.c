@@ -102,11 +102,12 @@ static bool is_match(struct km_call *call, const struct query *query,
     if (!is_version_found(call, query, object, &policy_object))
         return false;
 
-    struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &policy_object};
+    struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,
+                                        .key = &policy_object};
     if (!km_omission_check(call, omission, &request, query->names_object || query->has_label))
         return false;
 
-    km_call_consult_trial(call, &request);
+    km_call_consult_report_only(call, &request);
     return true;
 }
 

@@ -77,7 +77,7 @@ enum km_flow km_named_secret_require_visible(struct km_call *call,
     if (!version->stored)
         return km_named_secret_refuse_missing(call, invalid);
 
-    struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE,
+    struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,
                                         .key = &version->policy_object};
     struct km_decision decision = km_call_decide(call, &request);
     if (decision.rv == CKR_OK)
@@ -86,7 +86,7 @@ enum km_flow km_named_secret_require_visible(struct km_call *call,
     /* Names can be guessed, so the reply does not tell a hidden secret from a missing one. */
     call->rule = decision.rule;
     call->hidden_object = version->policy_object.metadata;
-    call->is_denied_by_omission = decision.is_by_document;
+    call->is_denied_by_omission = decision.is_by_policy;
     return km_named_secret_refuse_missing(call, invalid);
 }
 

@@ -110,7 +110,8 @@ static enum km_flow select_version(struct km_call *call)
 {
     const Kmw__Key *named = call->named[KM_KEY_MAIN].key;
     const struct km_policy_object *key = &call->keys[KM_KEY_MAIN]->policy_object;
-    bool processes = call->action == KM_ACTION_DECRYPT || call->action == KM_ACTION_UNWRAP;
+    bool processes =
+        call->operation == KM_OPERATION_DECRYPT || call->operation == KM_OPERATION_UNWRAP;
 
     /* Another server may already have applied the key's first rotation. */
     if (key->version.mode == KML__SERIES__MODE__NONE && named->version == 0 && processes &&

@@ -19,8 +19,8 @@
 #include "server/service/objects/resolve.h"
 #include "server/service/state/state_private.h"
 
-#define KM_OP(op, name, action, kind, flags, functions) \
-    extern const struct km_op functions;                \
+#define KM_OP(op, name, operation, kind, flags, functions) \
+    extern const struct km_op functions;                   \
     extern km_effects_fn *const functions##_effects;
 #include "server/service/call/dispatch.def"
 #undef KM_OP

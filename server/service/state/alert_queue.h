@@ -7,7 +7,7 @@
 #ifndef KM_SERVICE_STATE_ALERT_QUEUE_H
 #define KM_SERVICE_STATE_ALERT_QUEUE_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "server/store/store.h"
 
 #define KM_REPORT_NETWORKS_MAX 8

@@ -15,8 +15,8 @@
 #include <string.h>
 
 struct entry {
-    struct km_active_policy policy; /* first, so that a pointer to it is one to the entry */
-    uint64_t stamp;                 /* of the store before the policy was read */
+    struct km_policies policies; /* first, so that a pointer to it is one to the entry */
+    uint64_t stamp;              /* of the store before the policy was read */
     atomic_uint refs;
 };
 
@@ -30,16 +30,15 @@ struct km_policy_cache {
 static uint64_t read_stamp(const struct km_store *store)
 {
     return km_store_table_version(store, KM_TABLE_POLICIES) +
-           km_store_table_version(store, KM_TABLE_TRIAL_POLICY);
+           km_store_table_version(store, KM_TABLE_REPORT_ONLY_POLICY);
 }
 
-static enum km_err parse(const Kml__Policy *stored, struct km_document **ret,
-                         struct km_error *error)
+static enum km_err parse(const Kml__Policy *stored, struct km_policy **ret, struct km_error *error)
 {
     if (!stored)
-        return km_document_parse(km_starter_policy, strlen(km_starter_policy), ret, error);
+        return km_policy_parse(km_starter_policy, strlen(km_starter_policy), ret, error);
 
-    return km_document_parse((const char *)stored->text.data, stored->text.len, ret, error);
+    return km_policy_parse((const char *)stored->text.data, stored->text.len, ret, error);
 }
 
 static struct entry *load(struct km_store *store, struct km_error *error)
@@ -56,21 +55,21 @@ static struct entry *load(struct km_store *store, struct km_error *error)
     entry->stamp = read_stamp(store);
 
     Kml__Policy *current = km_store_current_policy(store);
-    Kml__Policy *trial = km_store_trial_policy(store);
-    entry->policy.version = current ? current->version : 0;
+    Kml__Policy *report_only = km_store_report_only_policy(store);
+    entry->policies.version = current ? current->version : 0;
 
-    enum km_err err = parse(current, &entry->policy.document, &cause);
-    if (!err && trial)
-        err = parse(trial, &entry->policy.trial, &cause);
+    enum km_err err = parse(current, &entry->policies.enforced, &cause);
+    if (!err && report_only)
+        err = parse(report_only, &entry->policies.report_only, &cause);
     if (err) {
         km_error_set(error, "this server cannot load version %" PRIu64 " of the policy: %s",
-                     entry->policy.version, cause.reason);
-        km_active_policy_unref(&entry->policy);
+                     entry->policies.version, cause.reason);
+        km_policies_unref(&entry->policies);
         entry = NULL;
     }
 
     kml__policy__free_unpacked(current, NULL);
-    kml__policy__free_unpacked(trial, NULL);
+    kml__policy__free_unpacked(report_only, NULL);
     return entry;
 }
 
@@ -89,20 +88,19 @@ void km_policy_cache_free(struct km_policy_cache *cache)
         return;
 
     if (cache->current)
-        km_active_policy_unref(&cache->current->policy);
+        km_policies_unref(&cache->current->policies);
     pthread_mutex_destroy(&cache->lock);
     free(cache);
 }
 
-const struct km_active_policy *km_policy_cache_get(struct km_policy_cache *cache,
-                                                   struct km_error *error)
+const struct km_policies *km_policy_cache_get(struct km_policy_cache *cache, struct km_error *error)
 {
     pthread_mutex_lock(&cache->lock);
     struct entry *entry = cache->current;
 
     if (!entry || entry->stamp != read_stamp(cache->store)) {
         if (entry)
-            km_active_policy_unref(&entry->policy);
+            km_policies_unref(&entry->policies);
         entry = load(cache->store, error);
         cache->current = entry;
     }
@@ -111,23 +109,23 @@ const struct km_active_policy *km_policy_cache_get(struct km_policy_cache *cache
         entry->refs++;
     pthread_mutex_unlock(&cache->lock);
 
-    return entry ? &entry->policy : NULL;
+    return entry ? &entry->policies : NULL;
 }
 
 bool km_policy_cache_is_current(const struct km_policy_cache *cache,
-                                const struct km_active_policy *policy)
+                                const struct km_policies *policies)
 {
-    return ((const struct entry *)policy)->stamp == read_stamp(cache->store);
+    return ((const struct entry *)policies)->stamp == read_stamp(cache->store);
 }
 
-void km_active_policy_unref(const struct km_active_policy *policy)
+void km_policies_unref(const struct km_policies *policies)
 {
-    struct entry *entry = (struct entry *)(uintptr_t)policy;
+    struct entry *entry = (struct entry *)(uintptr_t)policies;
 
     if (!entry || --entry->refs > 0)
         return;
 
-    km_document_free(entry->policy.document);
-    km_document_free(entry->policy.trial);
+    km_policy_free(entry->policies.enforced);
+    km_policy_free(entry->policies.report_only);
     free(entry);
 }

@@ -5,14 +5,14 @@
 #ifndef KM_SERVICE_STATE_POLICY_CACHE_H
 #define KM_SERVICE_STATE_POLICY_CACHE_H
 
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "server/store/store.h"
 
 /* Immutable and reference-counted. */
-struct km_active_policy {
-    uint64_t version;             /* 0: the starter policy */
-    struct km_document *document; /* never NULL */
-    struct km_document *trial;    /* the policy in report-only mode, or NULL */
+struct km_policies {
+    uint64_t version;              /* 0: the starter policy */
+    struct km_policy *enforced;    /* never NULL */
+    struct km_policy *report_only; /* the policy in report-only mode, or NULL */
 };
 
 struct km_policy_cache;
@@ -24,16 +24,16 @@ struct km_policy_cache *km_policy_cache_new(struct km_store *store);
 void km_policy_cache_free(struct km_policy_cache *cache);
 
 /* Returns a reference to the policy that the store has now. The caller releases it with
- * km_active_policy_unref. Returns NULL and sets `error`, which may be NULL, if it cannot be parsed.
+ * km_policies_unref. Returns NULL and sets `error`, which may be NULL, if it cannot be parsed.
  */
-const struct km_active_policy *km_policy_cache_get(struct km_policy_cache *cache,
-                                                   struct km_error *error);
+const struct km_policies *km_policy_cache_get(struct km_policy_cache *cache,
+                                              struct km_error *error);
 
 /* True if km_policy_cache_get would still return `policy`. Lock-free. */
 bool km_policy_cache_is_current(const struct km_policy_cache *cache,
-                                const struct km_active_policy *policy);
+                                const struct km_policies *policies);
 
 /* Releases a reference. Accepts NULL. */
-void km_active_policy_unref(const struct km_active_policy *policy);
+void km_policies_unref(const struct km_policies *policies);
 
 #endif

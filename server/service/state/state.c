@@ -9,7 +9,7 @@
 
 #include <stdlib.h>
 
-const struct km_active_policy *km_service_policy(const struct km_service *service)
+const struct km_policies *km_service_policies(const struct km_service *service)
 {
     return km_policy_cache_get(service->policy_cache, NULL);
 }

@@ -41,8 +41,8 @@ struct km_service_conf {
 };
 
 /* Returns a reference to the policy in force, or NULL if it cannot be loaded. The caller releases
- * it with km_active_policy_unref. */
-const struct km_active_policy *km_service_policy(const struct km_service *service);
+ * it with km_policies_unref. */
+const struct km_policies *km_service_policies(const struct km_service *service);
 
 /* Returns how many requests the policy's rate limits have refused. Any thread. */
 uint64_t km_service_rate_limited(const struct km_service *service);

@@ -5,7 +5,7 @@
  */
 #include "server/service/state/warnings.h"
 
-#include "common/policy/document_check.h"
+#include "common/policy/check.h"
 #include "server/service/state/policy_cache.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
@@ -98,7 +98,7 @@ struct identities {
 };
 
 struct survey {
-    const struct km_document *document; /* may be NULL */
+    const struct km_policy *policy; /* may be NULL */
     long long now_s;
     long long ca_end_s;
     struct identities expiring;
@@ -110,7 +110,7 @@ static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *valu
     struct survey *survey = arg;
     const Kml__Identity *record = value;
     const uint8_t *pinned =
-        survey->document ? km_document_pinned_key(survey->document, record->who) : NULL;
+        survey->policy ? km_policy_pinned_key(survey->policy, record->who) : NULL;
     const struct km_validity validity = km_identity_validity(record, pinned);
     long long end_s = validity.end_s;
     bool is_expired = end_s < survey->now_s;
@@ -145,10 +145,10 @@ static void describe_identities(const struct identities *group, const char *verb
         km_error_set(ret, "%s; `keymoot identity list` shows %zu more", ret->reason, group->n - 1);
 }
 
-static void check_identities(const struct km_service *service, const struct km_document *document,
+static void check_identities(const struct km_service *service, const struct km_policy *policy,
                              long long now_s, struct km_warning *ret)
 {
-    struct survey survey = {.document = document, .now_s = now_s, .ca_end_s = service->ca_end_s};
+    struct survey survey = {.policy = policy, .now_s = now_s, .ca_end_s = service->ca_end_s};
 
     km_store_table_each(service->store, KM_TABLE_IDENTITIES, survey_identity, &survey);
     describe_identities(&survey.expiring, "expires", &ret[KM_WARNING_CLIENTS_EXPIRING].message);
@@ -189,28 +189,28 @@ static void check_erasures(struct km_store *store, struct km_warning *ret)
                      erasures.n_on_hold);
 }
 
-static void check_policy(struct km_store *store, const struct km_document *document,
-                         uint64_t now_ms, struct km_error *ret)
+static void check_policy(struct km_store *store, const struct km_policy *policy, uint64_t now_ms,
+                         struct km_error *ret)
 {
-    if (!km_document_allows_unattended_backups(document, now_ms))
+    if (!km_policy_allows_unattended_backups(policy, now_ms))
         km_error_set(ret, "the policy stops the backup timer");
-    else if (km_document_find_approval_without_spare(document, km_service_is_key_revoked, store))
+    else if (km_policy_find_approval_without_spare(policy, km_service_is_key_revoked, store))
         km_error_set(ret, "the policy has no spare approver, so one lost key locks it");
 }
 
 void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS])
 {
     uint64_t now_ms = km_replica_time_ms(service->replica);
-    const struct km_active_policy *policy = km_service_policy(service);
-    const struct km_document *document = policy ? policy->document : NULL;
+    const struct km_policies *policies = km_service_policies(service);
+    const struct km_policy *policy = policies ? policies->enforced : NULL;
 
     memcpy(ret, topics, sizeof(topics));
     check_own_certificates(service, (long long)(now_ms / 1000), ret);
-    check_identities(service, document, (long long)(now_ms / 1000), ret);
+    check_identities(service, policy, (long long)(now_ms / 1000), ret);
     check_erasures(service->store, ret);
-    if (document)
-        check_policy(service->store, document, now_ms, &ret[KM_WARNING_POLICY].message);
-    km_active_policy_unref(policy);
+    if (policy)
+        check_policy(service->store, policy, now_ms, &ret[KM_WARNING_POLICY].message);
+    km_policies_unref(policies);
 
     if (km_replica_hears_other_history(service->replica))
         km_error_set(

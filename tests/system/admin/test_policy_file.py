@@ -56,10 +56,10 @@ class Offline(ClusterTest):
     def test_the_reference_has_the_roles_of_each_action(self):
         reference = (SOURCE / "docs" / "policy.md").read_text()
         table = reference.split("### Actions")[1].split("\n## ")[0]
-        definitions = (SOURCE / "common/policy/permissions.def").read_text()
+        definitions = (SOURCE / "common/policy/actions.def").read_text()
         rows = re.findall(r"(?m)^\| (`.*?) \|.*\| (.*) \|$", table)
         roles = {name: row[1] for row in rows for name in re.findall("`(.*?)`", row[0])}
-        actions = re.findall(r'(?m)^KM_PERMISSION\(\w+, "(.*?)"', definitions)
+        actions = re.findall(r'(?m)^KM_ACTION\(\w+, "(.*?)"', definitions)
         self.assertCountEqual(roles, actions)
 
         text = "format: 1\nrules: [{id: everything, who: anyone, allow: all}]\ntests:\n"

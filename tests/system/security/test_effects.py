@@ -207,8 +207,8 @@ class AllOperations(ApprovalTest):
             self.send(*request)
 
         self.cluster.stop()
-        table = (SOURCE / "common/policy/actions.def").read_text()
-        own = set(re.findall(r'"(.*)", .*, (.*), .*\)', table.lower().replace("_", "-")))
+        table = (SOURCE / "common/policy/operations.def").read_text()
+        own = set(re.findall(r'"(.*)", .*, (.*),\s+\S*\)', table.lower().replace("_", "-")))
         cases = {
             (record["identity"].split("/", 3)[3], action, other)
             for record in self.cluster.servers[0].audit_records()

@@ -239,7 +239,7 @@ static enum km_flow execute_status(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_cluster_status, km_effects_of_action, .execute = execute_status);
+KM_DEFINE_OP(km_op_cluster_status, km_effects_of_operation, .execute = execute_status);
 
 /* The timeout for a membership change. It is shorter than the request's, so that the command
  * line tool gets a reply, can show the progress, and asks again. */
@@ -434,8 +434,8 @@ static enum km_flow execute_add(struct km_call *call)
         call, km_replica_add(call->service->replica, &member, step_ms(call)), "adding the server");
 }
 
-KM_DEFINE_OP(km_op_cluster_add, km_effects_of_action, .parse = parse_add, .describe = describe_add,
-             .execute = execute_add);
+KM_DEFINE_OP(km_op_cluster_add, km_effects_of_operation, .parse = parse_add,
+             .describe = describe_add, .execute = execute_add);
 
 static enum km_flow run_command(struct km_call *call, Kml__Command *command)
 {
@@ -497,7 +497,7 @@ static enum km_flow execute_move(struct km_call *call)
     return run_command(call, &command);
 }
 
-KM_DEFINE_OP(km_op_cluster_move, km_effects_of_action, .parse = parse_move,
+KM_DEFINE_OP(km_op_cluster_move, km_effects_of_operation, .parse = parse_move,
              .describe = describe_move, .execute = execute_move);
 
 static enum km_flow parse_remove(struct km_call *call)
@@ -617,7 +617,7 @@ static enum km_flow execute_assign(struct km_call *call)
         "changing the server's role");
 }
 
-KM_DEFINE_OP(km_op_cluster_assign, km_effects_of_action, .parse = parse_assign,
+KM_DEFINE_OP(km_op_cluster_assign, km_effects_of_operation, .parse = parse_assign,
              .describe = describe_assign, .execute = execute_assign);
 
 static enum km_flow parse_transfer(struct km_call *call)
@@ -644,7 +644,7 @@ static enum km_flow execute_transfer(struct km_call *call)
     }
 }
 
-KM_DEFINE_OP(km_op_cluster_transfer, km_effects_of_action, .parse = parse_transfer,
+KM_DEFINE_OP(km_op_cluster_transfer, km_effects_of_operation, .parse = parse_transfer,
              .execute = execute_transfer);
 
 static enum km_flow parse_auto_promote(struct km_call *call)
@@ -680,7 +680,7 @@ static enum km_flow execute_auto_promote(struct km_call *call)
     return run_command(call, &command);
 }
 
-KM_DEFINE_OP(km_op_cluster_auto_promote, km_effects_of_action, .parse = parse_auto_promote,
+KM_DEFINE_OP(km_op_cluster_auto_promote, km_effects_of_operation, .parse = parse_auto_promote,
              .describe = describe_auto_promote, .execute = execute_auto_promote);
 
 static enum km_flow parse_set(struct km_call *call)
@@ -787,7 +787,8 @@ static enum km_flow execute_set(struct km_call *call)
     return flow;
 }
 
-KM_DEFINE_OP(km_op_cluster_set, km_effects_of_action, .parse = parse_set, .execute = execute_set);
+KM_DEFINE_OP(km_op_cluster_set, km_effects_of_operation, .parse = parse_set,
+             .execute = execute_set);
 
 static enum km_flow parse_backup_done(struct km_call *call)
 {
@@ -897,7 +898,7 @@ static enum km_flow execute_server_list(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_server_list, km_effects_of_action, .execute = execute_server_list);
+KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_server_list);
 
 static enum km_flow parse_upgrade(struct km_call *call)
 {
@@ -916,5 +917,5 @@ static enum km_flow execute_upgrade(struct km_call *call)
     return run_command(call, &command);
 }
 
-KM_DEFINE_OP(km_op_cluster_upgrade, km_effects_of_action, .parse = parse_upgrade,
+KM_DEFINE_OP(km_op_cluster_upgrade, km_effects_of_operation, .parse = parse_upgrade,
              .execute = execute_upgrade);

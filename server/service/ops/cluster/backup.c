@@ -42,7 +42,7 @@ static X509 *decode_custodian(const Kmw__Backup *in, size_t i, struct km_identit
 /* Returns the policy's entry for custodian `i`, or NULL. */
 static const struct km_pinned_key *find_pinned(const struct km_call *call, size_t i)
 {
-    const struct km_pinned_custodians *pinned = &call->document->custodians;
+    const struct km_pinned_custodians *pinned = &call->policy->custodians;
     struct km_identity identity;
     X509 *certificate = decode_custodian(call->in->backup, i, &identity);
     const EVP_PKEY *key = certificate ? X509_get0_pubkey(certificate) : NULL;
@@ -66,7 +66,7 @@ static bool is_for_pinned_custodians(const struct km_call *call)
     const Kmw__Backup *in = call->in->backup;
     const struct km_pinned_key *found[KM_SHARES_MAX];
 
-    if (in->quorum == 0 || in->quorum < call->document->custodians.quorum ||
+    if (in->quorum == 0 || in->quorum < call->policy->custodians.quorum ||
         in->quorum > in->n_custodians)
         return false;
 

@@ -116,4 +116,4 @@ static enum km_flow execute_check(struct km_call *call)
     return reply_status(call);
 }
 
-KM_DEFINE_OP(km_op_hsm_check, km_effects_of_action, .execute = execute_check);
+KM_DEFINE_OP(km_op_hsm_check, km_effects_of_operation, .execute = execute_check);

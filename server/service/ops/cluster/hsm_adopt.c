@@ -129,7 +129,7 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
 static enum km_flow authorize_drafts(struct km_call *call)
 {
     struct km_policy_request request = {
-        .action = call->action, .drafts = call->drafts, .n_drafts = call->n_drafts};
+        .operation = call->operation, .drafts = call->drafts, .n_drafts = call->n_drafts};
     struct km_decision decision = km_call_decide(call, &request);
 
     return decision.rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_deny(call, &decision);
@@ -303,10 +303,9 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     body.objects = objects;
     body.n_objects = call->n_drafts;
     body.is_adoption = true;
-    body.needs_unused_label =
-        km_class_requires_unique(call->document, &call->token, call->drafts[0]);
+    body.needs_unused_label = km_class_requires_unique(call->policy, &call->token, call->drafts[0]);
     body.needs_unused_id =
-        km_class_needs_unused_id(call->document, &call->token, NULL, call->drafts[0]);
+        km_class_needs_unused_id(call->policy, &call->token, NULL, call->drafts[0]);
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
     KM_STEP(km_change_propose(call, &command, &result));
@@ -361,4 +360,5 @@ static enum km_flow execute_adopt(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_hsm_adopt, km_effects_of_action, .parse = parse_adopt, .execute = execute_adopt);
+KM_DEFINE_OP(km_op_hsm_adopt, km_effects_of_operation, .parse = parse_adopt,
+             .execute = execute_adopt);

@@ -113,7 +113,7 @@ static enum km_flow execute_list(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_hsm_list, km_effects_of_action, .execute = execute_list);
+KM_DEFINE_OP(km_op_hsm_list, km_effects_of_operation, .execute = execute_list);
 
 /* --- remove --- */
 
@@ -171,5 +171,5 @@ static enum km_flow execute_remove(struct km_call *call)
     return km_call_done(call);
 }
 
-KM_DEFINE_OP(km_op_hsm_remove, km_effects_of_action, .parse = parse_remove,
+KM_DEFINE_OP(km_op_hsm_remove, km_effects_of_operation, .parse = parse_remove,
              .execute = execute_remove);

@@ -344,5 +344,5 @@ static enum km_flow execute_join(struct km_call *call)
     return call->in->cluster_join->is_ready ? add(call, join) : reply_with_seal_key(call, join);
 }
 
-KM_DEFINE_OP(km_op_cluster_join, km_effects_of_action, .parse = parse_join,
+KM_DEFINE_OP(km_op_cluster_join, km_effects_of_operation, .parse = parse_join,
              .execute = execute_join);

@@ -89,7 +89,7 @@ static enum km_flow execute_survey(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_hsm_survey, km_effects_of_action, .execute = execute_survey);
+KM_DEFINE_OP(km_op_hsm_survey, km_effects_of_operation, .execute = execute_survey);
 
 static enum km_flow commit(struct km_call *call, Kml__Command *command)
 {
@@ -177,10 +177,10 @@ static enum km_flow parse_retire(struct km_call *call)
 /* The HSMs destroy only the key sets that the step COMMIT has retired. */
 static void effects_of_retire(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
     if (call->in->hsm_retire->step == KMW__HSM_RETIRE__STEP__COMMIT)
         km_effects_add(effects,
-                       (struct km_effect){.permission = KM_PERMISSION_DESTROY, .is_implied = true});
+                       (struct km_effect){.action = KM_ACTION_DESTROY, .is_implied = true});
 }
 
 static void describe_retire(struct km_subject *subject)
@@ -225,4 +225,4 @@ static enum km_flow execute_reset(struct km_call *call)
     return commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_hsm_reset, km_effects_of_action, .execute = execute_reset);
+KM_DEFINE_OP(km_op_hsm_reset, km_effects_of_operation, .execute = execute_reset);

@@ -108,21 +108,21 @@ static enum km_flow execute_status(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_master_key_status, km_effects_of_action, .execute = execute_status);
+KM_DEFINE_OP(km_op_master_key_status, km_effects_of_operation, .execute = execute_status);
 
 /* --- the steps of a rotation --- */
 
 static enum km_flow parse_change(struct km_call *call)
 {
-    static const enum km_action actions[] = {
-        [KMW__MASTER_KEY_CHANGE__STEP__PREPARE] = KM_ACTION_MASTER_KEY_PREPARE,
-        [KMW__MASTER_KEY_CHANGE__STEP__SWITCH] = KM_ACTION_MASTER_KEY_SWITCH,
-        [KMW__MASTER_KEY_CHANGE__STEP__RETIRE] = KM_ACTION_MASTER_KEY_RETIRE,
+    static const enum km_operation_type operations[] = {
+        [KMW__MASTER_KEY_CHANGE__STEP__PREPARE] = KM_OPERATION_MASTER_KEY_PREPARE,
+        [KMW__MASTER_KEY_CHANGE__STEP__SWITCH] = KM_OPERATION_MASTER_KEY_SWITCH,
+        [KMW__MASTER_KEY_CHANGE__STEP__RETIRE] = KM_OPERATION_MASTER_KEY_RETIRE,
     };
     const Kmw__MasterKeyChange *in = call->in->master_key_change;
     const size_t text_size = KM_HEX_SIZE(KM_MASTER_CHECK_LEN);
 
-    if ((size_t)in->step >= sizeof(actions) / sizeof(actions[0]) ||
+    if ((size_t)in->step >= sizeof(operations) / sizeof(operations[0]) ||
         in->check.len != KM_MASTER_CHECK_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the request needs a known step and a check value of 16 bytes");
@@ -130,10 +130,10 @@ static enum km_flow parse_change(struct km_call *call)
         (in->seed.len != KM_MASTER_SEED_LEN || in->step != KMW__MASTER_KEY_CHANGE__STEP__PREPARE))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "only the first step takes a seed, of 32 bytes");
 
-    call->action = actions[in->step];
+    call->operation = operations[in->step];
 
     /* A server that has lost the current key must not block the rotation to a key that it has. */
-    call->needs_no_master_key = call->action == KM_ACTION_MASTER_KEY_PREPARE;
+    call->needs_no_master_key = call->operation == KM_OPERATION_MASTER_KEY_PREPARE;
 
     char *text = km_call_alloc(call, text_size, 1);
     if (!text)
@@ -348,7 +348,7 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
         return km_call_rv(call, CKR_ACTION_PROHIBITED, "the cluster has no master key yet");
 
     bool generates = call->in->master_key_change->seed.len > 0;
-    bool retires = call->action == KM_ACTION_MASTER_KEY_RETIRE;
+    bool retires = call->operation == KM_OPERATION_MASTER_KEY_RETIRE;
     if ((generates || retires) && !km_bytes_are_equal(&state->check, &check))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the master key has changed; repeat the command");
@@ -362,8 +362,8 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
         return km_call_rv(
             call, CKR_ACTION_PROHIBITED,
             "this key was the master key before; make a new one with `keymoot pki master-key`");
-    return call->action == KM_ACTION_MASTER_KEY_PREPARE ? prepare_key(call, check, generates)
-                                                        : switch_key(call, state, check);
+    return call->operation == KM_OPERATION_MASTER_KEY_PREPARE ? prepare_key(call, check, generates)
+                                                              : switch_key(call, state, check);
 }
 
 static enum km_flow execute_change(struct km_call *call)
@@ -375,5 +375,5 @@ static enum km_flow execute_change(struct km_call *call)
     return flow;
 }
 
-KM_DEFINE_OP(km_op_master_key_change, km_effects_of_action, .parse = parse_change,
+KM_DEFINE_OP(km_op_master_key_change, km_effects_of_operation, .parse = parse_change,
              .execute = execute_change);

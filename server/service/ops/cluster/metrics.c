@@ -29,4 +29,4 @@ static enum km_flow execute_metrics(struct km_call *call)
     return km_call_run_on_worker(call, collect);
 }
 
-KM_DEFINE_OP(km_op_metrics, km_effects_of_action, .execute = execute_metrics);
+KM_DEFINE_OP(km_op_metrics, km_effects_of_operation, .execute = execute_metrics);

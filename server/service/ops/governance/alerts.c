@@ -88,7 +88,7 @@ static enum km_flow execute_list(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_alert_list, km_effects_of_action, .execute = execute_list);
+KM_DEFINE_OP(km_op_alert_list, km_effects_of_operation, .execute = execute_list);
 
 /* --- clear --- */
 
@@ -138,5 +138,5 @@ static enum km_flow execute_clear(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_alert_clear, km_effects_of_action, .parse = parse_clear,
+KM_DEFINE_OP(km_op_alert_clear, km_effects_of_operation, .parse = parse_clear,
              .execute = execute_clear);

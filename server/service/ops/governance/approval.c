@@ -23,9 +23,9 @@ static bool is_requester(const struct km_call *call, const Kml__Approval *approv
 /* Returns the caller's entry in the policy's `approvers`, whatever its key, or NULL. */
 static const struct km_pinned_key *find_approver(const struct km_call *call)
 {
-    for (size_t i = 0; i < call->document->n_approvers; i++)
-        if (strcmp(call->document->approvers[i].who, call->identity->who) == 0)
-            return &call->document->approvers[i];
+    for (size_t i = 0; i < call->policy->n_approvers; i++)
+        if (strcmp(call->policy->approvers[i].who, call->identity->who) == 0)
+            return &call->policy->approvers[i];
 
     return NULL;
 }
@@ -39,8 +39,8 @@ static bool has_pinned_key(const struct km_call *call)
 
 static bool is_approver_of(const struct km_call *call, const Kml__Approval *approval)
 {
-    for (size_t i = 0; i < call->document->n_approvals && has_pinned_key(call); i++) {
-        const struct km_approval_rule *rule = &call->document->approvals[i];
+    for (size_t i = 0; i < call->policy->n_approvals && has_pinned_key(call); i++) {
+        const struct km_approval_rule *rule = &call->policy->approvals[i];
 
         if (km_quorum_applies(rule, approval) && km_patterns_match(&rule->by, call->identity->who))
             return true;
@@ -98,7 +98,7 @@ static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct s
     /* Clients, operators and officers can be requesters. */
     *ret = (struct selection){.call = call, .id = id, .max = id ? 1 : 3 * KM_APPROVALS_PER_ROLE};
 
-    ret->sees_all = km_call_may(call, KM_ACTION_APPROVAL_SEE, NULL);
+    ret->sees_all = km_call_may(call, KM_OPERATION_APPROVAL_SEE, NULL);
     ret->approvals = km_call_alloc(call, ret->max, sizeof(*ret->approvals));
     if (ret->approvals)
         km_store_table_each(call->service->store, KM_TABLE_APPROVALS, select_approval, ret);
@@ -119,9 +119,9 @@ static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct s
 static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_approval_rule *rule,
                                       const Kml__Approval *approval, bool has_details)
 {
-    const struct km_document *document = call->document;
+    const struct km_policy *policy = call->policy;
     Kmw__ApprovalQuorum *quorum = km_call_alloc(call, 1, sizeof(*quorum));
-    char **names = km_call_alloc(call, 2 * document->n_approvers + 1, sizeof(*names));
+    char **names = km_call_alloc(call, 2 * policy->n_approvers + 1, sizeof(*names));
 
     if (!quorum || !names)
         return NULL;
@@ -130,10 +130,10 @@ static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_appr
     quorum->rule = (char *)(uintptr_t)rule->id;
     quorum->need = km_quorum_need(call, rule, approval);
     quorum->approved_by = names;
-    quorum->may_approve = names + document->n_approvers;
+    quorum->may_approve = names + policy->n_approvers;
 
-    for (size_t i = 0; i < document->n_approvers; i++) {
-        const struct km_pinned_key *approver = &document->approvers[i];
+    for (size_t i = 0; i < policy->n_approvers; i++) {
+        const struct km_pinned_key *approver = &policy->approvers[i];
         char *who = (char *)(uintptr_t)approver->who;
 
         if (!km_quorum_includes(call, rule, approver, approval))
@@ -152,19 +152,18 @@ static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_appr
 static bool put_quorums(struct km_call *call, const Kml__Approval *approval, bool has_details,
                         Kmw__ApprovalInfo *info)
 {
-    const struct km_document *document = call->document;
+    const struct km_policy *policy = call->policy;
     bool is_met = true;
 
-    info->quorums = km_call_alloc(call, document->n_approvals + 1, sizeof(*info->quorums));
+    info->quorums = km_call_alloc(call, policy->n_approvals + 1, sizeof(*info->quorums));
     if (!info->quorums)
         return false;
 
-    for (size_t i = 0; i < document->n_approvals; i++) {
-        if (!km_quorum_applies(&document->approvals[i], approval))
+    for (size_t i = 0; i < policy->n_approvals; i++) {
+        if (!km_quorum_applies(&policy->approvals[i], approval))
             continue;
 
-        Kmw__ApprovalQuorum *quorum =
-            quorum_of(call, &document->approvals[i], approval, has_details);
+        Kmw__ApprovalQuorum *quorum = quorum_of(call, &policy->approvals[i], approval, has_details);
         if (!quorum)
             return false;
 
@@ -190,7 +189,7 @@ static const char *final_state(const struct km_call *call, const Kml__Approval *
                             approval->requester_key.data))
         return "void";
 
-    return approval->policy_version != call->policy->version ? "void" : NULL;
+    return approval->policy_version != call->policies->version ? "void" : NULL;
 }
 
 /* False: out of memory. */
@@ -268,7 +267,7 @@ static enum km_flow execute_list(struct km_call *call)
     return reply_approvals(call, call->in->approval_list->id);
 }
 
-KM_DEFINE_OP(km_op_approval_list, km_effects_of_action, .execute = execute_list);
+KM_DEFINE_OP(km_op_approval_list, km_effects_of_operation, .execute = execute_list);
 
 /* --- voting --- */
 
@@ -315,7 +314,7 @@ static enum km_flow execute_vote(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no approval");
 
     body.id = voted_id(call);
-    body.rejects = call->action == KM_ACTION_APPROVAL_REJECT;
+    body.rejects = call->operation == KM_OPERATION_APPROVAL_REJECT;
     KM_STEP(select_approvals(call, body.id, &selection));
     KM_STEP(check_voter(call, selection.approvals[0], body.rejects));
 
@@ -334,5 +333,5 @@ static enum km_flow execute_vote(struct km_call *call)
     return reply_approvals(call, body.id);
 }
 
-KM_DEFINE_OP(km_op_approval_vote, km_effects_of_action, .parse = parse_vote,
+KM_DEFINE_OP(km_op_approval_vote, km_effects_of_operation, .parse = parse_vote,
              .execute = execute_vote);

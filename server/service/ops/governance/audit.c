@@ -255,7 +255,7 @@ static enum km_flow execute_heads(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_audit_heads, km_effects_of_action, .execute = execute_heads);
+KM_DEFINE_OP(km_op_audit_heads, km_effects_of_operation, .execute = execute_heads);
 
 /* --- reading --- */
 
@@ -331,7 +331,8 @@ static enum km_flow execute_read(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_audit_read, km_effects_of_action, .parse = parse_read, .execute = execute_read);
+KM_DEFINE_OP(km_op_audit_read, km_effects_of_operation, .parse = parse_read,
+             .execute = execute_read);
 
 /* --- copying --- */
 
@@ -380,4 +381,4 @@ static enum km_flow execute_copy(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_audit_copy, km_effects_of_action, .execute = execute_copy);
+KM_DEFINE_OP(km_op_audit_copy, km_effects_of_operation, .execute = execute_copy);

@@ -128,7 +128,7 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
     return reply_with(call, issued);
 }
 
-KM_DEFINE_OP(km_op_identity_invite, km_effects_of_action, .parse = parse_invite,
+KM_DEFINE_OP(km_op_identity_invite, km_effects_of_operation, .parse = parse_invite,
              .execute = execute_invite, .reply = reply_invite);
 
 /* --- enrollment and renewal --- */
@@ -202,7 +202,7 @@ static enum km_flow execute_enroll(struct km_call *call)
     return reply_with(call, issued);
 }
 
-KM_DEFINE_OP(km_op_identity_enroll, km_effects_of_action, .execute = execute_enroll);
+KM_DEFINE_OP(km_op_identity_enroll, km_effects_of_operation, .execute = execute_enroll);
 
 static enum km_flow execute_renew(struct km_call *call)
 {
@@ -225,4 +225,4 @@ static enum km_flow execute_renew(struct km_call *call)
     return reply_with(call, issued);
 }
 
-KM_DEFINE_OP(km_op_identity_renew, km_effects_of_action, .execute = execute_renew);
+KM_DEFINE_OP(km_op_identity_renew, km_effects_of_operation, .execute = execute_renew);

@@ -153,4 +153,4 @@ static enum km_flow execute_list(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_identity_list, km_effects_of_action, .execute = execute_list);
+KM_DEFINE_OP(km_op_identity_list, km_effects_of_operation, .execute = execute_list);

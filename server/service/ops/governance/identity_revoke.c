@@ -4,7 +4,7 @@
  * who can change the policy is refused unless the request allows that. Runs on a thread that may
  * block.
  */
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "server/service/call/caller.h"
@@ -32,7 +32,7 @@ static enum km_flow parse_revoke(struct km_call *call)
                           "the reason must be one line of at most 200 bytes of UTF-8");
 
     if (target.role == KM_ROLE_OFFICER)
-        call->action = KM_ACTION_OFFICER_REVOKE;
+        call->operation = KM_OPERATION_OFFICER_REVOKE;
 
     km_call_audit_text(call, "target", in->who);
     km_call_audit_text(call, "reason", in->reason);
@@ -99,8 +99,8 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
                           "this would revoke your own certificate; use another officer's, or get a "
                           "new one and revoke only the old key (--key)");
 
-    if (call->action != KM_ACTION_OFFICER_REVOKE || call->in->identity_revoke->allows_lockout ||
-        !km_call_is_changeable(call, call->document))
+    if (call->operation != KM_OPERATION_OFFICER_REVOKE ||
+        call->in->identity_revoke->allows_lockout || !km_call_is_changeable(call, call->policy))
         return KM_FLOW_CONTINUE;
 
     struct remaining *remaining = km_call_alloc(call, 1, sizeof(*remaining));
@@ -108,7 +108,7 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
         return km_call_err(call, KM_ERR_NOMEM, "revoking the identity");
 
     remaining->call = call;
-    if (!km_document_is_changeable(call->document, now_ms, is_revoked_afterwards, remaining))
+    if (!km_policy_is_changeable(call->policy, now_ms, is_revoked_afterwards, remaining))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "too few officers would remain to change the policy; first apply one "
                           "that allows another officer to or pins another approver, or add "
@@ -125,20 +125,21 @@ static enum km_flow prepare_revoke(struct km_call *call)
 {
     Kml__IdentityRevoke unused = KML__IDENTITY_REVOKE__INIT;
 
-    return km_call_may(call, call->action, NULL) ? check_lockout(call, &unused) : KM_FLOW_CONTINUE;
+    return km_call_may(call, call->operation, NULL) ? check_lockout(call, &unused)
+                                                    : KM_FLOW_CONTINUE;
 }
 
 static void describe_revoke(struct km_subject *subject)
 {
     km_subject_describe_arguments(subject);
-    if (subject->call->action == KM_ACTION_OFFICER_REVOKE)
+    if (subject->call->operation == KM_OPERATION_OFFICER_REVOKE)
         subject->approval.excluded = subject->call->in->identity_revoke->who;
 }
 
 static enum km_flow execute_revoke(struct km_call *call)
 {
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
-    const uint8_t *pinned = km_document_pinned_key(call->document, in->who);
+    const uint8_t *pinned = km_policy_pinned_key(call->policy, in->who);
     Kml__IdentityRevoke body = KML__IDENTITY_REVOKE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
@@ -154,5 +155,5 @@ static enum km_flow execute_revoke(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_identity_revoke, km_effects_of_action, .parse = parse_revoke,
+KM_DEFINE_OP(km_op_identity_revoke, km_effects_of_operation, .parse = parse_revoke,
              .prepare = prepare_revoke, .describe = describe_revoke, .execute = execute_revoke);

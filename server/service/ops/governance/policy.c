@@ -77,15 +77,15 @@ static enum km_flow execute_get(struct km_call *call)
     out->version = km_store_policy_version(call->service->store);
     KM_STEP(add_history(call, out));
 
-    Kml__Policy *trial = km_store_trial_policy(call->service->store);
-    if (trial)
-        KM_STEP(describe(call, trial, &out->trial));
+    Kml__Policy *report_only = km_store_report_only_policy(call->service->store);
+    if (report_only)
+        KM_STEP(describe(call, report_only, &out->report_only));
 
-    if (in->is_trial && !trial)
+    if (in->is_report_only && !report_only)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "no policy is in report-only mode; see `keymoot policy apply --help`");
-    if (in->is_trial)
-        out->text = trial->text;
+    if (in->is_report_only)
+        out->text = report_only->text;
     if (out->text.len == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the cluster has no such version of the policy; see `keymoot policy "
@@ -99,7 +99,7 @@ static enum km_flow execute_get(struct km_call *call)
     return KM_FLOW_REPLY;
 }
 
-KM_DEFINE_OP(km_op_policy_get, km_effects_of_action, .execute = execute_get);
+KM_DEFINE_OP(km_op_policy_get, km_effects_of_operation, .execute = execute_get);
 
 /* --- changing --- */
 
@@ -110,7 +110,7 @@ static enum km_flow parse_apply(struct km_call *call)
     size_t hex_size = 2 * sizeof(hash) + 1;
     char *hex = km_call_alloc(call, hex_size, 1);
 
-    if (in->text.len > KM_DOCUMENT_MAX)
+    if (in->text.len > KM_POLICY_TEXT_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a policy has at most 256 KiB");
     if (strlen(in->comment) > KM_POLICY_COMMENT_MAX || !km_is_printable(in->comment))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
@@ -118,63 +118,62 @@ static enum km_flow parse_apply(struct km_call *call)
     if (!hex || !SHA256(in->text.data, in->text.len, hash))
         return km_call_err(call, KM_ERR_NOMEM, "hashing the policy");
 
-    if (in->is_trial)
-        call->action = KM_ACTION_POLICY_TRIAL;
+    if (in->is_report_only)
+        call->operation = KM_OPERATION_POLICY_REPORT_ONLY;
     km_call_audit_number(call, "replaces", in->expect_version);
     km_call_audit_text(call, "sha256", km_hex_encode(hash, sizeof(hash), hex, hex_size));
     km_call_audit_text(call, "comment", in->comment);
     return KM_FLOW_CONTINUE;
 }
 
-/* Returns the first permission that the caller lacks at `at_ms` to change the policy, or NONE. */
-static enum km_permission find_missing_permission(const struct km_call *call,
-                                                  const struct km_document *document,
-                                                  uint64_t at_ms)
+/* Returns the first action that the caller lacks at `at_ms` to change the policy, or NONE. */
+static enum km_action find_missing_action(const struct km_call *call,
+                                          const struct km_policy *policy, uint64_t at_ms)
 {
-    static const enum km_permission needed[] = {KM_PERMISSION_INSPECT, KM_PERMISSION_POLICY};
+    static const enum km_action needed[] = {KM_ACTION_INSPECT, KM_ACTION_POLICY};
 
     for (size_t i = 0; i < sizeof(needed) / sizeof(needed[0]); i++) {
         struct km_query query = km_call_query(call, needed[i], NULL);
 
         query.now_ms = at_ms;
-        const struct km_rule *rule = km_document_decide(document, &query);
+        const struct km_rule *rule = km_policy_find_rule(policy, &query);
         if (!rule || rule->forbids)
             return needed[i];
     }
 
-    return KM_PERMISSION_NONE;
+    return KM_ACTION_NONE;
 }
 
-/* The document allows some officer to change it. That officer may not exist, or may be unable to
- * connect from the networks that it names, so the caller must keep the permission too: now, and
+/* The policy allows some officer to change it. That officer may not exist, or may be unable to
+ * connect from the networks that it names, so the caller must keep the action too: now, and
  * after all end dates unless the caller's access already has one. */
-static enum km_err check_caller(const struct km_call *call, const struct km_document *document,
+static enum km_err check_caller(const struct km_call *call, const struct km_policy *policy,
                                 struct km_error *error)
 {
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
     uint64_t later_ms = now_ms + BEYOND_END_DATES_MS;
-    enum km_permission missing = find_missing_permission(call, document, now_ms);
+    enum km_action missing = find_missing_action(call, policy, now_ms);
 
-    if (missing == KM_PERMISSION_NONE &&
-        find_missing_permission(call, call->document, later_ms) == KM_PERMISSION_NONE)
-        missing = find_missing_permission(call, document, later_ms);
-    if (missing != KM_PERMISSION_NONE)
+    if (missing == KM_ACTION_NONE &&
+        find_missing_action(call, call->policy, later_ms) == KM_ACTION_NONE)
+        missing = find_missing_action(call, policy, later_ms);
+    if (missing != KM_ACTION_NONE)
         return km_fail(
             error, KM_ERR_CONF,
             "it would lock out %s, which needs \"%s\" from this address without an end date; let "
             "another officer remove your access",
-            call->identity->who, km_permission_name(missing));
+            call->identity->who, km_action_name(missing));
 
     return KM_OK;
 }
 
 /* If the caller's own fingerprint is wrong, the others probably are too, and nobody could approve a
  * correction. The policy in force may already pin another key of the caller. */
-static enum km_err check_pinned_key(const struct km_call *call, const struct km_document *document,
+static enum km_err check_pinned_key(const struct km_call *call, const struct km_policy *policy,
                                     struct km_error *error)
 {
-    const uint8_t *pinned = km_document_pinned_key(document, call->identity->who);
-    const uint8_t *in_force = km_document_pinned_key(call->document, call->identity->who);
+    const uint8_t *pinned = km_policy_pinned_key(policy, call->identity->who);
+    const uint8_t *in_force = km_policy_pinned_key(call->policy, call->identity->who);
 
     if (!pinned || memcmp(pinned, call->identity->tls_key, KM_TLS_KEY_LEN) == 0 ||
         (in_force && memcmp(pinned, in_force, KM_TLS_KEY_LEN) == 0))
@@ -187,44 +186,42 @@ static enum km_err check_pinned_key(const struct km_call *call, const struct km_
         call->identity->who);
 }
 
-static enum km_err check_document(const struct km_call *call, const struct km_document *document,
+static enum km_err check_document(const struct km_call *call, const struct km_policy *policy,
                                   struct km_error *error)
 {
     const char *cluster = call->service->conf.cluster;
 
-    if (document->cluster && strcmp(document->cluster, cluster) != 0)
-        return km_fail(error, KM_ERR_CONF, "it is for cluster %s, but this is %s",
-                       document->cluster, cluster);
+    if (policy->cluster && strcmp(policy->cluster, cluster) != 0)
+        return km_fail(error, KM_ERR_CONF, "it is for cluster %s, but this is %s", policy->cluster,
+                       cluster);
 
-    enum km_err err =
-        km_document_check(document, km_replica_time_ms(call->service->replica), error);
+    enum km_err err = km_policy_check(policy, km_replica_time_ms(call->service->replica), error);
 
-    if (!err && !km_call_is_changeable(call, document))
+    if (!err && !km_call_is_changeable(call, policy))
         err =
             km_fail(error, KM_ERR_CONF,
                     "only revoked officers could change it again; compare its rules and approvers "
                     "with `keymoot identity list`");
     if (!err)
-        err = check_pinned_key(call, document, error);
+        err = check_pinned_key(call, policy, error);
 
-    return err ? err : check_caller(call, document, error);
+    return err ? err : check_caller(call, policy, error);
 }
 
 /* A policy's tests can take seconds, so they run only for an authorized caller. */
 static enum km_flow check_apply(struct km_call *call)
 {
     const Kmw__PolicyApply *in = call->in->policy_apply;
-    struct km_document *document = NULL;
+    struct km_policy *policy = NULL;
     struct km_error error = {.reason = "out of memory"};
 
-    if (in->is_trial && in->text.len == 0)
+    if (in->is_report_only && in->text.len == 0)
         return KM_FLOW_CONTINUE;
 
-    enum km_err err =
-        km_document_parse((const char *)in->text.data, in->text.len, &document, &error);
+    enum km_err err = km_policy_parse((const char *)in->text.data, in->text.len, &policy, &error);
     if (!err)
-        err = check_document(call, document, &error);
-    km_document_free(document);
+        err = check_document(call, policy, &error);
+    km_policy_free(policy);
 
     if (!err)
         return KM_FLOW_CONTINUE;
@@ -239,7 +236,7 @@ static void effects_of_apply(struct km_call *call, struct km_effects *effects)
 {
     const Kmw__PolicyApply *in = call->in->policy_apply;
 
-    km_effects_add_step(effects, !in->is_trial || in->text.len > 0);
+    km_effects_add_step(effects, !in->is_report_only || in->text.len > 0);
 }
 
 static void describe_apply(struct km_subject *subject)
@@ -251,7 +248,7 @@ static void describe_apply(struct km_subject *subject)
     subject->approval.new_policy = in->text;
     subject->has_failed |= !SHA256(in->text.data, in->text.len, hash);
 
-    if (in->is_trial) {
+    if (in->is_report_only) {
         km_subject_say(subject, "try a policy in report-only mode");
     } else {
         km_subject_allow_repetition(subject);
@@ -272,7 +269,7 @@ static enum km_flow execute_apply(struct km_call *call)
     Kml__Command command = KML__COMMAND__INIT;
 
     /* The request was authorized by this version, so it must not replace a later one. */
-    if (in->expect_version > call->policy->version)
+    if (in->expect_version > call->policies->version)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the version to be replaced is not in force; repeat the command");
 
@@ -281,7 +278,7 @@ static enum km_flow execute_apply(struct km_call *call)
     policy.comment = in->comment;
     body.policy = in->text.len > 0 ? &policy : NULL;
     body.expect_version = in->expect_version;
-    body.is_trial = in->is_trial;
+    body.is_report_only = in->is_report_only;
     command.body_case = KML__COMMAND__BODY_POLICY_CHANGE;
     command.policy_change = &body;
     return km_change_commit(call, &command);

@@ -175,13 +175,13 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
      * version is what keeps clients from promoting another one, so they must not remove it. */
     bool is_disabled = series && named->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE;
 
-    if (call->action == KM_ACTION_OBJECT_DESTROY && !is_transparent && !is_secret &&
+    if (call->operation == KM_OPERATION_OBJECT_DESTROY && !is_transparent && !is_secret &&
         !(is_disabled && named->policy_object.version.number == series->current))
         return select_object(call, named->stored->id);
     if (!series)
         return select_unrotated_key(call, named);
 
-    if (call->action == KM_ACTION_OBJECT_DESTROY)
+    if (call->operation == KM_OPERATION_OBJECT_DESTROY)
         plan->is_whole_key = km_transparent_is_handle(&named->policy_object);
     else
         plan->is_whole_key = call->in->key_destroy->key->version == 0;
@@ -205,7 +205,7 @@ static uint64_t longest_wait_ms(const struct km_call *call)
     for (size_t i = 0; i < plan->n_objects; i++) {
         const struct km_resolved_object *object = &plan->objects[i];
         uint64_t begun_ms = destruction_of(call, object->stored->id).wait_ms;
-        uint64_t class_ms = km_class_destruction_wait_ms(call->document, &call->token,
+        uint64_t class_ms = km_class_destruction_wait_ms(call->policy, &call->token,
                                                          object->policy_object.metadata);
 
         if (begun_ms > longest_ms)
@@ -275,11 +275,12 @@ static void effects_of_destruction(struct km_call *call, struct km_effects *effe
 {
     const struct plan *plan = call->prepared;
     struct km_effect effect = {
-        .permission = km_action_permission(call->action),
+        .action = km_operation_action(call->operation),
         .object = &plan->named->policy_object,
 
-        /* A client cancels with the permission to destroy, but that destroys nothing. */
-        .is_routine = plan->n_objects == 0 || call->action == KM_ACTION_DESTRUCTION_CANCEL_OWN,
+        /* A client cancels with the action to destroy, but that destroys nothing. */
+        .is_routine =
+            plan->n_objects == 0 || call->operation == KM_OPERATION_DESTRUCTION_CANCEL_OWN,
     };
 
     if (plan->n_objects == 0)
@@ -451,8 +452,8 @@ static enum km_flow parse_key(struct km_call *call)
     const Kmw__KeyDestroy *in = call->in->key_destroy;
 
     if (in->cancels)
-        call->action =
-            is_officer(call) ? KM_ACTION_DESTRUCTION_CANCEL : KM_ACTION_DESTRUCTION_CANCEL_OWN;
+        call->operation = is_officer(call) ? KM_OPERATION_DESTRUCTION_CANCEL
+                                           : KM_OPERATION_DESTRUCTION_CANCEL_OWN;
     if (in->key && in->key->sealed.len > 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the servers do not store session keys");
 

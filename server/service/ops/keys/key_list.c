@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Lists the keys of a token, and shows one key or secret with its versions. A client gets what it
- * could also find with its login. The other roles need the permission `inspect`. Runs on a thread
+ * could also find with its login. The other roles need the action `inspect`. Runs on a thread
  * that may block.
  */
 #include "server/object/metadata.h"
@@ -28,10 +28,10 @@ static const struct {
 
 /* --- list --- */
 
-static enum km_flow choose_action(struct km_call *call)
+static enum km_flow choose_operation(struct km_call *call)
 {
     if (call->identity->role != KM_ROLE_CLIENT)
-        call->action = KM_ACTION_KEY_INSPECT;
+        call->operation = KM_OPERATION_KEY_INSPECT;
     return KM_FLOW_CONTINUE;
 }
 
@@ -44,14 +44,15 @@ static enum km_flow execute_list(struct km_call *call)
     return km_reply_keys(call, &page);
 }
 
-KM_DEFINE_OP(km_op_key_list, km_effects_of_action, .parse = choose_action, .execute = execute_list);
+KM_DEFINE_OP(km_op_key_list, km_effects_of_operation, .parse = choose_operation,
+             .execute = execute_list);
 
 /* --- show --- */
 
 static enum km_flow parse_show(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->key_show->key, CKR_OBJECT_HANDLE_INVALID);
-    return choose_action(call);
+    return choose_operation(call);
 }
 
 static char *or_empty(const char *text)
@@ -148,7 +149,7 @@ static enum km_flow execute_show(struct km_call *call)
 {
     const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
     const Kml__Metadata *metadata = key->policy_object.metadata;
-    const struct km_key_class *class = km_class_of(call->document, &call->token, metadata);
+    const struct km_key_class *class = km_class_of(call->policy, &call->token, metadata);
     Kmw__KeyShowReply *out = km_call_alloc(call, 1, sizeof(*out));
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
@@ -166,7 +167,7 @@ static enum km_flow execute_show(struct km_call *call)
         KM_STEP(km_explain_rotation(call, key->stored, problem));
     out->rotation_problem = problem->reason;
 
-    out->destruction_wait_ms = km_class_destruction_wait_ms(call->document, &call->token, metadata);
+    out->destruction_wait_ms = km_class_destruction_wait_ms(call->policy, &call->token, metadata);
     if (class)
         put_class(class, out);
     KM_STEP(put_usages(call, metadata, out));
@@ -177,4 +178,4 @@ static enum km_flow execute_show(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_key_show, km_effects_of_action, .parse = parse_show, .execute = execute_show);
+KM_DEFINE_OP(km_op_key_show, km_effects_of_operation, .parse = parse_show, .execute = execute_show);

@@ -159,8 +159,8 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
         return refuse(call, item, "keeps its name; leave out --new-label");
 
     const struct km_key_class *class =
-        km_document_classify(call->document, call->token.label, wanted.data, wanted.len);
-    if (class && class != km_class_of(call->document, &call->token, item->metadata))
+        km_policy_classify(call->policy, call->token.label, wanted.data, wanted.len);
+    if (class && class != km_class_of(call->policy, &call->token, item->metadata))
         return refuse(call, item,
                       "cannot have a label of another class; choose another --new-label");
 
@@ -245,13 +245,13 @@ static void effects_of_restore(struct km_call *call, struct km_effects *effects)
     for (size_t i = 0; i < call->in->key_restore->n_objects; i++) {
         bool is_routine = call->in->key_restore->dry_run || !items[i].is_missing;
 
-        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_RESUME,
+        km_effects_add(effects, (struct km_effect){.action = KM_ACTION_RESUME,
                                                    .object = &items[i].facts,
                                                    .is_routine = is_routine});
 
         /* The object comes under other PINs than those that protected it. */
         if (items[i].is_missing && items[i].is_from_erased_token)
-            km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_RESET_PIN,
+            km_effects_add(effects, (struct km_effect){.action = KM_ACTION_RESET_PIN,
                                                        .is_routine = is_routine});
     }
 }
@@ -322,9 +322,9 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
     /* A key that still has other objects holds its names already. */
     if (!item->has_relatives) {
         restoration->needs_unused_label =
-            km_class_requires_unique(call->document, &call->token, metadata);
+            km_class_requires_unique(call->policy, &call->token, metadata);
         restoration->needs_unused_id =
-            km_class_needs_unused_id(call->document, &call->token, NULL, metadata);
+            km_class_needs_unused_id(call->policy, &call->token, NULL, metadata);
     }
 
     body->restorations[body->n_restorations++] = restoration;

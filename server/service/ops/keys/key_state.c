@@ -49,18 +49,18 @@ static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinar
 
 static enum km_flow parse_state(struct km_call *call)
 {
-    static const enum km_action actions[] = {
-        [KMW__KEY_STATE__KEY_ACTIVE] = KM_ACTION_KEY_RESUME,
-        [KMW__KEY_STATE__KEY_SUSPENDED] = KM_ACTION_KEY_SUSPEND,
-        [KMW__KEY_STATE__KEY_DEACTIVATED] = KM_ACTION_KEY_DEACTIVATE,
-        [KMW__KEY_STATE__KEY_COMPROMISED] = KM_ACTION_KEY_REVOKE,
+    static const enum km_operation_type operations[] = {
+        [KMW__KEY_STATE__KEY_ACTIVE] = KM_OPERATION_KEY_RESUME,
+        [KMW__KEY_STATE__KEY_SUSPENDED] = KM_OPERATION_KEY_SUSPEND,
+        [KMW__KEY_STATE__KEY_DEACTIVATED] = KM_OPERATION_KEY_DEACTIVATE,
+        [KMW__KEY_STATE__KEY_COMPROMISED] = KM_OPERATION_KEY_REVOKE,
     };
     const Kmw__KeySetState *in = call->in->key_state;
 
-    if ((unsigned)in->state >= sizeof(actions) / sizeof(actions[0]))
+    if ((unsigned)in->state >= sizeof(operations) / sizeof(operations[0]))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown key state");
 
-    call->action = actions[in->state];
+    call->operation = operations[in->state];
     km_call_audit_number(call, "may_process", in->may_process);
 
     if (in->fingerprint.len > 0)
@@ -211,8 +211,8 @@ static enum km_flow prepare_state(struct km_call *call)
         return km_key_state_prepare_versions(call);
 
     if (only_allows_processing(call))
-        call->action = KM_ACTION_KEY_RESUME;
-    if (call->action == KM_ACTION_KEY_RESUME)
+        call->operation = KM_OPERATION_KEY_RESUME;
+    if (call->operation == KM_OPERATION_KEY_RESUME)
         km_key_state_each(call, note_restriction, call);
 
     return KM_FLOW_CONTINUE;
@@ -407,7 +407,7 @@ static enum km_flow execute_state(struct km_call *call)
     const Kml__Result *result = NULL;
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
-    if (call->action == KM_ACTION_KEY_RESUME && !plan->resumes_key) {
+    if (call->operation == KM_OPERATION_KEY_RESUME && !plan->resumes_key) {
         KM_STEP(km_change_await_revocations(call)); /* an earlier one may have been interrupted */
         return reply_state(call, &(Kml__Result){.ids = call->listed_ids, .n_ids = call->n_listed});
     }
@@ -417,7 +417,7 @@ static enum km_flow execute_state(struct km_call *call)
 
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.status = &status;
-    body.is_resumption = call->action == KM_ACTION_KEY_RESUME;
+    body.is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
     body.ids = call->listed_ids;
     body.n_ids = call->n_listed;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;

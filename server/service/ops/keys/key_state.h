@@ -68,7 +68,7 @@ enum km_flow km_key_state_find_series(struct km_call *call, const Kml__Series **
  * CKR_OBJECT_HANDLE_INVALID (no such version), CKR_ARGUMENTS_BAD. */
 enum km_flow km_key_state_select_versions(struct km_call *call);
 
-/* Sets call->action and plan->resumes_key for a change of plan->series. Errors:
+/* Sets call->operation and plan->resumes_key for a change of plan->series. Errors:
  * CKR_ACTION_PROHIBITED. */
 enum km_flow km_key_state_prepare_versions(struct km_call *call);
 

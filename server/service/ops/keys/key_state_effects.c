@@ -24,7 +24,7 @@ struct copies {
 };
 
 /* `key` is NULL for the state of the fingerprint. */
-static void add_copy(const struct copies *copies, enum km_permission permission,
+static void add_copy(const struct copies *copies, enum km_action action,
                      const struct km_object *key)
 {
     /* Skip public keys: a client could import one into a class whose rules stop the officer. */
@@ -33,11 +33,11 @@ static void add_copy(const struct copies *copies, enum km_permission permission,
 
     /* If the token lacks the secret, the state applies when that is unwrapped, into any class. */
     if (key)
-        km_effects_add_sample(copies->call, copies->effects, permission, key);
+        km_effects_add_sample(copies->call, copies->effects, action, key);
     else if (!copies->has_secret)
         km_effects_add(
             copies->effects,
-            (struct km_effect){.permission = permission, .is_any_class = true, .is_implied = true});
+            (struct km_effect){.action = action, .is_any_class = true, .is_implied = true});
 }
 
 static void add_change(void *arg, Kml__KeyStatus now, struct km_fingerprint fingerprint,
@@ -48,9 +48,9 @@ static void add_change(void *arg, Kml__KeyStatus now, struct km_fingerprint fing
     const Kml__KeyStatus wanted = km_key_state_wanted(copies->call);
 
     if (plan->resumes_key && (now.state != wanted.state || !now.may_process != !wanted.may_process))
-        add_copy(copies, KM_PERMISSION_RESUME, key);
+        add_copy(copies, KM_ACTION_RESUME, key);
     if (now.state != wanted.state && wanted.state > KML__KEY_STATUS__STATE__SUSPENDED)
-        add_copy(copies, KM_PERMISSION_REVOKE, key);
+        add_copy(copies, KM_ACTION_REVOKE, key);
 
     if (key && fingerprint.len > 0)
         copies->has_secret |= key->class != CKO_PUBLIC_KEY;
@@ -64,12 +64,11 @@ static void add_keys(const struct km_state_plan *plan, struct km_effects *effect
                      const struct km_resolved_object *keys, size_t n)
 {
     struct km_effect effect = {
-        .permission = km_action_permission(effects->request->action),
+        .action = km_operation_action(effects->request->operation),
         .covers_versions = plan->series != NULL,
     };
 
-    effect.is_routine =
-        !plan->series || (effect.permission == KM_PERMISSION_RESUME && !plan->resumes_key);
+    effect.is_routine = !plan->series || (effect.action == KM_ACTION_RESUME && !plan->resumes_key);
 
     for (size_t i = 0; i < n; i++) {
         effect.object = &keys[i].policy_object;
@@ -81,18 +80,18 @@ static void add_keys(const struct km_state_plan *plan, struct km_effects *effect
 void km_effects_of_key_state(struct km_call *call, struct km_effects *effects)
 {
     const struct km_state_plan *plan = call->prepared;
-    enum km_permission permission = km_action_permission(call->action);
+    enum km_action action = km_operation_action(call->operation);
     struct copies copies = {.call = call, .effects = effects};
 
     add_keys(plan, effects, call->listed, call->n_listed);
     add_keys(plan, effects, plan->holders, plan->n_holders);
     if (effects->n == 0)
-        km_effects_add(effects, (struct km_effect){.permission = permission,
+        km_effects_add(effects, (struct km_effect){.action = action,
                                                    .fingerprint = &plan->fingerprint,
                                                    .is_routine = true});
 
     /* A suspension is for emergencies, so no copy that a client makes may prevent or delay it. */
-    if (plan->series || permission == KM_PERMISSION_SUSPEND)
+    if (plan->series || action == KM_ACTION_SUSPEND)
         return;
 
     size_t n_named = effects->n;
@@ -100,7 +99,7 @@ void km_effects_of_key_state(struct km_call *call, struct km_effects *effects)
 
     /* The handler will resume the key even if another request has just done so. */
     if (plan->resumes_key && effects->n == n_named)
-        add_copy(&copies, KM_PERMISSION_RESUME, NULL);
+        add_copy(&copies, KM_ACTION_RESUME, NULL);
 }
 
 /* --- approval --- */
@@ -183,9 +182,9 @@ static void bind_keys(struct state_change *change)
 
 static const char *verb_of_state_change(const struct km_call *call)
 {
-    if (call->action == KM_ACTION_KEY_DEACTIVATE)
+    if (call->operation == KM_OPERATION_KEY_DEACTIVATE)
         return "permanently retire";
-    if (call->action == KM_ACTION_KEY_REVOKE)
+    if (call->operation == KM_OPERATION_KEY_REVOKE)
         return "permanently revoke";
 
     return km_key_state_wanted(call).may_process ? "partly resume" : "resume";

@@ -167,7 +167,7 @@ bool km_key_state_of_version(const struct km_call *call, const Kml__SeriesVersio
 static Kml__KeyStatus next_status(const struct km_call *call, Kml__KeyStatus now)
 {
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
-    bool is_resumption = call->action == KM_ACTION_KEY_RESUME;
+    bool is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
     bool could_process = now.may_process || now.is_processing_suspended;
     Kml__KeyStatus next = wanted;
 
@@ -217,8 +217,8 @@ enum km_flow km_key_state_prepare_versions(struct km_call *call)
     /* As for a single key, adding may_process to the present state is a resumption. */
     if (wanted.may_process && !restricts_any && newest->state == wanted.state &&
         !newest->may_process)
-        call->action = KM_ACTION_KEY_RESUME;
-    if (call->action != KM_ACTION_KEY_RESUME)
+        call->operation = KM_OPERATION_KEY_RESUME;
+    if (call->operation != KM_OPERATION_KEY_RESUME)
         return KM_FLOW_CONTINUE;
 
     plan->resumes_key = series->is_suspended && wanted.state == ACTIVE;
@@ -282,7 +282,7 @@ static Kml__Command command_for(const struct km_call *call, Kml__KeyStatus *stat
     kml__key_state__init(ret_body);
     ret_body->token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)call->token.id};
     ret_body->status = status;
-    ret_body->is_resumption = call->action == KM_ACTION_KEY_RESUME;
+    ret_body->is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
 
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = ret_body;

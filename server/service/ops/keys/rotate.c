@@ -136,7 +136,7 @@ static void effects_of_revocation(struct km_call *call, struct km_effects *effec
     const struct plan *plan = call->prepared;
     const struct km_object *key = plan->revoked.stored;
     const struct km_effect effect = {
-        .permission = KM_PERMISSION_REVOKE,
+        .action = KM_ACTION_REVOKE,
         .object = &plan->revoked.policy_object,
         .fingerprint = &key->fingerprint,
         .is_routine = plan->existing || is_refused(plan) || key->state == plan->status.state,
@@ -151,7 +151,7 @@ static void describe_revocation(struct km_subject *subject)
     const struct km_resolved_object *key = &plan->revoked;
     char name[KM_SUBJECT_NAME_SIZE];
     const Kml__Metadata *metadata = key->policy_object.metadata;
-    bool is_replaced = subject->call->action == KM_ACTION_KEY_REPLACE;
+    bool is_replaced = subject->call->operation == KM_OPERATION_KEY_REPLACE;
 
     km_subject_allow_repetition(subject);
     km_subject_bind(subject, key->stored->id, KM_ID_LEN);
@@ -178,7 +178,7 @@ static enum km_flow parse_rotate(struct km_call *call)
     const Kmw__KeyRotate *in = call->in->key_rotate;
 
     if (in->compromised_version > 0) {
-        call->action = KM_ACTION_KEY_REPLACE;
+        call->operation = KM_OPERATION_KEY_REPLACE;
         km_call_audit_number(call, "compromised_version", in->compromised_version);
     }
 
@@ -268,7 +268,7 @@ static void effects_of_rotate(struct km_call *call, struct km_effects *effects)
 {
     const struct plan *plan = call->prepared;
 
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
     if (plan->revoked.stored)
         effects_of_revocation(call, effects);
 }
@@ -417,7 +417,7 @@ static enum km_flow execute_promote(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_key_promote, km_effects_of_action, .parse = parse_promote,
+KM_DEFINE_OP(km_op_key_promote, km_effects_of_operation, .parse = parse_promote,
              .prepare = prepare_promote, .execute = execute_promote);
 
 static enum km_flow parse_retire(struct km_call *call)

@@ -162,7 +162,7 @@ static enum km_flow prepare_put(struct km_call *call)
     /* The draft gets the class of this key. */
     if (put->previous.stored) {
         call->keys[KM_KEY_MAIN] = &put->previous;
-        call->action = KM_ACTION_SECRET_UPDATE;
+        call->operation = KM_OPERATION_SECRET_UPDATE;
     }
 
     call->prepared = put;
@@ -183,7 +183,7 @@ static bool chooses_value(const struct km_call *call)
 
 static void effects_of_put(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
     if (chooses_value(call))
         km_effects_add_drafts(effects);
 }
@@ -226,7 +226,7 @@ static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *fo
 static enum km_flow execute_put(struct km_call *call)
 {
     struct put *put = call->prepared;
-    const struct km_key_class *class = km_class_of(call->document, &call->token, call->drafts[0]);
+    const struct km_key_class *class = km_class_of(call->policy, &call->token, call->drafts[0]);
     Kml__Object record = KML__OBJECT__INIT;
     Kml__Object *records[] = {&record};
     Kml__NewVersion version = KML__NEW_VERSION__INIT;

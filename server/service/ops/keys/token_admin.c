@@ -82,7 +82,7 @@ static enum km_flow reply_create(struct km_call *call, const Kml__Result *result
     return flow;
 }
 
-KM_DEFINE_OP(km_op_token_create, km_effects_of_action, .parse = parse_create,
+KM_DEFINE_OP(km_op_token_create, km_effects_of_operation, .parse = parse_create,
              .execute = execute_create, .reply = reply_create);
 
 /* --- deleting --- */
@@ -166,7 +166,7 @@ static enum km_flow execute_unlock(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_token_unlock, km_effects_of_action, .parse = parse_unlock,
+KM_DEFINE_OP(km_op_token_unlock, km_effects_of_operation, .parse = parse_unlock,
              .execute = execute_unlock);
 
 /* --- resetting a PIN --- */
@@ -208,5 +208,5 @@ static enum km_flow execute_reset(struct km_call *call)
     return km_pin_change(call, in->user_type, &in->pin);
 }
 
-KM_DEFINE_OP(km_op_pin_reset, km_effects_of_action, .parse = parse_reset, .prepare = prepare_reset,
-             .execute = execute_reset);
+KM_DEFINE_OP(km_op_pin_reset, km_effects_of_operation, .parse = parse_reset,
+             .prepare = prepare_reset, .execute = execute_reset);

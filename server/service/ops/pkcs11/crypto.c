@@ -99,19 +99,19 @@ static bool is_batchable(const struct km_call *call, enum km_cost_class cost)
 
 static enum km_flow parse_use(struct km_call *call)
 {
-    static const enum km_action actions[] = {
-        [KMW__CRYPTO_REQUEST__OPERATION__SIGN] = KM_ACTION_SIGN,
-        [KMW__CRYPTO_REQUEST__OPERATION__VERIFY] = KM_ACTION_VERIFY,
-        [KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT] = KM_ACTION_ENCRYPT,
-        [KMW__CRYPTO_REQUEST__OPERATION__DECRYPT] = KM_ACTION_DECRYPT,
-        [KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER] = KM_ACTION_SIGN_RECOVER,
+    static const enum km_operation_type operations[] = {
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN] = KM_OPERATION_SIGN,
+        [KMW__CRYPTO_REQUEST__OPERATION__VERIFY] = KM_OPERATION_VERIFY,
+        [KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT] = KM_OPERATION_ENCRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__DECRYPT] = KM_OPERATION_DECRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER] = KM_OPERATION_SIGN_RECOVER,
     };
     const Kmw__CryptoRequest *use = call->in->use;
 
-    if ((unsigned)use->operation >= sizeof(actions) / sizeof(actions[0]))
+    if ((unsigned)use->operation >= sizeof(operations) / sizeof(operations[0]))
         return km_call_rv(call, CKR_MECHANISM_INVALID, "unknown cryptographic operation");
 
-    call->action = actions[use->operation];
+    call->operation = operations[use->operation];
     call->use = use;
     call->param = use->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, use->key, CKR_KEY_HANDLE_INVALID);
@@ -135,7 +135,7 @@ static enum km_flow execute_use(struct km_call *call)
     return is_quick ? use_key(call) : km_call_run_on_worker(call, use_key);
 }
 
-KM_DEFINE_OP(km_op_use, km_effects_of_action, .parse = parse_use, .prepare = km_version_select,
+KM_DEFINE_OP(km_op_use, km_effects_of_operation, .parse = parse_use, .prepare = km_version_select,
              .execute = execute_use);
 
 static enum km_flow parse_random(struct km_call *call)
@@ -165,4 +165,5 @@ static enum km_flow execute_random(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_random, km_effects_of_action, .parse = parse_random, .execute = execute_random);
+KM_DEFINE_OP(km_op_random, km_effects_of_operation, .parse = parse_random,
+             .execute = execute_random);

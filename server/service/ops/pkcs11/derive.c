@@ -58,7 +58,7 @@ static void add_export(const struct km_call *call, struct km_effects *effects,
     bool reveals_base = km_lineage_reveals_base(call->mech, effects->request->key->metadata);
     bool is_secret_key = base->metadata->class_ == CKO_SECRET_KEY;
     const struct km_effect effect = {
-        .permission = KM_PERMISSION_EXPORT,
+        .action = KM_ACTION_EXPORT,
         .object = base,
         .is_implied = !reveals_base,
 
@@ -73,7 +73,7 @@ static void add_export(const struct km_call *call, struct km_effects *effects,
 
 static void effects_of_derive(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
     add_export(call, effects, effects->request->key);
     if (effects->request->other)
         add_export(call, effects, effects->request->other);

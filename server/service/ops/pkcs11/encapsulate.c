@@ -82,7 +82,7 @@ static enum km_flow prepare_decapsulate(struct km_call *call)
 static void effects_of_decapsulate(struct km_call *call, struct km_effects *effects)
 {
     const struct km_effect effect = {
-        .permission = KM_PERMISSION_EXPORT,
+        .action = KM_ACTION_EXPORT,
         .object = effects->request->key,
         .is_implied = true,
         .is_routine = true, /* protocols read such a secret for each connection */

@@ -80,7 +80,7 @@ static enum km_flow prepare_generate(struct km_call *call)
         km_draft_new(call, call->in->key_generate->template_, KM_PHASE_GENERATE, CKO_SECRET_KEY));
 
     Kml__Metadata *draft = call->drafts[0];
-    if (km_transparent_limit(km_class_of(call->document, &call->token, draft), draft) != KM_OK)
+    if (km_transparent_limit(km_class_of(call->policy, &call->token, draft), draft) != KM_OK)
         return km_call_err(call, KM_ERR_NOMEM, "generating the key");
     return KM_FLOW_CONTINUE;
 }
@@ -107,4 +107,4 @@ static enum km_flow prepare_pair(struct km_call *call)
 KM_DEFINE_OP(km_op_key_pair_generate, km_effects_of_creation, .parse = parse_pair,
              .prepare = prepare_pair, .execute = km_generate_drafts, .reply = km_reply_result);
 
-KM_DEFINE_OP(km_op_progress, km_effects_of_action, .execute = km_progress_poll);
+KM_DEFINE_OP(km_op_progress, km_effects_of_operation, .execute = km_progress_poll);

@@ -239,7 +239,7 @@ enum km_flow km_pin_check_user_type(struct km_call *call, uint64_t user_type)
 static enum km_flow parse_login(struct km_call *call)
 {
     if (call->in->login->user_type == CKU_SO)
-        call->action = KM_ACTION_LOGIN_SO;
+        call->operation = KM_OPERATION_LOGIN_SO;
     return km_pin_check_user_type(call, call->in->login->user_type);
 }
 
@@ -257,7 +257,7 @@ static enum km_flow execute_login(struct km_call *call)
     return reply_ticket(call, in->user_type, &proof, km_replica_time_ms(call->service->replica));
 }
 
-KM_DEFINE_OP(km_op_login, km_effects_of_action, .parse = parse_login, .execute = execute_login);
+KM_DEFINE_OP(km_op_login, km_effects_of_operation, .parse = parse_login, .execute = execute_login);
 
 /* --- PINs --- */
 
@@ -313,10 +313,10 @@ static enum km_flow parse_pin_init(struct km_call *call)
 /* By replacing the PIN, the SO takes over the user's keys as an officer would. */
 static void effects_of_pin_init(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
     if (call->token.has_user_pin)
-        km_effects_add(
-            effects, (struct km_effect){.permission = KM_PERMISSION_RESET_PIN, .is_implied = true});
+        km_effects_add(effects,
+                       (struct km_effect){.action = KM_ACTION_RESET_PIN, .is_implied = true});
 }
 
 static void describe_pin_init(struct km_subject *subject)
@@ -377,5 +377,5 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
     return reply_ticket(call, next.user_type, &proof, next.issued_ms);
 }
 
-KM_DEFINE_OP(km_op_pin_set, km_effects_of_action, .parse = parse_pin_set,
+KM_DEFINE_OP(km_op_pin_set, km_effects_of_operation, .parse = parse_pin_set,
              .execute = execute_pin_set, .reply = reply_pin_set);

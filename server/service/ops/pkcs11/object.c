@@ -112,11 +112,11 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
     if (object->metadata->is_session)
         return;
 
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
     if (is_permanent(object->metadata, call->changes))
-        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_DESTROY,
-                                                   .object = object,
-                                                   .is_implied = true});
+        km_effects_add(
+            effects,
+            (struct km_effect){.action = KM_ACTION_DESTROY, .object = object, .is_implied = true});
 }
 
 static void describe_set(struct km_subject *subject)
@@ -156,7 +156,7 @@ static enum km_flow execute_set(struct km_call *call)
     body.object = &record;
     body.expect_version = stored->version;
     body.needs_unused_id =
-        km_class_needs_unused_id(call->document, &call->token,
+        km_class_needs_unused_id(call->policy, &call->token,
                                  call->keys[KM_KEY_MAIN]->policy_object.metadata, call->drafts[0]);
     command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
     command.object_replace = &body;
@@ -185,7 +185,7 @@ static enum km_flow parse_get(struct km_call *call)
 
 static void make_export(struct km_call *call)
 {
-    call->action = KM_ACTION_OBJECT_EXPORT;
+    call->operation = KM_OPERATION_OBJECT_EXPORT;
     call->reads_secret = true;
 }
 
@@ -239,7 +239,7 @@ static enum km_flow prepare_get(struct km_call *call)
 static void effects_of_get(struct km_call *call, struct km_effects *effects)
 {
     if (km_metadata_has_sealed_value(call->keys[KM_KEY_MAIN]->policy_object.metadata))
-        km_effects_add_action(effects);
+        km_effects_add_operation(effects);
 }
 
 static void describe_get(struct km_subject *subject)
@@ -296,4 +296,4 @@ static enum km_flow execute_find(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_object_find, km_effects_of_action, .execute = execute_find);
+KM_DEFINE_OP(km_op_object_find, km_effects_of_operation, .execute = execute_find);

@@ -112,7 +112,7 @@ static void add_failures(void *arg, const char *identity, uint64_t user_type, ui
 static enum km_flow put_identities(struct km_call *call, const struct km_token *token,
                                    Kmw__TokenInfo *info)
 {
-    struct km_policy_request request = {.action = KM_ACTION_KEY_INSPECT, .token = token};
+    struct km_policy_request request = {.operation = KM_OPERATION_KEY_INSPECT, .token = token};
     struct failure_list list = {.call = call, .info = info};
 
     if (km_call_decide(call, &request).rv != CKR_OK)
@@ -131,7 +131,7 @@ static enum km_flow put_identities(struct km_call *call, const struct km_token *
 
 static bool is_visible(const struct km_call *call, const struct km_token *token)
 {
-    struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = token};
+    struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE, .token = token};
 
     return km_call_decide(call, &request).rv == CKR_OK;
 }
@@ -170,7 +170,7 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
         if (!offers(backend, &mechs[i], &info))
             continue;
 
-        km_algorithm_limit_mechanism(call->document, &mechs[i], now_ms, &info);
+        km_algorithm_limit_mechanism(call->policy, &mechs[i], now_ms, &info);
 
         Kmw__MechanismInfo *next = &infos[out->n_mechanisms];
         kmw__mechanism_info__init(next);
@@ -186,8 +186,8 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
 
 static bool may_create_token(const struct km_call *call)
 {
-    return km_call_may(call, KM_ACTION_TOKEN_CREATE, NULL) &&
-           km_policy_may_create_token(call->document, call->identity,
+    return km_call_may(call, KM_OPERATION_TOKEN_CREATE, NULL) &&
+           km_policy_may_create_token(call->policy, call->identity,
                                       km_replica_time_ms(call->service->replica));
 }
 
@@ -210,7 +210,8 @@ static enum km_flow execute_list(struct km_call *call)
     out->tokens = list;
 
     for (size_t i = 0; i < n; i++) {
-        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+        struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
+                                            .token = &tokens[i]};
         bool is_named = wanted[0] != '\0' && strcmp(wanted, tokens[i].label) == 0;
 
         if (!km_omission_check(call, &omission, &request, is_named))
@@ -248,7 +249,7 @@ static enum km_flow execute_list(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_token_list, km_effects_of_action, .execute = execute_list);
+KM_DEFINE_OP(km_op_token_list, km_effects_of_operation, .execute = execute_list);
 
 static enum km_flow execute_register(struct km_call *call)
 {
@@ -279,7 +280,7 @@ static enum km_flow execute_register(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-KM_DEFINE_OP(km_op_client_register, km_effects_of_action, .execute = execute_register);
+KM_DEFINE_OP(km_op_client_register, km_effects_of_operation, .execute = execute_register);
 
 /* --- erasing a token --- */
 
@@ -292,7 +293,7 @@ static bool add_erased_object(void *arg, const struct km_object *object)
 {
     const struct erasure *erasure = arg;
 
-    km_effects_add_sample(erasure->call, erasure->effects, KM_PERMISSION_DELETE_TOKEN, object);
+    km_effects_add_sample(erasure->call, erasure->effects, KM_ACTION_DELETE_TOKEN, object);
     return true;
 }
 
@@ -301,7 +302,7 @@ void km_effects_of_erasure(struct km_call *call, struct km_effects *effects)
 {
     struct erasure erasure = {call, effects};
 
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
     if (call->has_token)
         km_store_walk_token(call->service->store, call->token.id, add_erased_object, &erasure);
 }
@@ -446,7 +447,8 @@ static enum km_flow prepare_init(struct km_call *call)
     KM_STEP(read_tokens(call, &tokens, &n));
 
     for (size_t i = 0; i < n; i++) {
-        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+        struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
+                                            .token = &tokens[i]};
 
         if (tokens[i].slot == slot &&
             km_omission_check(call, &omission, &request, true /* is_named */)) {
@@ -460,7 +462,7 @@ static enum km_flow prepare_init(struct km_call *call)
     if (slot != km_store_free_slot(call->service->store))
         return km_call_rv(call, CKR_SLOT_ID_INVALID, "no such slot for this identity");
 
-    call->action = KM_ACTION_TOKEN_CREATE;
+    call->operation = KM_OPERATION_TOKEN_CREATE;
     return KM_FLOW_CONTINUE;
 }
 
@@ -468,14 +470,14 @@ static void effects_of_init(struct km_call *call, struct km_effects *effects)
 {
     km_effects_of_erasure(call, effects);
     if (call->has_token && !km_token_label_equal(call->token.label, call->label))
-        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_CREATE_TOKEN});
+        km_effects_add(effects, (struct km_effect){.action = KM_ACTION_CREATE_TOKEN});
 }
 
 static enum km_flow execute_init(struct km_call *call)
 {
     const Kmw__TokenInit *in = call->in->token_init;
 
-    if (call->action != KM_ACTION_TOKEN_CREATE)
+    if (call->operation != KM_OPERATION_TOKEN_CREATE)
         return init_again(call);
 
     return km_token_create(call, in->slot, call->identity->uri, &in->so_pin, NULL /* user_pin */);
@@ -535,5 +537,5 @@ static enum km_flow execute_set(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_token_set, km_effects_of_action, .parse = parse_set, .execute = execute_set,
+KM_DEFINE_OP(km_op_token_set, km_effects_of_operation, .parse = parse_set, .execute = execute_set,
              .reply = km_token_reply);

@@ -25,8 +25,8 @@ static enum km_flow parse_wrap(struct km_call *call)
 
 static void effects_of_wrap(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_of_action(call, effects);
-    km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_EXPORT,
+    km_effects_of_operation(call, effects);
+    km_effects_add(effects, (struct km_effect){.action = KM_ACTION_EXPORT,
                                                .object = effects->request->target});
 }
 
@@ -86,16 +86,15 @@ static void effects_of_unwrap(struct km_call *call, struct km_effects *effects)
 {
     const struct km_policy_object *key = effects->request->key;
 
-    km_effects_add_action(effects);
+    km_effects_add_operation(effects);
     if (km_separation_may_reveal(effects->request, key->metadata))
-        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_EXPORT,
-                                                   .object = key,
-                                                   .is_implied = true});
+        km_effects_add(effects, (struct km_effect){
+                                    .action = KM_ACTION_EXPORT, .object = key, .is_implied = true});
 
     /* The result is not temporary, and a refusal tells whether the token has the same key. */
     if (key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
-        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_UNWRAP,
-                                                   .metadata = call->drafts[0]});
+        km_effects_add(effects,
+                       (struct km_effect){.action = KM_ACTION_UNWRAP, .metadata = call->drafts[0]});
 
     km_effects_add_drafts(effects);
 }

@@ -2,10 +2,10 @@
  *
  * Runs a policy's tests and finds entries without effect. Any thread.
  */
-#include "common/policy/document_private.h"
+#include "common/policy/policy_private.h"
 
-#include "common/policy/document_overlap.h"
-#include "common/policy/permission.h"
+#include "common/policy/overlap.h"
+#include "common/policy/action.h"
 #include "common/policy/syntax.h"
 #include "common/policy/yaml_tree.h"
 
@@ -17,19 +17,19 @@ const char *const km_verdict_names[] = {[KM_VERDICT_DENY] = "deny",
                                         [KM_VERDICT_APPROVAL] = "approval",
                                         NULL};
 
-#define BIT(name) KM_PERMISSION_BIT(KM_PERMISSION_##name)
-#define FURTHER(role, actions, permission, is_implied, condition) \
-    {actions, KM_ROLE_##role, KM_PERMISSION_##permission, is_implied, condition}
+#define BIT(name) KM_ACTION_BIT(KM_ACTION_##name)
+#define FURTHER(role, actions, action, is_implied, condition) \
+    {actions, KM_ROLE_##role, KM_ACTION_##action, is_implied, condition}
 #define BY_MECHANISM "with some mechanisms"
 
 /* test_effects.py compares this with the actions in the audit records of real requests. */
 const struct km_further_effect km_further_effects[] = {
-    FURTHER(CLIENT, KM_PERMISSIONS_USE, SIGN, false, BY_MECHANISM),
-    FURTHER(CLIENT, KM_PERMISSIONS_USE, ENCRYPT, false, BY_MECHANISM),
-    FURTHER(CLIENT, KM_PERMISSIONS_USE, DECRYPT, false, BY_MECHANISM),
-    FURTHER(CLIENT, KM_PERMISSIONS_USE, WRAP, false, BY_MECHANISM),
-    FURTHER(CLIENT, KM_PERMISSIONS_USE, UNWRAP, false, BY_MECHANISM),
-    FURTHER(CLIENT, KM_PERMISSIONS_USE, DERIVE, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_ACTIONS_USE, SIGN, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_ACTIONS_USE, ENCRYPT, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_ACTIONS_USE, DECRYPT, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_ACTIONS_USE, WRAP, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_ACTIONS_USE, UNWRAP, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_ACTIONS_USE, DERIVE, false, BY_MECHANISM),
     FURTHER(CLIENT, BIT(WRAP), EXPORT, false, "of a wrapped key in the same class"),
     FURTHER(CLIENT, BIT(DERIVE), EXPORT, false, "if the result reveals the base key"),
     FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), EXPORT, true, "if it can reveal other keys"),
@@ -46,9 +46,9 @@ const struct km_further_effect km_further_effects[] = {
 
 enum km_err km_query_complete(struct km_query *query, struct km_error *error)
 {
-    const char *action = km_permission_name(query->permission);
-    bool has_object = KM_PERMISSION_BIT(query->permission) & KM_PERMISSIONS_ON_OBJECT;
-    bool has_token = has_object || (KM_PERMISSION_BIT(query->permission) & KM_PERMISSIONS_ON_TOKEN);
+    const char *action = km_action_name(query->action);
+    bool has_object = KM_ACTION_BIT(query->action) & KM_ACTIONS_ON_OBJECT;
+    bool has_token = has_object || (KM_ACTION_BIT(query->action) & KM_ACTIONS_ON_TOKEN);
 
     if (has_token && !query->token)
         return km_fail(error, KM_ERR_ARG, "the action %s applies to a token; name the token",
@@ -66,17 +66,17 @@ enum km_err km_query_complete(struct km_query *query, struct km_error *error)
 
     /* A client creates a token for itself, and an officer for a client. */
     enum km_role role;
-    if (query->permission == KM_PERMISSION_CREATE_TOKEN)
+    if (query->action == KM_ACTION_CREATE_TOKEN)
         query->is_owner = km_parse_who(query->who, &role) && role == KM_ROLE_CLIENT;
     return KM_OK;
 }
 
-static bool is_token_hidden(const struct km_document *document, const struct km_query *query)
+static bool is_token_hidden(const struct km_policy *policy, const struct km_query *query)
 {
     struct km_query for_token = *query;
 
     for_token.class = NULL;
-    const struct km_rule *rule = km_document_decide_visibility(document, &for_token);
+    const struct km_rule *rule = km_policy_find_visibility_rule(policy, &for_token);
     return !rule || rule->forbids;
 }
 
@@ -86,32 +86,32 @@ static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, c
 }
 
 /* Returns why the waiting period of the query's class rules it out, or NULL. */
-static const char *skips_wait(const struct km_document *document, const struct km_query *query,
+static const char *skips_wait(const struct km_policy *policy, const struct km_query *query,
                               enum km_role role)
 {
-    for (size_t i = 0; i < document->n_classes && query->class; i++)
-        if (strcmp(document->classes[i].name, query->class) == 0 &&
-            document->classes[i].destruction_wait_ms > 0)
-            return km_permission_skips_wait(query->permission, query->is_implied, role);
+    for (size_t i = 0; i < policy->n_classes && query->class; i++)
+        if (strcmp(policy->classes[i].name, query->class) == 0 &&
+            policy->classes[i].destruction_wait_ms > 0)
+            return km_action_skips_wait(query->action, query->is_implied, role);
 
     return NULL;
 }
 
 /* Adds one effect to an allowing verdict, which may turn it into a denial. */
-static void add_effect(const struct km_document *document, struct km_query effect,
-                       enum km_role role, struct km_verdict *verdict)
+static void add_effect(const struct km_policy *policy, struct km_query effect, enum km_role role,
+                       struct km_verdict *verdict)
 {
     struct km_query queries[KM_QUERIES_PER_EFFECT];
     size_t n = km_query_expand(effect, role, queries);
-    const char *waiting = skips_wait(document, &effect, role);
+    const char *waiting = skips_wait(policy, &effect, role);
 
     for (size_t i = 0; i < n && verdict->outcome != KM_VERDICT_DENY; i++) {
-        const struct km_rule *rule = km_document_decide(document, &queries[i]);
-        uint64_t permissions = verdict->permissions | KM_PERMISSION_BIT(queries[i].permission);
+        const struct km_rule *rule = km_policy_find_rule(policy, &queries[i]);
+        uint64_t actions = verdict->actions | KM_ACTION_BIT(queries[i].action);
 
-        for (size_t j = 0; j < document->n_approvals && !verdict->approval; j++)
-            if (km_approval_rule_matches(&document->approvals[j], &queries[i]))
-                verdict->approval = &document->approvals[j];
+        for (size_t j = 0; j < policy->n_approvals && !verdict->approval; j++)
+            if (km_approval_rule_matches(&policy->approvals[j], &queries[i]))
+                verdict->approval = &policy->approvals[j];
 
         if (rule && rule->forbids)
             *verdict = deny(rule->id, rule, "it forbids what the request amounts to");
@@ -121,72 +121,70 @@ static void add_effect(const struct km_document *document, struct km_query effec
             *verdict = deny(KM_RULE_DESTRUCTION, NULL, waiting);
         else if (verdict->approval)
             verdict->outcome = KM_VERDICT_APPROVAL;
-        verdict->permissions = permissions;
+        verdict->actions = actions;
     }
 }
 
 /* Deleting a token affects every class that the token can contain. */
-static void add_contents(const struct km_document *document, struct km_query effect,
-                         enum km_role role, struct km_verdict *verdict)
+static void add_contents(const struct km_policy *policy, struct km_query effect, enum km_role role,
+                         struct km_verdict *verdict)
 {
     effect.is_implied = true;
     effect.class = "";
-    add_effect(document, effect, role, verdict);
+    add_effect(policy, effect, role, verdict);
 
-    for (size_t i = 0; i < document->n_classes; i++) {
-        effect.class = document->classes[i].name;
-        if (km_class_covers_token(&document->classes[i], effect.token))
-            add_effect(document, effect, role, verdict);
+    for (size_t i = 0; i < policy->n_classes; i++) {
+        effect.class = policy->classes[i].name;
+        if (km_class_covers_token(&policy->classes[i], effect.token))
+            add_effect(policy, effect, role, verdict);
     }
 }
 
-struct km_verdict km_document_evaluate(const struct km_document *document,
-                                       const struct km_query *query)
+struct km_verdict km_policy_evaluate(const struct km_policy *policy, const struct km_query *query)
 {
     enum km_role role;
 
-    if (!km_parse_who(query->who, &role) ||
-        !(km_role_permissions(role) & KM_PERMISSION_BIT(query->permission)))
+    if (!km_parse_who(query->who, &role) || !(km_role_actions(role) & KM_ACTION_BIT(query->action)))
         return deny(KM_RULE_ROLE, NULL, "this role can never perform the action");
 
-    const struct km_rule *rule = km_document_decide(document, query);
+    const struct km_rule *rule = km_policy_find_rule(policy, query);
     if (!rule)
         return deny(KM_RULE_DEFAULT, NULL, "no rule allows the request");
     if (rule->forbids)
         return deny(rule->id, rule, NULL);
-    if (query->token && is_token_hidden(document, query))
+    if (query->token && is_token_hidden(policy, query))
         return deny(KM_RULE_DEFAULT, NULL,
                     "the class is not for this token, so the token is hidden");
 
     struct km_verdict verdict = {.outcome = KM_VERDICT_ALLOW, .rule_id = rule->id, .rule = rule};
 
-    add_effect(document, *query, role, &verdict);
-    if (query->permission == KM_PERMISSION_DELETE_TOKEN)
-        add_contents(document, *query, role, &verdict);
+    add_effect(policy, *query, role, &verdict);
+    if (query->action == KM_ACTION_DELETE_TOKEN)
+        add_contents(policy, *query, role, &verdict);
 
     return verdict;
 }
 
-struct km_verdict km_document_evaluate_with(const struct km_document *document,
-                                            const struct km_query *query,
-                                            const struct km_further_effect *further)
+struct km_verdict km_policy_evaluate_with(const struct km_policy *policy,
+                                          const struct km_query *query,
+                                          const struct km_further_effect *further)
 {
-    struct km_verdict verdict = km_document_evaluate(document, query);
+    struct km_verdict verdict = km_policy_evaluate(policy, query);
     struct km_query effect = *query;
     enum km_role role;
 
-    effect.permission = further->permission;
+    effect.action = further->action;
     effect.is_implied = further->is_implied;
-    if ((further->actions & KM_PERMISSION_BIT(query->permission)) &&
-        km_parse_who(query->who, &role) && role == further->role)
-        add_effect(document, effect, role, &verdict);
+    if ((further->actions & KM_ACTION_BIT(query->action)) && km_parse_who(query->who, &role) &&
+        role == further->role)
+        add_effect(policy, effect, role, &verdict);
 
     return verdict;
 }
 
 /* --- errors --- */
 
-static enum km_err run_test(const struct km_document *document, const struct km_policy_test *test,
+static enum km_err run_test(const struct km_policy *policy, const struct km_policy_test *test,
                             uint64_t now_ms, struct km_error *error)
 {
     struct km_query query = test->query;
@@ -194,7 +192,7 @@ static enum km_err run_test(const struct km_document *document, const struct km_
     if (query.now_ms == 0)
         query.now_ms = now_ms;
 
-    struct km_verdict verdict = km_document_evaluate(document, &query);
+    struct km_verdict verdict = km_policy_evaluate(policy, &query);
     bool is_expected_rule = !test->rule || strcmp(test->rule, verdict.rule_id) == 0 ||
                             (verdict.approval && strcmp(test->rule, verdict.approval->id) == 0);
     if (verdict.outcome == test->expected && is_expected_rule)
@@ -203,25 +201,25 @@ static enum km_err run_test(const struct km_document *document, const struct km_
     return km_fail_at(error, test->position,
                       "test failed: %s %s: expected %s%s%s, got %s by rule %s; correct the rules "
                       "or the test (keymoot policy explain gives details)",
-                      query.who, km_permission_name(query.permission),
-                      km_verdict_names[test->expected], test->rule ? " by rule " : "",
-                      test->rule ? test->rule : "", km_verdict_names[verdict.outcome],
+                      query.who, km_action_name(query.action), km_verdict_names[test->expected],
+                      test->rule ? " by rule " : "", test->rule ? test->rule : "",
+                      km_verdict_names[verdict.outcome],
                       verdict.approval ? verdict.approval->id : verdict.rule_id);
 }
 
-size_t km_document_report_errors(const struct km_document *document, uint64_t now_ms,
-                                 km_finding_fn *report, void *context)
+size_t km_policy_report_errors(const struct km_policy *policy, uint64_t now_ms,
+                               km_finding_fn *report, void *context)
 {
     struct km_error error = {0};
-    size_t n = km_document_report_shadowed(document, report, context);
+    size_t n = km_policy_report_shadowed(policy, report, context);
 
-    if (km_document_check_lockout(document, now_ms, &error) != KM_OK) {
+    if (km_policy_check_lockout(policy, now_ms, &error) != KM_OK) {
         report(context, error.reason);
         n++;
     }
 
-    for (size_t i = 0; i < document->private->n_tests; i++) {
-        if (run_test(document, &document->private->tests[i], now_ms, &error) != KM_OK) {
+    for (size_t i = 0; i < policy->private->n_tests; i++) {
+        if (run_test(policy, &policy->private->tests[i], now_ms, &error) != KM_OK) {
             report(context, error.reason);
             n++;
         }
@@ -236,47 +234,46 @@ static void keep_finding(void *error, const char *message)
     km_error_set(error, "%s", message);
 }
 
-enum km_err km_document_check(const struct km_document *document, uint64_t now_ms,
-                              struct km_error *error)
+enum km_err km_policy_check(const struct km_policy *policy, uint64_t now_ms, struct km_error *error)
 {
-    if (km_document_report_shadowed(document, keep_finding, error) > 0)
+    if (km_policy_report_shadowed(policy, keep_finding, error) > 0)
         return KM_ERR_CONF;
 
-    enum km_err err = km_document_check_lockout(document, now_ms, error);
+    enum km_err err = km_policy_check_lockout(policy, now_ms, error);
 
-    for (size_t i = 0; i < document->private->n_tests && err == KM_OK; i++)
-        err = run_test(document, &document->private->tests[i], now_ms, error);
+    for (size_t i = 0; i < policy->private->n_tests && err == KM_OK; i++)
+        err = run_test(policy, &policy->private->tests[i], now_ms, error);
     return err;
 }
 
-size_t km_document_count_tests(const struct km_document *document)
+size_t km_policy_count_tests(const struct km_policy *policy)
 {
-    return document->private->n_tests;
+    return policy->private->n_tests;
 }
 
 /* --- warnings --- */
 
 /* Returns the actions whose requests can meet the selector's conditions on tokens and classes. */
-static uint64_t permissions_in_scope(const struct km_selector *selector)
+static uint64_t actions_in_scope(const struct km_selector *selector)
 {
-    uint64_t on_object = KM_PERMISSIONS_ON_OBJECT | KM_PERMISSION_BIT(KM_PERMISSION_INSPECT);
+    uint64_t on_object = KM_ACTIONS_ON_OBJECT | KM_ACTION_BIT(KM_ACTION_INSPECT);
 
     /* Deleting a token is an effect on each object in it. */
     if (selector->classes.n > 0)
-        return on_object | KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN);
+        return on_object | KM_ACTION_BIT(KM_ACTION_DELETE_TOKEN);
     if (selector->tokens.n > 0 || selector->is_owner_only)
-        return on_object | KM_PERMISSIONS_ON_TOKEN;
-    return KM_PERMISSIONS_ALL;
+        return on_object | KM_ACTIONS_ON_TOKEN;
+    return KM_ACTIONS_ALL;
 }
 
 /* Returns the name of an action that the selector lists but that is not `possible`, or NULL. */
 static const char *impossible_action(const struct km_selector *selector, uint64_t possible)
 {
-    uint64_t impossible = selector->permissions & ~possible;
+    uint64_t impossible = selector->actions & ~possible;
 
-    if (selector->permissions == KM_PERMISSIONS_ALL || impossible == 0)
+    if (selector->actions == KM_ACTIONS_ALL || impossible == 0)
         return NULL;
-    return km_permission_name(__builtin_ctzll(impossible));
+    return km_action_name(__builtin_ctzll(impossible));
 }
 
 static enum km_err check_selector(const char *id, const struct km_selector *selector,
@@ -291,15 +288,14 @@ static enum km_err check_selector(const char *id, const struct km_selector *sele
             return km_fail_at(error, position,
                               "warning: %s never applies to servers; remove them from its who", id);
 
-    bool has_clients =
-        selector->who.n == 0 || (km_who_permissions(&selector->who) & KM_PERMISSIONS_USE);
+    bool has_clients = selector->who.n == 0 || (km_who_actions(&selector->who) & KM_ACTIONS_USE);
     if (selector->is_owner_only && !has_clients)
         return km_fail_at(error, position,
                           "warning: %s never applies, because only clients own tokens; remove "
                           "owner_only",
                           id);
 
-    const char *action = impossible_action(selector, permissions_in_scope(selector));
+    const char *action = impossible_action(selector, actions_in_scope(selector));
     if (action)
         return km_fail_at(error, position,
                           "warning: %s never applies to %s, which has no such token or class; move "
@@ -308,14 +304,14 @@ static enum km_err check_selector(const char *id, const struct km_selector *sele
     return KM_OK;
 }
 
-/* Returns the actions that requests with `permissions` can amount to. */
-static uint64_t with_implied(uint64_t permissions)
+/* Returns the actions that requests with `actions` can amount to. */
+static uint64_t with_implied(uint64_t actions)
 {
-    uint64_t all = permissions;
+    uint64_t all = actions;
 
     for (const struct km_further_effect *each = km_further_effects; each->actions; each++)
-        if (each->actions & permissions)
-            all |= KM_PERMISSION_BIT(each->permission);
+        if (each->actions & actions)
+            all |= KM_ACTION_BIT(each->action);
 
     return all;
 }
@@ -323,20 +319,20 @@ static uint64_t with_implied(uint64_t permissions)
 static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struct km_error *error)
 {
     const struct km_selector *selector = &rule->selector;
-    const char *action = impossible_action(selector, km_who_permissions(&selector->who));
+    const char *action = impossible_action(selector, km_who_actions(&selector->who));
 
     if (action && !rule->forbids)
         return km_fail_at(error, rule->position,
                           "warning: %s allows %s, which no role in its who can perform; remove the "
                           "action, or name another role",
                           rule->id, action);
-    if (action && !(selector->permissions & with_implied(km_who_permissions(&selector->who))))
+    if (action && !(selector->actions & with_implied(km_who_actions(&selector->who))))
         return km_fail_at(error, rule->position,
                           "warning: %s forbids only actions that no role in its who can perform; "
                           "name other actions, or another role",
                           rule->id);
     if (!rule->forbids && selector->classes.n > 0 &&
-        impossible_action(selector, ~KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN)))
+        impossible_action(selector, ~KM_ACTION_BIT(KM_ACTION_DELETE_TOKEN)))
         return km_fail_at(error, rule->position,
                           "warning: %s cannot allow delete-token for a class; move the action to a "
                           "rule without class",
@@ -345,61 +341,61 @@ static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struc
     return check_selector(rule->id, selector, rule->position, now_ms, error);
 }
 
-/* Returns the first entry of `approvals` that lists `permission`, or NULL. */
-static const struct km_approval_rule *find_approval(const struct km_document *document,
-                                                    enum km_permission permission)
+/* Returns the first entry of `approvals` that lists `action`, or NULL. */
+static const struct km_approval_rule *find_approval(const struct km_policy *policy,
+                                                    enum km_action action)
 {
-    for (size_t i = 0; i < document->n_approvals; i++)
-        if (document->approvals[i].selector.permissions & KM_PERMISSION_BIT(permission))
-            return &document->approvals[i];
+    for (size_t i = 0; i < policy->n_approvals; i++)
+        if (policy->approvals[i].selector.actions & KM_ACTION_BIT(action))
+            return &policy->approvals[i];
 
     return NULL;
 }
 
 /* The actions with which one person gets around an approved policy. */
 static const struct bypass {
-    enum km_permission permission;
+    enum km_action action;
     const char *text;
 } bypasses[] = {
-    {KM_PERMISSION_REVOKE_OFFICER, "officer alone can revoke the approvers"},
-    {KM_PERMISSION_MEMBERSHIP, "operator alone can add a server, which bypasses all approvals"},
-    {KM_PERMISSION_INVITE, "officer alone can become any client"},
-    {KM_PERMISSION_RESET_PIN, "officer alone can replace any PIN"},
+    {KM_ACTION_REVOKE_OFFICER, "officer alone can revoke the approvers"},
+    {KM_ACTION_MEMBERSHIP, "operator alone can add a server, which bypasses all approvals"},
+    {KM_ACTION_INVITE, "officer alone can become any client"},
+    {KM_ACTION_RESET_PIN, "officer alone can replace any PIN"},
 };
 
-static enum km_err check_bypass(const struct km_document *document, const struct bypass *bypass,
+static enum km_err check_bypass(const struct km_policy *policy, const struct bypass *bypass,
                                 struct km_error *error)
 {
-    const struct km_approval_rule *entry = find_approval(document, KM_PERMISSION_POLICY);
+    const struct km_approval_rule *entry = find_approval(policy, KM_ACTION_POLICY);
 
-    if (!entry || find_approval(document, bypass->permission))
+    if (!entry || find_approval(policy, bypass->action))
         return KM_OK;
 
     return km_fail_at(error, entry->position,
                       "warning: %s demands approval for policy, but one %s; add the action %s",
-                      entry->id, bypass->text, km_permission_name(bypass->permission));
+                      entry->id, bypass->text, km_action_name(bypass->action));
 }
 
-const struct km_approval_rule *
-km_document_find_approval_without_spare(const struct km_document *document,
-                                        km_is_revoked_fn *is_revoked, void *arg)
+const struct km_approval_rule *km_policy_find_approval_without_spare(const struct km_policy *policy,
+                                                                     km_is_revoked_fn *is_revoked,
+                                                                     void *arg)
 {
-    for (size_t i = 0; i < document->n_approvals; i++) {
-        const struct km_approval_rule *entry = &document->approvals[i];
+    for (size_t i = 0; i < policy->n_approvals; i++) {
+        const struct km_approval_rule *entry = &policy->approvals[i];
 
         /* A new policy can repair the entries for all other actions. */
-        if ((entry->selector.permissions & BIT(POLICY)) &&
-            km_document_count_approvers(document, entry, is_revoked, arg) <= entry->need)
+        if ((entry->selector.actions & BIT(POLICY)) &&
+            km_policy_count_approvers(policy, entry, is_revoked, arg) <= entry->need)
             return entry;
     }
 
     return NULL;
 }
 
-static enum km_err check_spare_approver(const struct km_document *document, struct km_error *error)
+static enum km_err check_spare_approver(const struct km_policy *policy, struct km_error *error)
 {
     const struct km_approval_rule *entry =
-        km_document_find_approval_without_spare(document, NULL /* is_revoked */, NULL);
+        km_policy_find_approval_without_spare(policy, NULL /* is_revoked */, NULL);
 
     if (!entry)
         return KM_OK;
@@ -410,21 +406,21 @@ static enum km_err check_spare_approver(const struct km_document *document, stru
 }
 
 /* keymoot-backup.timer runs between 02:00 and 03:00 UTC. Try the next seven nights. */
-static bool can_back_up_nightly(const struct km_document *document, const char *who,
-                                bool is_anywhere, uint64_t now_ms)
+static bool can_back_up_nightly(const struct km_policy *policy, const char *who, bool is_anywhere,
+                                uint64_t now_ms)
 {
     const uint64_t hour_ms = 3600 * 1000;
     const uint64_t today = now_ms / (24 * hour_ms);
     struct km_query query = {
         .who = who,
-        .permission = KM_PERMISSION_BACKUP,
+        .action = KM_ACTION_BACKUP,
         .is_anywhere = is_anywhere,
-        .is_routine = document->custodians.n > 0,
+        .is_routine = policy->custodians.n > 0,
     };
 
     for (uint64_t day = today + 1; day <= today + 7; day++) {
         query.now_ms = (24 * day + 2) * hour_ms;
-        if (km_document_evaluate(document, &query).outcome != KM_VERDICT_ALLOW)
+        if (km_policy_evaluate(policy, &query).outcome != KM_VERDICT_ALLOW)
             return false;
     }
 
@@ -432,7 +428,7 @@ static bool can_back_up_nightly(const struct km_document *document, const char *
 }
 
 /* Tries one operator for each pattern. */
-static bool can_any_back_up(const struct km_document *document, const struct km_patterns *patterns,
+static bool can_any_back_up(const struct km_policy *policy, const struct km_patterns *patterns,
                             uint64_t now_ms)
 {
     char who[KM_INDEX_KEY_MAX];
@@ -445,55 +441,55 @@ static bool can_any_back_up(const struct km_document *document, const struct km_
             *star = '0';
 
         /* The timer's address is unknown, so try it both inside and outside all networks. */
-        if (can_back_up_nightly(document, who, true /* is_anywhere */, now_ms) ||
-            can_back_up_nightly(document, who, false /* is_anywhere */, now_ms))
+        if (can_back_up_nightly(policy, who, true /* is_anywhere */, now_ms) ||
+            can_back_up_nightly(policy, who, false /* is_anywhere */, now_ms))
             return true;
     }
 
     return false;
 }
 
-bool km_document_allows_unattended_backups(const struct km_document *document, uint64_t now_ms)
+bool km_policy_allows_unattended_backups(const struct km_policy *policy, uint64_t now_ms)
 {
-    for (size_t i = 0; i < document->n_rules; i++) {
-        const struct km_rule *rule = &document->rules[i];
+    for (size_t i = 0; i < policy->n_rules; i++) {
+        const struct km_rule *rule = &policy->rules[i];
         const struct km_patterns *who =
             rule->forbids ? &rule->selector.except : &rule->selector.who;
 
-        if ((rule->selector.permissions & BIT(BACKUP)) && can_any_back_up(document, who, now_ms))
+        if ((rule->selector.actions & BIT(BACKUP)) && can_any_back_up(policy, who, now_ms))
             return true;
     }
 
-    for (size_t i = 0; i < document->n_approvals; i++)
-        if (can_any_back_up(document, &document->approvals[i].selector.except, now_ms))
+    for (size_t i = 0; i < policy->n_approvals; i++)
+        if (can_any_back_up(policy, &policy->approvals[i].selector.except, now_ms))
             return true;
 
     return false;
 }
 
-static enum km_err check_spare_custodian(const struct km_document *document, struct km_error *error)
+static enum km_err check_spare_custodian(const struct km_policy *policy, struct km_error *error)
 {
-    if (document->custodians.n == 0 || document->custodians.n > document->custodians.quorum)
+    if (policy->custodians.n == 0 || policy->custodians.n > policy->custodians.quorum)
         return KM_OK;
-    return km_fail_at(error, document->custodians.position,
+    return km_fail_at(error, policy->custodians.position,
                       "warning: the quorum needs every custodian, so one lost key makes the "
                       "backups useless; add a spare custodian");
 }
 
-static enum km_err check_backup_timer(const struct km_document *document, uint64_t now_ms,
+static enum km_err check_backup_timer(const struct km_policy *policy, uint64_t now_ms,
                                       struct km_error *error)
 {
-    const struct km_approval_rule *entry = find_approval(document, KM_PERMISSION_BACKUP);
+    const struct km_approval_rule *entry = find_approval(policy, KM_ACTION_BACKUP);
 
-    if (km_document_allows_unattended_backups(document, now_ms))
+    if (km_policy_allows_unattended_backups(policy, now_ms))
         return KM_OK;
-    if (entry && document->custodians.n == 0)
+    if (entry && policy->custodians.n == 0)
         return km_fail_at(error, entry->position,
                           "warning: %s stops the backup timer; pin the timer's custodians under "
                           "\"custodians\"",
                           entry->id);
     return km_fail_at(
-        error, document->private->rules_position,
+        error, policy->private->rules_position,
         "warning: the rules stop the backup timer; allow an operator the action backup");
 }
 
@@ -502,23 +498,22 @@ static bool covers_every_policy_change(const struct km_selector *selector)
     /* Only a pattern for all officers matches this text. */
     bool is_for_all = selector->who.n == 0 || km_patterns_match(&selector->who, "officer/*");
 
-    return (selector->permissions & permissions_in_scope(selector) &
-            KM_PERMISSION_BIT(KM_PERMISSION_POLICY)) &&
+    return (selector->actions & actions_in_scope(selector) & KM_ACTION_BIT(KM_ACTION_POLICY)) &&
            is_for_all && selector->except.n == 0 && selector->n_networks == 0 &&
            !selector->hours.is_set && selector->until_ms == 0;
 }
 
-static enum km_err check_policy_needs_approval(const struct km_document *document,
+static enum km_err check_policy_needs_approval(const struct km_policy *policy,
                                                struct km_error *error)
 {
-    if (document->n_approvals == 0)
+    if (policy->n_approvals == 0)
         return KM_OK;
 
-    for (size_t i = 0; i < document->n_approvals; i++)
-        if (covers_every_policy_change(&document->approvals[i].selector))
+    for (size_t i = 0; i < policy->n_approvals; i++)
+        if (covers_every_policy_change(&policy->approvals[i].selector))
             return KM_OK;
 
-    return km_fail_at(error, document->approvals[0].position,
+    return km_fail_at(error, policy->approvals[0].position,
                       "warning: one officer can remove these approvals; add an entry for the "
                       "action policy without who, except, from, hours or until");
 }
@@ -526,15 +521,14 @@ static enum km_err check_policy_needs_approval(const struct km_document *documen
 static enum km_err check_alert(const struct km_alert_rule *alert, uint64_t now_ms,
                                struct km_error *error)
 {
-    uint64_t watched = KM_PERMISSIONS_ALL;
+    uint64_t watched = KM_ACTIONS_ALL;
 
     if (alert->kind == KM_ALERT_EXPORT)
-        watched = KM_PERMISSION_BIT(KM_PERMISSION_EXPORT);
+        watched = KM_ACTION_BIT(KM_ACTION_EXPORT);
     if (alert->kind == KM_ALERT_FAILED_DECRYPTIONS)
-        watched =
-            KM_PERMISSION_BIT(KM_PERMISSION_DECRYPT) | KM_PERMISSION_BIT(KM_PERMISSION_UNWRAP);
+        watched = KM_ACTION_BIT(KM_ACTION_DECRYPT) | KM_ACTION_BIT(KM_ACTION_UNWRAP);
 
-    if (!(alert->selector.permissions & watched))
+    if (!(alert->selector.actions & watched))
         return km_fail_at(error, alert->position,
                           "warning: %s lists no action that \"when: %s\" watches; remove its "
                           "action",
@@ -557,37 +551,37 @@ static void report_if_failed(struct findings *findings, enum km_err err)
     }
 }
 
-size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
-                                   km_finding_fn *report, void *context)
+size_t km_policy_report_warnings(const struct km_policy *policy, uint64_t now_ms,
+                                 km_finding_fn *report, void *context)
 {
     struct findings all = {report, context,
-                           .n = km_document_report_overlaps(document, report, context)};
+                           .n = km_policy_report_overlaps(policy, report, context)};
 
-    for (size_t i = 0; i < document->n_rate_limits; i++) {
-        const struct km_rate_limit *limit = &document->rate_limits[i];
+    for (size_t i = 0; i < policy->n_rate_limits; i++) {
+        const struct km_rate_limit *limit = &policy->rate_limits[i];
 
         report_if_failed(
             &all, check_selector(limit->id, &limit->selector, limit->position, now_ms, &all.last));
     }
 
-    for (size_t i = 0; i < document->n_alerts; i++)
-        report_if_failed(&all, check_alert(&document->alerts[i], now_ms, &all.last));
-    for (size_t i = 0; i < document->n_rules; i++)
-        report_if_failed(&all, check_rule(&document->rules[i], now_ms, &all.last));
+    for (size_t i = 0; i < policy->n_alerts; i++)
+        report_if_failed(&all, check_alert(&policy->alerts[i], now_ms, &all.last));
+    for (size_t i = 0; i < policy->n_rules; i++)
+        report_if_failed(&all, check_rule(&policy->rules[i], now_ms, &all.last));
 
-    for (size_t i = 0; i < document->n_approvals; i++) {
-        const struct km_approval_rule *entry = &document->approvals[i];
+    for (size_t i = 0; i < policy->n_approvals; i++) {
+        const struct km_approval_rule *entry = &policy->approvals[i];
 
         report_if_failed(
             &all, check_selector(entry->id, &entry->selector, entry->position, now_ms, &all.last));
     }
 
     for (size_t i = 0; i < sizeof(bypasses) / sizeof(bypasses[0]); i++)
-        report_if_failed(&all, check_bypass(document, &bypasses[i], &all.last));
+        report_if_failed(&all, check_bypass(policy, &bypasses[i], &all.last));
 
-    report_if_failed(&all, check_policy_needs_approval(document, &all.last));
-    report_if_failed(&all, check_spare_approver(document, &all.last));
-    report_if_failed(&all, check_spare_custodian(document, &all.last));
-    report_if_failed(&all, check_backup_timer(document, now_ms, &all.last));
+    report_if_failed(&all, check_policy_needs_approval(policy, &all.last));
+    report_if_failed(&all, check_spare_approver(policy, &all.last));
+    report_if_failed(&all, check_spare_custodian(policy, &all.last));
+    report_if_failed(&all, check_backup_timer(policy, now_ms, &all.last));
     return all.n;
 }

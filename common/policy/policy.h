@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A policy document in parsed form. The Raft log holds the YAML text; every server and the command
- * line parse it with the same code. docs/policy.md describes the language. A document is immutable,
+ * A policy in parsed form. The Raft log holds the YAML text; every server and the command
+ * line parse it with the same code. docs/policy.md describes the language. A policy is immutable,
  * so any thread may read it. All times are UTC, in milliseconds since 1970.
  */
-#ifndef KM_COMMON_POLICY_DOCUMENT_H
-#define KM_COMMON_POLICY_DOCUMENT_H
+#ifndef KM_COMMON_POLICY_POLICY_H
+#define KM_COMMON_POLICY_POLICY_H
 
 #include "common/policy/separation_mode.h"
 #include "common/util/identity.h"
@@ -13,34 +13,34 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#define KM_DOCUMENT_MAX (256u * 1024) /* bytes of YAML text */
+#define KM_POLICY_TEXT_MAX (256u * 1024) /* bytes of YAML text */
 #define KM_HOURS_PER_WEEK (7 * 24)
 #define KM_QUERIES_PER_EFFECT 2 /* see km_query_expand */
 
-/* The ids of the denials that no rule of a document causes. */
+/* The ids of the denials that no rule of a policy causes. */
 #define KM_RULE_DEFAULT "default-deny"    /* no rule allows the request */
 #define KM_RULE_ROLE "role"               /* the caller's role can never make it */
 #define KM_RULE_DESTRUCTION "destruction" /* a waiting period rules it out */
 
-enum km_permission {
-#define KM_PERMISSION(id, name) KM_PERMISSION_##id,
-#include "common/policy/permissions.def"
-#undef KM_PERMISSION
-    KM_N_PERMISSIONS,
-    KM_PERMISSION_NONE = KM_N_PERMISSIONS, /* the request is not subject to the rules */
+enum km_action {
+#define KM_ACTION(id, name) KM_ACTION_##id,
+#include "common/policy/actions.def"
+#undef KM_ACTION
+    KM_N_ACTIONS,
+    KM_ACTION_NONE = KM_N_ACTIONS, /* the request is not subject to the rules */
 };
 
-#define KM_PERMISSION_BIT(permission) (UINT64_C(1) << (permission))
+#define KM_ACTION_BIT(action) (UINT64_C(1) << (action))
 
 /* What can need approval: single changes that a person can judge and the requester can repeat. */
-#define KM_PERMISSIONS_APPROVABLE                                                                 \
-    (KM_PERMISSION_BIT(KM_PERMISSION_POLICY) | KM_PERMISSION_BIT(KM_PERMISSION_DESTROY) |         \
-     KM_PERMISSION_BIT(KM_PERMISSION_EXPORT) | KM_PERMISSION_BIT(KM_PERMISSION_BACKUP) |          \
-     KM_PERMISSION_BIT(KM_PERMISSION_MEMBERSHIP) | KM_PERMISSION_BIT(KM_PERMISSION_RESUME) |      \
-     KM_PERMISSION_BIT(KM_PERMISSION_REVOKE) | KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN) |    \
-     KM_PERMISSION_BIT(KM_PERMISSION_UNLOCK) | KM_PERMISSION_BIT(KM_PERMISSION_RESET_PIN) |       \
-     KM_PERMISSION_BIT(KM_PERMISSION_INVITE) | KM_PERMISSION_BIT(KM_PERMISSION_REVOKE_IDENTITY) | \
-     KM_PERMISSION_BIT(KM_PERMISSION_REVOKE_OFFICER))
+#define KM_ACTIONS_APPROVABLE                                                     \
+    (KM_ACTION_BIT(KM_ACTION_POLICY) | KM_ACTION_BIT(KM_ACTION_DESTROY) |         \
+     KM_ACTION_BIT(KM_ACTION_EXPORT) | KM_ACTION_BIT(KM_ACTION_BACKUP) |          \
+     KM_ACTION_BIT(KM_ACTION_MEMBERSHIP) | KM_ACTION_BIT(KM_ACTION_RESUME) |      \
+     KM_ACTION_BIT(KM_ACTION_REVOKE) | KM_ACTION_BIT(KM_ACTION_DELETE_TOKEN) |    \
+     KM_ACTION_BIT(KM_ACTION_UNLOCK) | KM_ACTION_BIT(KM_ACTION_RESET_PIN) |       \
+     KM_ACTION_BIT(KM_ACTION_INVITE) | KM_ACTION_BIT(KM_ACTION_REVOKE_IDENTITY) | \
+     KM_ACTION_BIT(KM_ACTION_REVOKE_OFFICER))
 
 /* A place in the text. Both count from 1. */
 struct km_position {
@@ -70,7 +70,7 @@ struct km_hours {
 struct km_selector {
     struct km_patterns who; /* such as "client/web-*" */
     struct km_patterns except;
-    uint64_t permissions; /* KM_PERMISSION_BIT values; never 0 */
+    uint64_t actions; /* KM_ACTION_BIT values; never 0 */
     struct km_patterns tokens;
     bool is_owner_only; /* the caller owns the token, or is creating it */
     struct km_patterns classes;
@@ -119,7 +119,7 @@ struct km_key_class {
     const char *owner; /* these three are descriptions, or NULL */
     const char *purpose;
     const char *classification;
-    struct km_patterns algorithms; /* further limits the document's algorithms; empty: does not */
+    struct km_patterns algorithms; /* further limits the policy's algorithms; empty: does not */
     struct km_key_requirements require;
     struct km_rotation_settings rotation;
     uint64_t destruction_wait_ms; /* 0: objects are erased at once */
@@ -220,10 +220,10 @@ struct km_audit_settings {
 };
 
 /* Only the parser and the lookup functions use the remaining members. */
-struct km_document_private;
+struct km_policy_private;
 
-struct km_document {
-    const char *cluster; /* the only cluster that accepts the document, or NULL */
+struct km_policy {
+    const char *cluster; /* the only cluster that accepts the policy, or NULL */
     struct km_rule *rules;
     size_t n_rules;
     struct km_key_class *classes;
@@ -242,13 +242,13 @@ struct km_document {
     struct km_alert_rule *alerts;
     size_t n_alerts;
     struct km_audit_settings audit;
-    struct km_document_private *private;
+    struct km_policy_private *private;
 };
 
 /* One access that the rules decide on. All pointers are borrowed. */
 struct km_query {
     const char *who; /* role and name, such as "client/web-1" */
-    enum km_permission permission;
+    enum km_action action;
     const char *token; /* the label, without padding; NULL: the request has no token */
     bool is_owner;
     const char *class;      /* NULL: the request has no object; "": the object has no class */
@@ -277,35 +277,35 @@ extern const char km_starter_policy[];
 /* Parses `len` bytes of YAML. The caller frees `*ret`. This checks only what does not depend on the
  * time, so a text that was accepted once always is. Errors: KM_ERR_NOMEM; KM_ERR_CONF, with a
  * reason of the form "LINE:COLUMN: cause". */
-enum km_err km_document_parse(const char *text, size_t len, struct km_document **ret,
-                              struct km_error *error) KM_CHECKED;
+enum km_err km_policy_parse(const char *text, size_t len, struct km_policy **ret,
+                            struct km_error *error) KM_CHECKED;
 
-/* Frees a document. Accepts NULL. */
-void km_document_free(struct km_document *document);
+/* Frees a policy. Accepts NULL. */
+void km_policy_free(struct km_policy *policy);
 
-/* Checks that a document may be applied at `now_ms`: its tests pass, objects can get each class,
+/* Checks that a policy may be applied at `now_ms`: its tests pass, objects can get each class,
  * and the officers can still change the policy. Errors: KM_ERR_CONF, with a reason as for
- * km_document_parse. */
-enum km_err km_document_check(const struct km_document *document, uint64_t now_ms,
-                              struct km_error *error) KM_CHECKED;
+ * km_policy_parse. */
+enum km_err km_policy_check(const struct km_policy *policy, uint64_t now_ms,
+                            struct km_error *error) KM_CHECKED;
 
 /* True if the officer `who` is revoked: the key with the fingerprint `key`, or the name if NULL. */
 typedef bool km_is_revoked_fn(void *arg, const char *who, const uint8_t *key);
 
 /* True if officers who are not revoked can change the policy from `now_ms` on. */
-bool km_document_is_changeable(const struct km_document *document, uint64_t now_ms,
-                               km_is_revoked_fn *is_revoked, void *arg);
+bool km_policy_is_changeable(const struct km_policy *policy, uint64_t now_ms,
+                             km_is_revoked_fn *is_revoked, void *arg);
 
 /* Returns the rule that decides `query` (borrowed): a matching forbid rule if there is one, else a
  * matching allow rule. NULL means that no rule matches, which denies. */
-const struct km_rule *km_document_decide(const struct km_document *document,
-                                         const struct km_query *query);
+const struct km_rule *km_policy_find_rule(const struct km_policy *policy,
+                                          const struct km_query *query);
 
-/* Like km_document_decide, for whether the caller may see the token of `query`, or the object if
- * the query has a class. That is so if the rules allow it any action there. Ignores `permission`.
+/* Like km_policy_find_rule, for whether the caller may see the token of `query`, or the object if
+ * the query has a class. That is so if the rules allow it any action there. Ignores `action`.
  */
-const struct km_rule *km_document_decide_visibility(const struct km_document *document,
-                                                    const struct km_query *query);
+const struct km_rule *km_policy_find_visibility_rule(const struct km_policy *policy,
+                                                     const struct km_query *query);
 
 /* Writes `query`, followed by what its action always amounts to for a caller with `role`, and
  * returns the number of both. */
@@ -317,21 +317,20 @@ bool km_approval_rule_matches(const struct km_approval_rule *entry, const struct
 
 /* Returns the class of a new object (borrowed), or NULL. `label` has `label_len` arbitrary bytes.
  */
-const struct km_key_class *km_document_classify(const struct km_document *document,
-                                                const char *token, const void *label,
-                                                size_t label_len);
+const struct km_key_class *km_policy_classify(const struct km_policy *policy, const char *token,
+                                              const void *label, size_t label_len);
 
 /* Returns how many of the `approvers` can vote under `entry`. `is_revoked` may be NULL. */
-unsigned km_document_count_approvers(const struct km_document *document,
-                                     const struct km_approval_rule *entry,
-                                     km_is_revoked_fn *is_revoked, void *arg);
+unsigned km_policy_count_approvers(const struct km_policy *policy,
+                                   const struct km_approval_rule *entry,
+                                   km_is_revoked_fn *is_revoked, void *arg);
 
 /* Returns the key that `approvers` pins for `who` (KM_TLS_KEY_LEN bytes, borrowed), or NULL. */
-const uint8_t *km_document_pinned_key(const struct km_document *document, const char *who);
+const uint8_t *km_policy_pinned_key(const struct km_policy *policy, const char *who);
 
 /* Returns the settings of the token with this label. */
-struct km_token_settings km_document_token_settings(const struct km_document *document,
-                                                    const char *token);
+struct km_token_settings km_policy_token_settings(const struct km_policy *policy,
+                                                  const char *token);
 
 /* True if `query` meets all conditions of `selector`. */
 bool km_selector_matches(const struct km_selector *selector, const struct km_query *query);
@@ -345,7 +344,7 @@ bool km_hours_include(const struct km_hours *hours, uint64_t now_ms);
 /* Returns the name of a rotation mode in the policy, such as "staged", or "none" (static). */
 const char *km_rotation_mode_name(enum km_rotation_mode mode);
 
-/* Returns the name of a permission in the policy, such as "sign" (static). */
-const char *km_permission_name(enum km_permission permission);
+/* Returns the name of an action in the policy, such as "sign" (static). */
+const char *km_action_name(enum km_action action);
 
 #endif

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The parts of a document that only the parser, the lookups and the checks use.
+ * The parts of a policy that only the parser, the lookups and the checks use.
  */
-#ifndef KM_COMMON_POLICY_DOCUMENT_PRIVATE_H
-#define KM_COMMON_POLICY_DOCUMENT_PRIVATE_H
+#ifndef KM_COMMON_POLICY_PRIVATE_H
+#define KM_COMMON_POLICY_PRIVATE_H
 
-#include "common/policy/document_check.h"
+#include "common/policy/check.h"
 #include "common/policy/rule_index.h"
 
 /* An entry of `tokens`. */
@@ -26,8 +26,8 @@ struct km_policy_test {
     const char *rule; /* or NULL */
 };
 
-struct km_document_private {
-    struct km_arena arena; /* all that the document points to */
+struct km_policy_private {
+    struct km_arena arena; /* all that the policy points to */
     struct km_position rules_position;
     struct km_rule_index allow_index;
     struct km_rule_index forbid_index;
@@ -40,8 +40,8 @@ struct km_document_private {
 /* True if objects in the token with this label can get the class. */
 bool km_class_covers_token(const struct km_key_class *class, const char *token);
 
-/* Checks that some officer can change the policy from `now_ms` on. Errors: as km_document_check. */
-enum km_err km_document_check_lockout(const struct km_document *document, uint64_t now_ms,
-                                      struct km_error *error) KM_CHECKED;
+/* Checks that some officer can change the policy from `now_ms` on. Errors: as km_policy_check. */
+enum km_err km_policy_check_lockout(const struct km_policy *policy, uint64_t now_ms,
+                                    struct km_error *error) KM_CHECKED;
 
 #endif

@@ -7,7 +7,7 @@
  * date does not count, while a forbid rule counts as permanent until it has ended. It cannot know
  * which certificates exist or which addresses the officers have. Any thread.
  */
-#include "common/policy/document_private.h"
+#include "common/policy/policy_private.h"
 
 #include "common/policy/selector.h"
 #include "common/policy/yaml_tree.h"
@@ -22,7 +22,7 @@
 #define LOCKOUT "this policy would lock out the officers: "
 
 struct search {
-    const struct km_document *document;
+    const struct km_policy *policy;
     uint64_t now_ms;
     size_t work;
     km_is_revoked_fn *is_revoked; /* NULL: nobody is */
@@ -57,8 +57,8 @@ static bool can_match(const struct search *search, const struct km_selector *sel
 
 static const struct km_rule *find_forbid(struct search *search, const struct km_query *query)
 {
-    for (size_t i = 0; i < search->document->n_rules; i++) {
-        const struct km_rule *rule = &search->document->rules[i];
+    for (size_t i = 0; i < search->policy->n_rules; i++) {
+        const struct km_rule *rule = &search->policy->rules[i];
 
         spend(search, &rule->selector);
         if (rule->forbids && can_match(search, &rule->selector, *query) &&
@@ -103,7 +103,7 @@ static bool has_free_address(struct search *search, const struct km_network *net
 
         km_fail_at(&search->obstacle, forbid->position,
                    LOCKOUT "%s forbids them the action %s; exempt an officer with except",
-                   forbid->id, km_permission_name(query.permission));
+                   forbid->id, km_action_name(query.action));
 
         const struct km_network *forbidden = km_selector_find_network(&forbid->selector, address);
         if (!forbidden || !skip_network(forbidden, address))
@@ -135,13 +135,12 @@ static bool is_usable(struct search *search, const struct km_selector *selector,
     return false;
 }
 
-static bool is_permanently_allowed(struct search *search, const char *who,
-                                   enum km_permission permission)
+static bool is_permanently_allowed(struct search *search, const char *who, enum km_action action)
 {
-    const struct km_query query = {.who = who, .permission = permission};
+    const struct km_query query = {.who = who, .action = action};
 
-    for (size_t i = 0; i < search->document->n_rules; i++) {
-        const struct km_rule *rule = &search->document->rules[i];
+    for (size_t i = 0; i < search->policy->n_rules; i++) {
+        const struct km_rule *rule = &search->policy->rules[i];
 
         if (!spend(search, &rule->selector))
             return false;
@@ -155,13 +154,13 @@ static bool is_permanently_allowed(struct search *search, const char *who,
 
 static bool can_govern(struct search *search, const char *who)
 {
-    return is_permanently_allowed(search, who, KM_PERMISSION_POLICY) &&
-           is_permanently_allowed(search, who, KM_PERMISSION_INSPECT);
+    return is_permanently_allowed(search, who, KM_ACTION_POLICY) &&
+           is_permanently_allowed(search, who, KM_ACTION_INSPECT);
 }
 
 static bool is_quorum_reachable(struct search *search, const struct km_approval_rule *approval)
 {
-    const struct km_document *document = search->document;
+    const struct km_policy *policy = search->policy;
     unsigned n = 0;
 
     if (approval->within_ms < APPROVAL_MIN_MS) {
@@ -171,13 +170,13 @@ static bool is_quorum_reachable(struct search *search, const struct km_approval_
         return false;
     }
 
-    for (size_t i = 0; i < document->n_approvers && n < approval->need; i++) {
-        const char *who = document->approvers[i].who;
+    for (size_t i = 0; i < policy->n_approvers && n < approval->need; i++) {
+        const char *who = policy->approvers[i].who;
 
         search->work += approval->by.n;
         n += km_patterns_match(&approval->by, who) &&
-             !is_revoked(search, who, document->approvers[i].key) &&
-             is_permanently_allowed(search, who, KM_PERMISSION_INSPECT);
+             !is_revoked(search, who, policy->approvers[i].key) &&
+             is_permanently_allowed(search, who, KM_ACTION_INSPECT);
     }
 
     if (n < approval->need)
@@ -190,13 +189,13 @@ static bool is_quorum_reachable(struct search *search, const struct km_approval_
 
 static bool can_change_policy(struct search *search, const char *who)
 {
-    const struct km_query query = {.who = who, .permission = KM_PERMISSION_POLICY};
+    const struct km_query query = {.who = who, .action = KM_ACTION_POLICY};
 
     if (!can_govern(search, who))
         return false;
 
-    for (size_t i = 0; i < search->document->n_approvals; i++) {
-        const struct km_approval_rule *approval = &search->document->approvals[i];
+    for (size_t i = 0; i < search->policy->n_approvals; i++) {
+        const struct km_approval_rule *approval = &search->policy->approvals[i];
 
         if (!spend(search, &approval->selector))
             return false;
@@ -235,8 +234,8 @@ static bool try_officers(struct search *search, const struct km_patterns *patter
 
 static bool find_officer(struct search *search)
 {
-    for (size_t i = 0; i < search->document->n_rules; i++) {
-        const struct km_selector *selector = &search->document->rules[i].selector;
+    for (size_t i = 0; i < search->policy->n_rules; i++) {
+        const struct km_selector *selector = &search->policy->rules[i].selector;
 
         if (try_officers(search, &selector->who) || try_officers(search, &selector->except))
             return true;
@@ -245,11 +244,11 @@ static bool find_officer(struct search *search)
     return false;
 }
 
-bool km_document_is_changeable(const struct km_document *document, uint64_t now_ms,
-                               km_is_revoked_fn *is_revoked_cb, void *arg)
+bool km_policy_is_changeable(const struct km_policy *policy, uint64_t now_ms,
+                             km_is_revoked_fn *is_revoked_cb, void *arg)
 {
     struct search search = {
-        .document = document,
+        .policy = policy,
         .now_ms = now_ms,
         .is_revoked = is_revoked_cb,
         .arg = arg,
@@ -258,11 +257,11 @@ bool km_document_is_changeable(const struct km_document *document, uint64_t now_
     return find_officer(&search);
 }
 
-enum km_err km_document_check_lockout(const struct km_document *document, uint64_t now_ms,
-                                      struct km_error *error)
+enum km_err km_policy_check_lockout(const struct km_policy *policy, uint64_t now_ms,
+                                    struct km_error *error)
 {
-    struct search search = {.document = document, .now_ms = now_ms};
-    struct km_position position = document->private->rules_position;
+    struct search search = {.policy = policy, .now_ms = now_ms};
+    struct km_position position = policy->private->rules_position;
 
     if (find_officer(&search))
         return KM_OK;

@@ -4,7 +4,7 @@
  */
 #include "tests/unit/unit.h"
 
-#include "common/policy/document_check.h"
+#include "common/policy/check.h"
 #include "common/policy/syntax.h"
 
 #include <stdio.h>
@@ -30,14 +30,14 @@ static uint64_t time_of(const char *text)
     return ms;
 }
 
-static struct km_document *parse(const char *text)
+static struct km_policy *parse(const char *text)
 {
-    struct km_document *document = NULL;
+    struct km_policy *policy = NULL;
     struct km_error error = {0};
 
-    if (km_document_parse(text, strlen(text), &document, &error) != KM_OK)
+    if (km_policy_parse(text, strlen(text), &policy, &error) != KM_OK)
         fail_msg("%s in:\n%s", error.reason, text);
-    return document;
+    return policy;
 }
 
 static void assert_contains(const char *text, const char *part)
@@ -48,35 +48,35 @@ static void assert_contains(const char *text, const char *part)
 
 static void assert_refused(const char *text, const char *reason)
 {
-    struct km_document *document = NULL;
+    struct km_policy *policy = NULL;
     struct km_error error = {0};
 
-    if (km_document_parse(text, strlen(text), &document, &error) != KM_ERR_CONF)
+    if (km_policy_parse(text, strlen(text), &policy, &error) != KM_ERR_CONF)
         fail_msg("accepted:\n%.400s", text);
-    assert_null(document);
+    assert_null(policy);
     assert_contains(error.reason, reason);
 }
 
 /* Asserts that a policy passes its own tests and the lockout check. */
 static void assert_passes(const char *text)
 {
-    struct km_document *document = parse(text);
+    struct km_policy *policy = parse(text);
     struct km_error error = {0};
 
-    if (km_document_check(document, time_of(MONDAY), &error) != KM_OK)
+    if (km_policy_check(policy, time_of(MONDAY), &error) != KM_OK)
         fail_msg("%s in:\n%s", error.reason, text);
-    km_document_free(document);
+    km_policy_free(policy);
 }
 
 static void assert_check_fails(const char *text, const char *reason)
 {
-    struct km_document *document = parse(text);
+    struct km_policy *policy = parse(text);
     struct km_error error = {0};
 
-    if (km_document_check(document, time_of(MONDAY), &error) != KM_ERR_CONF)
+    if (km_policy_check(policy, time_of(MONDAY), &error) != KM_ERR_CONF)
         fail_msg("passed:\n%.400s", text);
     assert_contains(error.reason, reason);
-    km_document_free(document);
+    km_policy_free(policy);
 }
 
 /* Appends `n` copies of `line` to `text`, with each # replaced by the copy's number. */
@@ -93,27 +93,27 @@ static void repeat(char *text, const char *line, unsigned n)
 
 static void sections_have_defaults(void **state)
 {
-    struct km_document *document = parse(HEAD);
-    struct km_token_settings settings = km_document_token_settings(document, "any");
+    struct km_policy *policy = parse(HEAD);
+    struct km_token_settings settings = km_policy_token_settings(policy, "any");
 
     (void)state;
-    assert_null(document->cluster);
-    assert_int_equal(document->algorithms.n, 1);
-    assert_string_equal(document->algorithms.items[0], "default");
-    assert_int_equal(document->quotas.objects_per_identity, 250000);
-    assert_int_equal(document->audit.retention_ms, 400 * DAY_MS);
-    assert_int_equal(document->audit.quota_bytes, UINT64_C(10) << 30);
-    assert_false(document->audit.stops_when_full);
+    assert_null(policy->cluster);
+    assert_int_equal(policy->algorithms.n, 1);
+    assert_string_equal(policy->algorithms.items[0], "default");
+    assert_int_equal(policy->quotas.objects_per_identity, 250000);
+    assert_int_equal(policy->audit.retention_ms, 400 * DAY_MS);
+    assert_int_equal(policy->audit.quota_bytes, UINT64_C(10) << 30);
+    assert_false(policy->audit.stops_when_full);
     assert_int_equal(settings.separation, KM_SEPARATION_LINEAGE);
     assert_int_equal(settings.backend, KM_BACKEND_DEFAULT);
     assert_int_equal(settings.login_max_age_ms, 0);
     assert_int_equal(settings.local_use_ms, 1000);
-    km_document_free(document);
+    km_policy_free(policy);
 }
 
 static void sections_are_read(void **state)
 {
-    struct km_document *document =
+    struct km_policy *policy =
         parse(HEAD APPROVERS "cluster: prod\n"
                              "algorithms: {retiring: [{name: rsa-2048, until: 2027-12-31}]}\n"
                              "rate_limits: [{id: r, rate: 5/10m}]\n"
@@ -123,20 +123,20 @@ static void sections_are_read(void **state)
                              "audit: {retention: 30d, quota: 300MiB, when_full: stop}\n");
 
     (void)state;
-    assert_string_equal(document->cluster, "prod");
-    assert_int_equal(document->retiring[0].until_ms, time_of("2028-01-01"));
-    assert_int_equal(document->rate_limits[0].count, 5);
-    assert_int_equal(document->rate_limits[0].period_ms, 600000);
-    assert_int_equal(document->quotas.mib_total, 70);
-    assert_int_equal(document->quotas.tokens_per_identity, 64);
-    assert_int_equal(document->approvers[1].key[KM_TLS_KEY_LEN - 1], 2);
-    assert_int_equal(document->approvals[0].within_ms, DAY_MS);
-    assert_int_equal(document->alerts[0].kind, KM_ALERT_DENIALS);
-    assert_int_equal(document->alerts[0].period_ms, 60000);
-    assert_true(document->alerts[0].blocks);
-    assert_int_equal(document->audit.quota_bytes, 300 << 20);
-    assert_true(document->audit.stops_when_full);
-    km_document_free(document);
+    assert_string_equal(policy->cluster, "prod");
+    assert_int_equal(policy->retiring[0].until_ms, time_of("2028-01-01"));
+    assert_int_equal(policy->rate_limits[0].count, 5);
+    assert_int_equal(policy->rate_limits[0].period_ms, 600000);
+    assert_int_equal(policy->quotas.mib_total, 70);
+    assert_int_equal(policy->quotas.tokens_per_identity, 64);
+    assert_int_equal(policy->approvers[1].key[KM_TLS_KEY_LEN - 1], 2);
+    assert_int_equal(policy->approvals[0].within_ms, DAY_MS);
+    assert_int_equal(policy->alerts[0].kind, KM_ALERT_DENIALS);
+    assert_int_equal(policy->alerts[0].period_ms, 60000);
+    assert_true(policy->alerts[0].blocks);
+    assert_int_equal(policy->audit.quota_bytes, 300 << 20);
+    assert_true(policy->audit.stops_when_full);
+    km_policy_free(policy);
 }
 
 static void a_bad_file_gets_line_column_and_cause(void **state)
@@ -241,10 +241,10 @@ static void a_doubtful_condition_is_refused(void **state)
 
 static void hostile_sizes_are_refused(void **state)
 {
-    static char text[2 * KM_DOCUMENT_MAX];
+    static char text[2 * KM_POLICY_TEXT_MAX];
 
     (void)state;
-    repeat(text, "[", KM_DOCUMENT_MAX);
+    repeat(text, "[", KM_POLICY_TEXT_MAX);
     assert_refused(text, "nested more than");
     repeat(text, "[", 1);
     assert_refused(text, "larger than 256 KiB");
@@ -343,18 +343,18 @@ static void conditions_have_exact_bounds(void **state)
     }
 }
 
-static bool sees(const struct km_document *document, const char *who, const char *token,
+static bool sees(const struct km_policy *policy, const char *who, const char *token,
                  const char *class)
 {
     const struct km_query query = {.who = who, .token = token, .class = class};
-    const struct km_rule *rule = km_document_decide_visibility(document, &query);
+    const struct km_rule *rule = km_policy_find_visibility_rule(policy, &query);
 
     return rule && !rule->forbids;
 }
 
 static void a_caller_sees_only_where_it_may_act(void **state)
 {
-    struct km_document *document =
+    struct km_policy *policy =
         parse(HEAD "- {id: a, who: client/maker, allow: create-token}\n"
                    "- {id: b, who: client/shop, allow: encrypt, class: card}\n"
                    "- {id: c, who: client/root, allow: all}\n"
@@ -366,42 +366,42 @@ static void a_caller_sees_only_where_it_may_act(void **state)
                    "classes: {card: {token: pay}}\n");
 
     (void)state;
-    assert_false(sees(document, "client/maker", "pay", NULL));
+    assert_false(sees(policy, "client/maker", "pay", NULL));
 
-    assert_true(sees(document, "client/shop", "pay", NULL));
-    assert_true(sees(document, "client/shop", "pay", "card"));
-    assert_false(sees(document, "client/shop", "pay", ""));
-    assert_false(sees(document, "client/shop", "web", NULL));
+    assert_true(sees(policy, "client/shop", "pay", NULL));
+    assert_true(sees(policy, "client/shop", "pay", "card"));
+    assert_false(sees(policy, "client/shop", "pay", ""));
+    assert_false(sees(policy, "client/shop", "web", NULL));
 
-    assert_true(sees(document, "client/root", "pay", NULL));
-    assert_false(sees(document, "client/root", "pay", "card"));
-    assert_false(sees(document, "client/root", "hr", NULL));
+    assert_true(sees(policy, "client/root", "pay", NULL));
+    assert_false(sees(policy, "client/root", "pay", "card"));
+    assert_false(sees(policy, "client/root", "hr", NULL));
 
     /* A client cannot inspect, so that action reveals nothing. */
-    assert_true(sees(document, "client/web", "web", NULL));
-    assert_false(sees(document, "client/web", "pay", NULL));
-    km_document_free(document);
+    assert_true(sees(policy, "client/web", "web", NULL));
+    assert_false(sees(policy, "client/web", "pay", NULL));
+    km_policy_free(policy);
 }
 
 static void the_first_entry_gives_the_class_and_each_setting(void **state)
 {
-    struct km_document *document = parse(HEAD "classes:\n"
-                                              "  card: {token: pay, label: [card-*, pan]}\n"
-                                              "  other: {token: p*}\n"
-                                              "tokens:\n"
-                                              "- {token: pay, separation: off}\n"
-                                              "- {token: p*, separation: strict, backend: hsm}\n");
+    struct km_policy *policy = parse(HEAD "classes:\n"
+                                          "  card: {token: pay, label: [card-*, pan]}\n"
+                                          "  other: {token: p*}\n"
+                                          "tokens:\n"
+                                          "- {token: pay, separation: off}\n"
+                                          "- {token: p*, separation: strict, backend: hsm}\n");
 
     (void)state;
-    assert_string_equal(km_document_classify(document, "pay", "card-\0\xff", 7)->name, "card");
-    assert_string_equal(km_document_classify(document, "pay", "pan\0", 4)->name, "other");
-    assert_string_equal(km_document_classify(document, "pay", NULL, 0)->name, "other");
-    assert_null(km_document_classify(document, "web", "pan", 3));
+    assert_string_equal(km_policy_classify(policy, "pay", "card-\0\xff", 7)->name, "card");
+    assert_string_equal(km_policy_classify(policy, "pay", "pan\0", 4)->name, "other");
+    assert_string_equal(km_policy_classify(policy, "pay", NULL, 0)->name, "other");
+    assert_null(km_policy_classify(policy, "web", "pan", 3));
 
-    assert_int_equal(km_document_token_settings(document, "pay").separation, KM_SEPARATION_OFF);
-    assert_int_equal(km_document_token_settings(document, "pay").backend, KM_BACKEND_HSM);
-    assert_int_equal(km_document_token_settings(document, "pki").separation, KM_SEPARATION_STRICT);
-    km_document_free(document);
+    assert_int_equal(km_policy_token_settings(policy, "pay").separation, KM_SEPARATION_OFF);
+    assert_int_equal(km_policy_token_settings(policy, "pay").backend, KM_BACKEND_HSM);
+    assert_int_equal(km_policy_token_settings(policy, "pki").separation, KM_SEPARATION_STRICT);
+    km_policy_free(policy);
 }
 
 /* --- checks --- */

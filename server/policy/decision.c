@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The authorization decision, and its built-in rules: certificate roles, logins, object attributes
- * and key states. The document's rules are applied in query.c, its algorithms in algorithm.c, and
+ * and key states. The policy's rules are applied in query.c, its algorithms in algorithm.c, and
  * key separation in separation.c. The first rule that denies decides. No state; any thread.
  */
 #include "server/policy/rules.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
-#include "common/policy/permission.h"
+#include "common/policy/action.h"
 #include "server/policy/attributes.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
@@ -32,53 +32,54 @@
 static const struct {
     const char *name;
     unsigned roles;
-    enum km_permission permission;
+    enum km_action action;
     CK_FLAGS function;
-} actions[] = {
-#define KM_ACTION(id, name, roles, permission, function) \
-    {name, roles, KM_PERMISSION_##permission, function},
-#include "common/policy/actions.def"
-#undef KM_ACTION
+} operations[] = {
+#define KM_OPERATION_TYPE(id, name, roles, action, function) \
+    {name, roles, KM_ACTION_##action, function},
+#include "common/policy/operations.def"
+#undef KM_OPERATION_TYPE
 };
 
-/* What each cryptographic action requires of its key. */
+/* What each cryptographic operation requires of its key. */
 static const struct key_usage {
-    enum km_action action;
+    enum km_operation_type operation;
     CK_ATTRIBUTE_TYPE attribute;
     CK_OBJECT_CLASS pair_class; /* the key of a pair that it needs; secret keys also qualify */
     CK_RV wrong_type;
 } usages[] = {
-    {KM_ACTION_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_SIGN_RECOVER, CKA_SIGN_RECOVER, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_DERIVE, CKA_DERIVE, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_WRAP, CKA_WRAP, CKO_PUBLIC_KEY, CKR_WRAPPING_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_UNWRAP, CKA_UNWRAP, CKO_PRIVATE_KEY, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_ENCAPSULATE, CKA_ENCAPSULATE, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_DECAPSULATE, CKA_DECAPSULATE, CKO_PRIVATE_KEY, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_SIGN_RECOVER, CKA_SIGN_RECOVER, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_DERIVE, CKA_DERIVE, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_WRAP, CKA_WRAP, CKO_PUBLIC_KEY, CKR_WRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_UNWRAP, CKA_UNWRAP, CKO_PRIVATE_KEY, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_ENCAPSULATE, CKA_ENCAPSULATE, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_OPERATION_DECAPSULATE, CKA_DECAPSULATE, CKO_PRIVATE_KEY,
+     CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
 };
 
-const char *km_action_name(enum km_action action)
+const char *km_operation_name(enum km_operation_type operation)
 {
-    return actions[action].name;
+    return operations[operation].name;
 }
 
-enum km_permission km_action_permission(enum km_action action)
+enum km_action km_operation_action(enum km_operation_type operation)
 {
-    return actions[action].permission;
+    return operations[operation].action;
 }
 
-CK_FLAGS km_action_function(enum km_action action)
+CK_FLAGS km_operation_function(enum km_operation_type operation)
 {
-    return actions[action].function;
+    return operations[operation].function;
 }
 
-static const struct key_usage *usage_of(enum km_action action)
+static const struct key_usage *usage_of(enum km_operation_type operation)
 {
     for (size_t i = 0; i < COUNT(usages); i++)
-        if (usages[i].action == action)
+        if (usages[i].operation == operation)
             return &usages[i];
     return NULL;
 }
@@ -106,15 +107,16 @@ static const char *role_hint(unsigned roles)
 
 static struct km_decision check_role(const struct km_policy_request *request)
 {
-    if (actions[request->action].roles & (1u << request->identity->role))
+    if (operations[request->operation].roles & (1u << request->identity->role))
         return KM_ALLOW;
-    if ((actions[request->action].roles & SELF) && request->is_self)
+    if ((operations[request->operation].roles & SELF) && request->is_self)
         return KM_ALLOW;
-    if ((actions[request->action].roles & SYSTEM) && km_identity_is_system(request->identity))
+    if ((operations[request->operation].roles & SYSTEM) && km_identity_is_system(request->identity))
         return KM_ALLOW;
 
     /* The pipeline prefixes the reason with the operation and the role. */
-    return KM_DENY(CKR_FUNCTION_REJECTED, KM_RULE_ROLE, role_hint(actions[request->action].roles));
+    return KM_DENY(CKR_FUNCTION_REJECTED, KM_RULE_ROLE,
+                   role_hint(operations[request->operation].roles));
 }
 
 static bool is_private(const struct km_policy_object *object)
@@ -124,12 +126,12 @@ static bool is_private(const struct km_policy_object *object)
 
 static struct km_decision check_login(const struct km_policy_request *request)
 {
-    if (request->action == KM_ACTION_PIN_INIT && request->login != KM_LOGIN_SO)
+    if (request->operation == KM_OPERATION_PIN_INIT && request->login != KM_LOGIN_SO)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login",
                        "setting the user PIN requires an SO login");
 
-    bool is_destruction = request->action == KM_ACTION_KEY_DESTROY ||
-                          request->action == KM_ACTION_DESTRUCTION_CANCEL_OWN;
+    bool is_destruction = request->operation == KM_OPERATION_KEY_DESTROY ||
+                          request->operation == KM_OPERATION_DESTRUCTION_CANCEL_OWN;
     bool needs_user = is_destruction || is_private(request->key) || is_private(request->other) ||
                       is_private(request->target);
     for (size_t i = 0; i < request->n_drafts; i++)
@@ -141,11 +143,11 @@ static struct km_decision check_login(const struct km_policy_request *request)
     if (request->identity->role != KM_ROLE_CLIENT || request->login == KM_LOGIN_USER)
         return KM_ALLOW;
 
-    enum km_permission permission = km_action_permission(request->action);
+    enum km_action action = km_operation_action(request->operation);
 
     if (needs_user)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "private objects require a user login");
-    if (permission == KM_PERMISSION_ROTATE || permission == KM_PERMISSION_REVOKE)
+    if (action == KM_ACTION_ROTATE || action == KM_ACTION_REVOKE)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "changing versions requires a user login");
 
     return KM_ALLOW;
@@ -170,7 +172,7 @@ static struct km_decision check_officer(const struct km_policy_request *request)
         if (draft->is_session)
             return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
                            "an officer cannot create session objects");
-        if (request->action == KM_ACTION_GENERATE &&
+        if (request->operation == KM_OPERATION_GENERATE &&
             km_metadata_ulong(draft, CKA_VALUE_LEN, 0) < OFFICER_KEY_LEN_MIN)
             return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
                            "an officer cannot generate a key that is short enough to guess");
@@ -185,7 +187,7 @@ static struct km_decision check_officer(const struct km_policy_request *request)
                        "an officer cannot make a key from a password");
 
     /* Applications find both keys of a pair by one label. */
-    if (request->action == KM_ACTION_GENERATE_PAIR && request->n_drafts == 2 &&
+    if (request->operation == KM_OPERATION_GENERATE_PAIR && request->n_drafts == 2 &&
         !have_same_label(request->drafts[0], request->drafts[1]))
         return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
                        "an officer must give both keys of a pair the same label");
@@ -195,9 +197,9 @@ static struct km_decision check_officer(const struct km_policy_request *request)
 
 /* --- keys --- */
 
-/* Decides whether the state of `key` allows an action. A denial has the error `rv`. */
-static struct km_decision check_state(const struct km_policy_object *key,
-                                      enum km_permission permission, CK_RV rv)
+/* Decides whether the state of `key` allows an operation. A denial has the error `rv`. */
+static struct km_decision check_state(const struct km_policy_object *key, enum km_action action,
+                                      CK_RV rv)
 {
     static const char *const reasons[] = {
         [KML__KEY_STATUS__STATE__SUSPENDED] =
@@ -213,7 +215,7 @@ static struct km_decision check_state(const struct km_policy_object *key,
                        "this version is in the pre-activation state until a backup contains it; "
                        "run `keymoot backup`");
     if (key->state == KML__KEY_STATUS__STATE__ACTIVE ||
-        (key->may_process && !km_permission_protects(permission)))
+        (key->may_process && !km_action_protects(action)))
         return KM_ALLOW;
     if (key->metadata->is_session)
         return KM_DENY(
@@ -226,13 +228,14 @@ static struct km_decision check_state(const struct km_policy_object *key,
 
 bool km_policy_may_process(const struct km_policy_object *key)
 {
-    return check_state(key, KM_PERMISSION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED).rv == CKR_OK;
+    return check_state(key, KM_ACTION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED).rv == CKR_OK;
 }
 
-struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata, enum km_action action,
+struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata,
+                                            enum km_operation_type operation,
                                             const struct km_mech *mech)
 {
-    const struct key_usage *usage = usage_of(action);
+    const struct key_usage *usage = usage_of(operation);
 
     assert(usage);
     bool is_right_type =
@@ -254,18 +257,18 @@ struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata, enum 
 
 static struct km_decision check_usage(const struct km_policy_object *key,
                                       const struct key_usage *usage, const struct km_mech *mech,
-                                      enum km_permission permission, uint64_t now_ms)
+                                      enum km_action action, uint64_t now_ms)
 {
     const Kml__Metadata *metadata = key->metadata;
 
-    KM_REQUIRE(km_attributes_decide_use(metadata, usage->action, mech));
+    KM_RETURN_IF_DENIED(km_attributes_decide_use(metadata, usage->operation, mech));
     if (!km_attr_is_within_dates(km_metadata_value(metadata, CKA_START_DATE),
                                  km_metadata_value(metadata, CKA_END_DATE), now_ms,
-                                 km_permission_protects(permission)))
+                                 km_action_protects(action)))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-dates",
                        "today is not within the key's CKA_START_DATE and CKA_END_DATE");
 
-    return check_state(key, permission, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    return check_state(key, action, CKR_KEY_FUNCTION_NOT_PERMITTED);
 }
 
 /* PKCS#11 v3.2 5.18.4 */
@@ -274,7 +277,7 @@ static struct km_decision check_wrap(const Kml__Metadata *wrapping_key,
 {
     const Kml__Metadata *metadata = target->metadata;
 
-    KM_REQUIRE(check_state(target, KM_PERMISSION_EXPORT, CKR_KEY_NOT_WRAPPABLE));
+    KM_RETURN_IF_DENIED(check_state(target, KM_ACTION_EXPORT, CKR_KEY_NOT_WRAPPABLE));
     if (!km_metadata_is_secret_or_private_key(metadata))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "key-type",
                        "only private and secret keys can be wrapped");
@@ -328,7 +331,7 @@ static struct km_decision check_copy(const struct km_policy_object *source,
 {
     const Kml__Metadata *metadata = source->metadata;
 
-    KM_REQUIRE(check_state(source, KM_PERMISSION_CREATE, CKR_ACTION_PROHIBITED));
+    KM_RETURN_IF_DENIED(check_state(source, KM_ACTION_CREATE, CKR_ACTION_PROHIBITED));
     if (!km_metadata_bool(metadata, CKA_COPYABLE, true))
         return KM_DENY(CKR_ACTION_PROHIBITED, "copyable", "the object's CKA_COPYABLE is false");
     if (!metadata->is_session && copy->is_session && km_lineage_is_protected(metadata))
@@ -364,25 +367,25 @@ static struct km_decision check_object(const struct km_policy_request *request)
 {
     const struct km_policy_object *object = request->key;
 
-    switch (request->action) {
-    case KM_ACTION_WRAP:
+    switch (request->operation) {
+    case KM_OPERATION_WRAP:
         return check_wrap(object->metadata, request->target);
 
-    case KM_ACTION_OBJECT_COPY:
+    case KM_OPERATION_OBJECT_COPY:
         return check_copy(object, request->drafts[0]);
 
-    case KM_ACTION_OBJECT_SET:
+    case KM_OPERATION_OBJECT_SET:
         if (!km_metadata_bool(object->metadata, CKA_MODIFIABLE, true))
             return KM_DENY(CKR_ACTION_PROHIBITED, "modifiable",
                            "the object's CKA_MODIFIABLE is false");
 
         return KM_ALLOW;
 
-    case KM_ACTION_OBJECT_DESTROY:
-    case KM_ACTION_KEY_DESTROY:
+    case KM_OPERATION_OBJECT_DESTROY:
+    case KM_OPERATION_KEY_DESTROY:
         return check_destroyable(request);
 
-    case KM_ACTION_OBJECT_EXPORT:
+    case KM_OPERATION_OBJECT_EXPORT:
         if (km_lineage_is_protected(object->metadata))
             return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive",
                            "the key is sensitive or unextractable");
@@ -390,9 +393,9 @@ static struct km_decision check_object(const struct km_policy_request *request)
         /* An application that reads a key or secret needs a revoked version to decrypt old data.
          * Revocation is permanent, so refusing that would lose the data. */
         if (object->state >= KML__KEY_STATUS__STATE__DEACTIVATED)
-            return check_state(object, KM_PERMISSION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED);
+            return check_state(object, KM_ACTION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED);
 
-        return check_state(object, KM_PERMISSION_EXPORT, CKR_KEY_FUNCTION_NOT_PERMITTED);
+        return check_state(object, KM_ACTION_EXPORT, CKR_KEY_FUNCTION_NOT_PERMITTED);
 
     default:
         return KM_ALLOW;
@@ -406,18 +409,18 @@ static bool is_waiting(const struct km_policy_object *object)
     return object && object->erase_ms != 0;
 }
 
-/* True for the actions that show a key, or by which administrators change its state. */
-static bool only_manages_key(enum km_action action)
+/* True for the operations that show a key, or by which administrators change its state. */
+static bool only_manages_key(enum km_operation_type operation)
 {
-    switch (km_action_permission(action)) {
-    case KM_PERMISSION_NONE:
-        return action != KM_ACTION_OBJECT_GET;
-    case KM_PERMISSION_REVOKE:
-        return action != KM_ACTION_VERSION_RETIRE;
-    case KM_PERMISSION_INSPECT:
-    case KM_PERMISSION_DESTROY:
-    case KM_PERMISSION_SUSPEND:
-    case KM_PERMISSION_RESUME:
+    switch (km_operation_action(operation)) {
+    case KM_ACTION_NONE:
+        return operation != KM_OPERATION_OBJECT_GET;
+    case KM_ACTION_REVOKE:
+        return operation != KM_OPERATION_VERSION_RETIRE;
+    case KM_ACTION_INSPECT:
+    case KM_ACTION_DESTROY:
+    case KM_ACTION_SUSPEND:
+    case KM_ACTION_RESUME:
         return true;
     default:
         return false;
@@ -426,12 +429,12 @@ static bool only_manages_key(enum km_action action)
 
 /* The handle of a waiting key is not called invalid, because the module would drop it. An
  * application that still needs the key then continues as soon as the destruction is canceled. */
-static struct km_decision check_destruction(const struct km_document *document,
+static struct km_decision check_destruction(const struct km_policy *policy,
                                             const struct km_policy_request *request)
 {
     const char *waiting =
         "the key is scheduled for destruction; `keymoot key destroy --cancel` restores it";
-    bool uses_secret = request->mech || request->action == KM_ACTION_OBJECT_EXPORT;
+    bool uses_secret = request->mech || request->operation == KM_OPERATION_OBJECT_EXPORT;
 
     if (is_waiting(request->key) && km_metadata_is_named_secret(request->key->metadata))
         waiting =
@@ -440,18 +443,18 @@ static struct km_decision check_destruction(const struct km_document *document,
     if (is_waiting(request->target))
         return KM_POLICY_DENY(CKR_KEY_NOT_WRAPPABLE, KM_RULE_DESTRUCTION, waiting, NULL);
     if ((is_waiting(request->key) || is_waiting(request->other)) &&
-        !only_manages_key(request->action))
+        !only_manages_key(request->operation))
         return KM_POLICY_DENY(uses_secret ? CKR_KEY_FUNCTION_NOT_PERMITTED : CKR_ACTION_PROHIBITED,
                               KM_RULE_DESTRUCTION, waiting, NULL);
 
     for (size_t i = 0; i < request->effects->n; i++) {
         const struct km_effect *effect = &request->effects->items[i];
-        const char *reason = km_permission_skips_wait(effect->permission, effect->is_implied,
-                                                      request->identity->role);
+        const char *reason =
+            km_action_skips_wait(effect->action, effect->is_implied, request->identity->role);
 
         if (reason && effect->object &&
             (is_waiting(effect->object) ||
-             km_class_destruction_wait_ms(document, request->token, effect->metadata) > 0))
+             km_class_destruction_wait_ms(policy, request->token, effect->metadata) > 0))
             return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION, reason, NULL);
     }
 
@@ -466,13 +469,13 @@ static bool is_temporary(const Kml__Metadata *key)
 }
 
 /* Anyone who may use the base keys can repeat a derivation with another label and length. */
-static struct km_decision check_derived_class(const struct km_document *document,
+static struct km_decision check_derived_class(const struct km_policy *policy,
                                               const struct km_policy_request *request)
 {
     const Kml__Metadata *base = request->key->metadata;
     const Kml__Metadata *other = request->other ? request->other->metadata : base;
-    const struct km_key_class *first = km_class_of(document, request->token, base);
-    const struct km_key_class *second = km_class_of(document, request->token, other);
+    const struct km_key_class *first = km_class_of(policy, request->token, base);
+    const struct km_key_class *second = km_class_of(policy, request->token, other);
 
     if (first && second && first != second)
         return KM_POLICY_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "classes",
@@ -481,7 +484,7 @@ static struct km_decision check_derived_class(const struct km_document *document
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++)
-        if (km_class_of(document, request->token, request->drafts[i]))
+        if (km_class_of(policy, request->token, request->drafts[i]))
             return KM_POLICY_DENY(CKR_TEMPLATE_INCONSISTENT, "classes",
                                   "the new key's label belongs to a class, but its base key has "
                                   "none; use a base key of that class",
@@ -491,54 +494,53 @@ static struct km_decision check_derived_class(const struct km_document *document
 }
 
 /* A key must not get into a second class, whose rules may be weaker. */
-static struct km_decision check_classes(const struct km_document *document,
+static struct km_decision check_classes(const struct km_policy *policy,
                                         const struct km_policy_request *request)
 {
     const struct km_token *token = request->token;
 
-    /* A temporary key needs no permission, so refusing it would let anyone test guesses. */
+    /* A temporary key needs no action, so refusing it would let anyone test guesses. */
     if (request->duplicate && !is_temporary(request->made) &&
-        km_class_of(document, token, request->duplicate) !=
-            km_class_of(document, token, request->made))
+        km_class_of(policy, token, request->duplicate) != km_class_of(policy, token, request->made))
         return KM_POLICY_DENY(
             CKR_TEMPLATE_INCONSISTENT, "classes",
             "the token already has this key in another class; use or copy that key", NULL);
 
-    bool derives = request->action == KM_ACTION_DERIVE ||
-                   request->action == KM_ACTION_ENCAPSULATE ||
-                   request->action == KM_ACTION_DECAPSULATE;
-    return derives ? check_derived_class(document, request) : KM_ALLOW;
+    bool derives = request->operation == KM_OPERATION_DERIVE ||
+                   request->operation == KM_OPERATION_ENCAPSULATE ||
+                   request->operation == KM_OPERATION_DECAPSULATE;
+    return derives ? check_derived_class(policy, request) : KM_ALLOW;
 }
 
 /* --- the decision --- */
 
 /* Decides whether a key is fit for one of the uses that the request amounts to. */
-static struct km_decision check_use(const struct km_document *document,
+static struct km_decision check_use(const struct km_policy *policy,
                                     const struct km_policy_request *request,
                                     const struct km_effect *effect, uint64_t now_ms)
 {
-    bool protects = km_permission_protects(effect->permission);
+    bool protects = km_action_protects(effect->action);
 
-    KM_REQUIRE(km_transparent_decide_use(request, protects));
-    KM_REQUIRE(check_usage(effect->object, usage_of(request->action), request->mech,
-                           effect->permission, now_ms));
-    return km_algorithm_decide_use(document, request, protects, now_ms);
+    KM_RETURN_IF_DENIED(km_transparent_decide_use(request, protects));
+    KM_RETURN_IF_DENIED(check_usage(effect->object, usage_of(request->operation), request->mech,
+                                    effect->action, now_ms));
+    return km_algorithm_decide_use(policy, request, protects, now_ms);
 }
 
 /* Like check_use, for a use that is not the request's own, but that its mechanism can compute. */
-static struct km_decision check_computed_use(const struct km_document *document,
+static struct km_decision check_computed_use(const struct km_policy *policy,
                                              const struct km_policy_request *request,
                                              const struct km_effect *effect, uint64_t now_ms)
 {
-    struct km_token_settings settings = km_document_token_settings(document, request->token->label);
-    bool signs = effect->permission == KM_PERMISSION_SIGN;
+    struct km_token_settings settings = km_policy_token_settings(policy, request->token->label);
+    bool signs = effect->action == KM_ACTION_SIGN;
     CK_ATTRIBUTE_TYPE attribute = signs ? CKA_SIGN : CKA_DECRYPT;
 
     /* Revoking a key and clearing CKA_SIGN are permanent, and must not lose old data for good. */
     if (signs && now_ms < settings.raw_use_until_ms)
         return KM_ALLOW;
 
-    KM_REQUIRE(check_use(document, request, effect, now_ms));
+    KM_RETURN_IF_DENIED(check_use(policy, request, effect, now_ms));
     if (settings.separation == KM_SEPARATION_OFF ||
         km_metadata_bool(effect->metadata, attribute, false))
         return KM_ALLOW;
@@ -549,10 +551,10 @@ static struct km_decision check_computed_use(const struct km_document *document,
     return denial;
 }
 
-static struct km_decision check_keys(const struct km_document *document,
+static struct km_decision check_keys(const struct km_policy *policy,
                                      const struct km_policy_request *request, uint64_t now_ms)
 {
-    const struct key_usage *usage = usage_of(request->action);
+    const struct key_usage *usage = usage_of(request->operation);
 
     assert(!usage || request->effects->items[0].is_required_of_key);
     for (size_t i = 0; i < request->effects->n; i++) {
@@ -562,31 +564,31 @@ static struct km_decision check_keys(const struct km_document *document,
             continue;
 
         struct km_decision decision;
-        if (effect->permission == km_action_permission(request->action))
-            decision = check_use(document, request, effect, now_ms);
+        if (effect->action == km_operation_action(request->operation))
+            decision = check_use(policy, request, effect, now_ms);
         else
-            decision = check_computed_use(document, request, effect, now_ms);
+            decision = check_computed_use(policy, request, effect, now_ms);
 
         decision.advice = effect->advice;
-        KM_REQUIRE(decision);
+        KM_RETURN_IF_DENIED(decision);
     }
 
-    KM_REQUIRE(km_transparent_decide_object(request));
-    KM_REQUIRE(check_object(request));
+    KM_RETURN_IF_DENIED(km_transparent_decide_object(request));
+    KM_RETURN_IF_DENIED(check_object(request));
     if (!usage && request->n_drafts == 0)
         return KM_ALLOW;
 
-    KM_REQUIRE(km_algorithm_decide_drafts(document, request, now_ms));
-    KM_REQUIRE(check_classes(document, request));
-    KM_REQUIRE(km_requirements_decide(document, request));
-    return km_separation_decide(
-        km_document_token_settings(document, request->token->label).separation, request);
+    KM_RETURN_IF_DENIED(km_algorithm_decide_drafts(policy, request, now_ms));
+    KM_RETURN_IF_DENIED(check_classes(policy, request));
+    KM_RETURN_IF_DENIED(km_requirements_decide(policy, request));
+    return km_separation_decide(km_policy_token_settings(policy, request->token->label).separation,
+                                request);
 }
 
-struct km_decision km_policy_decide(const struct km_document *document,
+struct km_decision km_policy_decide(const struct km_policy *policy,
                                     const struct km_policy_request *request, uint64_t now_ms)
 {
-    KM_REQUIRE(check_role(request));
+    KM_RETURN_IF_DENIED(check_role(request));
     if (request->is_preliminary)
         return KM_ALLOW;
 
@@ -595,21 +597,21 @@ struct km_decision km_policy_decide(const struct km_document *document,
 
     if (!request->effects) {
         km_effects_init(&effects, request, NULL /* arena */);
-        km_effects_add_action(&effects);
+        km_effects_add_operation(&effects);
         completed = *request;
         completed.effects = &effects;
         request = &completed;
     }
 
-    KM_REQUIRE(check_login(request));
-    KM_REQUIRE(check_officer(request));
+    KM_RETURN_IF_DENIED(check_login(request));
+    KM_RETURN_IF_DENIED(check_officer(request));
 
-    struct km_decision decision = km_rules_decide(document, request, now_ms);
-    KM_REQUIRE(decision);
-    KM_REQUIRE(check_destruction(document, request));
-    KM_REQUIRE(check_keys(document, request, now_ms));
+    struct km_decision decision = km_rules_decide(policy, request, now_ms);
+    KM_RETURN_IF_DENIED(decision);
+    KM_RETURN_IF_DENIED(check_destruction(policy, request));
+    KM_RETURN_IF_DENIED(check_keys(policy, request, now_ms));
 
-    decision.needs_pin = usage_of(request->action) &&
+    decision.needs_pin = usage_of(request->operation) &&
                          km_metadata_bool(request->key->metadata, CKA_ALWAYS_AUTHENTICATE, false);
     return decision;
 }

@@ -3,19 +3,19 @@
  * The authorization decision. km_policy_decide authorizes every request; a handler can only refuse
  * more. It is pure: it reads no clock and no store, and changes nothing. Any thread.
  */
-#ifndef KM_POLICY_POLICY_H
-#define KM_POLICY_POLICY_H
+#ifndef KM_POLICY_DECISION_H
+#define KM_POLICY_DECISION_H
 
 #include "common/pkcs11/mech.h"
-#include "common/policy/document.h"
+#include "common/policy/policy.h"
 #include "common/util/identity.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/store/store_series.h"
 
-enum km_action {
-#define KM_ACTION(id, ...) KM_ACTION_##id,
-#include "common/policy/actions.def"
-#undef KM_ACTION
+enum km_operation_type {
+#define KM_OPERATION_TYPE(id, ...) KM_OPERATION_##id,
+#include "common/policy/operations.def"
+#undef KM_OPERATION_TYPE
 };
 
 enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
@@ -39,12 +39,13 @@ struct km_policy_object {
     uint64_t erase_ms;
 };
 
-/* The inputs of a decision. All pointers are borrowed, and NULL if the action has no such input. */
+/* The inputs of a decision. All pointers are borrowed, and NULL if the operation has no such input.
+ */
 struct km_policy_request {
     const struct km_identity *identity;
     bool is_self; /* the identity is the deciding server's own */
-    enum km_action action;
-    bool is_preliminary; /* only identity and action are known; a full decision must follow */
+    enum km_operation_type operation;
+    bool is_preliminary; /* only identity and operation are known; a full decision must follow */
 
     const struct km_token *token;
     enum km_login login;
@@ -62,7 +63,7 @@ struct km_policy_request {
     size_t n_drafts;
     const Kmw__Template *changes; /* the validated template of C_SetAttributeValue */
 
-    /* See effect.h. NULL: the request does only what its action says. */
+    /* See effect.h. NULL: the request does only what its operation says. */
     const struct km_effects *effects;
 
     /* For a second decision, once the back end has made a key from one of the drafts: */
@@ -73,41 +74,41 @@ struct km_policy_request {
 struct km_decision {
     CK_RV rv; /* CKR_OK: allowed; otherwise the error for the application */
 
-    /* The rule that denied, or the document's rule that allowed (NULL if none was needed). It is
-     * static or belongs to the document. */
+    /* The rule that denied, or the policy's rule that allowed (NULL if none was needed). It is
+     * static or belongs to the policy. */
     const char *rule;
 
     const char *reason;  /* denied: cause and remedy (static) */
     const char *subject; /* denied: a name that completes the reason (borrowed), or NULL */
     const char *advice;  /* denied: why the mechanism counts as that action (static), or NULL */
-    bool is_by_document; /* denied by the document, and not by a built-in rule */
+    bool is_by_policy;   /* denied by the policy, and not by a built-in rule */
     bool has_allow_rule; /* hidden only by a forbid rule, or by `from`, `hours` or `until` */
     bool needs_pin;      /* allowed only if the request proves the user PIN */
 };
 
-/* Decides `request` under `document` at the time `now_ms` (UTC, milliseconds). Cannot fail; lack of
+/* Decides `request` under `policy` at the time `now_ms` (UTC, milliseconds). Cannot fail; lack of
  * memory denies with CKR_HOST_MEMORY. PKCS#11 v3.2 section 4 and 5.18; NIST SP 800-57 part 1
  * section 7. */
-struct km_decision km_policy_decide(const struct km_document *document,
+struct km_decision km_policy_decide(const struct km_policy *policy,
                                     const struct km_policy_request *request, uint64_t now_ms);
 
 /* True if the key's state allows it to verify, decrypt and unwrap. */
 bool km_policy_may_process(const struct km_policy_object *key);
 
 /* True if the rules let `identity` create a token with some label. */
-bool km_policy_may_create_token(const struct km_document *document,
-                                const struct km_identity *identity, uint64_t now_ms);
+bool km_policy_may_create_token(const struct km_policy *policy, const struct km_identity *identity,
+                                uint64_t now_ms);
 
 /* True for the identity of a server's own background jobs. Its role is KM_ROLE_SERVER. */
 bool km_identity_is_system(const struct km_identity *identity);
 
-/* Returns the action's name in the audit log, such as "use.sign" (static). */
-const char *km_action_name(enum km_action action);
+/* Returns the operation's name in the audit log, such as "use.sign" (static). */
+const char *km_operation_name(enum km_operation_type operation);
 
-/* Returns the permission that the action needs, or KM_PERMISSION_NONE. */
-enum km_permission km_action_permission(enum km_action action);
+/* Returns the action that the operation needs, or KM_ACTION_NONE. */
+enum km_action km_operation_action(enum km_operation_type operation);
 
-/* Returns the CKF_ flag that a mechanism needs for the action, or 0 if it takes no mechanism. */
-CK_FLAGS km_action_function(enum km_action action);
+/* Returns the CKF_ flag that a mechanism needs for the operation, or 0 if it takes no mechanism. */
+CK_FLAGS km_operation_function(enum km_operation_type operation);
 
 #endif

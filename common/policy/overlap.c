@@ -3,9 +3,9 @@
  * Compares the patterns of entries with each other. A comparison that cannot be decided gives no
  * finding. Any thread.
  */
-#include "common/policy/document_overlap.h"
+#include "common/policy/overlap.h"
 
-#include "common/policy/document_private.h"
+#include "common/policy/policy_private.h"
 #include "common/policy/yaml_tree.h"
 
 #include <string.h>
@@ -16,7 +16,7 @@
 #define OTHER_WORK_MAX 50000000
 
 struct search {
-    const struct km_document *document;
+    const struct km_policy *policy;
     size_t work_left;
     bool is_incomplete; /* the work ran out, so later results are meaningless */
     km_finding_fn *report;
@@ -112,7 +112,7 @@ static const struct km_key_class *find_earlier(struct search *search,
                                                const struct km_key_class *class, const char *token,
                                                const char *label)
 {
-    for (const struct km_key_class *earlier = search->document->classes;
+    for (const struct km_key_class *earlier = search->policy->classes;
          earlier < class && !search->is_incomplete; earlier++)
         if (contains(search, earlier->tokens, token) && contains(search, earlier->labels, label))
             return earlier;
@@ -157,8 +157,7 @@ static void check_labels(struct search *search, const struct km_key_class *class
     if (find_shadow(search, class, class->tokens))
         return; /* an error */
 
-    for (const struct km_key_class *earlier = search->document->classes; earlier < class;
-         earlier++) {
+    for (const struct km_key_class *earlier = search->policy->classes; earlier < class; earlier++) {
         bool competes = earlier->labels.n == 0
                             ? overlap(search, earlier->tokens, class->tokens)
                             : contains_all(search, earlier->tokens, class->tokens);
@@ -179,8 +178,8 @@ static void check_labels(struct search *search, const struct km_key_class *class
 static bool can_have_class(struct search *search, struct km_patterns tokens,
                            struct km_patterns classes)
 {
-    for (size_t i = 0; i < search->document->n_classes; i++) {
-        const struct km_key_class *class = &search->document->classes[i];
+    for (size_t i = 0; i < search->policy->n_classes; i++) {
+        const struct km_key_class *class = &search->policy->classes[i];
 
         if (contains(search, classes, class->name) && overlap(search, class->tokens, tokens) &&
             !find_shadow(search, class, tokens))
@@ -202,7 +201,7 @@ static bool shares_setting(const struct km_token_rule *a, const struct km_token_
 
 static void check_token_entry(struct search *search, const struct km_token_rule *entry)
 {
-    for (const struct km_token_rule *earlier = search->document->private->tokens; earlier < entry;
+    for (const struct km_token_rule *earlier = search->policy->private->tokens; earlier < entry;
          earlier++) {
         for (size_t i = 0; i < entry->tokens.n && shares_setting(earlier, entry); i++) {
             if (contains(search, earlier->tokens, entry->tokens.items[i])) {
@@ -242,8 +241,8 @@ static void check_selector(struct search *search, const char *id,
 static bool overrides(struct search *search, const struct km_selector *forbid,
                       const struct km_selector *allow)
 {
-    if ((allow->permissions & ~forbid->permissions) || forbid->n_networks > 0 ||
-        forbid->hours.is_set || forbid->until_ms != 0 || forbid->is_owner_only)
+    if ((allow->actions & ~forbid->actions) || forbid->n_networks > 0 || forbid->hours.is_set ||
+        forbid->until_ms != 0 || forbid->is_owner_only)
         return false;
 
     /* Even "*" does not match a request without a token or a class. */
@@ -261,8 +260,8 @@ static void check_rule(struct search *search, const struct km_rule *rule)
 {
     check_selector(search, rule->id, &rule->selector, rule->position);
 
-    for (size_t i = 0; i < search->document->n_rules && !rule->forbids; i++) {
-        const struct km_rule *other = &search->document->rules[i];
+    for (size_t i = 0; i < search->policy->n_rules && !rule->forbids; i++) {
+        const struct km_rule *other = &search->policy->rules[i];
 
         if (other->forbids && overrides(search, &other->selector, &rule->selector)) {
             REPORT(search, rule->position,
@@ -287,23 +286,23 @@ static void check_test(struct search *search, const struct km_policy_test *test)
                query.class, query.token);
 }
 
-/* --- the document --- */
+/* --- the policy --- */
 
-static struct search search_classes(const struct km_document *document, km_finding_fn *report,
+static struct search search_classes(const struct km_policy *policy, km_finding_fn *report,
                                     void *context)
 {
     struct search search = {
-        .document = document, .work_left = CLASS_WORK_MAX, .report = report, .context = context};
+        .policy = policy, .work_left = CLASS_WORK_MAX, .report = report, .context = context};
 
-    for (size_t i = 0; i < document->n_classes; i++)
-        check_shadowed(&search, &document->classes[i]);
+    for (size_t i = 0; i < policy->n_classes; i++)
+        check_shadowed(&search, &policy->classes[i]);
     return search;
 }
 
-size_t km_document_report_shadowed(const struct km_document *document, km_finding_fn *report,
-                                   void *context)
+size_t km_policy_report_shadowed(const struct km_policy *policy, km_finding_fn *report,
+                                 void *context)
 {
-    return search_classes(document, report, context).n_findings;
+    return search_classes(policy, report, context).n_findings;
 }
 
 static void ignore_finding(void *context, const char *message)
@@ -312,34 +311,34 @@ static void ignore_finding(void *context, const char *message)
     (void)message;
 }
 
-size_t km_document_report_overlaps(const struct km_document *document, km_finding_fn *report,
-                                   void *context)
+size_t km_policy_report_overlaps(const struct km_policy *policy, km_finding_fn *report,
+                                 void *context)
 {
-    const struct km_document_private *private = document->private;
+    const struct km_policy_private *private = policy->private;
     struct search search = {
-        .document = document, .work_left = OTHER_WORK_MAX, .report = report, .context = context};
+        .policy = policy, .work_left = OTHER_WORK_MAX, .report = report, .context = context};
 
     for (size_t i = 0; i < private->n_tokens; i++)
         check_token_entry(&search, &private->tokens[i]);
-    for (size_t i = 0; i < document->n_classes; i++)
-        check_labels(&search, &document->classes[i]);
-    for (size_t i = 0; i < document->n_rules; i++)
-        check_rule(&search, &document->rules[i]);
+    for (size_t i = 0; i < policy->n_classes; i++)
+        check_labels(&search, &policy->classes[i]);
+    for (size_t i = 0; i < policy->n_rules; i++)
+        check_rule(&search, &policy->rules[i]);
 
-    for (size_t i = 0; i < document->n_rate_limits; i++) {
-        const struct km_rate_limit *limit = &document->rate_limits[i];
+    for (size_t i = 0; i < policy->n_rate_limits; i++) {
+        const struct km_rate_limit *limit = &policy->rate_limits[i];
 
         check_selector(&search, limit->id, &limit->selector, limit->position);
     }
 
-    for (size_t i = 0; i < document->n_approvals; i++) {
-        const struct km_approval_rule *entry = &document->approvals[i];
+    for (size_t i = 0; i < policy->n_approvals; i++) {
+        const struct km_approval_rule *entry = &policy->approvals[i];
 
         check_selector(&search, entry->id, &entry->selector, entry->position);
     }
 
-    for (size_t i = 0; i < document->n_alerts; i++) {
-        const struct km_alert_rule *alert = &document->alerts[i];
+    for (size_t i = 0; i < policy->n_alerts; i++) {
+        const struct km_alert_rule *alert = &policy->alerts[i];
 
         check_selector(&search, alert->id, &alert->selector, alert->position);
     }
@@ -347,7 +346,7 @@ size_t km_document_report_overlaps(const struct km_document *document, km_findin
     for (size_t i = 0; i < private->n_tests; i++)
         check_test(&search, &private->tests[i]);
 
-    if (!search.is_incomplete && !search_classes(document, ignore_finding, NULL).is_incomplete)
+    if (!search.is_incomplete && !search_classes(policy, ignore_finding, NULL).is_incomplete)
         return search.n_findings;
 
     report(context, "1:1: warning: the policy is too large to find all entries without effect; "
