@@ -8,6 +8,7 @@
 
 #include "cli/core/cli.h"
 
+#include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 
@@ -22,7 +23,7 @@ static const struct cli_command commands[] = {
 #include "cli/core/commands.def"
 #undef COMMAND
 };
-#define N_COMMANDS (sizeof(commands) / sizeof(commands[0]))
+#define N_COMMANDS KM_COUNT(commands)
 #define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
 
 static void print_help(FILE *out, const char *group)

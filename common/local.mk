@@ -87,6 +87,7 @@ common_libkmtools_la_SOURCES = \
 	common/policy/yaml_tree.h \
 	common/util/arena.c \
 	common/util/arena.h \
+	common/util/array.h \
 	common/util/bytes.h \
 	common/util/log_limiter.c \
 	common/util/log_limiter.h \

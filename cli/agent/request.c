@@ -5,6 +5,7 @@
  */
 #include "cli/agent/request.h"
 
+#include "common/util/array.h"
 #include "common/util/sanitize.h"
 
 #include <openssl/crypto.h>
@@ -92,7 +93,7 @@ static enum km_err parse_path(const struct agent_input *input, const char *mount
     if (!km_is_printable(input->path))
         return km_fail(error, KM_ERR_ARG, "the path contains control characters or invalid UTF-8");
 
-    for (size_t i = 0; i < sizeof(routes) / sizeof(routes[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(routes); i++) {
         const char *name = match(&routes[i], input->path, mount);
 
         is_known = is_known || name;

@@ -30,7 +30,7 @@ static void print_last(struct audit_cluster *cluster, struct audit_cursor *curso
     for (const struct audit_record *record; (record = audit_merge_next(&merge));) {
         struct audit_record *entry = &ring[n_read++ % (n + 1)];
 
-        free((char *)(uintptr_t)entry->line);
+        free((char *)entry->line);
         *entry = *record;
         entry->line = strndup(record->line, record->len);
         cli_check_allocation(entry->line != NULL);
@@ -41,7 +41,7 @@ static void print_last(struct audit_cluster *cluster, struct audit_cursor *curso
         audit_print(&ring[i % (n + 1)], is_json);
 
     for (size_t i = 0; i <= n; i++)
-        free((char *)(uintptr_t)ring[i].line);
+        free((char *)ring[i].line);
     free(ring);
     audit_merge_fini(&merge);
 }

@@ -8,6 +8,7 @@
 #include "common/audit/fields.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/policy/syntax.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
@@ -101,7 +102,7 @@ static void print_outcome(const json_t *record)
     print_value("", text);
 
     snprintf(text, sizeof(text), "0x%" PRIx64, rv);
-    for (size_t i = 0; i < sizeof(rv_names) / sizeof(rv_names[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(rv_names); i++)
         if (rv_names[i].rv == rv)
             strcpy(text, rv_names[i].name);
     if (rv != CKR_OK)

@@ -6,6 +6,7 @@
 #include "cli/client/cluster.h"
 
 #include "common/pkcs11/secret_object.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -149,7 +150,7 @@ bool cluster_has_role(struct km_client *client, enum km_role role)
 
 static enum cli_exit describe_failure(enum km_err err, struct km_error *error)
 {
-    for (size_t i = 0; i < sizeof(failures) / sizeof(failures[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(failures); i++) {
         if (failures[i].err != err)
             continue;
 
@@ -169,7 +170,7 @@ static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *
     enum cli_exit code = CLI_REFUSED;
 
     snprintf(name, sizeof(name), "CKR 0x%lx", (unsigned long)reply->rv);
-    for (size_t i = 0; i < sizeof(refusals) / sizeof(refusals[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(refusals); i++) {
         if (refusals[i].rv == reply->rv) {
             snprintf(name, sizeof(name), "%s", refusals[i].name);
             advice = refusals[i].advice;
@@ -269,7 +270,7 @@ static enum cli_exit try_list_tokens(struct km_client *client, const char *wante
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    list.wanted_label = (char *)(uintptr_t)wanted_label;
+    list.wanted_label = (char *)wanted_label;
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
 

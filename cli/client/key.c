@@ -10,10 +10,12 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/secret_object.h"
+#include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 #include "common/wire/timers.h"
 
 #include <stdlib.h>
@@ -219,7 +221,7 @@ enum cli_exit key_find(struct km_client *client, const struct key_selector *sele
 
     if (code != CLI_OK)
         return code;
-    return key_find_in(client, (ProtobufCBinaryData){16, ret_token}, selector, ret);
+    return key_find_in(client, km_bytes(ret_token, 16), selector, ret);
 }
 
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
@@ -262,18 +264,13 @@ static int compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
     return order != 0 ? order : (a.len > b.len) - (a.len < b.len);
 }
 
-bool key_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
-{
-    return compare_bytes(a, b) == 0;
-}
-
 /* Several versions match if the current one was destroyed. The newest then stands for them. */
 static void drop_older_versions(struct key_list *list)
 {
     Kmw__KeyInfo *newest = list->keys[0];
 
     for (size_t i = 1; i < list->n; i++) {
-        if (!key_bytes_equal(list->keys[i]->series, newest->series))
+        if (!km_bytes_equal(list->keys[i]->series, newest->series))
             return;
         if (list->keys[i]->key_version > newest->key_version)
             newest = list->keys[i];
@@ -365,7 +362,7 @@ void key_list_sort(struct key_list *list)
 
 static const char *type_name(uint64_t type)
 {
-    for (size_t i = 0; i < sizeof(types) / sizeof(types[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(types); i++) {
         if (types[i].type == type)
             return types[i].name;
     }
@@ -375,7 +372,7 @@ static const char *type_name(uint64_t type)
 
 const char *key_state_name(Kmw__KeyState state)
 {
-    return (unsigned)state < sizeof(states) / sizeof(states[0]) ? states[state] : "unknown";
+    return (unsigned)state < KM_COUNT(states) ? states[state] : "unknown";
 }
 
 const char *object_class_name(uint64_t class)

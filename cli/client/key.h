@@ -84,9 +84,6 @@ enum cli_exit key_select_version(struct login *login, const struct key_selector 
  * file, and replaces an existing one only if it is of the same type, keeping its owner and mode. */
 enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type);
 
-/* True if two ids, labels or fingerprints are equal. Not in constant time. */
-bool key_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b);
-
 /* Sorts the list by label, version and class. */
 void key_list_sort(struct key_list *list);
 

@@ -5,6 +5,7 @@
 #include "cli/client/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/wire/message.h"
 
 #include <sodium.h>
 #include <string.h>
@@ -154,7 +155,7 @@ static enum cli_exit request_gcm(struct login *login, struct wrapping_key *wrapp
     uint8_t zeros[GCM_IV_LEN] = {0};
 
     mechanism.type = CKM_AES_GCM;
-    mechanism.iv = iv ? *iv : (ProtobufCBinaryData){sizeof(zeros), zeros};
+    mechanism.iv = iv ? *iv : km_bytes(zeros, sizeof(zeros));
     mechanism.generate_iv = !iv;
     mechanism.aad = wrapping->aad;
     mechanism.tag_bits = 8 * WRAPPED_KEY_TAG_LEN;
@@ -175,7 +176,7 @@ enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrappin
                                const struct km_secret *data_key, struct wrapped_key *ret,
                                struct km_error *error)
 {
-    ProtobufCBinaryData data = {data_key->len, data_key->data};
+    ProtobufCBinaryData data = km_bytes(data_key->data, data_key->len);
     Kmw__Reply *reply = NULL;
 
     enum cli_exit code = request_gcm(login, wrapping, NULL /* iv */, data, &reply, error);
@@ -200,8 +201,8 @@ enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapp
                                  const struct wrapped_key *wrapped, struct km_secret *data_key,
                                  struct km_error *error)
 {
-    ProtobufCBinaryData iv = {wrapped->iv_len, (uint8_t *)wrapped->iv};
-    ProtobufCBinaryData data = {sizeof(wrapped->ciphertext), (uint8_t *)wrapped->ciphertext};
+    ProtobufCBinaryData iv = km_bytes(wrapped->iv, wrapped->iv_len);
+    ProtobufCBinaryData data = km_bytes(wrapped->ciphertext, sizeof(wrapped->ciphertext));
     Kmw__Reply *reply = NULL;
 
     /* The tag does not cover the padding. */

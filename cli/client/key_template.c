@@ -7,16 +7,16 @@
 
 #include "common/pkcs11/mech.h"
 #include "common/pkcs11/param_set.h"
+#include "common/util/array.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 
 #include <assert.h>
 #include <ctype.h>
 #include <openssl/rand.h>
 #include <string.h>
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 #define RANDOM_ID_LEN 8
 #define NAMES_SIZE 1024
@@ -81,7 +81,7 @@ void key_template_add(struct key_template *template, CK_ATTRIBUTE_TYPE type, con
 
     kmw__attr__init(attr);
     attr->type = type;
-    attr->value = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)value};
+    attr->value = km_bytes(value, len);
     template->pointers[template->message.n_attrs++] = attr;
 }
 
@@ -111,7 +111,7 @@ const struct key_algorithm *key_algorithm_find(const char *name)
 {
     char names[NAMES_SIZE] = "";
 
-    for (size_t i = 0; i < COUNT(algorithms); i++) {
+    for (size_t i = 0; i < KM_COUNT(algorithms); i++) {
         if (strcmp(algorithms[i].name, name) == 0)
             return &algorithms[i];
         if (!algorithms[i].is_legacy)
@@ -126,7 +126,7 @@ static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name
 {
     char names[NAMES_SIZE] = "";
 
-    for (size_t i = 0; i < COUNT(purposes); i++) {
+    for (size_t i = 0; i < KM_COUNT(purposes); i++) {
         if (purposes[i].type != type)
             continue;
         if (!name || strcmp(purposes[i].name, name) == 0)
@@ -242,7 +242,7 @@ void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct k
     if (key->mechanisms_len > 0)
         key_template_add(ret, CKA_ALLOWED_MECHANISMS, key->mechanisms, key->mechanisms_len);
 
-    for (size_t i = 0; i < COUNT(usages); i++)
+    for (size_t i = 0; i < KM_COUNT(usages); i++)
         if (km_attr_row(usages[i], class, key->type))
             key_template_add_bool(ret, usages[i], grants(key->purpose, class, usages[i]));
 

@@ -11,6 +11,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 #include "server/backend/secret_source.h"
 
 #include <errno.h>
@@ -142,9 +143,9 @@ static enum cli_exit send_pin(struct login *login, struct access *access, struct
     }
 
     body.user_type = CKU_USER;
-    body.pin = (ProtobufCBinaryData){login->pin.len, login->pin.data};
-    body.attempt = (ProtobufCBinaryData){sizeof(attempt), attempt};
-    request.token = (ProtobufCBinaryData){sizeof(access->token), access->token};
+    body.pin = km_bytes(login->pin.data, login->pin.len);
+    body.attempt = km_bytes(attempt, sizeof(attempt));
+    request.token = km_bytes(access->token, sizeof(access->token));
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &body;
 
@@ -230,8 +231,8 @@ static bool has_lost_access(CK_RV rv)
 static enum cli_exit send_request(struct login *login, struct access *access, Kmw__Request *request,
                                   Kmw__Reply **ret, struct km_error *error)
 {
-    request->token = (ProtobufCBinaryData){sizeof(access->token), access->token};
-    request->ticket = (ProtobufCBinaryData){access->ticket_len, access->ticket};
+    request->token = km_bytes(access->token, sizeof(access->token));
+    request->ticket = km_bytes(access->ticket, access->ticket_len);
     error->rv = CKR_OK;
     return cluster_try_call(login->client, request, ret, error);
 }

@@ -11,7 +11,7 @@ static Kmw__Request metrics_request(void)
     Kmw__Request request = KMW__REQUEST__INIT;
 
     request.op_case = KMW__REQUEST__OP_METRICS;
-    request.metrics = (Kmw__Metrics *)(uintptr_t)&empty_body;
+    request.metrics = (Kmw__Metrics *)&empty_body;
     return request;
 }
 

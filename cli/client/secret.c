@@ -7,6 +7,7 @@
 
 #include "cli/client/key_request.h"
 #include "cli/client/key_template.h"
+#include "common/wire/message.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -36,7 +37,7 @@ static enum km_err name_secret(const char *name, uint32_t version, Kmw__Key *ret
         return km_fail(error, KM_ERR_ARG, "the name of the secret is empty");
 
     kmw__key__init(ret);
-    ret->secret = (char *)(uintptr_t)name;
+    ret->secret = (char *)name;
     ret->version = version;
     return KM_OK;
 }
@@ -116,8 +117,8 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    body.name = (char *)(uintptr_t)name;
-    body.value = (ProtobufCBinaryData){update->len, (uint8_t *)(uintptr_t)update->data};
+    body.name = (char *)name;
+    body.value = km_bytes(update->data, update->len);
     body.has_fields = update->has_fields;
     body.generate = update->format;
     body.rotates = update->rotates;

@@ -8,6 +8,7 @@
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -138,7 +139,7 @@ static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM
                               path, server->name);
 
     memcpy(key, identity.tls_key, KM_TLS_KEY_LEN);
-    server->first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, key};
+    server->first_key = km_bytes(key, KM_TLS_KEY_LEN);
     return true;
 }
 

@@ -12,6 +12,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "common/wire/tls.h"
 #include "server/recovery/contents.h"
 
@@ -275,7 +276,7 @@ static enum km_err describe_snapshot(struct job *job)
     header->cluster = job->conf.cluster;
     header->time_ms = km_utc_ms();
     header->has_master_key = job->master_key_path != NULL;
-    header->content_id = (ProtobufCBinaryData){sizeof(job->content_id), job->content_id};
+    header->content_id = km_bytes(job->content_id, sizeof(job->content_id));
     compute_content_id(job);
     return KM_OK;
 }
@@ -292,8 +293,8 @@ static enum km_err add_master_key(struct job *job)
     if (err)
         return err;
 
-    job->payload.master_key = (ProtobufCBinaryData){key->len, key->data};
-    job->payload.master_key_file = (ProtobufCBinaryData){file->len, file->data};
+    job->payload.master_key = km_bytes(key->data, key->len);
+    job->payload.master_key_file = km_bytes(file->data, file->len);
     return KM_OK;
 }
 

@@ -6,6 +6,7 @@
  */
 #include "cli/core/cli.h"
 #include "cli/core/daemon.h"
+#include "common/util/array.h"
 
 #include <string.h>
 
@@ -117,7 +118,7 @@ static void list_options(const struct hsm_command *command, struct hsm_options *
     };
     const struct km_option confirm_options[] = {CLI_CONFIRM_OPTIONS(&opt->confirm)};
 
-    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(rows); i++)
         if (rows[i].applies)
             *ret++ = rows[i].option;
 

@@ -7,6 +7,7 @@
 #include "cli/core/daemon.h"
 
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 
 #include <openssl/pem.h>
 #include <string.h>
@@ -107,7 +108,7 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    request.token = (ProtobufCBinaryData){sizeof(adoption->token), adoption->token};
+    request.token = km_bytes(adoption->token, sizeof(adoption->token));
     request.op_case = KMW__REQUEST__OP_HSM_ADOPT;
     request.hsm_adopt = &adoption->body;
 

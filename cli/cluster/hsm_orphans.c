@@ -5,6 +5,7 @@
  */
 #include "cli/cluster/hsm_objects.h"
 #include "cli/core/daemon.h"
+#include "common/util/array.h"
 
 #define MIN_AGE_S 3600 /* far longer than a key generation may take */
 
@@ -27,7 +28,7 @@ static const struct category {
      "need it.\n"
      "`keymoot hsm adopt --token LABEL --id ID` makes it usable again."},
 };
-#define N_CATEGORIES (sizeof(categories) / sizeof(categories[0]))
+#define N_CATEGORIES KM_COUNT(categories)
 
 static const struct category *category_of(const Kmw__HsmObject *object)
 {

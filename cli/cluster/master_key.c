@@ -8,6 +8,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 
 #include <inttypes.h>
@@ -393,7 +394,7 @@ static enum cli_exit generate_key(const struct survey *survey,
 
     body.step = KMW__MASTER_KEY_CHANGE__STEP__PREPARE;
     body.check = survey->state->check;
-    body.seed = (ProtobufCBinaryData){seed.len, seed.data};
+    body.seed = km_bytes(seed.data, seed.len);
 
     for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++) {
         Kmw__Reply *reply = NULL;
@@ -471,7 +472,7 @@ static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned st
 static enum cli_exit rotate(const struct survey *survey, bool generates, unsigned stall_s)
 {
     uint8_t generated[KM_MASTER_CHECK_LEN] = {0};
-    ProtobufCBinaryData target = {sizeof(generated), generated};
+    ProtobufCBinaryData target = km_bytes(generated, sizeof(generated));
     enum cli_exit code = CLI_OK;
 
     if (generates)

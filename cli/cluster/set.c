@@ -74,7 +74,7 @@ enum cli_exit cli_cluster_set(const struct cli_command *self, int argc, char **a
     set.lease_ms = lease_ms;
     set.sets_leader_zone = zone != NULL;
     if (zone && strcmp(zone, "none") != 0)
-        set.leader_zone = (char *)(uintptr_t)zone;
+        set.leader_zone = (char *)zone;
     request.op_case = KMW__REQUEST__OP_CLUSTER_SET;
     request.cluster_set = &set;
 

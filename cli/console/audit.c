@@ -6,6 +6,7 @@
 #include "cli/console/console.h"
 
 #include "common/audit/fields.h"
+#include "common/util/array.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -25,7 +26,7 @@ static const struct {
     {"identity", false}, {"key", false},   {"token", false}, {"request", false},
     {"since", false},    {"until", false}, {"denied", true}, {"would-deny", true},
 };
-#define N_FILTERS (sizeof(filters) / sizeof(filters[0]))
+#define N_FILTERS KM_COUNT(filters)
 
 /* A ring of the newest lines. */
 struct matches {

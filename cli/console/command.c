@@ -8,6 +8,7 @@
 
 #include "cli/console/console.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
 
@@ -93,7 +94,7 @@ static bool keep_message(void *error, const char *line, size_t len)
     static const char *const prefixes[] = {"keymoot: ", "error: ", "warn: "};
 
     (void)len;
-    for (size_t i = 0; i < sizeof(prefixes) / sizeof(prefixes[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(prefixes); i++)
         if (strncmp(line, prefixes[i], strlen(prefixes[i])) == 0)
             line += strlen(prefixes[i]);
 
@@ -174,8 +175,7 @@ static int spawn(const struct console *console, const char *const *arguments, in
     posix_spawnattr_setsigdefault(&attributes, &all);
     posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETSIGDEF);
 
-    int result =
-        posix_spawn(ret, "/proc/self/exe", &files, &attributes, (char **)(uintptr_t)argv, environ);
+    int result = posix_spawn(ret, "/proc/self/exe", &files, &attributes, (char **)argv, environ);
 
     posix_spawnattr_destroy(&attributes);
     posix_spawn_file_actions_destroy(&files);

@@ -7,6 +7,8 @@
  */
 #include "cli/console/console.h"
 
+#include "common/util/array.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -66,7 +68,7 @@ static enum MHD_Result send_response(struct MHD_Connection *request, unsigned st
         return MHD_NO;
 
     enum MHD_Result result = MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, type);
-    for (size_t i = 0; result == MHD_YES && i < sizeof(headers) / sizeof(headers[0]); i++)
+    for (size_t i = 0; result == MHD_YES && i < KM_COUNT(headers); i++)
         result = MHD_add_response_header(response, headers[i].name, headers[i].value);
 
     if (result == MHD_YES)
@@ -78,7 +80,7 @@ static enum MHD_Result send_response(struct MHD_Connection *request, unsigned st
 /* `data` must outlive the server. */
 static struct MHD_Response *response_of(const void *data, size_t len)
 {
-    return MHD_create_response_from_buffer(len, (void *)(uintptr_t)data, MHD_RESPMEM_PERSISTENT);
+    return MHD_create_response_from_buffer(len, (void *)data, MHD_RESPMEM_PERSISTENT);
 }
 
 static enum MHD_Result refuse(struct MHD_Connection *request, unsigned status, const char *reason)
@@ -105,7 +107,7 @@ static enum MHD_Result send_json(struct MHD_Connection *request, json_t *value)
 
 static const char *type_of(const char *name)
 {
-    for (size_t i = 0; i < sizeof(types) / sizeof(types[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(types); i++)
         if (strcmp(strrchr(name, '.'), types[i].extension) == 0)
             return types[i].type;
     return "application/octet-stream";
@@ -122,7 +124,7 @@ static enum MHD_Result send_file(const struct console *console, struct MHD_Conne
         return send_response(request, MHD_HTTP_OK, JAVASCRIPT,
                              response_of(console->chart_library, console->chart_library_len));
 
-    for (size_t i = 0; i < sizeof(files) / sizeof(files[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(files); i++)
         if (strcmp(path, files[i].name) == 0)
             return send_response(request, MHD_HTTP_OK, type_of(files[i].name),
                                  response_of(files[i].content, strlen(files[i].content)));

@@ -7,6 +7,7 @@
 
 #include "cli/console/console.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 
 #include <stdlib.h>
@@ -48,7 +49,7 @@ static const struct {
     const char *name;
     unsigned days;
 } periods[] = {{"due", 0}, {"week", 7}, {"month", 30}};
-#define N_PERIODS (sizeof(periods) / sizeof(periods[0]))
+#define N_PERIODS KM_COUNT(periods)
 
 struct key_row {
     const char *fields[N_FIELDS]; /* point into `text`; empty if absent */
@@ -198,7 +199,7 @@ static int compare_rows(const void *first, const void *second)
     int order =
         (a->fields[FIELD_NEXT_ROTATION][0] == '\0') - (b->fields[FIELD_NEXT_ROTATION][0] == '\0');
 
-    for (size_t i = 0; order == 0 && i < sizeof(sort_fields) / sizeof(sort_fields[0]); i++)
+    for (size_t i = 0; order == 0 && i < KM_COUNT(sort_fields); i++)
         order = strcmp(a->fields[sort_fields[i]], b->fields[sort_fields[i]]);
     return order;
 }

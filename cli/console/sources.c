@@ -6,6 +6,7 @@
  */
 #include "cli/console/console.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 
 #include <stdlib.h>
@@ -52,7 +53,7 @@ static const struct source_row {
     {"violations", {"key", "list", "--noncompliant", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
     {"verification", {"audit", "verify", "--json"}, 3600, 60, 900, SCAN | AUDIT},
 };
-#define N_SOURCES (sizeof(rows) / sizeof(rows[0]))
+#define N_SOURCES KM_COUNT(rows)
 
 /* Times are those of km_boot_ms, so that results also age while the machine is suspended. */
 struct source {

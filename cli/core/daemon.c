@@ -4,6 +4,7 @@
  */
 #include "cli/core/daemon.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 #include "server/backend/storage_key.h"
 
@@ -35,7 +36,7 @@ static const char *find_daemon(void)
     self[n > 0 ? n : 0] = '\0';
 
     const char *directory = dirname(self);
-    for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(places); i++) {
         snprintf(path, sizeof(path), "%s/%s", directory, places[i]);
         if (access(path, X_OK) == 0)
             return path;

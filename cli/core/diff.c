@@ -63,7 +63,7 @@ static enum cli_exit run_diff(const char *const *arguments)
     int status;
 
     fflush(stdout);
-    int rc = posix_spawnp(&pid, "diff", NULL, NULL, (char *const *)(uintptr_t)arguments, environ);
+    int rc = posix_spawnp(&pid, "diff", NULL, NULL, (char *const *)arguments, environ);
     if (rc)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot run diff: %s; install diffutils", strerror(rc));
 

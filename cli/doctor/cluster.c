@@ -7,7 +7,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/setup/setup.h"
-#include "server/store/store.h"
+#include "common/util/clock.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

@@ -8,6 +8,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/setup/setup.h"
+#include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -132,7 +133,7 @@ static enum doctor_status run_checks(struct doctor *doctor)
 {
     enum doctor_status worst = DOCTOR_OK;
 
-    for (size_t i = 0; i < sizeof(checks) / sizeof(checks[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(checks); i++) {
         doctor->check = checks[i].name;
         doctor->worst = DOCTOR_OK;
         doctor_add_server_results(doctor);
@@ -215,7 +216,7 @@ static bool find_views(struct doctor *doctor, const char *config)
     if (km_file_exists(in_dir(doctor, "client.conf", path)))
         add_client(doctor, path, DOCTOR_APPLICATION);
 
-    for (size_t i = 0; i < sizeof(admins) / sizeof(admins[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(admins); i++)
         if (access(in_dir(doctor, admins[i], path), R_OK) == 0)
             add_client(doctor, path, DOCTOR_ADMIN);
 

@@ -9,6 +9,7 @@
 
 #include "cli/core/daemon.h"
 #include "cli/pki/pki.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 
@@ -51,7 +52,7 @@ json_t *doctor_run_server_check(const char *path, const char *user)
     pid_t child = fork();
     if (child == 0) {
         dup2(ends[1], STDOUT_FILENO);
-        cli_exec_daemon((char **)(uintptr_t)arguments);
+        cli_exec_daemon((char **)arguments);
         _exit(CLI_FAILED);
     }
 
@@ -68,7 +69,7 @@ static const char *check_for(const char *name)
 {
     static const char *const shared[] = {"configuration", "permissions", "certificates", "hsm"};
 
-    for (size_t i = 0; i < sizeof(shared) / sizeof(shared[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(shared); i++)
         if (strcmp(name, shared[i]) == 0)
             return name;
     return "server";
@@ -199,7 +200,7 @@ static bool has_unreadable_file(const struct doctor_view *view, const char **ret
 {
     const char *paths[] = {view->conf.certificate, view->conf.key, view->conf.ca};
 
-    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(paths); i++) {
         *ret_path = paths[i];
         if (access(paths[i], R_OK) != 0 && errno == EACCES)
             return true;

@@ -6,6 +6,7 @@
 #include "cli/drill/drill.h"
 #include "cli/pki/pki.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 
@@ -153,7 +154,7 @@ static void expand(char ret[COMMAND_MAX], const char *text, const struct drill_f
         {"{expired-cert}", is_preview ? "(expired certificate)" : fault->expired_cert},
         {"{expired-key}", is_preview ? "(its key)" : fault->expired_key},
     };
-    const size_t n = sizeof(placeholders) / sizeof(placeholders[0]);
+    const size_t n = KM_COUNT(placeholders);
 
     for (const char *at = text; *at;) {
         size_t used = strlen(ret);

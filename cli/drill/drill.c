@@ -5,6 +5,7 @@
  */
 #include "cli/drill/drill.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 
@@ -19,7 +20,7 @@ static const struct drill drills[] = {
 #include "cli/drill/drill.def"
 #undef DRILL
 };
-#define N_DRILLS (sizeof(drills) / sizeof(drills[0]))
+#define N_DRILLS KM_COUNT(drills)
 
 volatile sig_atomic_t drill_interrupts;
 
@@ -52,7 +53,7 @@ static void catch_signals(void)
 {
     static const int numbers[] = {SIGINT, SIGTERM, SIGHUP, SIGPIPE};
 
-    for (size_t i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(numbers); i++)
         sigaction(numbers[i], &(struct sigaction){.sa_handler = on_signal}, NULL);
 }
 

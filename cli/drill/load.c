@@ -71,7 +71,7 @@ bool load_slot(CK_FUNCTION_LIST *p11, const char *label, CK_SLOT_ID *ret)
 CK_RV load_find(CK_FUNCTION_LIST *p11, CK_SESSION_HANDLE session, const char *label,
                 CK_OBJECT_HANDLE *ret, CK_ULONG *ret_n)
 {
-    CK_ATTRIBUTE wanted = {CKA_LABEL, (void *)(uintptr_t)label, strlen(label)};
+    CK_ATTRIBUTE wanted = {CKA_LABEL, (void *)label, strlen(label)};
     CK_OBJECT_HANDLE found[2];
     CK_RV rv = p11->C_FindObjectsInit(session, &wanted, 1);
 

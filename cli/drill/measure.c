@@ -5,6 +5,8 @@
  */
 #include "cli/drill/report.h"
 
+#include "common/util/array.h"
+
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -72,7 +74,7 @@ static unsigned choose_bar_ms(double total_ms, unsigned long calls)
 {
     static const unsigned fractions_ms[] = {100, 200, 500};
 
-    for (size_t i = 0; i < sizeof(fractions_ms) / sizeof(fractions_ms[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(fractions_ms); i++) {
         double n_bars = total_ms / fractions_ms[i];
 
         if (n_bars < DRILL_BARS_MAX && (double)calls >= n_bars * CALLS_PER_BAR_MIN)

@@ -5,6 +5,7 @@
  */
 #include "cli/drill/report.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 
 #include <errno.h>
@@ -100,7 +101,7 @@ static int step_for(double range, int n)
     static const int factors[] = {1, 2, 5};
 
     for (int power = 1;; power *= 10)
-        for (size_t i = 0; i < sizeof(factors) / sizeof(factors[0]); i++)
+        for (size_t i = 0; i < KM_COUNT(factors); i++)
             if ((double)factors[i] * power * n >= range)
                 return factors[i] * power;
 }

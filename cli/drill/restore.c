@@ -9,11 +9,11 @@
 #include "cli/core/daemon.h"
 #include "cli/drill/drill.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
-#include "server/store/store.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -77,10 +77,10 @@ static void exec_rehearsal(const struct drill_options *options, const char *ca, 
     size_t n = 2;
 
     snprintf(fd_text, sizeof(fd_text), "%d", result_fd);
-    for (size_t i = 0; i < sizeof(values) / sizeof(values[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(values); i++) {
         if (values[i][1]) {
-            arguments[n++] = (char *)(uintptr_t)values[i][0];
-            arguments[n++] = (char *)(uintptr_t)values[i][1];
+            arguments[n++] = (char *)values[i][0];
+            arguments[n++] = (char *)values[i][1];
         }
     }
 

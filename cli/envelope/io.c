@@ -8,6 +8,7 @@
 
 #include "cli/envelope/io.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 
@@ -46,7 +47,7 @@ static void remove_draft_on_signals(const struct km_file_draft *draft)
     draft_name = draft->temporary;
 
     /* nohup(1) has the process ignore SIGHUP. */
-    for (size_t i = 0; i < sizeof(signals) / sizeof(signals[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(signals); i++)
         if (signal(signals[i], remove_draft_and_die) == SIG_IGN)
             signal(signals[i], SIG_IGN);
 }

@@ -9,6 +9,7 @@
 #include "cli/client/key_request.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -48,7 +49,7 @@ static void explain_missing_key(const struct envelope_key *key, struct km_error 
 
 static Kmw__Key reference_to(const struct envelope_key *key)
 {
-    ProtobufCBinaryData series = {sizeof(key->series), (uint8_t *)key->series};
+    ProtobufCBinaryData series = km_bytes(key->series, sizeof(key->series));
 
     return key_reference(series, key->version);
 }
@@ -178,7 +179,7 @@ static ProtobufCBinaryData new_associated_data(const struct envelope_header *hea
     if (context)
         memcpy(data + ENVELOPE_ASSOCIATED_LEN, context, context_len);
 
-    return (ProtobufCBinaryData){ENVELOPE_ASSOCIATED_LEN + context_len, data};
+    return km_bytes(data, ENVELOPE_ASSOCIATED_LEN + context_len);
 }
 
 static void explain_failed_use(const struct envelope_key *key, struct km_error *error)

@@ -26,7 +26,7 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    body.who = (char *)(uintptr_t)opt->who;
+    body.who = (char *)opt->who;
     body.public_key = identity_public_key(key);
     body.valid_s = opt->valid_ms / 1000;
     body.days = opt->days;

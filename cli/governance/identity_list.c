@@ -50,7 +50,7 @@ static enum cli_exit fetch(struct km_client *client, const char *only, struct li
     Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
-    body.only = (char *)(uintptr_t)(only ? only : "");
+    body.only = (char *)(only ? only : "");
     request.op_case = KMW__REQUEST__OP_IDENTITY_LIST;
     request.identity_list = &body;
 

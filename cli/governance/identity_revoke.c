@@ -7,6 +7,7 @@
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <string.h>
 
@@ -124,9 +125,9 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
                               "--key takes 64 hexadecimal digits, as `keymoot pki show` and "
                               "`keymoot identity list --json` print them");
 
-    body.who = (char *)(uintptr_t)opt->who;
-    body.key = (ProtobufCBinaryData){opt->key ? sizeof(key) : 0, key};
-    body.reason = (char *)(uintptr_t)opt->reason;
+    body.who = (char *)opt->who;
+    body.key = km_bytes(key, opt->key ? sizeof(key) : 0);
+    body.reason = (char *)opt->reason;
     body.allows_lockout = opt->allows_lockout;
     request.op_case = KMW__REQUEST__OP_IDENTITY_REVOKE;
     request.identity_revoke = &body;

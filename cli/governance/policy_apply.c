@@ -99,7 +99,7 @@ static enum cli_exit send_change(const struct change *change, ProtobufCBinaryDat
     apply.expect_version = change->in_force->policy->version;
     apply.is_report_only = change->is_report_only;
     if (change->comment)
-        apply.comment = (char *)(uintptr_t)change->comment;
+        apply.comment = (char *)change->comment;
     request.op_case = KMW__REQUEST__OP_POLICY_APPLY;
     request.policy_apply = &apply;
 

@@ -10,7 +10,9 @@
 #include "cli/pki/identity.h"
 #include "common/crypto/issuer.h"
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <ctype.h>
 #include <openssl/pem.h>
@@ -111,7 +113,7 @@ static GENERAL_NAME *parse_alt_name(const char *text)
         if (!isascii(*c) || !isgraph(*c))
             return NULL;
 
-    for (size_t i = 0; i < sizeof(alt_name_types) / sizeof(alt_name_types[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(alt_name_types); i++) {
         const struct alt_name_type *row = &alt_name_types[i];
         size_t len = strlen(row->prefix);
 
@@ -193,7 +195,7 @@ static EVP_PKEY *decode_public_key(const Kmw__Object *object)
 
 static const struct scheme *find_scheme(const EVP_PKEY *key)
 {
-    for (size_t i = 0; i < sizeof(schemes) / sizeof(schemes[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(schemes); i++)
         if (EVP_PKEY_is_a(key, schemes[i].key_type) &&
             EVP_PKEY_get_bits(key) <= schemes[i].bits_max)
             return &schemes[i];
@@ -215,7 +217,7 @@ static ProtobufCBinaryData encode_ecdsa(ProtobufCBinaryData raw)
     cli_check_allocation(len > 0);
 
     ECDSA_SIG_free(signature);
-    return (ProtobufCBinaryData){(size_t)len, der};
+    return km_bytes(der, (size_t)len);
 }
 
 static void set_signature(X509_REQ *csr, const struct scheme *scheme, ProtobufCBinaryData value)
@@ -256,7 +258,7 @@ static enum cli_exit sign(struct login *login, const Kmw__Object *object, EVP_PK
     cli_check_allocation(len > 0);
 
     enum cli_exit code = key_request_sign(login, object, scheme->mechanism,
-                                          (ProtobufCBinaryData){(size_t)len, body}, &reply, &error);
+                                          km_bytes(body, (size_t)len), &reply, &error);
     OPENSSL_free(body);
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "%s", error.reason);

@@ -10,6 +10,7 @@
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 #include <stdlib.h>
@@ -143,12 +144,12 @@ static bool is_copy(const struct options *opt, const struct target *target,
                     const Kmw__KeyInfo *other)
 {
     if (other->class_ != target->listed->class_ || other->erase_ms != 0 ||
-        other->fingerprint.len == 0 || km_bytes_are_equal(&other->series, &target->listed->series))
+        other->fingerprint.len == 0 || km_bytes_equal(other->series, target->listed->series))
         return false;
 
     for (size_t i = 0; i < target->show->n_versions; i++)
         if (is_selected(opt, target->show->versions[i]) &&
-            km_bytes_are_equal(&other->fingerprint, &target->show->versions[i]->fingerprint))
+            km_bytes_equal(other->fingerprint, target->show->versions[i]->fingerprint))
             return true;
 
     return false;
@@ -158,12 +159,12 @@ static bool is_its_certificate(const struct options *opt, const struct target *t
                                const Kmw__KeyInfo *certificate)
 {
     if (opt->version == 0 && certificate->label.len > 0 &&
-        km_bytes_are_equal(&certificate->label, &target->listed->label))
+        km_bytes_equal(certificate->label, target->listed->label))
         return true;
 
     for (size_t i = 0; i < target->show->n_versions && certificate->cka_id.len > 0; i++)
         if (is_selected(opt, target->show->versions[i]) &&
-            km_bytes_are_equal(&certificate->cka_id, &target->show->versions[i]->cka_id))
+            km_bytes_equal(certificate->cka_id, target->show->versions[i]->cka_id))
             return true;
 
     return false;
@@ -291,7 +292,7 @@ static enum cli_exit confirm_label(struct login *login, const struct options *op
         Kmw__KeyInfo *other = list.keys[i];
 
         if (other->erase_ms == 0 && other->class_ == key->class_ &&
-            !key_bytes_equal(other->series, key->series))
+            !km_bytes_equal(other->series, key->series))
             list.keys[n++] = other;
     }
 

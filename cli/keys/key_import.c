@@ -9,6 +9,7 @@
 
 #include "common/pkcs11/mech.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/backend/builtin/crypto.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -261,7 +262,7 @@ static void note_halves(const struct key_list *list, struct pair *pair)
     for (size_t i = 0; i < list->n; i++) {
         const Kmw__KeyInfo *key = list->keys[i];
 
-        if (!km_bytes_are_equal(&key->fingerprint, &(ProtobufCBinaryData){own.len, own.data}))
+        if (!km_bytes_equal(key->fingerprint, km_bytes(own.data, own.len)))
             continue;
 
         pair->has_public |= key->class_ == CKO_PUBLIC_KEY;
@@ -287,12 +288,12 @@ static enum cli_exit find_existing(struct login *login, struct pair *pair)
     if (code != CLI_OK || !pair->has_private || !pair->certificate)
         return code;
 
-    const ProtobufCBinaryData id = {pair->key.id_len, pair->key.id};
+    const ProtobufCBinaryData id = km_bytes(pair->key.id, pair->key.id_len);
 
     selector.wants_certificates = true;
     code = key_find_with_login(login, &selector, &list);
     for (size_t i = 0; i < list.n; i++)
-        pair->has_certificate |= km_bytes_are_equal(&list.keys[i]->cka_id, &id);
+        pair->has_certificate |= km_bytes_equal(list.keys[i]->cka_id, id);
 
     key_list_free(&list);
     return code;

@@ -8,7 +8,9 @@
 #include "cli/core/daemon.h"
 
 #include "common/backup/shares.h"
+#include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/secret_source.h"
 #include "server/object/metadata.h"
@@ -126,7 +128,7 @@ static bool has_value(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, con
                       size_t len)
 {
     return km_attr_is(km_metadata_find(metadata, type),
-                      &(ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)data});
+                      &(ProtobufCBinaryData){len, (uint8_t *)data});
 }
 
 static bool is_selected(const struct job *job, const Kml__Metadata *metadata, uint32_t number)
@@ -310,7 +312,7 @@ static enum cli_exit send_request(const struct job *job, struct object *objects,
             packed[body.n_objects++] = objects[i].packed;
 
     body.objects = packed;
-    body.new_label = (char *)(uintptr_t)job->new_label;
+    body.new_label = (char *)job->new_label;
     body.dry_run = is_dry_run;
     body.is_continuation = continues_key(job, objects);
     request.token = job->token.info->id;
@@ -413,7 +415,7 @@ static void print_obstacles(const struct key_list *list, const Kmw__KeyInfo *key
         km_log(KM_LOG_WARN, "%s is in the state %s", name, key_state_name(key->state));
 
     for (size_t i = 0; i < list->n; i++)
-        if (list->keys[i]->is_current && key_bytes_equal(list->keys[i]->series, key->series))
+        if (list->keys[i]->is_current && km_bytes_equal(list->keys[i]->series, key->series))
             current = list->keys[i]->key_version;
 
     if (current == 0)
@@ -426,7 +428,7 @@ static void print_obstacles(const struct key_list *list, const Kmw__KeyInfo *key
         const Kmw__KeyInfo *other = list->keys[i];
 
         if (other != key && other->is_current && other->class_ == key->class_ &&
-            key_bytes_equal(other->label, key->label)) {
+            km_bytes_equal(other->label, key->label)) {
             km_log(KM_LOG_WARN, "%s shares its label with another key; see `keymoot key list`",
                    name);
             return;
@@ -439,13 +441,13 @@ static void print_all_obstacles(const struct job *job)
     const struct key_selector kinds[] = {{0}, {.wants_secrets = true}};
     struct key_list list = {0};
 
-    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(kinds); i++)
         if (key_find_in(job->token.client, job->token.info->id, &kinds[i], &list) != CLI_OK)
             break;
 
     for (size_t i = 0; i < list.n; i++)
         for (size_t j = 0; j < job->n && list.keys[i]->class_ != CKO_PUBLIC_KEY; j++)
-            if (key_bytes_equal(list.keys[i]->id, job->objects[j].metadata->id))
+            if (km_bytes_equal(list.keys[i]->id, job->objects[j].metadata->id))
                 print_obstacles(&list, list.keys[i], job->objects[j].rank == CURRENT);
 
     key_list_free(&list);

@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #define FINGERPRINT_LEN 16
 #define KEYS_MAX 64 /* object ids in one request */
@@ -53,7 +54,7 @@ static const Kmw__KeyInfo *newest_version(const struct key_list *list)
 /* Without a fingerprint, nothing shows that two objects hold the same key. */
 static bool is_same_key(const Kmw__KeyInfo *a, const Kmw__KeyInfo *b)
 {
-    return a->fingerprint.len > 0 && key_bytes_equal(a->fingerprint, b->fingerprint);
+    return a->fingerprint.len > 0 && km_bytes_equal(a->fingerprint, b->fingerprint);
 }
 
 /* Moves version `number` of `series`, or all versions if that is 0, to the front of the list, and
@@ -65,7 +66,7 @@ static size_t gather_versions(struct key_list *list, ProtobufCBinaryData series,
     for (size_t i = 0; i < list->n; i++) {
         const Kmw__KeyInfo *key = list->keys[i];
 
-        if (key_bytes_equal(key->series, series) && (number == 0 || key->key_version == number))
+        if (km_bytes_equal(key->series, series) && (number == 0 || key->key_version == number))
             swap_keys(list, n++, i);
     }
 
@@ -144,9 +145,9 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
         const Kmw__KeyInfo *key = list->keys[i];
 
         if (body->n_ids > 0 &&
-            (key_bytes_equal(key->id, body->ids[0]) || key_bytes_equal(key->series, body->ids[0])))
+            (km_bytes_equal(key->id, body->ids[0]) || km_bytes_equal(key->series, body->ids[0])))
             return key;
-        if (body->fingerprint.len == 0 || !key_bytes_equal(key->fingerprint, body->fingerprint))
+        if (body->fingerprint.len == 0 || !km_bytes_equal(key->fingerprint, body->fingerprint))
             continue;
 
         if (!named || is_rotated(key) > is_rotated(named) ||
@@ -204,7 +205,7 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
 
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
-    request.token = (ProtobufCBinaryData){16, token};
+    request.token = km_bytes(token, 16);
 
     enum cli_exit code = cluster_call_once(client, &request, &reply);
     if (code != CLI_OK)
@@ -271,7 +272,7 @@ static enum cli_exit change_by_fingerprint(struct km_client *client, const struc
         return CLI_USAGE;
     }
 
-    body.fingerprint = (ProtobufCBinaryData){len, fingerprint};
+    body.fingerprint = km_bytes(fingerprint, len);
 
     enum cli_exit code = key_find_token(client, selector->token, token);
     return code == CLI_OK ? change(client, opt, token, body) : code;

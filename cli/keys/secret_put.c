@@ -6,6 +6,7 @@
 #include "cli/keys/key_file.h"
 #include "cli/keys/secret_command.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
 
@@ -89,7 +90,7 @@ static enum cli_exit read_format(const struct put_options *options, Kmw__SecretF
     if (options->file || options->has_fields)
         return KM_LOG_FAILURE(CLI_USAGE, "--generate cannot be combined with --in or --fields");
 
-    for (size_t i = 0; i < sizeof(alphabets) / sizeof(alphabets[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(alphabets); i++) {
         if (strcmp(options->alphabet, alphabets[i]) == 0) {
             ret->alphabet = (Kmw__SecretFormat__Alphabet)i;
             ret->len = options->len > 0 ? options->len : RANDOM_DEFAULT;

@@ -6,6 +6,7 @@
 #include "cli/core/pin.h"
 
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <inttypes.h>
 
@@ -26,10 +27,10 @@ static enum cli_exit send_request(struct km_client *client, const struct options
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    body.label = (char *)(uintptr_t)opt->label;
-    body.owner = (char *)(uintptr_t)opt->owner;
-    body.so_pin = (ProtobufCBinaryData){so_pin->len, so_pin->data};
-    body.user_pin = (ProtobufCBinaryData){user_pin->len, user_pin->data};
+    body.label = (char *)opt->label;
+    body.owner = (char *)opt->owner;
+    body.so_pin = km_bytes(so_pin->data, so_pin->len);
+    body.user_pin = km_bytes(user_pin->data, user_pin->len);
     request.op_case = KMW__REQUEST__OP_TOKEN_CREATE;
     request.token_create = &body;
 

@@ -6,6 +6,7 @@
 #include "cli/core/pin.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/wire/message.h"
 
 struct options {
     const char *label;
@@ -36,7 +37,7 @@ static enum cli_exit reset(struct km_client *client, const struct options *opt,
     code = pin_obtain(name, opt->pin_file, opt->generates, &pin);
 
     body.user_type = opt->is_so ? CKU_SO : CKU_USER;
-    body.pin = (ProtobufCBinaryData){pin.len, pin.data};
+    body.pin = km_bytes(pin.data, pin.len);
     body.instance = token->instance;
     request.op_case = KMW__REQUEST__OP_PIN_RESET;
     request.pin_reset = &body;

@@ -5,6 +5,7 @@
 #include "cli/client/cluster.h"
 
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <string.h>
 
@@ -66,7 +67,7 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
     set.is_strict = is_strict;
     request.op_case = KMW__REQUEST__OP_TOKEN_SET;
     request.token_set = &set;
-    request.token = (ProtobufCBinaryData){sizeof(id), id};
+    request.token = km_bytes(id, sizeof(id));
     kmw__reply__free_unpacked(reply, NULL);
     reply = NULL;
 

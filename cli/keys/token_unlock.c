@@ -25,7 +25,7 @@ static enum cli_exit unlock(struct km_client *client, const char *label,
     Kmw__Reply *reply = NULL;
     const char *whose = identity[0] != '\0' ? identity : "all identities";
 
-    body.identity = (char *)(uintptr_t)identity;
+    body.identity = (char *)identity;
     request.op_case = KMW__REQUEST__OP_TOKEN_UNLOCK;
     request.token_unlock = &body;
     request.token = token->id;

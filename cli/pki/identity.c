@@ -6,6 +6,7 @@
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 
 #include <openssl/pem.h>
 #include <string.h>
@@ -27,7 +28,7 @@ ProtobufCBinaryData identity_public_key(EVP_PKEY *key)
     int len = i2d_PUBKEY(key, &der);
 
     cli_check_allocation(len > 0);
-    return (ProtobufCBinaryData){(size_t)len, der};
+    return km_bytes(der, (size_t)len);
 }
 
 enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who, EVP_PKEY *key,
@@ -78,5 +79,5 @@ ProtobufCBinaryData identity_bio_bytes(BIO *bio)
     char *data = NULL;
     long len = BIO_get_mem_data(bio, &data);
 
-    return (ProtobufCBinaryData){(size_t)len, (uint8_t *)data};
+    return km_bytes(data, (size_t)len);
 }

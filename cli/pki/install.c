@@ -186,7 +186,7 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
                        "its configuration needs a server; add --server NAME=HOST:PORT");
 
     server.name = server.zone = name;
-    server.address = (char *)(uintptr_t)(sign + 1);
+    server.address = (char *)(sign + 1);
     request.op_case = KMW__REQUEST__OP_SERVER_LIST;
     request.server_list = &body;
 

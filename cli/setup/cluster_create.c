@@ -6,6 +6,7 @@
 #include "cli/pki/invitation.h"
 #include "cli/setup/setup.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/backend/secret_source.h"
@@ -119,7 +120,7 @@ static enum cli_exit create_credentials(const struct setup *setup, const struct 
     BIO *ca_text = identity_certificate_pem(ca->cert);
 
     enum cli_exit code = setup_write_file(setup, "admin/ca.crt", 0644, identity_bio_bytes(ca_text));
-    for (size_t i = 0; code == CLI_OK && i < sizeof(roles) / sizeof(roles[0]); i++)
+    for (size_t i = 0; code == CLI_OK && i < KM_COUNT(roles); i++)
         if (create_administrator(setup, ca, roles[i], &error) != KM_OK)
             code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
@@ -149,7 +150,7 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
     if (exists(setup, SETUP_PENDING_CONF))
         return CLI_OK;
 
-    for (size_t i = 0; i < sizeof(credentials) / sizeof(credentials[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(credentials); i++)
         if (exists(setup, credentials[i]))
             return setup_refuse_server(setup_path(setup, credentials[i]).text,
                                        "shows that a server was set up here");

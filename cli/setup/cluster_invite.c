@@ -8,9 +8,11 @@
 #include "cli/pki/invitation.h"
 #include "cli/setup/setup.h"
 
+#include "common/util/array.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
 
@@ -138,7 +140,7 @@ static enum cli_exit take_certificate(struct invite *job, const char *source,
                               conf->cluster);
 
     job->draft.file.server_certificate = identity_bio_bytes(job->certificate);
-    job->server.first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, id->tls_key};
+    job->server.first_key = km_bytes(id->tls_key, KM_TLS_KEY_LEN);
     return CLI_OK;
 }
 
@@ -167,7 +169,7 @@ static void edit_confs(const struct invite *job, const char *cluster,
 
     server_list_set(job->config, job->server.name, server);
 
-    for (size_t i = 0; i < sizeof(others) / sizeof(others[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(others); i++) {
         struct setup_path path = beside_config(job, others[i]);
         struct km_client_conf conf;
 
@@ -195,7 +197,7 @@ static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509
     body.server = &job->server;
     body.public_key = identity_public_key(key);
     body.valid_s = job->valid_ms / 1000;
-    body.master_key_check = (ProtobufCBinaryData){sizeof(check), check};
+    body.master_key_check = km_bytes(check, sizeof(check));
     request.op_case = KMW__REQUEST__OP_CLUSTER_INVITE;
     request.cluster_invite = &body;
 
@@ -292,7 +294,7 @@ static enum cli_exit withdraw(struct invite *job)
     Kmw__Reply *status = NULL;
 
     kmw__server__init(&job->server);
-    job->server.name = (char *)(uintptr_t)job->member.name;
+    job->server.name = (char *)job->member.name;
     body.server = &job->server;
     request.op_case = KMW__REQUEST__OP_CLUSTER_INVITE;
     request.cluster_invite = &body;

@@ -11,6 +11,7 @@
 #include "cli/setup/setup.h"
 
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
 
@@ -71,7 +72,7 @@ static enum cli_exit send_claim(struct join *job, bool is_ready, Kmw__Reply **re
     Kmw__ClusterJoin body = KMW__CLUSTER_JOIN__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
-    body.claim = (ProtobufCBinaryData){CLAIM_LEN, job->claim};
+    body.claim = km_bytes(job->claim, CLAIM_LEN);
     body.is_ready = is_ready;
     request.op_case = KMW__REQUEST__OP_CLUSTER_JOIN;
     request.cluster_join = &body;

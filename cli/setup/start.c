@@ -111,8 +111,8 @@ enum cli_exit member_options_read(struct member_options *options, Kmw__Server *r
         return KM_LOG_FAILURE(CLI_USAGE, "--port and --peer-port are both %u; choose two", port);
 
     kmw__server__init(ret);
-    ret->name = (char *)(uintptr_t)options->name;
-    ret->zone = (char *)(uintptr_t)options->zone;
+    ret->name = (char *)options->name;
+    ret->zone = (char *)options->zone;
     ret->address = options->address;
     ret->peer_address = options->peer_address;
     return CLI_OK;

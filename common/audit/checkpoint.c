@@ -226,8 +226,7 @@ static enum km_err check_signature(const char *line, size_t len, const char *mem
 {
     const unsigned long flags = X509_V_FLAG_NO_CHECK_TIME | X509_V_FLAG_PARTIAL_CHAIN;
     size_t signed_len = (size_t)(member - line);
-    struct km_statement statement = {.purpose = PURPOSE,
-                                     .data = {signed_len, (uint8_t *)(uintptr_t)line}};
+    struct km_statement statement = {.purpose = PURPOSE, .data = {signed_len, (uint8_t *)line}};
     enum km_err err = KM_ERR_CORRUPT;
 
     if (decode_signature(member + 1, len - signed_len - strlen(",}\n"), &statement))

@@ -32,7 +32,6 @@
 #define RESTORES_MAX 256 /* the most recent ones that are remembered */
 #define TEXT_MAX 512
 #define DELAY_MAX_MS 60000           /* from a record's time until it is in the log */
-#define CLOCK_SKEW_MS 60000          /* between servers that are in service */
 #define CLOCK_ERROR_MS (3600 * 1000) /* between two clocks that date a drop or a restore */
 
 enum anchor_state { ANCHOR_UNSEEN, ANCHOR_MATCHES, ANCHOR_DIFFERS, ANCHOR_JUDGED };
@@ -239,7 +238,7 @@ static uint64_t written_by_ms(const struct km_verifier *verifier, const struct l
         } else if (anchor->head.sequence <= gap->last && anchor->time_ms < end_ms) {
             if (anchor->witness == log->server)
                 own_ms = MAX(own_ms, anchor->time_ms);
-            if (anchor->witness == log->server || end_ms - anchor->time_ms > CLOCK_SKEW_MS)
+            if (anchor->witness == log->server || end_ms - anchor->time_ms > KM_CLOCK_TOLERANCE_MS)
                 inside_ms = MAX(inside_ms, anchor->time_ms);
         }
     }
@@ -331,7 +330,7 @@ static bool is_of_next_generation(const struct km_verifier *verifier, const stru
 
     /* A witness with a slow clock dates its first checkpoint of the new log before the restore. */
     return is_contradicted && end_ms != UINT64_MAX && anchor->witness != log->server &&
-           end_ms - anchor->time_ms <= CLOCK_SKEW_MS;
+           end_ms - anchor->time_ms <= KM_CLOCK_TOLERANCE_MS;
 }
 
 /* True if an anchor is older than both the verified period and the log's first record. A restore

@@ -15,6 +15,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 
 #include <endian.h>
 #include <openssl/evp.h>
@@ -59,7 +60,7 @@ static bool take_field(ProtobufCBinaryData *rest, ProtobufCBinaryData *ret)
     if (rest->len < LENGTH_LEN || get_length(rest->data) > rest->len - LENGTH_LEN)
         return false;
 
-    *ret = (ProtobufCBinaryData){get_length(rest->data), rest->data + LENGTH_LEN};
+    *ret = km_bytes(rest->data + LENGTH_LEN, get_length(rest->data));
     rest->data += LENGTH_LEN + ret->len;
     rest->len -= LENGTH_LEN + ret->len;
     return true;
@@ -240,7 +241,7 @@ enum km_err km_backup_encode(const Kmw__BackupHeader *header,
         return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encrypt and sign the backup");
     }
 
-    *ret = (ProtobufCBinaryData){backup.len, backup.data};
+    *ret = km_bytes(backup.data, backup.len);
     return KM_OK;
 }
 
@@ -251,7 +252,7 @@ static enum km_err decode(struct km_backup *backup)
     if (backup->len < MAGIC_LEN || memcmp(backup->data, MAGIC, MAGIC_LEN) != 0)
         return KM_ERR_CORRUPT;
 
-    ProtobufCBinaryData rest = {backup->len - MAGIC_LEN, backup->data + MAGIC_LEN};
+    ProtobufCBinaryData rest = km_bytes(backup->data + MAGIC_LEN, backup->len - MAGIC_LEN);
     if (!take_field(&rest, &packed) || packed.len > HEADER_MAX || rest.len < TAG_LEN + LENGTH_LEN)
         return KM_ERR_CORRUPT;
 
@@ -309,7 +310,7 @@ enum km_err km_backup_encrypt_snapshot(ProtobufCBinaryData *snapshot, const stru
     if (!data)
         return KM_ERR_NOMEM;
 
-    *snapshot = (ProtobufCBinaryData){snapshot->len + TAG_LEN, data};
+    *snapshot = km_bytes(data, snapshot->len + TAG_LEN);
     return run_cipher(data, 0, snapshot->len, key->data, true /* encrypts */) ? KM_OK
                                                                               : KM_ERR_CRYPTO;
 }
@@ -322,8 +323,9 @@ unsigned km_backup_key_len(const struct km_backup *backup)
 enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *key,
                               struct km_backup_payload *ret)
 {
-    ProtobufCBinaryData rest = {backup->signature_offset - TAG_LEN - backup->payload_offset,
-                                backup->data + backup->payload_offset};
+    ProtobufCBinaryData rest =
+        km_bytes(backup->data + backup->payload_offset,
+                 backup->signature_offset - TAG_LEN - backup->payload_offset);
 
     if (!run_cipher(backup->data, backup->payload_offset, backup->signature_offset, key->data,
                     false /* encrypts */))

@@ -8,6 +8,7 @@
 #include "common/crypto/issuer.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <libgfshare.h>
 #include <openssl/cms.h>
@@ -142,7 +143,7 @@ enum km_err km_share_seal(X509 *certificate, unsigned number, const uint8_t shar
             km_openssl_reason());
     }
 
-    *ret = (ProtobufCBinaryData){(size_t)len, der};
+    *ret = km_bytes(der, (size_t)len);
     return KM_OK;
 }
 

@@ -12,6 +12,7 @@
 #include "common/util/fork_barrier.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -159,8 +160,7 @@ enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret, si
     Kmw__Request request = KMW__REQUEST__INIT;
 
     for (const struct km_batch_entry *entry = leader; entry; entry = entry->next)
-        messages[batch.n_messages++] =
-            (ProtobufCBinaryData){entry->len, (uint8_t *)(uintptr_t)entry->bytes};
+        messages[batch.n_messages++] = km_bytes(entry->bytes, entry->len);
     batch.messages = messages;
     request.version = KM_WIRE_VERSION;
     request.op_case = KMW__REQUEST__OP_BATCH;

@@ -8,6 +8,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "common/wire/revocation.h"
 
 #include <byteswap.h>
@@ -54,7 +55,7 @@ static enum km_err each_revoked(void *target, const char *fingerprint, const cha
             error,
             "<64 hexadecimal digits> = <server name>, as printed by `keymoot cluster remove`");
 
-    return km_revoke(name, (ProtobufCBinaryData){sizeof(key), key});
+    return km_revoke(name, km_bytes(key, sizeof(key)));
 }
 
 #define AT(field) offsetof(struct km_client_conf, field)

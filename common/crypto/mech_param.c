@@ -8,6 +8,7 @@
 
 #include "common/crypto/signature.h"
 #include "common/crypto/symmetric.h"
+#include "common/util/array.h"
 
 #include <assert.h>
 #include <inttypes.h>
@@ -409,7 +410,7 @@ CK_FLAGS km_mech_use_function(Kmw__CryptoRequest__Operation operation)
         [KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER] = CKF_SIGN_RECOVER,
     };
 
-    return (size_t)operation < sizeof(functions) / sizeof(functions[0]) ? functions[operation] : 0;
+    return (size_t)operation < KM_COUNT(functions) ? functions[operation] : 0;
 }
 
 static bool check_use_fields(const struct check *check, const Kmw__CryptoRequest *use)

@@ -10,6 +10,8 @@
  */
 #include "common/crypto/signature.h"
 
+#include "common/util/array.h"
+
 #include <openssl/core_names.h>
 #include <openssl/err.h>
 #include <openssl/params.h>
@@ -41,7 +43,7 @@ static const struct shake {
 
 static const struct shake *shake_of(const struct km_mech *mech)
 {
-    for (size_t i = 0; i < sizeof(shakes) / sizeof(shakes[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(shakes); i++)
         if (mech->md && strcmp(shakes[i].md, mech->md) == 0)
             return &shakes[i];
     return NULL;
@@ -144,8 +146,8 @@ static void set_params(const struct km_param_set *param_set, const struct km_mec
     (void)param_set;
 #if HAS_VARIANTS
     if (param_set->key_type == CKK_EC_EDWARDS)
-        s->params[n++] = OSSL_PARAM_construct_utf8_string(
-            OSSL_SIGNATURE_PARAM_INSTANCE, (char *)(uintptr_t)instance_of(param_set, param), 0);
+        s->params[n++] = OSSL_PARAM_construct_utf8_string(OSSL_SIGNATURE_PARAM_INSTANCE,
+                                                          (char *)instance_of(param_set, param), 0);
     if (param->context.len > 0 && mech->scheme == KM_MS_MESSAGE)
         s->params[n++] = OSSL_PARAM_construct_octet_string(OSSL_SIGNATURE_PARAM_CONTEXT_STRING,
                                                            param->context.data, param->context.len);

@@ -6,11 +6,12 @@
  */
 #include "common/pkcs11/attr.h"
 
+#include "common/util/array.h"
+
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 #define NESTING_MAX 2 /* a nested template cannot contain another */
 
 static const struct km_attr_row table[] = {
@@ -47,7 +48,7 @@ const struct km_attr_row *km_attr_row(CK_ATTRIBUTE_TYPE type, CK_OBJECT_CLASS cl
 {
     unsigned mask = class_mask(class);
 
-    for (size_t i = 0; i < COUNT(table); i++) {
+    for (size_t i = 0; i < KM_COUNT(table); i++) {
         const struct km_attr_row *row = &table[i];
         if (row->type == type && (row->classes & mask) != 0 &&
             (row->key_type == KM_KEY_TYPE_ANY || row->key_type == key_type))
@@ -59,7 +60,7 @@ const struct km_attr_row *km_attr_row(CK_ATTRIBUTE_TYPE type, CK_OBJECT_CLASS cl
 
 enum km_attr_kind km_attr_kind(CK_ATTRIBUTE_TYPE type)
 {
-    for (size_t i = 0; i < COUNT(table); i++)
+    for (size_t i = 0; i < KM_COUNT(table); i++)
         if (table[i].type == type)
             return table[i].kind;
     return KM_ATTR_BYTES;
@@ -67,7 +68,7 @@ enum km_attr_kind km_attr_kind(CK_ATTRIBUTE_TYPE type)
 
 const struct km_attr_row *km_attr_rows(size_t *ret_n)
 {
-    *ret_n = COUNT(table);
+    *ret_n = KM_COUNT(table);
     return table;
 }
 

@@ -5,6 +5,7 @@
 #include "common/pkcs11/mech.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 
 #include <openssl/opensslv.h>
 #include <string.h>
@@ -24,11 +25,9 @@ const struct km_hash km_hashes[KM_HASHES] = {
 #undef KM_HASH
 };
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
-
 const struct km_mech *km_mech(CK_MECHANISM_TYPE type)
 {
-    for (size_t i = 0; i < COUNT(table); i++)
+    for (size_t i = 0; i < KM_COUNT(table); i++)
         if (table[i].type == type)
             return &table[i];
     return NULL;
@@ -36,7 +35,7 @@ const struct km_mech *km_mech(CK_MECHANISM_TYPE type)
 
 const struct km_mech *km_mech_generator(CK_KEY_TYPE key_type)
 {
-    for (size_t i = 0; i < COUNT(table); i++)
+    for (size_t i = 0; i < KM_COUNT(table); i++)
         if ((table[i].flags & (CKF_GENERATE | CKF_GENERATE_KEY_PAIR)) &&
             table[i].param == KM_MP_NONE && table[i].key_type == key_type)
             return &table[i];
@@ -45,7 +44,7 @@ const struct km_mech *km_mech_generator(CK_KEY_TYPE key_type)
 
 const struct km_mech *km_mechs(size_t *ret_n)
 {
-    *ret_n = COUNT(table);
+    *ret_n = KM_COUNT(table);
     return table;
 }
 
@@ -184,7 +183,7 @@ static const struct secret_type {
 
 static const struct secret_type *secret_type(CK_KEY_TYPE type)
 {
-    for (size_t i = 0; i < COUNT(secret_types); i++)
+    for (size_t i = 0; i < KM_COUNT(secret_types); i++)
         if (secret_types[i].type == type)
             return &secret_types[i];
     return NULL;

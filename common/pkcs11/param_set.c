@@ -6,6 +6,7 @@
 #include "common/pkcs11/param_set.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 
 #include <openssl/core_names.h>
 #include <string.h>
@@ -31,7 +32,7 @@ static const struct km_param_set table[] = {
 #include "common/pkcs11/param_set.def"
 #undef KM_PARAM_SET
 };
-#define N_PARAM_SETS (sizeof(table) / sizeof(table[0]))
+#define N_PARAM_SETS KM_COUNT(table)
 
 bool km_key_type_is_asymmetric(CK_KEY_TYPE key_type)
 {

@@ -4,9 +4,9 @@
  */
 #include "common/policy/algorithm_table.h"
 
-#include <string.h>
+#include "common/util/array.h"
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+#include <string.h>
 
 static const struct km_algorithm key_algorithms[] = {
 #define KM_ALGORITHM(...) {__VA_ARGS__},
@@ -38,7 +38,7 @@ bool km_algorithm_is_listed(const struct km_algorithm *algorithm, const struct k
 const struct km_algorithm *km_algorithm_find(CK_KEY_TYPE key_type, size_t bits,
                                              const char *param_set)
 {
-    for (size_t i = 0; i < COUNT(key_algorithms); i++) {
+    for (size_t i = 0; i < KM_COUNT(key_algorithms); i++) {
         const struct km_algorithm *row = &key_algorithms[i];
 
         if (row->key_type == key_type && bits >= row->bits_min &&
@@ -51,7 +51,7 @@ const struct km_algorithm *km_algorithm_find(CK_KEY_TYPE key_type, size_t bits,
 
 bool km_algorithm_pattern_is_valid(const char *pattern)
 {
-    for (size_t i = 0; i < COUNT(key_algorithms); i++)
+    for (size_t i = 0; i < KM_COUNT(key_algorithms); i++)
         if (km_algorithm_matches(&key_algorithms[i], pattern))
             return true;
 

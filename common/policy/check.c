@@ -8,6 +8,7 @@
 #include "common/policy/action.h"
 #include "common/policy/syntax.h"
 #include "common/policy/yaml_tree.h"
+#include "common/util/array.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -576,7 +577,7 @@ size_t km_policy_report_warnings(const struct km_policy *policy, uint64_t now_ms
             &all, check_selector(entry->id, &entry->selector, entry->position, now_ms, &all.last));
     }
 
-    for (size_t i = 0; i < sizeof(bypasses) / sizeof(bypasses[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(bypasses); i++)
         report_if_failed(&all, check_bypass(policy, &bypasses[i], &all.last));
 
     report_if_failed(&all, check_policy_needs_approval(policy, &all.last));

@@ -5,6 +5,7 @@
  */
 #include "common/policy/syntax.h"
 
+#include "common/util/array.h"
 #include "common/util/duration.h"
 #include "common/util/sanitize.h"
 
@@ -67,7 +68,7 @@ bool km_parse_size(const char *text, uint64_t *ret_bytes)
     if (!take_count(&text, &count))
         return false;
 
-    for (size_t i = 0; i < sizeof(units) / sizeof(units[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(units); i++)
         if (strcmp(text, units[i]) == 0)
             return !__builtin_mul_overflow(count, UINT64_C(1) << (10 * (i + 1)), ret_bytes);
     return false;

@@ -8,6 +8,8 @@
 #include <stdint.h>
 #include <time.h>
 
+#define KM_CLOCK_TOLERANCE_MS 60000 /* the largest accepted skew between the servers' clocks */
+
 /* Returns CLOCK_MONOTONIC, which stops while the machine is suspended. Use it for timeouts. */
 int64_t km_now_ms(void);
 

@@ -6,6 +6,7 @@
  * refuse those features. Each key is then checked against the caller's table, in file order.
  * OpenSSL's own configuration is not affected. Any thread.
  */
+#include "common/util/array.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/sanitize.h"
@@ -342,7 +343,7 @@ static bool bool_parse(const char *value, bool *ret)
 {
     static const char *const words[] = {"no", "yes", "false", "true", "off", "on"};
 
-    for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(words); i++) {
         if (strcmp(value, words[i]) == 0) {
             *ret = i % 2 == 1;
             return true;

@@ -4,6 +4,8 @@
  */
 #include "common/util/duration.h"
 
+#include "common/util/array.h"
+
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,7 +25,7 @@ bool km_duration_parse(const char *text, uint64_t *ret_ms)
     if (digits == 0 || digits > DIGITS_MAX)
         return false;
 
-    for (size_t i = 0; i < sizeof(units) / sizeof(units[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(units); i++) {
         if (strcmp(text + digits, units[i].name) == 0) {
             *ret_ms = strtoull(text, NULL, 10) * units[i].ms;
             return true;

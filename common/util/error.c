@@ -6,6 +6,8 @@
 #define KM_DEFINING_ERROR
 #include "common/util/error.h"
 
+#include "common/util/array.h"
+
 #include <errno.h>
 #include <openssl/err.h>
 #include <stdarg.h>
@@ -69,7 +71,7 @@ unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *f
 
 const char *km_err_text(enum km_err err)
 {
-    return (unsigned)err < sizeof(texts) / sizeof(texts[0]) ? texts[err] : "unknown error";
+    return (unsigned)err < KM_COUNT(texts) ? texts[err] : "unknown error";
 }
 
 void km_openssl_clear_errors(void)

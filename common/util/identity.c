@@ -4,6 +4,7 @@
  * spiffe://<cluster>/<role>/<name>. Anything else is refused, so that two programs can never
  * read different identities from one certificate. No state; any thread.
  */
+#include "common/util/array.h"
 #include "common/util/identity.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
@@ -23,7 +24,7 @@ static const char *const role_texts[] = {
     KM_ROLES(KM_ROLE_ROW)
 #undef KM_ROLE_ROW
 };
-#define N_ROLES (sizeof(role_texts) / sizeof(role_texts[0]))
+#define N_ROLES KM_COUNT(role_texts)
 
 const char *km_role_text(enum km_role role)
 {

@@ -6,6 +6,7 @@
  * atomic pointer. Replaced records are never freed, because another thread may still be reading
  * them. Any thread.
  */
+#include "common/util/array.h"
 #include "common/util/broker.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -47,7 +48,7 @@ static const struct {
     [KM_LOG_INFO] = {"info", LOG_DAEMON | LOG_INFO},
     [KM_LOG_DEBUG] = {"debug", LOG_DAEMON | LOG_DEBUG},
 };
-#define N_LEVELS (sizeof(levels) / sizeof(levels[0]))
+#define N_LEVELS KM_COUNT(levels)
 
 static struct target initial = {NULL, (char[]){"keymoot"}, (char[]){"stderr"}, SINK_STDERR};
 static _Atomic(const struct target *) current = &initial;
@@ -61,7 +62,7 @@ static bool sink_parse(const char *target, enum sink *ret)
     static const char *const words[] = {
         [SINK_STDERR] = "stderr", [SINK_SYSLOG] = "syslog", [SINK_NONE] = "none"};
 
-    for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(words); i++) {
         if (strcmp(target, words[i]) == 0) {
             *ret = (enum sink)i;
             return true;

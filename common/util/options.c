@@ -85,7 +85,7 @@ static enum km_err append(struct km_option_list *list, const char *value, struct
     if (!items)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    items[list->n++] = (char *)(uintptr_t)value;
+    items[list->n++] = (char *)value;
     items[list->n] = NULL;
     list->items = items;
     return KM_OK;

@@ -5,6 +5,7 @@
  */
 #include "common/util/sanitize.h"
 
+#include "common/util/array.h"
 #include "common/util/identity.h"
 
 #include <arpa/inet.h>
@@ -100,7 +101,7 @@ bool km_is_wildcard_address(const char *text)
 
 static bool is_printable_character(unsigned long code)
 {
-    for (size_t i = 0; i < sizeof(unprintable) / sizeof(unprintable[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(unprintable); i++)
         if (code >= unprintable[i].first && code <= unprintable[i].last)
             return false;
     return code <= UNICODE_MAX;

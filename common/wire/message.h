@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Strict, bounded decoding of protobuf messages from an untrusted sender. Any thread.
+ * Strict, bounded decoding of protobuf messages from an untrusted sender, and helpers for their
+ * `bytes` fields. Any thread.
  */
 #ifndef KM_COMMON_WIRE_MESSAGE_H
 #define KM_COMMON_WIRE_MESSAGE_H
@@ -8,8 +9,10 @@
 #include "common/util/error.h"
 
 #include <protobuf-c/protobuf-c.h>
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #define KM_MESSAGE_DEPTH_MAX 8      /* levels of messages, including the outermost */
 #define KM_MESSAGE_FIELDS_MAX 16384 /* fields and array elements, at all levels together */
@@ -27,5 +30,23 @@ enum km_err km_message_check(const ProtobufCMessageDescriptor *descriptor, const
  * the message. Returns NULL if the check fails or memory runs out. */
 void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCAllocator *allocator,
                         const uint8_t *data, size_t len);
+
+/* Returns a field that borrows `len` bytes at `data`. */
+static inline ProtobufCBinaryData km_bytes(const void *data, size_t len)
+{
+    return (ProtobufCBinaryData){.len = len, .data = (uint8_t *)data};
+}
+
+/* Returns a field that borrows `text`, without its NUL. */
+static inline ProtobufCBinaryData km_text_bytes(const char *text)
+{
+    return km_bytes(text, strlen(text));
+}
+
+/* True if two fields have the same length and contents. Not for secrets: its time varies. */
+static inline bool km_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
+}
 
 #endif

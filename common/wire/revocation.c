@@ -6,6 +6,7 @@
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "common/wire/statement.h"
 #include "common/wire/tls.h"
 #include "common/wire/wire.pb-c.h"
@@ -76,7 +77,7 @@ enum km_err km_revocation_sign(const struct km_tls *tls, const char *name,
     uint8_t data[SIGNED_MAX];
     uint8_t *packed = NULL;
 
-    notice.name = (char *)(uintptr_t)name;
+    notice.name = (char *)name;
     notice.tls_keys = tls_keys;
 
     struct km_statement statement = {.purpose = PURPOSE,
@@ -89,7 +90,7 @@ enum km_err km_revocation_sign(const struct km_tls *tls, const char *name,
     }
 
     if (packed)
-        *ret = (ProtobufCBinaryData){kmw__revocation__pack(&notice, packed), packed};
+        *ret = km_bytes(packed, kmw__revocation__pack(&notice, packed));
 
     km_statement_fini(&statement);
     return packed ? KM_OK : KM_ERR_CRYPTO;

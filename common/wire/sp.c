@@ -6,6 +6,7 @@
  */
 #include "common/wire/sp.h"
 
+#include "common/util/array.h"
 #include "common/util/broker.h"
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
@@ -129,7 +130,7 @@ enum km_err km_sp_dial(struct km_sp *sp, const struct sockaddr *addr, socklen_t 
     sp->inode = km_socket_inode(sp->fd);
 
     /* A failure here only affects latency. */
-    for (size_t i = 0; i < sizeof(socket_options) / sizeof(socket_options[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(socket_options); i++)
         (void)setsockopt(sp->fd, socket_options[i].level, socket_options[i].name,
                          &socket_options[i].value, sizeof(int));
 
@@ -319,7 +320,7 @@ enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len, int64_
     km_sp_put_length(header, KM_SP_ID_LEN + len);
     km_sp_put_id(header + KM_SP_LENGTH_LEN, ++sp->request_id);
 
-    struct iovec iov[2] = {{header, sizeof(header)}, {(void *)(uintptr_t)data, len}};
+    struct iovec iov[2] = {{header, sizeof(header)}, {(void *)data, len}};
     sp->n_received = 0;
     return send_all(sp, iov, len > 0 ? 2 : 1, deadline);
 }

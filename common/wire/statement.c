@@ -4,6 +4,7 @@
  */
 #include "common/wire/statement.h"
 
+#include "common/wire/message.h"
 #include "common/wire/tls.h"
 
 #include <openssl/err.h>
@@ -36,7 +37,7 @@ static bool add_certificate(struct km_statement *statement, X509 *cert)
     if (!der)
         return false;
 
-    statement->certificates[statement->n_certificates++] = (ProtobufCBinaryData){(size_t)len, der};
+    statement->certificates[statement->n_certificates++] = km_bytes(der, (size_t)len);
     return i2d_X509(cert, &der) == len;
 }
 

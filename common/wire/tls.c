@@ -6,6 +6,7 @@
  */
 #include "config.h"
 
+#include "common/util/array.h"
 #include "common/util/broker.h"
 #include "common/wire/tls.h"
 
@@ -443,7 +444,7 @@ static bool set_groups(SSL_CTX *ctx)
     static const char *const lists[] = {"*X25519MLKEM768:*X25519:P-256:P-384",
                                         "X25519MLKEM768:X25519:P-256:P-384", "X25519:P-256:P-384"};
 
-    for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(lists); i++) {
         if (SSL_CTX_set1_groups_list(ctx, lists[i]) == 1)
             return true;
         ERR_clear_error();

@@ -6,6 +6,7 @@
  */
 #include "config.h"
 
+#include "common/util/array.h"
 #include "module/api/guard.h"
 #include "module/api/text.h"
 
@@ -59,7 +60,7 @@ static CK_INTERFACE interfaces[] = {
     {(CK_UTF8CHAR *)"PKCS 11", (CK_VOID_PTR)&functions_3_0, CKF_INTERFACE_FORK_SAFE},
     {(CK_UTF8CHAR *)"PKCS 11", (CK_VOID_PTR)&functions, CKF_INTERFACE_FORK_SAFE},
 };
-#define N_INTERFACES (sizeof(interfaces) / sizeof(interfaces[0]))
+#define N_INTERFACES KM_COUNT(interfaces)
 
 CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ppFunctionList)
 {

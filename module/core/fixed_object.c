@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
+#include "common/util/array.h"
 #include "module/core/check.h"
 #include "module/core/session_object.h"
 #include "module/core/supported_mechanisms.h"
@@ -128,7 +129,7 @@ CK_RV km_fixed_objects_find(struct km_token_entry *token, struct km_find *find)
     size_t n;
 
     if (class == CK_UNAVAILABLE_INFORMATION || class == CKO_PROFILE)
-        for (size_t i = 0; i < sizeof(profiles) / sizeof(profiles[0]); i++)
+        for (size_t i = 0; i < KM_COUNT(profiles); i++)
             KM_TRY(find_one(token, find, CKO_PROFILE, profiles[i]));
     if (class != CKO_MECHANISM)
         return CKR_OK;

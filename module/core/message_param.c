@@ -9,6 +9,7 @@
 
 #include "common/crypto/mech_param.h"
 #include "common/crypto/symmetric.h"
+#include "common/util/array.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
 
@@ -81,7 +82,7 @@ static const struct reader {
 
 static const struct reader *find_reader(CK_MECHANISM_TYPE type)
 {
-    for (size_t i = 0; i < sizeof(readers) / sizeof(readers[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(readers); i++)
         if (readers[i].type == type)
             return &readers[i];
     return NULL;

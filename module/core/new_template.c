@@ -7,6 +7,7 @@
 #include "module/core/new_template.h"
 
 #include "common/pkcs11/param_set.h"
+#include "common/util/array.h"
 #include "common/util/log.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
@@ -27,7 +28,7 @@ static bool is_encoding_of(EC_GROUP *group, const ProtobufCBinaryData *params)
     bool is_same = false;
 
     EC_GROUP_set_asn1_flag(group, OPENSSL_EC_EXPLICIT_CURVE);
-    for (size_t i = 0; i < sizeof(forms) / sizeof(forms[0]) && !is_same; i++) {
+    for (size_t i = 0; i < KM_COUNT(forms) && !is_same; i++) {
         uint8_t *der = NULL;
 
         EC_GROUP_set_point_conversion_form(group, forms[i]);

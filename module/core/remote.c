@@ -73,11 +73,6 @@ void km_reply_free(Kmw__Reply *reply)
         kmw__reply__free_unpacked(reply, NULL);
 }
 
-ProtobufCBinaryData km_bytes(const void *data, size_t len)
-{
-    return (ProtobufCBinaryData){.len = len, .data = (uint8_t *)data};
-}
-
 Kmw__Key km_remote_key(const struct km_cached_object *cached)
 {
     Kmw__Key key = KMW__KEY__INIT;

@@ -6,6 +6,7 @@
 #ifndef KM_MODULE_CORE_REMOTE_H
 #define KM_MODULE_CORE_REMOTE_H
 
+#include "common/wire/message.h"
 #include "module/core/handle.h"
 
 /* Request.timeout_ms for a computation that takes seconds, which a retry on another server would
@@ -88,8 +89,5 @@ CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret);
 
 /* Makes a forked child register on its own before its first change. */
 void km_remote_after_fork(void);
-
-/* Wraps `data` for use in a request, without copying it. */
-ProtobufCBinaryData km_bytes(const void *data, size_t len);
 
 #endif

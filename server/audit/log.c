@@ -6,6 +6,7 @@
  */
 #include "server/audit/log.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -497,7 +498,7 @@ void km_audit_log_drop(struct km_audit_log *log, size_t n)
 
     for (; n > 0; n--) {
         pthread_mutex_lock(&log->lock);
-        for (size_t i = 0; log->n_segments > 0 && i < sizeof(suffixes) / sizeof(*suffixes); i++)
+        for (size_t i = 0; log->n_segments > 0 && i < KM_COUNT(suffixes); i++)
             unlink(km_segment_path(log->dir, log->segments[0].first, suffixes[i], path));
         if (log->n_segments > 0)
             remove_segment(log, 0);

@@ -5,6 +5,7 @@
  */
 #include "server/backend/hsm_conf.h"
 
+#include "common/util/array.h"
 #include "common/util/conf.h"
 #include "common/pkcs11/cryptoki.h"
 
@@ -29,7 +30,7 @@ static const char *const names[] = {
 
 enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret)
 {
-    for (size_t i = 0; i < sizeof(presets) / sizeof(presets[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(presets); i++) {
         if (strcmp(presets[i].name, name) != 0)
             continue;
 

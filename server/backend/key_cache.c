@@ -7,6 +7,7 @@
 #include "server/backend/key_cache.h"
 
 #include "common/util/hash_table.h"
+#include "common/wire/message.h"
 #include "server/backend/seal.h"
 #include "server/object/metadata.h"
 
@@ -91,7 +92,7 @@ static struct entry *find_record(struct shard *shard, const Kml__Object *object)
 {
     struct entry *entry = find_seal(shard, object);
 
-    return entry && km_bytes_are_equal(&entry->metadata, &object->metadata) ? entry : NULL;
+    return entry && km_bytes_equal(entry->metadata, object->metadata) ? entry : NULL;
 }
 
 static void insert(struct shard *shard, const Kml__Object *object, struct km_loaded_key *key)
@@ -101,8 +102,8 @@ static void insert(struct shard *shard, const Kml__Object *object, struct km_loa
     if (!entry)
         return;
 
-    entry->metadata = (ProtobufCBinaryData){object->metadata.len, entry->bytes};
-    entry->seal = (ProtobufCBinaryData){object->seal.len, entry->bytes + object->metadata.len};
+    entry->metadata = km_bytes(entry->bytes, object->metadata.len);
+    entry->seal = km_bytes(entry->bytes + object->metadata.len, object->seal.len);
     memcpy(entry->metadata.data, object->metadata.data, object->metadata.len);
     memcpy(entry->seal.data, object->seal.data, object->seal.len);
 

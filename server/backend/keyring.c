@@ -6,6 +6,7 @@
  */
 #include "server/backend/keyring.h"
 
+#include "common/wire/message.h"
 #include "server/backend/seal.h"
 #include "server/object/metadata.h"
 
@@ -76,16 +77,11 @@ enum km_err km_master_key_state_pack(const Kml__MasterKeyState *state, ProtobufC
     if (!data)
         return KM_ERR_NOMEM;
 
-    *ret = (ProtobufCBinaryData){kml__master_key_state__pack(state, data), data};
+    *ret = km_bytes(data, kml__master_key_state__pack(state, data));
     return KM_OK;
 }
 
 /* --- sets of keys --- */
-
-static ProtobufCBinaryData label_data(const char *label)
-{
-    return (ProtobufCBinaryData){strlen(label), (uint8_t *)(uintptr_t)label};
-}
 
 static void keys_fini(struct keys *keys)
 {
@@ -140,7 +136,7 @@ static enum km_err add_mac_root(const struct km_algorithms *crypto, const struct
 static enum km_err open_mac_roots(const struct km_algorithms *crypto,
                                   const Kml__MasterKeyState *state, struct keys *keys)
 {
-    const ProtobufCBinaryData label = label_data(MAC_ROOT_LABEL);
+    const ProtobufCBinaryData label = km_text_bytes(MAC_ROOT_LABEL);
     enum km_err err;
 
     if (state->mac_roots.len > 0)
@@ -157,7 +153,7 @@ static enum km_err open_mac_roots(const struct km_algorithms *crypto,
 static enum km_err open_old_key(const struct km_algorithms *crypto, const Kml__OldMasterKey *old,
                                 struct keys *keys)
 {
-    const ProtobufCBinaryData label = label_data(OLD_KEY_LABEL);
+    const ProtobufCBinaryData label = km_text_bytes(OLD_KEY_LABEL);
     struct km_secret key = KM_SECRET_EMPTY;
 
     enum km_err err = km_unseal(crypto, &keys->masters[0], &label, &old->sealed, &key);
@@ -272,7 +268,7 @@ static enum km_err seal_key(const struct km_algorithms *crypto, const struct km_
                             const char *label, const struct km_secret *key,
                             ProtobufCBinaryData *field)
 {
-    const ProtobufCBinaryData data = label_data(label);
+    const ProtobufCBinaryData data = km_text_bytes(label);
 
     free(field->data);
     *field = (ProtobufCBinaryData){0, NULL};

@@ -9,6 +9,7 @@
 
 #include "common/util/file.h"
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 #include "server/backend/seal.h"
 
 #include <openssl/rand.h>
@@ -415,8 +416,9 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
         return km_fail(error, KM_ERR_BUSY, "%s is %s: %s", path, protections[key.protection].text,
                        cause.reason);
 
-    const ProtobufCBinaryData header = {header_len(&key), content->data};
-    const ProtobufCBinaryData seal = {content->len - header.len, content->data + header.len};
+    const ProtobufCBinaryData header = km_bytes(content->data, header_len(&key));
+    const ProtobufCBinaryData seal =
+        km_bytes(content->data + header.len, content->len - header.len);
 
     enum km_err err = value ? km_algorithms_open(&crypto) : KM_ERR_CORRUPT;
     if (!err)
@@ -452,7 +454,7 @@ enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *
     if (km_secret_new(&file, header_len(key) + KM_SEAL_OVERHEAD + content->len) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 
-    const ProtobufCBinaryData header = {header_len(key), file.data};
+    const ProtobufCBinaryData header = km_bytes(file.data, header_len(key));
     uint8_t *at = (uint8_t *)stpcpy((char *)file.data, protections[key->protection].first_line);
     at[0] = (uint8_t)(key->len >> 8);
     at[1] = (uint8_t)key->len;

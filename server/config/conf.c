@@ -5,6 +5,7 @@
  */
 #include "server/config/conf.h"
 
+#include "common/util/array.h"
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
 #include "common/wire/timers.h"
@@ -190,7 +191,7 @@ static enum km_err check_addresses(const struct km_server_conf *conf, struct km_
         {"peer_listen_address", conf->peer_listen_address, false},
     };
 
-    for (size_t i = 0; i < sizeof(addresses) / sizeof(addresses[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(addresses); i++) {
         if (!km_is_address(addresses[i].value))
             return fail_key(addresses[i].key, KM_ADDRESS_SYNTAX, error);
         if (addresses[i].is_advertised && km_is_wildcard_address(addresses[i].value))
@@ -296,8 +297,8 @@ static bool list_protected_paths(const char *conf_path, struct km_server_conf *c
     const char *read_only[] = {conf_path, conf->certificate, conf->ca,
                                conf->log[0] == '/' ? conf->log : NULL};
 
-    return copy_paths(conf->hsm.hidden, hidden, sizeof(hidden) / sizeof(hidden[0])) &&
-           copy_paths(conf->hsm.read_only, read_only, sizeof(read_only) / sizeof(read_only[0]));
+    return copy_paths(conf->hsm.hidden, hidden, KM_COUNT(hidden)) &&
+           copy_paths(conf->hsm.read_only, read_only, KM_COUNT(read_only));
 }
 
 enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,

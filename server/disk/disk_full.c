@@ -7,6 +7,7 @@
  */
 #include "server/disk/disk_full.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 
 #include <errno.h>
@@ -61,7 +62,7 @@ void km_disk_full_enable_waiting(void)
     sqlite3_vfs *vfs = sqlite3_vfs_find(NULL);
 
     atomic_store(&is_waiting_disabled, false);
-    for (size_t i = 0; vfs && vfs->iVersion >= 3 && i < sizeof(calls) / sizeof(calls[0]); i++)
+    for (size_t i = 0; vfs && vfs->iVersion >= 3 && i < KM_COUNT(calls); i++)
         if (vfs->xGetSystemCall(vfs, calls[i]))
             (void)vfs->xSetSystemCall(vfs, calls[i],
                                       (sqlite3_syscall_ptr)(void (*)(void))km_disk_full_pwrite);

@@ -6,8 +6,10 @@
  */
 #include "server/jobs/alert_commit.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/service/objects/change.h"
 
 #include <stdio.h>
@@ -57,7 +59,7 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
     };
     struct km_audit_object key = {
         .role = "key",
-        .label = {strlen(event->key_label), (uint8_t *)(uintptr_t)event->key_label},
+        .label = {strlen(event->key_label), (uint8_t *)event->key_label},
     };
     const struct km_audit_event record = {
         .utc_ms = km_utc_ms(),
@@ -70,7 +72,7 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
         .objects = &key,
         .n_objects = event->has_key,
         .args = args,
-        .n_args = sizeof(args) / sizeof(args[0]),
+        .n_args = KM_COUNT(args),
         .outcome = "proposed",
         .rule = event->rule,
         .budget = KM_AUDIT_BUDGET_NONE,
@@ -95,21 +97,20 @@ static void encode_report(struct km_alert_report *report, Kml__AlertReport *ret,
     kml__alert__init(ret_alert);
     ret_alert->who = event->identity.who;
     ret_alert->rule = event->rule;
-    ret_alert->kind = (char *)(uintptr_t)km_alert_kinds[event->kind];
+    ret_alert->kind = (char *)km_alert_kinds[event->kind];
     ret_alert->blocks = event->blocks;
     ret_alert->count = report->count;
     ret_alert->first_ms = report->first_ms;
     ret_alert->last_ms = event->time_ms;
-    ret_alert->source = (ProtobufCBinaryData){KM_ADDRESS_LEN, event->identity.address};
-    ret_alert->operation = (char *)(uintptr_t)event->operation;
+    ret_alert->source = km_bytes(event->identity.address, KM_ADDRESS_LEN);
+    ret_alert->operation = (char *)event->operation;
     ret_alert->token = event->token_label;
-    ret_alert->key = (ProtobufCBinaryData){event->has_key ? KM_ID_LEN : 0, event->key};
+    ret_alert->key = km_bytes(event->key, event->has_key ? KM_ID_LEN : 0);
     ret_alert->key_label = event->key_label;
 
     kml__alert_report__init(ret);
     ret->alert = ret_alert;
-    ret->networks =
-        (ProtobufCBinaryData){report->n_networks * KM_ADDRESS_LEN, (uint8_t *)report->networks};
+    ret->networks = km_bytes(report->networks, report->n_networks * KM_ADDRESS_LEN);
 }
 
 static bool propose(struct km_alert_commit *state, size_t n)

@@ -13,6 +13,7 @@
 #include "common/client/client.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/audit/copy.h"
 #include "server/service/state/policy_cache.h"
 
@@ -59,7 +60,7 @@ static bool send_lines(struct round *round, uint64_t server, char *lines, size_t
     Kmw__Reply *reply = NULL;
 
     body.server = server;
-    body.lines = (ProtobufCBinaryData){len, (uint8_t *)lines};
+    body.lines = km_bytes(lines, len);
     request.op_case = KMW__REQUEST__OP_AUDIT_COPY;
     request.audit_copy = &body;
 

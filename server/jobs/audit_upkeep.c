@@ -5,6 +5,7 @@
  */
 #include "server/jobs/audit_upkeep.h"
 
+#include "common/wire/message.h"
 #include "server/disk/directory.h"
 #include "server/service/objects/change.h"
 #include "server/service/state/policy_cache.h"
@@ -46,7 +47,7 @@ unsigned km_job_commit_audit_head(void *arg)
         return period_ms;
 
     body.server = env->server_id;
-    body.hash = (ProtobufCBinaryData){sizeof(hash), hash};
+    body.hash = km_bytes(hash, sizeof(hash));
     command.body_case = KML__COMMAND__BODY_AUDIT_HEAD;
     command.audit_head = &body;
 

@@ -6,6 +6,7 @@
  */
 #include "server/jobs/destruction.h"
 
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/call/audit.h"
 #include "server/service/objects/change.h"
@@ -42,7 +43,7 @@ static void add_if_due(const struct km_job_env *env, const uint8_t id[KM_ID_LEN]
         return;
 
     erasure->objects[erasure->n] = object;
-    erasure->ids[erasure->n++] = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+    erasure->ids[erasure->n++] = km_bytes(object->id, KM_ID_LEN);
 }
 
 static void collect_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN],
@@ -114,7 +115,7 @@ static bool erase(const struct km_job_env *env, struct erasure *erasure)
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Result *result = NULL;
 
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)erasure->objects[0]->token};
+    body.token = km_bytes(erasure->objects[0]->token, KM_ID_LEN);
     body.ids = erasure->ids;
     body.n_ids = erasure->n;
     command.body_case = KML__COMMAND__BODY_DESTRUCTION_FINISH;

@@ -12,6 +12,7 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "common/util/log_limiter.h"
+#include "common/wire/message.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rotation.h"
 #include "server/service/call/statistics.h"
@@ -93,7 +94,7 @@ static void send_request(struct round *round, const struct km_object *object, Km
 {
     char id[KM_HEX_SIZE(KM_ID_LEN)];
 
-    request->token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->token};
+    request->token = km_bytes(object->token, KM_ID_LEN);
     Kmw__Reply *reply = km_service_call_as_system(round->job->env->service, request);
     bool is_answered = reply && reply->verdict == KMW__REPLY__VERDICT__ANSWER;
 
@@ -116,7 +117,7 @@ static void rotate_key(struct round *round, const struct km_object *object, uint
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
-    key.id = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+    key.id = km_bytes(object->id, KM_ID_LEN);
     body.key = &key;
     body.expect_newest = newest;
     request.op_case = KMW__REQUEST__OP_KEY_ROTATE;

@@ -10,6 +10,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/log_limiter.h"
+#include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/jobs/rewrap.h"
@@ -141,7 +142,7 @@ static bool propose_set(struct km_keyset_rotation *rotation, struct km_keyset_in
     Kml__Result *result = NULL;
 
     set.number = info.number;
-    set.check_values = (ProtobufCBinaryData){sizeof(info.checks), (uint8_t *)info.checks};
+    set.check_values = km_bytes(info.checks, sizeof(info.checks));
     body.set = &set;
     body.hsm_mode = (uint32_t)mode;
     body.expect_current = current;

@@ -11,6 +11,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log_limiter.h"
+#include "common/wire/message.h"
 #include "server/auth/login.h"
 #include "server/jobs/rewrap.h"
 #include "server/object/metadata.h"
@@ -68,7 +69,7 @@ static void report_initial_key(const struct km_job_env *env, const Kml__MasterKe
         return;
 
     body.server = env->server_id;
-    body.check = (ProtobufCBinaryData){sizeof(check), check};
+    body.check = km_bytes(check, sizeof(check));
     body.quorum = majority(env->replica);
     command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
     command.master_key_report = &body;
@@ -79,7 +80,7 @@ static void report_initial_key(const struct km_job_env *env, const Kml__MasterKe
 static bool initial_keys_differ(const Kml__MasterKeyState *state)
 {
     for (size_t i = 1; i < state->n_reports; i++)
-        if (!km_bytes_are_equal(&state->reports[i]->check, &state->reports[0]->check))
+        if (!km_bytes_equal(state->reports[i]->check, state->reports[0]->check))
             return true;
     return false;
 }
@@ -122,7 +123,7 @@ static void log_replaced_key(const struct km_job_env *env, struct km_master_key_
 
     km_master_keys_files(km_service_master_keys(env->service), files);
 
-    ProtobufCBinaryData next = {KM_MASTER_CHECK_LEN, files[1].check};
+    ProtobufCBinaryData next = km_bytes(files[1].check, KM_MASTER_CHECK_LEN);
     bool is_replaced = files[1].has_key && km_master_key_find_old(state, next);
     if (is_replaced && !rotation->had_replaced_key)
         km_log(KM_LOG_WARN, "next_master_key holds a replaced master key, with which an intruder "
@@ -212,9 +213,9 @@ static bool mask_verifier(const struct km_job_env *env, struct km_token *token, 
         km_pin_remask(env->backend, token, user_type, generation, verifier) != KM_OK)
         return false;
 
-    change.token = (ProtobufCBinaryData){KM_ID_LEN, token->id};
+    change.token = km_bytes(token->id, KM_ID_LEN);
     change.user_type = user_type;
-    change.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
+    change.verifier = km_bytes(verifier, sizeof(verifier));
     change.expect_instance = token->instance;
     change.expect_generation = km_pin_binding_of(token, user_type).generation;
 

@@ -10,6 +10,7 @@
 
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
@@ -117,7 +118,7 @@ static void unref_listener(struct km_client_listener *listener)
     km_fair_share_free(listener->buffers);
     km_tls_unref(listener->tls);
     pthread_mutex_destroy(&listener->tls_lock);
-    free((char *)(uintptr_t)listener->conf.address);
+    free((char *)listener->conf.address);
     free(listener);
 }
 
@@ -260,7 +261,7 @@ static void send_refusal(struct connection *conn, const struct km_pipe_header *h
     reply.version = KM_WIRE_VERSION;
     reply.verdict = verdict;
     reply.rv = CKR_DEVICE_MEMORY;
-    reply.reason = (char *)(uintptr_t)reason;
+    reply.reason = (char *)reason;
     assert(kmw__reply__get_packed_size(&reply) <= sizeof(packed));
 
     count_refusal(conn, reason);
@@ -627,8 +628,8 @@ static void on_tick(void *arg)
     size_t n_unauthenticated;
 
     do {
-        n = km_admission_take_expired(&listener->admission, km_now_ms(), expired,
-                                      sizeof(expired) / sizeof(expired[0]), &n_unauthenticated);
+        n = km_admission_take_expired(&listener->admission, km_now_ms(), expired, KM_COUNT(expired),
+                                      &n_unauthenticated);
         atomic_fetch_add(&listener->timed_out, n_unauthenticated);
         if (n_unauthenticated > 0)
             km_log_limited(&listener->limiter, KM_LOG_WARN,
@@ -637,7 +638,7 @@ static void on_tick(void *arg)
 
         for (size_t i = 0; i < n; i++)
             km_admission_close(&listener->admission, expired[i]);
-    } while (n == sizeof(expired) / sizeof(expired[0]));
+    } while (n == KM_COUNT(expired));
 
     if (km_now_ms() >= listener->next_sweep_ms) {
         km_admission_close_if(&listener->admission, was_revoked_since_admission);
@@ -743,7 +744,7 @@ void km_client_listener_counts(const struct km_client_listener *listener,
                                struct km_client_listener_counts *ret)
 {
     /* The cast is needed only to take the lock. */
-    struct km_admission *admission = (struct km_admission *)(uintptr_t)&listener->admission;
+    struct km_admission *admission = (struct km_admission *)&listener->admission;
     unsigned open_now;
 
     *ret = (struct km_client_listener_counts){

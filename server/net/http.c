@@ -146,7 +146,7 @@ static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned sta
 static enum MHD_Result refuse(struct MHD_Connection *connection, unsigned status,
                               const char *reason)
 {
-    return send_text(connection, status, "text/plain", (char *)(uintptr_t)reason, strlen(reason),
+    return send_text(connection, status, "text/plain", (char *)reason, strlen(reason),
                      MHD_RESPMEM_PERSISTENT);
 }
 
@@ -262,7 +262,7 @@ static struct MHD_Daemon *start_daemon(struct km_http *http, int fd)
 {
     const struct MHD_OptionItem none[] = {{MHD_OPTION_END, 0, NULL}};
     const struct MHD_OptionItem tls_options[] = {
-        {MHD_OPTION_HTTPS_PRIORITIES, 0, (void *)(uintptr_t)TLS_PRIORITIES},
+        {MHD_OPTION_HTTPS_PRIORITIES, 0, (void *)TLS_PRIORITIES},
         {MHD_OPTION_HTTPS_CERT_CALLBACK2, 0, (void *)(uintptr_t)on_handshake},
         {MHD_OPTION_END, 0, NULL},
     };

@@ -185,7 +185,7 @@ void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, con
         km_sp_put_length(pipe->prefix, header->len + len);
         memcpy(pipe->prefix + KM_SP_LENGTH_LEN, header->bytes, header->len);
         pipe->unsent[0] = (nng_iov){pipe->prefix, KM_SP_LENGTH_LEN + header->len};
-        pipe->unsent[1] = (nng_iov){(void *)(uintptr_t)frame, len};
+        pipe->unsent[1] = (nng_iov){(void *)frame, len};
         start_write(pipe);
     }
 

@@ -6,6 +6,7 @@
 #include "server/object/keyset_list.h"
 
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 
 #include <openssl/evp.h>
 #include <stdio.h>
@@ -158,7 +159,7 @@ Kmw__HsmKeySets *km_keyset_list_encode(const struct km_keyset_list *list,
 
         kmw__hsm_key_set__init(out);
         out->number = set->number;
-        out->check_values = (ProtobufCBinaryData){sizeof(set->checks), (uint8_t *)set->checks};
+        out->check_values = km_bytes(set->checks, sizeof(set->checks));
         out->is_damaged = set->is_damaged;
         out->is_retired = set->is_retired;
         out->records = set->records;

@@ -261,11 +261,6 @@ void km_metadata_remove(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
             (metadata->n_attrs - i) * sizeof(metadata->attrs[0]));
 }
 
-bool km_bytes_are_equal(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b)
-{
-    return a->len == b->len && (a->len == 0 || memcmp(a->data, b->data, a->len) == 0);
-}
-
 void km_secret_attrs_free(Kml__Attr **secrets, size_t n)
 {
     for (size_t i = 0; i < n; i++) {

@@ -90,9 +90,6 @@ void km_metadata_remove(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
  * kml__attr__free_unpacked. */
 Kml__Attr *km_attr_new(CK_ATTRIBUTE_TYPE type, const void *value, size_t len);
 
-/* True if the fields are equal. Not constant-time, so not for secrets. */
-bool km_bytes_are_equal(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b);
-
 /* Wipes and frees `n` secret attributes and their array. NULL is allowed. */
 void km_secret_attrs_free(Kml__Attr **secrets, size_t n);
 

@@ -9,14 +9,13 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/policy/action.h"
+#include "common/util/array.h"
 #include "server/policy/attributes.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 
 #include <assert.h>
 #include <string.h>
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 #define OFFICER_KEY_LEN_MIN 16 /* bytes */
 
@@ -78,7 +77,7 @@ CK_FLAGS km_operation_function(enum km_operation_type operation)
 
 static const struct key_usage *usage_of(enum km_operation_type operation)
 {
-    for (size_t i = 0; i < COUNT(usages); i++)
+    for (size_t i = 0; i < KM_COUNT(usages); i++)
         if (usages[i].operation == operation)
             return &usages[i];
     return NULL;

@@ -5,6 +5,7 @@
 #include "server/policy/key_class.h"
 
 #include "common/policy/policy_private.h"
+#include "common/wire/message.h"
 
 #include <string.h>
 
@@ -102,7 +103,7 @@ enum km_err km_class_inherit(const Kml__Metadata *source, Kml__Metadata *draft)
 {
     const ProtobufCBinaryData *label = first_label(source);
 
-    draft->has_first_label = !km_bytes_are_equal(label, current_label(draft));
+    draft->has_first_label = !km_bytes_equal(*label, *current_label(draft));
     if (!draft->has_first_label)
         label = &no_label;
 

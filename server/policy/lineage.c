@@ -6,6 +6,7 @@
 #include "server/policy/lineage.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 #include "server/object/pubkey.h"
 
 #include <stdlib.h>
@@ -29,7 +30,7 @@ static const struct {
     {CKA_ENCAPSULATE, KM_USAGE_ENCAPSULATE, 4},
     {CKA_DECAPSULATE, KM_USAGE_DECAPSULATE, 4},
 };
-#define N_USAGES (sizeof(usages) / sizeof(usages[0]))
+#define N_USAGES KM_COUNT(usages)
 
 uint32_t km_lineage_usage_of_attr(CK_ATTRIBUTE_TYPE type)
 {
@@ -175,7 +176,7 @@ static unsigned rsa_strength(const Kml__Metadata *metadata)
 
     const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
-    for (size_t i = 0; modulus && i < sizeof(table) / sizeof(table[0]); i++)
+    for (size_t i = 0; modulus && i < KM_COUNT(table); i++)
         if (modulus->value.len >= table[i].bytes)
             return table[i].strength;
 

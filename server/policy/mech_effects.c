@@ -10,6 +10,7 @@
 #include "common/crypto/symmetric.h"
 #include "common/pkcs11/attr.h"
 #include "common/policy/action.h"
+#include "common/util/array.h"
 #include "server/policy/lineage.h"
 
 #define BIT(name) KM_ACTION_BIT(KM_ACTION_##name)
@@ -241,7 +242,7 @@ struct km_mech_effects km_mech_effects(const struct km_policy_request *request,
         return effects;
 
     uint32_t usages = usages_of(key->metadata, exposed);
-    for (const struct use *use = uses; use < uses + sizeof(uses) / sizeof(uses[0]); use++)
+    for (const struct use *use = uses; use < uses + KM_COUNT(uses); use++)
         if (use->action != own && (usages & use->purpose) && computes(exposed, use, key->metadata))
             effects.actions |= KM_ACTION_BIT(use->action);
 

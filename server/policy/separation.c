@@ -30,6 +30,8 @@
 #include "server/policy/separation.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
+#include "common/wire/message.h"
 #include "server/policy/lineage.h"
 #include "server/policy/rules.h"
 
@@ -83,7 +85,7 @@ static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
     bool is_fixed = km_lineage_is_kek(source) &&
                     !(source->lineage->unwrap_usages & km_lineage_denied_usages(result));
 
-    for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(uses); i++)
         is_fixed |= km_attr_bool(imposed->attrs, imposed->n_attrs, uses[i], false);
 
     if (!makes_keys(result) || (is_fixed && !km_lineage_is_repeatable(source)))
@@ -176,7 +178,7 @@ static bool restores(const Kmw__Template *imposed, const Kml__Metadata *key, CK_
     const ProtobufCBinaryData *value = km_metadata_value(key, type);
     const Kmw__Attr *restored = km_attr_find(imposed->attrs, imposed->n_attrs, type);
 
-    return !value || value->len == 0 || (restored && km_bytes_are_equal(value, &restored->value));
+    return !value || value->len == 0 || (restored && km_bytes_equal(*value, restored->value));
 }
 
 /* Rule 4. */

@@ -7,6 +7,7 @@
 #include "server/policy/transparent.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 #include "server/object/metadata.h"
 #include "server/policy/rotation.h"
 #include "server/policy/rules.h"
@@ -22,7 +23,7 @@ static const CK_MECHANISM_TYPE mechanisms[] = {
     CKM_AES_KEY_WRAP_PAD,
     CKM_AES_KEY_WRAP_KWP,
 };
-#define N_MECHANISMS (sizeof(mechanisms) / sizeof(mechanisms[0]))
+#define N_MECHANISMS KM_COUNT(mechanisms)
 
 /* --- the keys that qualify --- */
 

@@ -5,6 +5,7 @@
  */
 #include "server/preflight/check.h"
 
+#include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -151,15 +152,15 @@ static void check_sandbox(const struct km_server_conf *conf, struct report *repo
     const char *sources[] = {conf->master_key, conf->hsm.pin};
     char path[PATH_MAX];
 
-    for (size_t i = 0; i < sizeof(written) / sizeof(written[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(written); i++)
         if (written[i][0] == '/' && !is_below(written[i], unit_writable))
             warn_of_sandbox(report, "write", written[i]);
 
-    for (size_t i = 0; i < sizeof(loaded) / sizeof(loaded[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(loaded); i++)
         if (loaded[i] && is_below(loaded[i], unit_hidden))
             warn_of_sandbox(report, "read", loaded[i]);
 
-    for (size_t i = 0; i < sizeof(sources) / sizeof(sources[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(sources); i++)
         if (sources[i] && km_source_path(sources[i], path) && is_below(path, unit_hidden))
             warn_of_sandbox(report, "read", path);
 }

@@ -5,6 +5,7 @@
  */
 #include "server/preflight/preflight.h"
 
+#include "common/util/array.h"
 #include "common/util/file.h"
 #include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
@@ -70,7 +71,7 @@ enum km_err km_preflight_data_access(struct km_preflight *preflight, struct km_e
     struct stat st;
 
     enum km_err err = km_preflight_access(data_dir, DIRECTORY, error);
-    for (size_t i = 0; !err && i < sizeof(data_files) / sizeof(data_files[0]); i++)
+    for (size_t i = 0; !err && i < KM_COUNT(data_files); i++)
         err = check_last_match(join(data_dir, data_files[i].pattern, path), data_files[i].mode,
                                error);
 

@@ -11,6 +11,7 @@
 
 #include "common/util/bytes.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "common/wire/revocation.h"
 #include "server/raft/io_private.h"
 
@@ -98,8 +99,7 @@ void km_member_keys_init(struct km_replica *replica, const struct km_disk_state 
     size_t n = 0;
 
     if (state->snapshot) {
-        snapshot =
-            (ProtobufCBinaryData){state->snapshot->bufs[0].len, state->snapshot->bufs[0].base};
+        snapshot = km_bytes(state->snapshot->bufs[0].base, state->snapshot->bufs[0].len);
         index = state->snapshot->index;
     }
 
@@ -111,7 +111,7 @@ void km_member_keys_init(struct km_replica *replica, const struct km_disk_state 
 
         index = state->start_index + i;
         if (entry->type == RAFT_COMMAND)
-            commands[n++] = (ProtobufCBinaryData){entry->buf.len, entry->buf.base};
+            commands[n++] = km_bytes(entry->buf.base, entry->buf.len);
     }
 
     replica->keys.preview_index = index;
@@ -208,8 +208,8 @@ static bool bind_if_changed(struct km_replica *replica, const struct raft_server
     bool is_current = record && record->is_voter == body.is_voter;
 
     if (get_keys(replica, server->id, &keys)) {
-        body.member_key = (ProtobufCBinaryData){KM_MEMBER_KEY_LEN, keys.member_key};
-        body.tls_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, keys.tls_key};
+        body.member_key = km_bytes(keys.member_key, KM_MEMBER_KEY_LEN);
+        body.tls_key = km_bytes(keys.tls_key, KM_TLS_KEY_LEN);
         is_current = is_current && record->member_key.len > 0 &&
                      starts_with(record->tls_keys, keys.tls_key, KM_TLS_KEY_LEN);
     }

@@ -419,7 +419,7 @@ static void send_members(struct km_replica *replica, struct km_replica_peer *pee
 static void on_members(struct km_replica *replica, uint64_t from,
                        const struct km_peer_control *control)
 {
-    struct raft_buffer buf = {(void *)(uintptr_t)control->bytes, control->len};
+    struct raft_buffer buf = {(void *)control->bytes, control->len};
     struct raft_configuration learned;
 
     if (control->index <= km_raft_committed_configuration_index(replica->raft) ||

@@ -11,7 +11,9 @@
  */
 #include "server/raft/replica_private.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/raft/io_private.h"
 
 #include <assert.h>
@@ -316,10 +318,10 @@ void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb)
     Kml__HistoryBegin body = KML__HISTORY_BEGIN__INIT;
     uint64_t id[KM_HISTORY_LEN / sizeof(uint64_t)];
 
-    for (size_t i = 0; i < sizeof(id) / sizeof(id[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(id); i++)
         id[i] = replica->platform->random(replica->platform);
 
-    body.history = (ProtobufCBinaryData){sizeof(id), (uint8_t *)id};
+    body.history = km_bytes(id, sizeof(id));
     command.body_case = KML__COMMAND__BODY_HISTORY_BEGIN;
     command.history_begin = &body;
     km_proposals_submit(replica, &command, cb);

@@ -5,6 +5,7 @@
  */
 #include "server/recovery/backup_object.h"
 
+#include "common/wire/message.h"
 #include "server/store/store_series.h"
 
 #include <assert.h>
@@ -70,7 +71,7 @@ static void find_copies(struct km_store *store, const struct km_object *key, str
            (copy = km_store_next_copy(store, key->token, key->fingerprint, &cursor))) {
         if (copy != key) {
             ret->versions[ret->n] = km_store_version_of(store, copy->id);
-            ret->series[ret->n] = (ProtobufCBinaryData){KM_ID_LEN, ret->versions[ret->n].series};
+            ret->series[ret->n] = km_bytes(ret->versions[ret->n].series, KM_ID_LEN);
             ret->n++;
         }
 
@@ -94,7 +95,7 @@ static bool describe(void *arg, const struct km_object *stored)
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
         record.status = &status;
 
-    place.series = (ProtobufCBinaryData){KM_ID_LEN, version.series};
+    place.series = km_bytes(version.series, KM_ID_LEN);
     place.mode = version.mode;
     place.number = version.number;
     place.current = version.current;
@@ -108,7 +109,7 @@ static bool describe(void *arg, const struct km_object *stored)
     object.token = token.label;
     object.place = &place;
     object.time_ms = km_store_time_ms(walk->store);
-    object.tag = (ProtobufCBinaryData){KM_BACKUP_TAG_LEN, walk->tag};
+    object.tag = km_bytes(walk->tag, KM_BACKUP_TAG_LEN);
 
     walk->tag += KM_BACKUP_TAG_LEN;
     walk->err = walk->visit(walk->arg, &object);
@@ -157,5 +158,5 @@ enum km_err km_backup_add_tags(ProtobufCBinaryData *snapshot, struct km_store *s
     free(tail.backup_tags.data);
     if (!data)
         return KM_ERR_NOMEM;
-    return km_backup_each_object(*snapshot, store, fill_tag, (void *)(uintptr_t)key);
+    return km_backup_each_object(*snapshot, store, fill_tag, (void *)key);
 }

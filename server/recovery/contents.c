@@ -5,7 +5,9 @@
  */
 #include "server/recovery/contents.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/backend/backend.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
@@ -93,14 +95,14 @@ static enum km_err summarize(struct km_store *store, const Kml__ClusterState *cl
     header.index = km_store_index(store);
     header.objects = km_store_object_count(store);
     header.master_key_check = cluster->master_key->check;
-    header.content_id = (ProtobufCBinaryData){sizeof(content_id), content_id};
+    header.content_id = km_bytes(content_id, sizeof(content_id));
 
     if (compute_content_id(store, cluster, km_keyset_list_newest(&key_sets), content_id))
         packed = malloc(kmw__backup_header__get_packed_size(&header));
     if (!packed)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
 
-    *ret = (ProtobufCBinaryData){kmw__backup_header__pack(&header, packed), packed};
+    *ret = km_bytes(packed, kmw__backup_header__pack(&header, packed));
     return KM_OK;
 }
 
@@ -188,7 +190,7 @@ enum km_err km_contents_decode_master_key(const Kmw__BackupHeader *header, const
     char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
     enum km_err err = KM_OK;
 
-    for (size_t i = 0; i < sizeof(clusters) / sizeof(clusters[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(clusters); i++) {
         struct km_secret key = KM_SECRET_EMPTY;
 
         err = km_master_key_file_decode(path, content.data, content.len, clusters[i], &key, error);
@@ -220,8 +222,8 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const c
 
     enum km_err err = km_master_key_file_read(path, &content, &error);
     if (!err)
-        err = km_contents_decode_master_key(
-            header, path, (ProtobufCBinaryData){content.len, content.data}, ret, &error);
+        err = km_contents_decode_master_key(header, path, km_bytes(content.data, content.len), ret,
+                                            &error);
     if (!err && ret_content)
         *ret_content = km_secret_take(&content);
 

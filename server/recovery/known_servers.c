@@ -5,6 +5,7 @@
  */
 #include "server/recovery/known_servers.h"
 
+#include "common/util/array.h"
 #include "common/wire/sp.h"
 
 #include <limits.h>
@@ -35,7 +36,7 @@ void km_known_servers_read(struct km_known_servers *known, const char *path, con
     const char *slash = strrchr(path, '/');
     int directory_len = slash ? (int)(slash - path) + 1 : 0;
 
-    for (size_t i = 0; i < sizeof(files) / sizeof(files[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(files); i++) {
         struct km_client_conf conf;
         char file[PATH_MAX];
 

@@ -6,6 +6,7 @@
  */
 #include "server/recovery/recovery.h"
 
+#include "common/wire/message.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/key_check.h"
@@ -264,7 +265,7 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
 
 static void reset_policy(struct km_store *store)
 {
-    ProtobufCBinaryData text = {strlen(km_starter_policy), (uint8_t *)(uintptr_t)km_starter_policy};
+    ProtobufCBinaryData text = km_text_bytes(km_starter_policy);
 
     km_store_replace_policy(store, text, "reset by keymoot recover");
 }

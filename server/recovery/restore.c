@@ -7,6 +7,8 @@
 #include "server/recovery/recovery.h"
 
 #include "common/backup/shares.h"
+#include "common/util/array.h"
+#include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
@@ -190,7 +192,7 @@ static enum km_err read_configured_key(const struct job *job, struct km_secret *
     const char *sources[] = {job->conf->next_master_key, job->conf->master_key};
     enum km_err err = KM_OK;
 
-    for (size_t i = 0; i < sizeof(sources) / sizeof(sources[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(sources); i++) {
         km_secret_free(ret);
         err = km_master_key_read(sources[i], job->conf->cluster, ret, error);
         if (!err && km_contents_needs_master_key(job->backup.header, ret))
@@ -321,7 +323,7 @@ static enum km_err check_included_file(struct job *job)
 
     km_hex_encode(key->data, key->len, (char *)text->data, text->len);
     text->data[text->len - 1] = '\n';
-    job->payload.master_key_file = (ProtobufCBinaryData){text->len, text->data};
+    job->payload.master_key_file = km_bytes(text->data, text->len);
     return KM_OK;
 }
 

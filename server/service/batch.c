@@ -11,6 +11,7 @@
 #include "server/service/batch.h"
 
 #include "common/client/client.h"
+#include "common/wire/message.h"
 #include "server/service/governance/rate_limit.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/crypto.h"
@@ -31,7 +32,7 @@ static const Kmw__Reply not_batchable = {
     PROTOBUF_C_MESSAGE_INIT(&kmw__reply__descriptor),
     .version = KM_WIRE_VERSION,
     .verdict = KMW__REPLY__VERDICT__BUSY,
-    .reason = (char *)(uintptr_t)"this request cannot run in a batch; send it alone",
+    .reason = (char *)"this request cannot run in a batch; send it alone",
 };
 
 static enum km_flow reply_to_batch(struct km_batch *batch)
@@ -51,9 +52,9 @@ static enum km_flow reply_to_batch(struct km_batch *batch)
         const struct km_call *member = batch->members[i];
 
         if (member->packed_len > 0)
-            replies[i] = (ProtobufCBinaryData){member->packed_len, member->packed};
+            replies[i] = km_bytes(member->packed, member->packed_len);
         else
-            replies[i] = (ProtobufCBinaryData){refusal_len, refusal};
+            replies[i] = km_bytes(refusal, refusal_len);
     }
 
     kmw__batch__init(out);

@@ -12,6 +12,9 @@
  */
 #include "server/store/store_state.h"
 
+#include "common/util/array.h"
+#include "common/util/clock.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -40,7 +43,7 @@ static const struct row rows[] = {
 
 static const struct row *row_of(const Kml__Command *command)
 {
-    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(rows); i++)
         if (rows[i].body == command->body_case)
             return &rows[i];
     return NULL;

@@ -272,7 +272,7 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
     Kml__IdentityKey *previous = enrolled_key(&draft.record);
 
     replacement.by = invitation.inviter->who;
-    replacement.reason = (char *)(uintptr_t)"replaced by another enrollment";
+    replacement.reason = (char *)"replaced by another enrollment";
     replacement.time_ms = state->time_ms;
     if (previous && invitation.used_by.len == 0)
         previous->revocation = &replacement;

@@ -5,6 +5,8 @@
  */
 #include "server/store/store_state.h"
 
+#include "common/wire/message.h"
+
 #include <assert.h>
 #include <string.h>
 
@@ -13,7 +15,7 @@ static struct km_token_state *expect_token_of(const struct km_state *state,
                                               const struct km_record *record, uint64_t instance,
                                               struct km_outcome *ret)
 {
-    const ProtobufCBinaryData id = {KM_ID_LEN, (uint8_t *)(size_t)record->object.token};
+    const ProtobufCBinaryData id = km_bytes(record->object.token, KM_ID_LEN);
     return km_expect_token(state, &id, instance, ret);
 }
 
@@ -354,7 +356,7 @@ static bool charge_replacement(struct km_state *state, const struct km_record *o
     ProtobufCBinaryData identity = before.identity;
 
     if (is_enlarged)
-        identity = (ProtobufCBinaryData){strlen(origin->identity), (uint8_t *)origin->identity};
+        identity = km_text_bytes(origin->identity);
 
     if (km_bytes_cmp(identity, after.identity) != 0) {
         struct km_record *charged = km_record_charged_to(*record, identity);
@@ -385,7 +387,7 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
 
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
-    const ProtobufCBinaryData id = {KM_ID_LEN, record->object.id};
+    const ProtobufCBinaryData id = km_bytes(record->object.id, KM_ID_LEN);
 
     /* The servers still reseal an object that waits to be erased. */
     if (!old)

@@ -7,6 +7,7 @@
  * numbers of the deleted one. Names with the same short hash share an entry, which bounds the
  * table.
  */
+#include "common/wire/message.h"
 #include "server/store/store_series.h"
 #include "server/store/store_state.h"
 
@@ -190,7 +191,7 @@ static struct km_fingerprint tombstone_name(const struct km_token_state *token,
         return km_fingerprint_from(id);
 
     hash_secret_name(token->token.label, record, digest);
-    return km_fingerprint_from((ProtobufCBinaryData){KM_FINGERPRINT_LEN, digest});
+    return km_fingerprint_from(km_bytes(digest, KM_FINGERPRINT_LEN));
 }
 
 /* Records the state of a whole key. A recorded revocation is never replaced by a less strict state,
@@ -292,8 +293,7 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
         return true;
     }
 
-    if (series->mode != version->mode ||
-        km_bytes_cmp(series->token, (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(size_t)token}))
+    if (series->mode != version->mode || km_bytes_cmp(series->token, km_bytes(token, KM_ID_LEN)))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the key has another mode or token");
     if (km_series_count(series) >= km_series_limit(series->mode) || newest >= NUMBER_MAX)
         return km_refuse(ret, CKR_DEVICE_MEMORY,
@@ -393,7 +393,7 @@ static Kml__Series *new_series(ProtobufCBinaryData id, Kml__Series__Mode mode,
     Kml__Series empty = KML__SERIES__INIT;
 
     empty.id = id;
-    empty.token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(size_t)record->object.token};
+    empty.token = km_bytes(record->object.token, KM_ID_LEN);
     empty.mode = mode;
     return copy_series(&empty);
 }

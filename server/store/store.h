@@ -40,10 +40,9 @@
 #define KM_CLIENTS_PER_IDENTITY 8192
 #define KM_RESULT_BYTES_PER_IDENTITY (16u * 1024 * 1024)
 
-#define KM_HISTORY_LEN 16           /* bytes of a history id; see kml.ClusterState */
-#define KM_ID_LEN 16                /* bytes of a token or object id */
-#define KM_CLOCK_TOLERANCE_MS 60000 /* the largest accepted skew between the servers' clocks */
-#define KM_PIN_TRIES 10 /* failed attempts after which a PIN is locked for an identity */
+#define KM_HISTORY_LEN 16 /* bytes of a history id; see kml.ClusterState */
+#define KM_ID_LEN 16      /* bytes of a token or object id */
+#define KM_PIN_TRIES 10   /* failed attempts after which a PIN is locked for an identity */
 #define KM_AUTO_PROMOTE_VOTERS_MAX 9
 #define KM_COMMAND_MAX (1024u * 1024) /* bytes of a packed command */
 #define KM_OBJECTS_PER_COMMAND 64

@@ -6,6 +6,7 @@
  */
 #include "server/store/store_alerts.h"
 
+#include "common/wire/message.h"
 #include "server/store/store_state.h"
 
 #include <inttypes.h>
@@ -130,7 +131,7 @@ static void learn_network(struct km_state *state, const Kml__Alert *alert, const
     if (kept_len > 0)
         memcpy(addresses + KM_ADDRESS_LEN, known->addresses.data, kept_len);
 
-    networks.addresses = (ProtobufCBinaryData){KM_ADDRESS_LEN + kept_len, addresses};
+    networks.addresses = km_bytes(addresses, KM_ADDRESS_LEN + kept_len);
     km_table_put(state, KM_TABLE_NETWORKS, key.text, key.len, &networks.base);
 }
 

@@ -4,6 +4,7 @@
  * derived, and are therefore in neither the snapshot nor the digest. See store_state.h for the
  * locking rules.
  */
+#include "common/wire/message.h"
 #include "server/object/builtin_seal_format.h"
 #include "server/object/hsm_seal_format.h"
 #include "server/store/store_state.h"
@@ -34,7 +35,7 @@ static int cmp_count(const struct km_tree_node *a, const struct km_tree_node *b)
 static struct count *find(const struct km_state *state, enum km_count kind, const void *key,
                           size_t key_len)
 {
-    const struct count probe = {.kind = kind, .key = {key_len, (uint8_t *)(uintptr_t)key}};
+    const struct count probe = {.kind = kind, .key = {key_len, (uint8_t *)key}};
 
     return KM_TREE_OF(km_tree_find(state->counts, &probe.node, cmp_count), struct count, node);
 }
@@ -54,7 +55,7 @@ static void add(struct km_state *state, enum km_count kind, const void *key, siz
     if (!count) {
         count = km_xcalloc(sizeof(*count) + key_len);
         count->kind = kind;
-        count->key = (ProtobufCBinaryData){key_len, memcpy(count->bytes, key, key_len)};
+        count->key = km_bytes(memcpy(count->bytes, key, key_len), key_len);
         km_tree_insert(&state->counts, &count->node, cmp_count);
     }
 

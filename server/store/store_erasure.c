@@ -9,6 +9,8 @@
  */
 #include "server/store/store_state.h"
 
+#include "common/wire/message.h"
+
 #include <endian.h>
 #include <string.h>
 
@@ -128,7 +130,7 @@ void km_token_clear(struct km_state *state, struct km_token_state *token)
         km_pin_attempts_drop(state, token,
                              KM_TREE_OF(token->attempts, struct km_pin_attempts, node));
 
-    entry.id = (ProtobufCBinaryData){KM_ID_LEN, token->token.id};
+    entry.id = km_bytes(token->token.id, KM_ID_LEN);
     entry.label = token->token.label;
     km_table_put(state, KM_TABLE_ERASURES, &key, sizeof(key), &entry.base);
 
@@ -145,7 +147,7 @@ static bool match_erasure(void *arg, ProtobufCBinaryData key, const void *value)
 {
     struct search *search = arg;
     const Kml__Token *erased = value;
-    const ProtobufCBinaryData id = {KM_ID_LEN, (uint8_t *)(uintptr_t)search->token->id};
+    const ProtobufCBinaryData id = km_bytes(search->token->id, KM_ID_LEN);
 
     (void)key;
     search->is_found = km_bytes_cmp(erased->id, id) == 0 ||

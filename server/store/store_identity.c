@@ -6,6 +6,7 @@
  */
 #include "server/store/store_identity.h"
 
+#include "common/wire/message.h"
 #include "server/store/store_state.h"
 
 #include <stdlib.h>
@@ -16,8 +17,8 @@ Kml__Credential km_credential_of(const struct km_identity *identity)
 {
     Kml__Credential credential = KML__CREDENTIAL__INIT;
 
-    credential.who = (char *)(uintptr_t)identity->who;
-    credential.key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, (uint8_t *)(uintptr_t)identity->tls_key};
+    credential.who = (char *)identity->who;
+    credential.key = km_bytes(identity->tls_key, KM_TLS_KEY_LEN);
     credential.is_enrolled = identity->is_enrolled;
     return credential;
 }
@@ -181,7 +182,7 @@ Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
 
 struct km_validity km_identity_validity(const Kml__Identity *record, const uint8_t *pinned)
 {
-    const ProtobufCBinaryData key = {KM_TLS_KEY_LEN, (uint8_t *)(uintptr_t)pinned};
+    const ProtobufCBinaryData key = km_bytes(pinned, KM_TLS_KEY_LEN);
     struct km_validity last = {0};
 
     for (size_t i = 0; i < record->n_keys; i++) {
@@ -202,7 +203,7 @@ struct km_validity km_identity_validity(const Kml__Identity *record, const uint8
 
 bool km_store_is_revoked(struct km_store *store, const char *who, const uint8_t key[KM_TLS_KEY_LEN])
 {
-    ProtobufCBinaryData bytes = {key ? KM_TLS_KEY_LEN : 0, (uint8_t *)(uintptr_t)key};
+    ProtobufCBinaryData bytes = km_bytes(key, key ? KM_TLS_KEY_LEN : 0);
 
     pthread_rwlock_rdlock(&store->lock);
     bool result = is_revoked(store->state, who, bytes);

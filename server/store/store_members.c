@@ -7,6 +7,7 @@
  */
 #include "server/store/store_members.h"
 
+#include "common/wire/message.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
@@ -40,7 +41,7 @@ void km_history_end(struct km_state *state, bool is_recovery)
     km_state_digest(state, digest);
     if (is_recovery && cluster.history.len == KM_HISTORY_LEN)
         memcpy(digest, cluster.history.data, KM_HISTORY_LEN);
-    cluster.origin = (ProtobufCBinaryData){KM_HISTORY_LEN, digest};
+    cluster.origin = km_bytes(digest, KM_HISTORY_LEN);
     cluster.restored_index = state->index;
     cluster.history.len = 0;
     cluster.settings = NULL; /* the new servers may be in other zones */

@@ -8,6 +8,7 @@
  * token's CKA_ID, CKA_LABEL and fingerprint trees if it has these values. The links change on
  * the event loop thread under the write lock. Searches run on any thread.
  */
+#include "common/wire/message.h"
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
 #include "common/pkcs11/attr.h"
@@ -105,7 +106,7 @@ static struct km_fingerprint fingerprint_of(const struct cursor *bytes)
         return (struct km_fingerprint){.len = 0};
 
     km_xsha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
-    return km_fingerprint_from((ProtobufCBinaryData){KM_FINGERPRINT_LEN, digest});
+    return km_fingerprint_from(km_bytes(digest, KM_FINGERPRINT_LEN));
 }
 
 struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData field)
@@ -169,7 +170,7 @@ struct km_charge km_record_charge(const struct km_record *record)
         if (bytes.at)
             charge.bytes += (uint64_t)(metadata.at - start);
         if (number == METADATA_OWNER && charge.identity.len == 0)
-            charge.identity = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)bytes.at};
+            charge.identity = km_bytes(bytes.at, len);
     }
 
     return charge;
@@ -862,7 +863,7 @@ bool km_record_name_is_used(const struct km_state *state, const struct km_token_
         if (!read_attr(&metadata, &name.type, &value))
             return false;
 
-    name.value = (ProtobufCBinaryData){(size_t)(value.end - value.at), (uint8_t *)(size_t)value.at};
+    name.value = km_bytes(value.at, (size_t)(value.end - value.at));
     if (type == CKA_ID && name.value.len == 0)
         return false;
 

@@ -111,7 +111,7 @@ void km_store_replace_policy(struct km_store *store, ProtobufCBinaryData text, c
     Kml__Policy policy = KML__POLICY__INIT;
 
     policy.text = text;
-    policy.comment = (char *)(uintptr_t)comment;
+    policy.comment = (char *)comment;
 
     pthread_rwlock_wrlock(&store->lock);
     add_version(store->state, policy);

@@ -9,6 +9,8 @@
  */
 #include "server/store/store_state.h"
 
+#include "common/wire/message.h"
+
 #include <assert.h>
 #include <inttypes.h>
 #include <stdlib.h>
@@ -46,7 +48,7 @@ void km_usage_add(struct km_state *state, const struct km_record *record)
 
     if (!usage) {
         usage = km_xcalloc(sizeof(*usage) + charge.identity.len);
-        usage->identity = (ProtobufCBinaryData){charge.identity.len, usage->name};
+        usage->identity = km_bytes(usage->name, charge.identity.len);
         if (charge.identity.len > 0)
             memcpy(usage->name, charge.identity.data, charge.identity.len);
         km_tree_insert(&state->usage, &usage->node, cmp_usage);

@@ -5,6 +5,7 @@
  * of copied. The output equals what protobuf-c would pack, with each list in key order, so equal
  * states yield equal bytes. Runs on the event loop thread or under the read lock.
  */
+#include "common/wire/message.h"
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
 
@@ -111,7 +112,7 @@ static void list_attempts(void *arg, struct km_tree_node *node)
     message->identity = attempts->identity;
     message->user_type = attempts->user_type;
     message->failed = attempts->failed;
-    message->attempts = (ProtobufCBinaryData){attempts->n_ids * KM_ATTEMPT_LEN, attempts->ids[0]};
+    message->attempts = km_bytes(attempts->ids[0], attempts->n_ids * KM_ATTEMPT_LEN);
     list->pointers[list->n++] = message;
 }
 
@@ -145,20 +146,19 @@ static void put_token(void *arg, struct km_tree_node *node)
 
     km_tree_each(state->attempts, list_attempts, &list);
     km_tree_each(state->tombstones, list_tombstone, &message);
-    message.id = (ProtobufCBinaryData){KM_ID_LEN, token->id};
+    message.id = km_bytes(token->id, KM_ID_LEN);
     message.slot = token->slot;
     message.label = token->label;
     message.serial = token->serial;
     message.instance = token->instance;
     message.owner = token->owner;
     message.officer = token->officer;
-    so.verifier = (ProtobufCBinaryData){KM_VERIFIER_LEN, token->so_verifier.value};
+    so.verifier = km_bytes(token->so_verifier.value, KM_VERIFIER_LEN);
     so.made_in = token->so_verifier.made_in;
     so.masked_in = token->so_verifier.masked_in;
     so.generation = token->so_generation;
     message.so = &so;
-    user.verifier = (ProtobufCBinaryData){token->has_user_pin ? KM_VERIFIER_LEN : 0,
-                                          token->user_verifier.value};
+    user.verifier = km_bytes(token->user_verifier.value, token->has_user_pin ? KM_VERIFIER_LEN : 0);
     user.made_in = token->user_verifier.made_in;
     user.masked_in = token->user_verifier.masked_in;
     user.generation = token->user_generation;
@@ -210,7 +210,7 @@ static Kml__ClientResult result_message(const struct km_client_result *result)
 {
     Kml__ClientResult message = KML__CLIENT_RESULT__INIT;
     message.number = result->number;
-    message.hash = (ProtobufCBinaryData){sizeof(result->hash), (uint8_t *)(size_t)result->hash};
+    message.hash = km_bytes(result->hash, sizeof(result->hash));
     return message;
 }
 
@@ -256,7 +256,7 @@ static void put_audit_heads(struct writer *w)
         Kml__AuditHead message = KML__AUDIT_HEAD__INIT;
         message.server = head->server;
         message.sequence = head->sequence;
-        message.hash = (ProtobufCBinaryData){sizeof(head->hash), head->hash};
+        message.hash = km_bytes(head->hash, sizeof(head->hash));
         put_message(w, KM_SNAPSHOT_AUDIT_HEADS, &message.base);
     }
 }

@@ -5,6 +5,8 @@
  */
 #include "server/store/store_state.h"
 
+#include "common/wire/message.h"
+
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
@@ -36,7 +38,7 @@ static int compare_entries(const struct km_tree_node *a, const struct km_tree_no
 static struct entry *find(const struct km_state *state, enum km_table table, const void *key,
                           size_t key_len)
 {
-    const struct entry probe = {.packed.key = {key_len, (uint8_t *)(uintptr_t)key}};
+    const struct entry probe = {.packed.key = {key_len, (uint8_t *)key}};
 
     return KM_TREE_OF(km_tree_find(state->tables[table].entries, &probe.node, compare_entries),
                       struct entry, node);
@@ -101,8 +103,8 @@ void km_table_put(struct km_state *state, enum km_table table, const void *key, 
 
     kml__table_entry__init(&entry->packed);
     entry->packed.table = tables[table].number;
-    entry->packed.key = (ProtobufCBinaryData){key_len, entry->bytes};
-    entry->packed.value = (ProtobufCBinaryData){value_len, entry->bytes + key_len};
+    entry->packed.key = km_bytes(entry->bytes, key_len);
+    entry->packed.value = km_bytes(entry->bytes + key_len, value_len);
     entry->value = unpack(table, entry->packed.value);
 
     km_table_remove(state, table, entry->bytes, key_len);

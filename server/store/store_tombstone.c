@@ -13,6 +13,8 @@
  */
 #include "server/store/store_state.h"
 
+#include "common/wire/message.h"
+
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
@@ -60,14 +62,14 @@ struct km_fingerprint km_tombstone_name(const uint8_t id[KM_ID_LEN],
 {
     if (fingerprint.len > 0)
         return fingerprint;
-    return km_fingerprint_from((ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)id});
+    return km_fingerprint_from(km_bytes(id, KM_ID_LEN));
 }
 
 struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
                                        struct km_fingerprint fingerprint)
 {
     const struct km_tombstone probe = {
-        .message.fingerprint = {fingerprint.len, (uint8_t *)(uintptr_t)fingerprint.data}};
+        .message.fingerprint = {fingerprint.len, (uint8_t *)fingerprint.data}};
     struct km_tree_node *node = km_tree_find(token->tombstones, &probe.node, cmp_tombstone);
 
     return KM_TREE_OF(node, struct km_tombstone, node);
@@ -84,7 +86,7 @@ void km_tombstone_put(struct km_state *state, struct km_token_state *token,
     memcpy(tombstone->fingerprint, fingerprint.data, fingerprint.len);
     tombstone->status = *status;
     kml__tombstone__init(&tombstone->message);
-    tombstone->message.fingerprint = (ProtobufCBinaryData){fingerprint.len, tombstone->fingerprint};
+    tombstone->message.fingerprint = km_bytes(tombstone->fingerprint, fingerprint.len);
     tombstone->message.status = &tombstone->status;
 
     struct km_sum sum = tombstone_sum(state, tombstone);

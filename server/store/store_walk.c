@@ -4,6 +4,8 @@
  */
 #include "server/store/store.h"
 
+#include "common/wire/message.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -13,9 +15,8 @@ Kml__Object km_object_record(const struct km_object *object)
 {
     Kml__Object record = KML__OBJECT__INIT;
 
-    record.metadata =
-        (ProtobufCBinaryData){object->metadata_len, (uint8_t *)(uintptr_t)object->metadata};
-    record.seal = (ProtobufCBinaryData){object->seal_len, (uint8_t *)(uintptr_t)object->seal};
+    record.metadata = km_bytes(object->metadata, object->metadata_len);
+    record.seal = km_bytes(object->seal, object->seal_len);
     return record;
 }
 

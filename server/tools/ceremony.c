@@ -4,6 +4,7 @@
  * The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is requested from
  * the running server, with that server's own certificate. One thread.
  */
+#include "common/util/array.h"
 #include "server/backend/master_key_file.h"
 #include "server/config/conf.h"
 #include "server/tools/ceremony.h"
@@ -499,10 +500,9 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     struct km_error error = {0};
     size_t i = 0;
 
-    while (i < sizeof(commands) / sizeof(commands[0]) &&
-           strcmp(commands[i].name, ceremony->command))
+    while (i < KM_COUNT(commands) && strcmp(commands[i].name, ceremony->command))
         i++;
-    if (i == sizeof(commands) / sizeof(commands[0]))
+    if (i == KM_COUNT(commands))
         return failed("no such command: %s", ceremony->command);
     if (commands[i].run == check_token ? km_server_conf_read_hsm(ceremony->config, &w.conf, &error)
                                        : km_server_conf_read(ceremony->config, &w.conf, &error))

@@ -7,6 +7,7 @@
 #include "config.h"
 #include "server/tools/dev.h"
 
+#include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -219,7 +220,7 @@ static void find_module(char ret[PATH_MAX])
 
     self[n > 0 ? n : 0] = '\0';
     const char *directory = dirname(self);
-    for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(places); i++) {
         snprintf(path, sizeof(path), "%s/%s", directory, places[i]);
         if (realpath(path, ret))
             return;

@@ -6,6 +6,7 @@
 #include "server/tools/dev.h"
 
 #include "common/crypto/issuer.h"
+#include "common/util/array.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -58,7 +59,7 @@ enum km_err km_dev_create_certificates(const char *dir, struct km_error *error)
     if (!err)
         err = km_pem_write_cert(file_path(dir, "ca", "crt", path), ca.cert, KM_FILE_CREATE, error);
 
-    for (size_t i = 0; i < sizeof(identities) / sizeof(identities[0]) && !err; i++)
+    for (size_t i = 0; i < KM_COUNT(identities) && !err; i++)
         err = issue(&ca, dir, identities[i], error);
 
     km_issuer_fini(&ca);

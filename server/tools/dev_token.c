@@ -6,6 +6,7 @@
 #include "server/tools/dev.h"
 
 #include "common/client/client.h"
+#include "common/wire/message.h"
 #include "server/service/service.h"
 
 #include <openssl/rand.h>
@@ -32,7 +33,7 @@ static Kmw__Reply *call(struct local_client *client, const Kmw__Request *request
     Kmw__Change change = KMW__CHANGE__INIT;
 
     sent.version = KM_WIRE_VERSION;
-    sent.program = (char *)(uintptr_t)"keymootd --dev";
+    sent.program = (char *)"keymootd --dev";
     if (is_change) {
         change.session = client->session;
         change.number = ++client->number;
@@ -107,8 +108,8 @@ static bool init_token(struct local_client *client, const char *so_pin)
 
     body.slot = reply->token_list->free_slot;
     kmw__reply__free_unpacked(reply, NULL);
-    body.so_pin = (ProtobufCBinaryData){strlen(so_pin), (uint8_t *)(uintptr_t)so_pin};
-    body.label = (char *)(uintptr_t)"dev";
+    body.so_pin = km_text_bytes(so_pin);
+    body.label = (char *)"dev";
     request.op_case = KMW__REQUEST__OP_TOKEN_INIT;
     request.token_init = &body;
     reply = call(client, &request, true /* is_change */);
@@ -130,10 +131,10 @@ static bool init_pin(struct local_client *client, const char *so_pin, const char
     if (RAND_bytes(attempt, sizeof(attempt)) != 1)
         return false;
 
-    request.token = (ProtobufCBinaryData){sizeof(client->token), client->token};
+    request.token = km_bytes(client->token, sizeof(client->token));
     login.user_type = CKU_SO;
-    login.pin = (ProtobufCBinaryData){strlen(so_pin), (uint8_t *)(uintptr_t)so_pin};
-    login.attempt = (ProtobufCBinaryData){sizeof(attempt), attempt};
+    login.pin = km_text_bytes(so_pin);
+    login.attempt = km_bytes(attempt, sizeof(attempt));
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &login;
 
@@ -142,7 +143,7 @@ static bool init_pin(struct local_client *client, const char *so_pin, const char
         return false;
 
     request.ticket = logged_in->login->ticket;
-    body.pin = (ProtobufCBinaryData){strlen(pin), (uint8_t *)(uintptr_t)pin};
+    body.pin = km_text_bytes(pin);
     request.op_case = KMW__REQUEST__OP_PIN_INIT;
     request.pin_init = &body;
 

@@ -6,6 +6,7 @@
  */
 #include "config.h"
 
+#include "common/util/array.h"
 #include "server/backend/storage_key.h"
 #include "server/tools/hsm_check.h"
 
@@ -45,7 +46,7 @@ static const struct alternative {
     {"the key set", "mac", "typed"},
     {"the key set", "mac", "rsa"},
 };
-#define N_ALTERNATIVES (sizeof(alternatives) / sizeof(alternatives[0]))
+#define N_ALTERNATIVES KM_COUNT(alternatives)
 
 struct check {
     const struct km_conf_hsm *given;

@@ -8,7 +8,9 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/param_set.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
+#include "common/wire/message.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/backend/pkcs11/token/library.h"
@@ -67,7 +69,7 @@ static const struct kind {
     {"imported AES wrap", CKK_AES, NULL, CKF_UNWRAP, IMPORTED},
     {"imported HMAC", CKK_GENERIC_SECRET, NULL, CKF_SIGN, IMPORTED},
 };
-#define N_KINDS (sizeof(kinds) / sizeof(kinds[0]))
+#define N_KINDS KM_COUNT(kinds)
 
 struct key {
     const struct kind *kind;
@@ -126,7 +128,7 @@ static enum km_backend_result describe(const struct kind *kind, CK_OBJECT_CLASS 
 
     bool has_failed = km_metadata_put_bool(*ret, CKA_SENSITIVE, true) ||
                       km_metadata_put_bool(*ret, CKA_EXTRACTABLE, kind->flags & EXTRACTABLE);
-    for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(uses); i++)
         if (km_attr_row(uses[i][1], class, kind->type))
             has_failed |= km_metadata_put_bool(*ret, uses[i][1], uses[i][0] == kind->function);
     for (size_t i = 0; kind->curve && i < n_curves; i++)
@@ -206,8 +208,8 @@ static Kmw__Mechanism parameters(const struct tester *t, const struct key *key,
         if (mech->param == KM_MP_RSA_AES)
             param.bits = 256;
     } else if (mech->param == KM_MP_GCM) {
-        param.iv = (ProtobufCBinaryData){12, iv};
-        param.aad = (ProtobufCBinaryData){16, message};
+        param.iv = km_bytes(iv, 12);
+        param.aad = km_bytes(message, 16);
         param.tag_bits = 128;
         param.generate_iv = true;
     } else if (mech->param == KM_MP_ECDH) {
@@ -216,11 +218,11 @@ static Kmw__Mechanism parameters(const struct tester *t, const struct key *key,
     }
 
     if (mech->param == KM_MP_IV16 || mech->param == KM_MP_CTR || mech->param == KM_MP_CBC_DATA)
-        param.iv = (ProtobufCBinaryData){16, iv};
+        param.iv = km_bytes(iv, 16);
     if (mech->param == KM_MP_CTR)
         param.counter_bits = 32;
     if (mech->param == KM_MP_STRING || mech->param == KM_MP_CBC_DATA)
-        param.shared_data = (ProtobufCBinaryData){32, message};
+        param.shared_data = km_bytes(message, 32);
 
     return param;
 }
@@ -244,7 +246,8 @@ static enum km_backend_result perform(struct tester *t, const Kml__Object *recor
 /* Performs the key's operation and its inverse, one of them in software if that is possible. */
 static enum km_backend_result use_key(struct tester *t, struct key *key, const struct km_mech *mech)
 {
-    const ProtobufCBinaryData plain = {mech->scheme == KM_MS_RAW ? sizeof(message) : 32, message};
+    const ProtobufCBinaryData plain =
+        km_bytes(message, mech->scheme == KM_MS_RAW ? sizeof(message) : 32);
     const Kml__Object *sender = key->public_metadata ? &key->public : &key->record;
     const Kml__Object *receiver = key->original.seal.data ? &key->original : &key->record;
     uint8_t iv[16] = "keymoot check";
@@ -267,7 +270,7 @@ static enum km_backend_result use_key(struct tester *t, struct key *key, const s
         param.generate_iv = false;
         TRY(perform(t, receiver, KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, &use, &t->second));
         km_error_set(t->error, "the decrypted text differs from the original");
-        return km_bytes_are_equal(&t->second, &plain) ? KM_BE_OK : KM_BE_ARG;
+        return km_bytes_equal(t->second, plain) ? KM_BE_OK : KM_BE_ARG;
     case CKF_UNWRAP:
         TRY(t->hsm->ops->wrap(t->hsm, sender, &t->keys[0].record, mech, &param, &t->first.data,
                               &t->first.len, t->error));

@@ -53,8 +53,8 @@ void km_samples_begin(struct km_samples *samples, const char *name, const char *
 
     kmw__metric_family__init(family);
     family->name = concatenate(samples, "keymoot_", name);
-    family->type = (char *)(uintptr_t)type;
-    family->help = (char *)(uintptr_t)help;
+    family->type = (char *)type;
+    family->help = (char *)help;
 
     reply->families = make_room(samples, reply->families, reply->n_families);
     if (reply->families)
@@ -76,7 +76,7 @@ static void set_labels(struct km_samples *samples, Kmw__MetricSample *sample,
 
     for (size_t i = 0; i < n; i++) {
         kmw__metric_label__init(&storage[i]);
-        storage[i].name = (char *)(uintptr_t)labels[2 * i];
+        storage[i].name = (char *)labels[2 * i];
         storage[i].value = concatenate(samples, labels[2 * i + 1], "");
         sample->labels[sample->n_labels++] = &storage[i];
     }

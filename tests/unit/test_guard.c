@@ -3,6 +3,7 @@
  * The attacks of a hostile network process, against the key process's request handler and against
  * a real HSM process in both modes. tests/fuzz/hostile_parent.h explains the notation.
  */
+#include "common/wire/message.h"
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
 
@@ -170,8 +171,8 @@ static void find_object(CK_KEY_TYPE type, ProtobufCBinaryData id)
         ProtobufCBinaryData data = variable("$data.0");
         Kmw__HsmListReply *page = kmw__hsm_list_reply__unpack(NULL, data.len, data.data);
         for (size_t i = 0; i < page->n_objects && !is_found; i++) {
-            is_found = page->objects[i]->key_type == type &&
-                       km_bytes_are_equal(&page->objects[i]->id, &id);
+            is_found =
+                page->objects[i]->key_type == type && km_bytes_equal(page->objects[i]->id, id);
             define_packed("$object.found", &page->objects[i]->base);
         }
 

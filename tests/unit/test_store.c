@@ -5,6 +5,8 @@
  */
 #include "tests/unit/store_fixture.h"
 
+#include "common/util/clock.h"
+
 #include <stdlib.h>
 #include <string.h>
 

@@ -9,6 +9,7 @@
 #include "server/backend/builtin/builtin_private.h"
 
 #include "common/pkcs11/error_rv.h"
+#include "common/wire/message.h"
 #include "server/backend/key_cache.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -82,7 +83,7 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
     if (builtin_mac(&b->base, "material", KM_MAC_FIRST, secret->data, secret->len, mac) != KM_BE_OK)
         return KM_ERR_CRYPTO;
 
-    complete.secret_id = (ProtobufCBinaryData){KM_SECRET_ID_LEN, mac};
+    complete.secret_id = km_bytes(mac, KM_SECRET_ID_LEN);
     return km_metadata_pack(&complete, ret);
 }
 

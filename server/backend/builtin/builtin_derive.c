@@ -6,6 +6,7 @@
  */
 #include "server/backend/builtin/builtin_private.h"
 
+#include "common/wire/message.h"
 #include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
 
@@ -198,7 +199,7 @@ static CK_RV run_cipher(struct km_backend *backend, struct km_loaded_key *key,
                 : len - param->tag_bits / 8;
     use.operation = operation;
     use.mechanism = &adjusted;
-    use.data = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)data};
+    use.data = km_bytes(data, len);
     return to_wrapping_rv(km_builtin_use_loaded(backend, key, mech, &use, ret, ret_len));
 }
 

@@ -6,6 +6,8 @@
  */
 #include "server/backend/builtin/derive_wrap.h"
 
+#include "common/util/array.h"
+#include "common/wire/message.h"
 #include "server/object/pubkey.h"
 
 #include <openssl/ec.h>
@@ -143,7 +145,7 @@ static CK_RV hkdf(const struct job *job, struct km_secret *ret)
     CK_RV rv;
 
     if (job->other)
-        salt = (ProtobufCBinaryData){job->other->raw.len, job->other->raw.data};
+        salt = km_bytes(job->other->raw.data, job->other->raw.len);
     if (job->param->expands || ret->len == size)
         return km_kdf_hkdf(job->param, &job->base->raw, &salt, ret);
     if (ret->len > size)
@@ -178,7 +180,7 @@ static size_t append(struct km_secret *ret, size_t at, const uint8_t *from, size
 static ProtobufCBinaryData operand_of(const struct job *job)
 {
     if (job->mech->scheme == KM_MS_CONCAT_KEY)
-        return (ProtobufCBinaryData){job->other->raw.len, job->other->raw.data};
+        return km_bytes(job->other->raw.data, job->other->raw.len);
     return job->param->shared_data;
 }
 
@@ -390,7 +392,7 @@ CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *ot
     for (size_t i = 0; i < n; i++)
         len += lens[i];
 
-    for (size_t i = 0; i < sizeof(schemes) / sizeof(schemes[0]) && !scheme; i++)
+    for (size_t i = 0; i < KM_COUNT(schemes) && !scheme; i++)
         if (schemes[i].scheme == mech->scheme)
             scheme = &schemes[i];
     if (!scheme)

@@ -29,13 +29,12 @@ static CK_RV run(const char *kdf, OSSL_PARAM *params, struct km_secret *ret)
 /* OpenSSL rejects NULL even for an empty string. */
 static OSSL_PARAM bytes_param(const char *name, const void *data, size_t len)
 {
-    return OSSL_PARAM_construct_octet_string(
-        name, len > 0 ? (void *)(uintptr_t)data : (void *)(uintptr_t)"", len);
+    return OSSL_PARAM_construct_octet_string(name, len > 0 ? (void *)data : (void *)"", len);
 }
 
 static OSSL_PARAM text_param(const char *name, const char *value)
 {
-    return OSSL_PARAM_construct_utf8_string(name, (char *)(uintptr_t)value, 0);
+    return OSSL_PARAM_construct_utf8_string(name, (char *)value, 0);
 }
 
 /* X9.63 hashes Z || counter || data, and the one-step KDF counter || Z || data. */

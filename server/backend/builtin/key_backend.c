@@ -5,6 +5,7 @@
  */
 #include "server/backend/builtin/key_backend.h"
 
+#include "common/wire/message.h"
 #include "server/backend/builtin/builtin_private.h"
 #include "server/backend/builtin/key_process.h"
 #include "server/backend/process/messages.h"
@@ -16,7 +17,7 @@
 #include <string.h>
 
 /* protobuf-c's messages have no const pointers, but sending one changes nothing. */
-#define BORROW(pointer) ((void *)(uintptr_t)(pointer))
+#define BORROW(pointer) ((void *)(pointer))
 
 struct key_backend {
     struct km_backend base;
@@ -291,7 +292,7 @@ static enum km_backend_result mac(struct km_backend *backend, const char *purpos
 
     request.purpose = BORROW(purpose);
     request.number = generation;
-    request.data = (ProtobufCBinaryData){len, BORROW(data)};
+    request.data = km_bytes(data, len);
     return query(backend, &request, ret, 32);
 }
 

@@ -8,6 +8,7 @@
 #include "server/backend/builtin/crypto.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -48,7 +49,7 @@ static void add_value(struct encoding *e, CK_ATTRIBUTE_TYPE type, uint8_t *value
 {
     kmw__attr__init(&e->attrs[e->n]);
     e->attrs[e->n].type = type;
-    e->attrs[e->n].value = (ProtobufCBinaryData){len, value};
+    e->attrs[e->n].value = km_bytes(value, len);
     e->list[e->n] = &e->attrs[e->n];
     e->n++;
 }

@@ -5,6 +5,8 @@
  */
 #include "server/backend/builtin/builtin_private.h"
 
+#include "common/wire/message.h"
+
 #include <errno.h>
 #include <limits.h>
 #include <stdlib.h>
@@ -36,7 +38,7 @@ static void note_origin(struct km_backend *backend)
 
     km_keyring_check(backend->keyring, check);
 
-    const struct km_secret *key = find_key(files, (ProtobufCBinaryData){sizeof(check), check});
+    const struct km_secret *key = find_key(files, km_bytes(check, sizeof(check)));
     if (key)
         files->uses_next = key == &files->keys[1];
 }

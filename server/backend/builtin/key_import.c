@@ -8,6 +8,7 @@
 #include "server/backend/builtin/crypto.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 #include "server/backend/backend.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -255,7 +256,7 @@ static const char *problem_of_bounds(const EVP_PKEY *pkey)
         {OSSL_PKEY_PARAM_RSA_FACTOR2, PRIME_BITS_MAX, UNBALANCED},
     };
 
-    for (size_t i = 0; i < sizeof(limits) / sizeof(limits[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(limits); i++) {
         BIGNUM *number = NULL;
         bool is_bounded = limits[i].bits_max == 0;
 

@@ -6,6 +6,7 @@
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
 #include "server/backend/process/child_spawn.h"
 
+#include "common/util/array.h"
 #include "server/backend/process/monitor.h"
 
 #include <errno.h>
@@ -41,7 +42,7 @@ static bool is_inherited(const char *variable)
         "UBSAN_OPTIONS=*",
     };
 
-    for (size_t i = 0; i < sizeof(patterns) / sizeof(patterns[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(patterns); i++)
         if (fnmatch(patterns[i], variable, 0) == 0)
             return true;
 
@@ -238,19 +239,19 @@ Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
     size_t len;
     uint8_t *packed;
 
-    message.cluster = (char *)(uintptr_t)conf->cluster;
-    message.library = (char *)(uintptr_t)conf->library;
-    message.token = (char *)(uintptr_t)conf->token;
-    message.pin = (char *)(uintptr_t)conf->pin;
-    message.environment = (char **)(uintptr_t)conf->environment;
+    message.cluster = (char *)conf->cluster;
+    message.library = (char *)conf->library;
+    message.token = (char *)conf->token;
+    message.pin = (char *)conf->pin;
+    message.environment = (char **)conf->environment;
     while (conf->environment && conf->environment[message.n_environment])
         message.n_environment++;
 
-    message.hidden = (char **)(uintptr_t)conf->hidden;
+    message.hidden = (char **)conf->hidden;
     while (conf->hidden && conf->hidden[message.n_hidden])
         message.n_hidden++;
 
-    message.read_only = (char **)(uintptr_t)conf->read_only;
+    message.read_only = (char **)conf->read_only;
     while (conf->read_only && conf->read_only[message.n_read_only])
         message.n_read_only++;
     message.is_sandbox_optional = conf->is_sandbox_optional;

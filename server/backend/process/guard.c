@@ -13,6 +13,7 @@
 
 #include "common/crypto/mech_param.h"
 #include "common/pkcs11/param_set.h"
+#include "common/util/array.h"
 #include "server/object/metadata.h"
 #include "server/object/metadata_cache.h"
 #include "server/policy/attributes.h"
@@ -23,7 +24,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 #define DRAFTS_MAX 16
 #define PURPOSE_LEN_MAX 32
 #define SECRETS_MAX 6 /* attributes, those of an RSA key */
@@ -243,7 +243,7 @@ static CK_RV check_use(const struct check *check)
     };
     const Kmw__CryptoRequest *use = check->request->use;
 
-    if (!use || (unsigned)use->operation >= COUNT(operations))
+    if (!use || (unsigned)use->operation >= KM_COUNT(operations))
         return refuse_field(check, "operation");
 
     /* The service sends C_SignRecover as SIGN, because the computation is the same. */
@@ -478,7 +478,7 @@ static CK_RV apply_rule(struct check *check)
     for (size_t i = 0; i < request->n_more_metadata; i++)
         check->drafts[check->n_drafts++] = request->more_metadata[i];
 
-    for (const struct rule *rule = rules; rule < rules + COUNT(rules); rule++) {
+    for (const struct rule *rule = rules; rule < rules + KM_COUNT(rules); rule++) {
         if (rule->op != request->op)
             continue;
         if (rule->needs_key && !check->key)

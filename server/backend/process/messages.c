@@ -5,6 +5,7 @@
 #include "server/backend/process/messages.h"
 
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 void km_child_request_wipe(Kmh__Request *request)
@@ -45,9 +46,8 @@ bool km_child_reply_take_metadata(const Kml__Object *object, Kml__Metadata *meta
         return false;
 
     Kml__Metadata old = *metadata;
-    bool is_same = km_bytes_are_equal(&made->id, &metadata->id) &&
-                   km_bytes_are_equal(&made->token, &metadata->token) &&
-                   made->class_ == metadata->class_;
+    bool is_same = km_bytes_equal(made->id, metadata->id) &&
+                   km_bytes_equal(made->token, metadata->token) && made->class_ == metadata->class_;
     if (is_same) {
         *metadata = *made;
         *made = old;

@@ -6,6 +6,7 @@
 #include "server/backend/process/monitor.h"
 
 #include "common/util/broker.h"
+#include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/process/child_spawn.h"
 #include "server/backend/secret_source.h"
@@ -130,7 +131,7 @@ static bool send_storage_key(struct km_ipc_channel *channel, const Kmh__MonitorC
     reply.status = km_storage_key_get(&key, &value, &error);
     reply.reason = error.reason;
     if (value)
-        reply.data = (ProtobufCBinaryData){value->len, value->data};
+        reply.data = km_bytes(value->data, value->len);
     return km_ipc_send(channel, &reply.base) == KM_OK;
 }
 
@@ -180,7 +181,7 @@ static int spawn_key_process(struct km_ipc_channel channels[2], struct km_child 
     pthread_t thread;
 
     settings.cluster = conf->cluster;
-    settings.master_keys = (char **)(uintptr_t)conf->master_keys;
+    settings.master_keys = (char **)conf->master_keys;
     settings.n_master_keys = KM_KEY_FILES;
 
     int rc = km_child_spawn(NULL, &settings, 2, channels, ret);

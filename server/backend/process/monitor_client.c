@@ -6,6 +6,7 @@
 
 #include "common/util/broker.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -48,7 +49,7 @@ static int open_file(const char *path)
     int fd = -1;
 
     call.op = KMH__MONITOR_CALL__OP__OPEN;
-    call.target = (char *)(uintptr_t)path;
+    call.target = (char *)path;
     call.timeout_ms = OPEN_MS;
 
     Kmh__MonitorReply *reply = km_monitor_call(&channel, &call);
@@ -75,7 +76,7 @@ static int resolve(const char *host, const char *port, const struct addrinfo *hi
         return status;
 
     call.op = KMH__MONITOR_CALL__OP__RESOLVE;
-    call.target = (char *)(uintptr_t)host;
+    call.target = (char *)host;
     call.number = (uint32_t)hints->ai_flags;
     call.timeout_ms = timeout_ms;
 
@@ -130,7 +131,7 @@ static enum km_err call_about_key(Kmh__MonitorCall__Op op, unsigned number,
 static enum km_err decrypt(const struct km_storage_key *key, struct km_secret *ret,
                            struct km_error *error)
 {
-    const ProtobufCBinaryData data = {key->len, (uint8_t *)(uintptr_t)key->encrypted};
+    const ProtobufCBinaryData data = km_bytes(key->encrypted, key->len);
 
     return call_about_key(KMH__MONITOR_CALL__OP__DECRYPT, key->protection, data, ret, error);
 }

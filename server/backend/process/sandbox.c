@@ -6,6 +6,7 @@
 #define _GNU_SOURCE /* F_SETOWN_EX */
 #include "server/backend/process/sandbox.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 
 #include <errno.h>
@@ -112,7 +113,7 @@ static int deny_truncation(scmp_filter_ctx filter)
     const scmp_datum_t mask = O_TRUNC | O_ACCMODE;
 
     int rc = seccomp_rule_add(filter, SCMP_ACT_ERRNO(ENOSYS), SCMP_SYS(openat2), 0);
-    for (size_t i = 0; i < sizeof(modes) / sizeof(modes[0]) && rc == 0; i++) {
+    for (size_t i = 0; i < KM_COUNT(modes) && rc == 0; i++) {
         rc = seccomp_rule_add(filter, DENY, SCMP_SYS(open), 1,
                               SCMP_A1(SCMP_CMP_MASKED_EQ, mask, O_TRUNC | modes[i]));
         if (rc == 0)
@@ -147,15 +148,15 @@ static bool restrict_calls(enum role role)
     scmp_filter_ctx filter = seccomp_init(SCMP_ACT_ALLOW);
     int rc = filter ? seccomp_attr_set(filter, SCMP_FLTATR_ACT_BADARCH, DENY) : -ENOMEM;
 
-    for (size_t i = 0; i < sizeof(forbidden) / sizeof(forbidden[0]) && rc == 0; i++)
+    for (size_t i = 0; i < KM_COUNT(forbidden) && rc == 0; i++)
         rc = seccomp_rule_add(filter, DENY, forbidden[i], 0);
 
-    for (size_t i = 0; i < sizeof(signals) / sizeof(signals[0]) && rc == 0; i++)
+    for (size_t i = 0; i < KM_COUNT(signals) && rc == 0; i++)
         rc = seccomp_rule_add(filter, DENY, signals[i], 1,
                               SCMP_A0(SCMP_CMP_NE, (scmp_datum_t)getpid()));
 
     /* The kernel reads only the low 32 bits of the command. */
-    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]) && rc == 0; i++)
+    for (size_t i = 0; i < KM_COUNT(commands) && rc == 0; i++)
         rc = seccomp_rule_add(filter, DENY, commands[i].call, 1,
                               SCMP_A1(SCMP_CMP_MASKED_EQ, UINT32_MAX, commands[i].command));
 

@@ -89,7 +89,7 @@ bool km_call_own_message(struct km_call *call, ProtobufCMessage *message)
 
 bool km_call_own_policy(struct km_call *call, const struct km_policies *policies)
 {
-    return add_cleanup(call, UNREF_POLICY, (void *)(uintptr_t)policies, 0);
+    return add_cleanup(call, UNREF_POLICY, (void *)policies, 0);
 }
 
 bool km_call_own_call(struct km_call *call, struct km_call *other)
@@ -104,7 +104,7 @@ bool km_call_own_shared_metadata(struct km_call *call, struct km_shared_metadata
 
 bool km_call_own_object(struct km_call *call, const struct km_object *object)
 {
-    return add_cleanup(call, UNREF_OBJECT, (void *)(uintptr_t)object, 0);
+    return add_cleanup(call, UNREF_OBJECT, (void *)object, 0);
 }
 
 enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)

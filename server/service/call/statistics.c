@@ -5,6 +5,7 @@
  */
 #include "server/service/call/statistics.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "server/service/call/call.h"
 #include "server/service/state/state_private.h"
@@ -29,7 +30,7 @@ static const enum km_action key_uses[] = {
     KM_ACTION_SIGN, KM_ACTION_VERIFY, KM_ACTION_ENCRYPT, KM_ACTION_DECRYPT,
     KM_ACTION_WRAP, KM_ACTION_UNWRAP, KM_ACTION_DERIVE,
 };
-#define N_KEY_USES (sizeof(key_uses) / sizeof(key_uses[0]))
+#define N_KEY_USES KM_COUNT(key_uses)
 
 _Static_assert((N_KEY_USES + 1) * N_OUTCOMES <= KM_COUNTERS_PER_NAME, "too few counters");
 
@@ -38,7 +39,7 @@ static const int64_t bucket_bounds_us[] = {
     100,   250,    500,    1000,   2500,    5000,    10000,   25000,
     50000, 100000, 250000, 500000, 1000000, 2500000, 5000000, 10000000,
 };
-#define N_BOUNDS (sizeof(bucket_bounds_us) / sizeof(bucket_bounds_us[0]))
+#define N_BOUNDS KM_COUNT(bucket_bounds_us)
 
 struct op_counters {
     atomic_ullong outcomes[N_OUTCOMES];

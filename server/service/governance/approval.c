@@ -83,7 +83,7 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
 
     km_address_format(call->identity->address, source);
     approval.source = source;
-    approval.requester = (char *)(uintptr_t)call->identity->who;
+    approval.requester = (char *)call->identity->who;
     approval.requester_key = km_credential_of(call->identity).key;
     approval.policy_version = call->policies->version;
 

@@ -8,6 +8,7 @@
 #include "server/service/governance/approval_subject.h"
 
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"
@@ -110,7 +111,7 @@ static void identify_attempt(struct km_subject *subject)
         subject->has_failed = true;
     }
 
-    subject->attempt = (ProtobufCBinaryData){sizeof(subject->attempt_numbers), (uint8_t *)numbers};
+    subject->attempt = km_bytes(numbers, sizeof(subject->attempt_numbers));
 }
 
 static void bind_request(struct km_subject *subject)
@@ -166,7 +167,7 @@ static void list_rules(struct km_subject *subject)
         if (!subject->matches[i])
             continue;
 
-        approval->rules[approval->n_rules++] = (char *)(uintptr_t)rule->id;
+        approval->rules[approval->n_rules++] = (char *)rule->id;
         km_subject_bind(subject, rule->id, strlen(rule->id));
         if (rule->within_ms < subject->within_ms)
             subject->within_ms = rule->within_ms;
@@ -205,7 +206,7 @@ enum km_flow km_subject_set_digest(struct km_subject *subject, uint32_t generati
     enum km_backend_result result = backend->ops->mac(backend, "pin", generation, subject->unkeyed,
                                                       sizeof(subject->unkeyed), subject->digest);
 
-    subject->approval.digest = (ProtobufCBinaryData){sizeof(subject->digest), subject->digest};
+    subject->approval.digest = km_bytes(subject->digest, sizeof(subject->digest));
     return km_call_backend(subject->call, result, NULL);
 }
 

@@ -6,6 +6,7 @@
  */
 #include "server/service/objects/change.h"
 
+#include "common/wire/message.h"
 #include "server/service/call/audit.h"
 #include "server/service/call/call.h"
 #include "server/service/call/caller.h"
@@ -301,9 +302,9 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
         origin.session = call->in->change->session;
         origin.number = call->in->change->number;
         origin.acked = call->in->change->acked;
-        origin.hash = (ProtobufCBinaryData){sizeof(call->hash), call->hash};
+        origin.hash = km_bytes(call->hash, sizeof(call->hash));
         origin.mac_generation = call->mac_generation;
-        origin.identity = (char *)(uintptr_t)call->identity->uri;
+        origin.identity = (char *)call->identity->uri;
         numbered.origin = &origin;
     }
 

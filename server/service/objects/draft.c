@@ -6,6 +6,7 @@
 #include "server/service/objects/draft.h"
 
 #include "common/util/clock.h"
+#include "common/wire/message.h"
 #include "server/backend/hsm_record.h"
 #include "server/backend/router.h"
 #include "server/object/keyset_list.h"
@@ -117,7 +118,7 @@ static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
     const Kml__Metadata *parent = source->policy_object.metadata;
     if (source->stored) {
         /* For a version of a transparently rotated key, `parent` is the metadata of its handle. */
-        const ProtobufCBinaryData id = {KM_ID_LEN, (uint8_t *)(uintptr_t)source->stored->id};
+        const ProtobufCBinaryData id = km_bytes(source->stored->id, KM_ID_LEN);
 
         err = add_ancestor(metadata, &id, parent->revised);
     }
@@ -360,7 +361,7 @@ static enum km_flow impose(struct km_call *call, const struct km_resolved_object
 
         if (!given && merged->n_attrs < KM_ATTRS_MAX)
             merged->attrs[merged->n_attrs++] = imposed->attrs[i];
-        else if (!given || !km_bytes_are_equal(&given->value, &imposed->attrs[i]->value))
+        else if (!given || !km_bytes_equal(given->value, imposed->attrs[i]->value))
             return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                               "the template contradicts the one that the key imposes");
     }

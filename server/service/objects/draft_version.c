@@ -6,6 +6,7 @@
  */
 #include "server/service/objects/draft_version.h"
 
+#include "common/util/array.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/call/memory.h"
@@ -89,7 +90,7 @@ static void add_counterparts(Kmw__Template *template, const Kml__Metadata *key)
         {CKA_DECAPSULATE, CKA_ENCAPSULATE},
     };
 
-    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(rows); i++)
         km_draft_template_add(template, rows[i].of_public,
                               km_metadata_value(key, rows[i].of_private));
 }

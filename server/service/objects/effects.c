@@ -6,6 +6,7 @@
  */
 #include "server/service/objects/effects.h"
 
+#include "common/wire/message.h"
 #include "server/policy/key_class.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
@@ -121,7 +122,7 @@ static bool covers_ids(const struct km_effects *effects, const ProtobufCBinaryDa
 
         for (size_t j = 0; j < effects->n && !is_covered; j++)
             is_covered = effects->items[j].metadata &&
-                         km_bytes_are_equal(&effects->items[j].metadata->id, &ids[i]);
+                         km_bytes_equal(effects->items[j].metadata->id, ids[i]);
         if (!is_covered)
             return false;
     }

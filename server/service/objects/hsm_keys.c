@@ -8,6 +8,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
+#include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
@@ -115,7 +116,7 @@ static bool is_committed(const Kml__Object *object, const ProtobufCBinaryData *i
     bool is_committed = !metadata; /* keep a key that cannot be identified */
 
     for (size_t i = 0; i < n_ids && !is_committed; i++)
-        is_committed = km_bytes_are_equal(&ids[i], &metadata->id);
+        is_committed = km_bytes_equal(ids[i], metadata->id);
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
     return is_committed;

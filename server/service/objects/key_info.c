@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
+#include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/object/metadata.h"
 #include "server/policy/algorithm.h"
@@ -164,8 +165,8 @@ static enum km_flow put_names(struct km_call *call, const struct km_object *obje
 {
     info->class_ = object->class;
     info->key_type = object->key_type;
-    info->key_class = (char *)(uintptr_t)km_class_name_of(call->policy, &call->token, metadata);
-    info->algorithm = (char *)(uintptr_t)km_algorithm_name_of(metadata);
+    info->key_class = (char *)km_class_name_of(call->policy, &call->token, metadata);
+    info->algorithm = (char *)km_algorithm_name_of(metadata);
 
     KM_STEP(copy_bytes(call, object->id, KM_ID_LEN, &info->id));
     KM_STEP(

@@ -5,6 +5,7 @@
 #include "server/service/objects/reply.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/transparent.h"
 #include "server/service/call/call.h"
@@ -74,7 +75,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
 
     if (object->version.number > 0) {
         memcpy(series, object->version.series, KM_ID_LEN);
-        out->series = (ProtobufCBinaryData){KM_ID_LEN, series};
+        out->series = km_bytes(series, KM_ID_LEN);
         out->key_version = object->version.number;
     }
 
@@ -86,9 +87,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     for (size_t i = 0; i < n_secrets; i++)
         add_attribute(out, storage, secrets->attrs[i]->type, secrets->attrs[i]->value);
     if (km_metadata_is_secret_or_private_key(metadata)) {
-        add_attribute(
-            out, storage, CKA_KEYMOOT_BACKEND,
-            (ProtobufCBinaryData){strlen(metadata->backend), (uint8_t *)metadata->backend});
+        add_attribute(out, storage, CKA_KEYMOOT_BACKEND, km_text_bytes(metadata->backend));
         out->needs_hsm = strcmp(metadata->backend, "hsm") == 0;
     }
 
@@ -174,7 +173,7 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
         return km_call_err(call, KM_ERR_NOMEM, "building the reply");
 
     kmw__crypto_reply__init(out);
-    out->data = (ProtobufCBinaryData){len, data};
+    out->data = km_bytes(data, len);
     if (call->keys[KM_KEY_MAIN])
         out->key_version = call->keys[KM_KEY_MAIN]->policy_object.version.number;
 

@@ -14,6 +14,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/duration.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
@@ -420,7 +421,7 @@ enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *o
     uint8_t placeholder[TAG_LEN] = {0};
     Kml__Object tagged = *object;
 
-    tagged.tag = (ProtobufCBinaryData){TAG_LEN, placeholder};
+    tagged.tag = km_bytes(placeholder, TAG_LEN);
     KM_STEP(km_call_encode(call, &tagged.base, ret));
     return compute_tag(call, ret, ret->data + ret->len - TAG_LEN);
 }

@@ -6,6 +6,7 @@
 #include "server/service/objects/secret_generate.h"
 
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"
@@ -59,6 +60,6 @@ enum km_flow km_named_secret_generate(struct km_call *call, const Kmw__SecretFor
         km_hex_encode(random, format->len, text, size);
     }
 
-    *ret = (ProtobufCBinaryData){strlen(text), (uint8_t *)text};
+    *ret = km_text_bytes(text);
     return KM_FLOW_CONTINUE;
 }

@@ -4,6 +4,7 @@
  * attr.def prescribes. An attribute that can change in only one direction is restricted in
  * copies too. No state; any thread.
  */
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/attributes.h"
 #include "server/service/objects/template.h"
@@ -48,7 +49,7 @@ static CK_RV check_duplicates(const Kmw__Template *template, struct km_error *er
     for (size_t i = 0; i < template->n_attrs; i++)
         for (size_t j = 0; j < i; j++)
             if (template->attrs[i]->type == template->attrs[j]->type &&
-                !km_bytes_are_equal(&template->attrs[i]->value, &template->attrs[j]->value))
+                !km_bytes_equal(template->attrs[i]->value, template->attrs[j]->value))
                 return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, template->attrs[i]->type,
                                       KM_ATTR_IS_REPEATED);
 

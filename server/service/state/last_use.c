@@ -7,6 +7,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/hash_table.h"
+#include "common/wire/message.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_last_use.h"
 
@@ -105,7 +106,7 @@ void km_last_use_commit(struct km_service *service)
 
     pthread_mutex_lock(&queue->lock);
     for (struct use *use = queue->uses; use && body.n_ids < KM_USES_PER_COMMAND; use = use->hh.next)
-        ids[body.n_ids++] = (ProtobufCBinaryData){KM_ID_LEN, use->id};
+        ids[body.n_ids++] = km_bytes(use->id, KM_ID_LEN);
     pthread_mutex_unlock(&queue->lock);
 
     if (body.n_ids == 0 || !km_replica_has_lease(service->replica))

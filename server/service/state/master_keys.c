@@ -7,6 +7,7 @@
 
 #include "common/util/file.h"
 #include "common/util/log_limiter.h"
+#include "common/wire/message.h"
 #include "server/backend/secret_source.h"
 
 #include <limits.h>
@@ -163,7 +164,7 @@ static const char *describe_fault(struct km_master_keys *keys, const Kml__Master
         return "this server cannot open the keys sealed under the master key; check its memlock "
                "limit";
 
-    if (km_master_key_find_old(state, (ProtobufCBinaryData){sizeof(keys->check), keys->check}))
+    if (km_master_key_find_old(state, km_bytes(keys->check, sizeof(keys->check))))
         return "this server's master key was replaced by a rotation; install the new key as its "
                "master_key";
 

@@ -120,7 +120,7 @@ bool km_policy_cache_is_current(const struct km_policy_cache *cache,
 
 void km_policies_unref(const struct km_policies *policies)
 {
-    struct entry *entry = (struct entry *)(uintptr_t)policies;
+    struct entry *entry = (struct entry *)policies;
 
     if (!entry || --entry->refs > 0)
         return;

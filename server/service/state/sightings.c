@@ -44,7 +44,7 @@ static Kml__Sighting sighting_of(const struct km_identity *identity,
 
     *ret_credential = km_credential_of(identity);
     sighting.credential = ret_credential;
-    sighting.serial = (char *)(uintptr_t)identity->serial;
+    sighting.serial = (char *)identity->serial;
     sighting.not_before_s = (uint64_t)MAX(identity->not_before, 0);
     sighting.not_after_s = (uint64_t)identity->not_after;
     return sighting;

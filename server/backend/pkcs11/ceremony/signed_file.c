@@ -5,6 +5,7 @@
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
+#include "common/wire/message.h"
 #include "common/wire/revocation.h"
 #include "common/wire/statement.h"
 #include "common/wire/tls.h"
@@ -56,7 +57,7 @@ enum km_err km_signed_make(struct km_tls *self, const char *purpose, const Proto
     enum km_err err = KM_ERR_NOMEM;
 
     if (packed) {
-        statement.data = (ProtobufCBinaryData){protobuf_c_message_pack(body, packed), packed};
+        statement.data = km_bytes(packed, protobuf_c_message_pack(body, packed));
         err = km_statement_sign(&statement, self);
     }
 

@@ -6,6 +6,7 @@
  */
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 #include <openssl/rand.h>
@@ -102,7 +103,7 @@ static CK_RV read_number(struct km_library *library, CK_SESSION_HANDLE session,
         attr.pValue ? library->f->C_GetAttributeValue(session, key, &attr, 1) : CKR_HOST_MEMORY;
 
     if (rv == CKR_OK)
-        *ret = (ProtobufCBinaryData){attr.ulValueLen, attr.pValue};
+        *ret = km_bytes(attr.pValue, attr.ulValueLen);
     else
         free(attr.pValue);
     return rv;
@@ -251,7 +252,7 @@ CK_RV km_transport_find(struct km_library *library, enum km_transport_use use,
         ProtobufCBinaryData actual = {0, NULL};
 
         rv = read_number(library, session, found[i], CKA_MODULUS, &actual);
-        if (rv == CKR_OK && km_bytes_are_equal(&actual, modulus))
+        if (rv == CKR_OK && km_bytes_equal(actual, *modulus))
             *ret = found[i];
         free(actual.data);
     }

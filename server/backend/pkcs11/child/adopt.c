@@ -6,14 +6,15 @@
 #include "server/backend/pkcs11/child/adopt.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 #define SEARCH_MS 1000 /* less than the parent's timeout for a key operation */
 
 /* A use that a template restricts is not adopted, since keymoot would not know the restriction. */
@@ -63,7 +64,7 @@ static bool is_eligible(const struct km_hsm_object *key, const Kml__Metadata *me
     if (creator == KM_CREATOR_RESERVED || creator == KM_CREATOR_TRANSPORT)
         return false;
 
-    for (size_t i = 0; i < COUNT(uses); i++)
+    for (size_t i = 0; i < KM_COUNT(uses); i++)
         if (km_metadata_bool(metadata, uses[i].type, false) && !km_object_flag(key, uses[i].type))
             return false;
 
@@ -182,7 +183,7 @@ static CK_RV copy_attributes(const struct km_hsm_object *object, Kml__Metadata *
 {
     CK_RV rv = CKR_OK;
 
-    for (size_t i = 0; i < COUNT(copied) && rv == CKR_OK; i++) {
+    for (size_t i = 0; i < KM_COUNT(copied) && rv == CKR_OK; i++) {
         const struct km_attr_row *row =
             km_attr_row(copied[i], metadata->class_, metadata->key_type);
 
@@ -196,7 +197,7 @@ static CK_RV copy_attributes(const struct km_hsm_object *object, Kml__Metadata *
 /* Every use gets a value, so that no default can add one. */
 static CK_RV copy_uses(const struct km_hsm_object *object, Kml__Metadata *metadata)
 {
-    for (size_t i = 0; i < COUNT(uses); i++) {
+    for (size_t i = 0; i < KM_COUNT(uses); i++) {
         CK_ULONG template_len = 0;
         if (!km_attr_row(uses[i].type, metadata->class_, metadata->key_type))
             continue;
@@ -272,7 +273,7 @@ static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmO
 static CK_RV mirror_private_key(const struct km_hsm_object *key,
                                 const Kml__Metadata *private_metadata, Kml__Metadata *metadata)
 {
-    for (size_t i = 0; i < COUNT(uses); i++)
+    for (size_t i = 0; i < KM_COUNT(uses); i++)
         if (uses[i].inverse &&
             km_metadata_put_bool(metadata, uses[i].inverse,
                                  km_metadata_bool(private_metadata, uses[i].type, false)))
@@ -437,7 +438,7 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
         km_library_session_release(&p11->library, session, rv);
     }
 
-    for (size_t i = 0; i < COUNT(refusals); i++)
+    for (size_t i = 0; i < KM_COUNT(refusals); i++)
         if (rv == refusals[i].rv)
             return km_p11_refuse(rv, refusals[i].reason, error);
 
@@ -456,7 +457,7 @@ static bool put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
     if (!locator)
         return false;
 
-    bool is_rescued = km_bytes_are_equal(&locator->id, &metadata->id);
+    bool is_rescued = km_bytes_equal(locator->id, metadata->id);
     bool is_done =
         km_record_put_secret_id(p11, metadata, is_rescued ? &locator->id : &locator->check_value);
     kmh__locator__free_unpacked(locator, NULL);

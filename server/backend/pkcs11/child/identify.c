@@ -7,6 +7,8 @@
  */
 #include "server/backend/pkcs11/child/adopt.h"
 
+#include "common/util/array.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -88,7 +90,7 @@ static const struct method {
     {false, CKA_SIGN, CKM_SHA384_HMAC},   {false, CKA_SIGN, CKM_SHA512_HMAC},
     {false, CKA_SIGN, CKM_SHA224_HMAC},   {false, CKA_SIGN, CKM_SHA_1_HMAC},
 };
-#define N_METHODS (sizeof(methods) / sizeof(methods[0]))
+#define N_METHODS KM_COUNT(methods)
 
 /* Wraps a temporary AES key with the given value. */
 static CK_RV wrap_value(const struct km_hsm_object *key, CK_MECHANISM mechanism,
@@ -180,8 +182,7 @@ static CK_RV match_secret(const struct km_hsm_object *key, const Kmh__Locator *l
         return CKR_MECHANISM_INVALID;
 
     CK_RV rv = compute_check_value(key, &methods[locator->check_method], value);
-    *ret = rv == CKR_OK &&
-           km_bytes_are_equal(&locator->check_value, &(ProtobufCBinaryData){sizeof(value), value});
+    *ret = rv == CKR_OK && km_bytes_equal(locator->check_value, km_bytes(value, sizeof(value)));
     return rv;
 }
 
@@ -210,7 +211,7 @@ EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE t
     metadata->class_ = CKO_PUBLIC_KEY;
     metadata->key_type = type;
 
-    for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(parts); i++)
         (void)km_p11_copy_attr(object->p11, object->session, object->handle, parts[i], metadata);
     if (km_pubkey_load(metadata, &key, NULL) != CKR_OK)
         key = decode_public_key(km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO));

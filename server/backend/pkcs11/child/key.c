@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/wire/message.h"
 #include "server/backend/pkcs11/child/adopt.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -62,8 +63,7 @@ static ProtobufCBinaryData ec_point_of(const Kml__Metadata *metadata)
 
     if (metadata->key_type != CKK_EC || !curve || !info || info->value.len < curve->public_len)
         return (ProtobufCBinaryData){0, NULL};
-    return (ProtobufCBinaryData){curve->public_len,
-                                 info->value.data + info->value.len - curve->public_len};
+    return km_bytes(info->value.data + info->value.len - curve->public_len, curve->public_len);
 }
 
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,

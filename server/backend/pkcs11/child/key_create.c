@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/wire/message.h"
 #include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -228,7 +229,7 @@ CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
                                   "the HSM cannot verify this key's CKA_CHECK_VALUE; omit it")
                      : CKR_OK;
 
-    if (given && !km_bytes_are_equal(&given->value, &(ProtobufCBinaryData){sizeof(value), value}))
+    if (given && !km_bytes_equal(given->value, km_bytes(value, sizeof(value))))
         return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
                           "CKA_CHECK_VALUE does not match the key");
 
@@ -616,7 +617,7 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Request *request,
         return result;
 
     is_native = seal->form == KMH__SEAL__FORM__NATIVE;
-    if (is_native && !km_bytes_are_equal(&seal->key, &request->metadata->id))
+    if (is_native && !km_bytes_equal(seal->key, request->metadata->id))
         result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode cannot copy keys",
                                error);
     else if (is_native || is_adopted ||

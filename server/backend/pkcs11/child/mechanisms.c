@@ -6,6 +6,7 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/pkcs11/param_set.h"
+#include "common/util/array.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -190,7 +191,7 @@ static bool can_store(struct km_p11 *p11, const struct km_mech *mech)
     static const CK_KEY_TYPE needs_trial[] = {CKK_EC_EDWARDS, CKK_EC_MONTGOMERY};
     static const char *const oids[] = {"\x06\x03\x2b\x65\x70", "\x06\x03\x2b\x65\x6e"};
 
-    for (size_t i = 0; i < sizeof(needs_trial) / sizeof(needs_trial[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(needs_trial); i++)
         if (mech->key_type == needs_trial[i] && !(mech->flags & CKF_SIGN))
             return km_p11_can_generate(p11, mech, (const uint8_t *)oids[i], 5);
 

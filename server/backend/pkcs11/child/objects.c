@@ -5,6 +5,7 @@
 #include "server/backend/pkcs11/child/adopt.h"
 
 #include "common/util/clock.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 #include <stdlib.h>
@@ -53,7 +54,7 @@ static CK_RV read_name(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE typ
         return CKR_OBJECT_HANDLE_INVALID;
 
     if (rv == CKR_OK && attr.ulValueLen <= KM_OBJECT_NAME_MAX)
-        *ret = (ProtobufCBinaryData){attr.ulValueLen, storage};
+        *ret = km_bytes(storage, attr.ulValueLen);
     return rv;
 }
 
@@ -96,8 +97,8 @@ CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmO
         return rv;
 
     bool is_same = actual->class_ == listed->class_ && actual->key_type == listed->key_type &&
-                   km_bytes_are_equal(&actual->id, &listed->id) &&
-                   km_bytes_are_equal(&actual->cka_label, &listed->cka_label);
+                   km_bytes_equal(actual->id, listed->id) &&
+                   km_bytes_equal(actual->cka_label, listed->cka_label);
     return is_same && km_object_flag(object, CKA_TOKEN) ? CKR_OK : CKR_OBJECT_HANDLE_INVALID;
 }
 

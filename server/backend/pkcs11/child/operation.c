@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 #include <stdlib.h>
@@ -35,7 +36,7 @@ static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
                  const uint8_t *data, size_t len, uint8_t *out, CK_ULONG *out_len)
 {
     const CK_FUNCTION_LIST *f = p11->library.f;
-    CK_BYTE *in = (CK_BYTE *)(uintptr_t)data;
+    CK_BYTE *in = (CK_BYTE *)data;
     CK_RV rv;
 
     switch (use->operation) {
@@ -172,7 +173,7 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
         km_operation_session_release(&p11->library, session, rv);
     }
 
-    ProtobufCBinaryData result = {out_len, out};
+    ProtobufCBinaryData result = km_bytes(out, out_len);
     if (rv == CKR_OK && is_gcm_encryption)
         rv = finish_gcm(iv_source, use, translated.iv, &result, error);
     if (rv == CKR_OK && mech->scheme == KM_MS_PSS &&
@@ -206,7 +207,7 @@ static CK_RV prove_oaep(struct km_p11 *p11, struct km_loaded_key *key, const str
                         Kmw__Mechanism *param, struct km_error *error)
 {
     static uint8_t text[] = "keymoot OAEP test";
-    const ProtobufCBinaryData message = {sizeof(text), text};
+    const ProtobufCBinaryData message = km_bytes(text, sizeof(text));
     atomic_bool *is_proven = oaep_proof_of(p11, param);
     Kmw__CryptoRequest test = KMW__CRYPTO_REQUEST__INIT;
     ProtobufCBinaryData ciphertext = {0, NULL};
@@ -224,7 +225,7 @@ static CK_RV prove_oaep(struct km_p11 *p11, struct km_loaded_key *key, const str
     test.data = ciphertext;
     if (rv == CKR_OK)
         rv = apply(p11, key, mech, &test, &decrypted, error);
-    if (rv == CKR_OK && !km_bytes_are_equal(&decrypted, &message))
+    if (rv == CKR_OK && !km_bytes_equal(decrypted, message))
         rv = CKR_ENCRYPTED_DATA_INVALID;
 
     free(ciphertext.data);

@@ -7,8 +7,10 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 
+#include "common/wire/message.h"
 #include "server/backend/pkcs11/child/adopt.h"
 #include "server/backend/process/guard.h"
 #include "server/object/metadata.h"
@@ -437,7 +439,7 @@ enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *reques
     km_loaded_key_release(key);
     if (result == KM_BE_OK && mech && RAND_bytes(nonce, sizeof(nonce)) == 1) {
         use.mechanism = &plain;
-        use.data = (ProtobufCBinaryData){sizeof(nonce), nonce};
+        use.data = km_bytes(nonce, sizeof(nonce));
         request->use = &use;
         request->mechanism = mech->type;
         result = km_p11_use(p11, request, ret, error);
@@ -532,7 +534,7 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
     kmh__status__init(&ret->status);
     *error = (struct km_error){0};
     km_refusal_clear();
-    if ((size_t)request->op >= sizeof(ops) / sizeof(ops[0]) || !ops[request->op]) {
+    if ((size_t)request->op >= KM_COUNT(ops) || !ops[request->op]) {
         ret->message.result = KM_BE_UNSUPPORTED;
         return;
     }

@@ -8,6 +8,7 @@
 #include "common/util/secret.h"
 
 #include "common/util/arena.h"
+#include "common/wire/message.h"
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/process/sandbox.h"
 
@@ -47,7 +48,7 @@ static bool encode_values(struct km_arena *arena, const Kmh__ProxyCall *call,
         kmh__proxy_attribute__init(&items[i]);
         items[i].len = attrs[i].ulValueLen;
         if (attrs[i].ulValueLen <= call->attrs[i]->len)
-            items[i].value = (ProtobufCBinaryData){attrs[i].ulValueLen, attrs[i].pValue};
+            items[i].value = km_bytes(attrs[i].pValue, attrs[i].ulValueLen);
         result->attrs[result->n_attrs++] = &items[i];
     }
 
@@ -149,7 +150,7 @@ static CK_RV execute(CK_FUNCTION_LIST *library, struct km_arena *arena, const Km
 
     result->n_items = n_items;
     if (n_items <= call->capacity)
-        result->output = (ProtobufCBinaryData){n_items * call->item_size, output};
+        result->output = km_bytes(output, n_items * call->item_size);
     if (call->function == KMH__PROXY_CALL__FUNCTION__GET_ATTRIBUTE_VALUE &&
         !encode_values(arena, call, attrs, result))
         return CKR_HOST_MEMORY;

@@ -14,6 +14,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 #include "common/util/hex.h"
@@ -69,7 +70,7 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     CK_RV rv = CKR_HOST_MEMORY;
 
     seal.set = set->number;
-    seal.set_id = (ProtobufCBinaryData){sizeof(set->id), (uint8_t *)(uintptr_t)set->id};
+    seal.set_id = km_bytes(set->id, sizeof(set->id));
     seal.form = form;
     seal.key = *key;
     len = kmh__seal__get_packed_size(&seal);
@@ -141,8 +142,7 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
                       number, error);
     }
 
-    if (!km_bytes_are_equal(&seal->set_id,
-                            &(ProtobufCBinaryData){sizeof(ret_set->id), ret_set->id})) {
+    if (!km_bytes_equal(seal->set_id, km_bytes(ret_set->id, sizeof(ret_set->id)))) {
         kmh__seal__free_unpacked(seal, NULL);
         return refuse(object, KM_BE_BAD_RECORD, "was modified, or this HSM has a different key set",
                       number, error);

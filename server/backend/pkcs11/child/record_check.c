@@ -7,6 +7,8 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/array.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 #include <openssl/crypto.h>
@@ -66,7 +68,7 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Me
     static const CK_BBOOL yes = CK_TRUE;
     CK_OBJECT_HANDLE handle;
 
-    for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(uses); i++)
         km_metadata_remove(metadata, uses[i]);
     if (km_metadata_put(metadata, km_key_test_use(metadata), &yes, sizeof(yes)) != KM_OK ||
         km_p11_fetch(p11, set, metadata, seal, &handle) != CKR_OK)
@@ -167,9 +169,9 @@ static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_
     if (rv != CKR_OK)
         return is_untestable(rv) ? CKR_OK : rv;
 
-    const ProtobufCBinaryData signature = {response.len, response.data};
+    const ProtobufCBinaryData signature = km_bytes(response.data, response.len);
     use.mechanism = &param;
-    use.data = (ProtobufCBinaryData){CHALLENGE_LEN, challenge};
+    use.data = km_bytes(challenge, CHALLENGE_LEN);
     return km_p11_verifies(p11, metadata, km_mech(test_mechanism(metadata)), &use, &signature)
                ? CKR_OK
                : KM_CKR_RECORD_FAILED;

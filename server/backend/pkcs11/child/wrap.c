@@ -8,6 +8,7 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -248,7 +249,7 @@ static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
                 : p11->library.f->C_WrapKey(session, &translated.mechanism, wrapping_key, key, out,
                                             &len);
     if (rv == CKR_OK)
-        *ret = (ProtobufCBinaryData){len, out};
+        *ret = km_bytes(out, len);
     else
         free(out);
     return rv;
@@ -323,7 +324,7 @@ static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT
     }
 
     if (rv == CKR_OK)
-        *ret = (ProtobufCBinaryData){value.ulValueLen, value.pValue};
+        *ret = km_bytes(value.pValue, value.ulValueLen);
     else
         free(value.pValue);
     return rv;

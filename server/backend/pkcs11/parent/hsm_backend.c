@@ -6,6 +6,7 @@
  */
 #include "server/backend/hsm.h"
 
+#include "common/wire/message.h"
 #include "server/backend/pkcs11/parent/supervisor.h"
 #include "server/backend/process/messages.h"
 #include "server/object/metadata.h"
@@ -170,7 +171,7 @@ static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metada
     Kmh__Request request = KMH__REQUEST__INIT;
 
     request.op = KMH__REQUEST__OP__IMPORT;
-    request.secrets = (Kml__Attr **)(uintptr_t)secrets;
+    request.secrets = (Kml__Attr **)secrets;
     request.n_secrets = n;
     return create_object(of(backend), &request, NULL, metadata, NULL, ret, NULL, error);
 }
@@ -184,7 +185,7 @@ static enum km_backend_result rebuild_record(struct km_backend *backend, Kmh__Re
     Kml__Metadata *copy = NULL;
 
     request.op = op;
-    request.object = (Kml__Object *)(uintptr_t)old;
+    request.object = (Kml__Object *)old;
     if (km_metadata_dup(metadata, &copy) != KM_OK)
         return result;
 
@@ -258,8 +259,8 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
 
     request.op = KMH__REQUEST__OP__USE;
     request.mechanism = mech->type;
-    request.object = (Kml__Object *)(uintptr_t)object;
-    request.use = (Kmw__CryptoRequest *)(uintptr_t)use;
+    request.object = (Kml__Object *)object;
+    request.use = (Kmw__CryptoRequest *)use;
 
     Kmh__Reply *reply =
         admit(h, NULL, error) ? km_supervisor_request(h->supervisor, &request, error) : NULL;
@@ -324,8 +325,8 @@ static enum km_backend_result hsm_derive(struct km_backend *backend, const struc
 
     request.op = KMH__REQUEST__OP__DERIVE;
     request.mechanism = d->mech->type;
-    request.object = (Kml__Object *)(uintptr_t)d->base;
-    request.param = (Kmw__Mechanism *)(uintptr_t)d->param;
+    request.object = (Kml__Object *)d->base;
+    request.param = (Kmw__Mechanism *)d->param;
     return create_from_key(of(backend), &request, metadata[0], ret, error);
 }
 
@@ -344,15 +345,15 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
 
     request.op = KMH__REQUEST__OP__WRAP;
     request.mechanism = mech->type;
-    request.object = (Kml__Object *)(uintptr_t)with;
-    request.param = (Kmw__Mechanism *)(uintptr_t)param;
+    request.object = (Kml__Object *)with;
+    request.param = (Kmw__Mechanism *)param;
     if (km_hsm_set_of(key) != 0) {
-        request.other = (Kml__Object *)(uintptr_t)key;
+        request.other = (Kml__Object *)key;
     } else {
         metadata = kml__metadata__unpack(NULL, key->metadata.len, key->metadata.data);
         result =
             metadata ? h->builtin->ops->reveal(h->builtin, key, &secrets, error) : KM_BE_NO_MEMORY;
-        request.data = (ProtobufCBinaryData){secrets.len, secrets.data};
+        request.data = km_bytes(secrets.data, secrets.len);
     }
 
     if (result == KM_BE_OK)
@@ -411,8 +412,8 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
 
     request.op = KMH__REQUEST__OP__UNWRAP;
     request.mechanism = mech->type;
-    request.object = (Kml__Object *)(uintptr_t)with;
-    request.param = (Kmw__Mechanism *)(uintptr_t)param;
+    request.object = (Kml__Object *)with;
+    request.param = (Kmw__Mechanism *)param;
     request.data = *wrapped;
     result = create_from_key(of(backend), &request, metadata, ret, error);
 
@@ -458,7 +459,7 @@ static void hsm_evict(struct km_backend *backend, const Kml__Object *object)
     Kmh__Request request = KMH__REQUEST__INIT;
 
     request.op = KMH__REQUEST__OP__FORGET;
-    request.object = (Kml__Object *)(uintptr_t)object;
+    request.object = (Kml__Object *)object;
     km_child_reply_free(km_supervisor_request(of(backend)->supervisor, &request, &error));
 }
 
@@ -640,7 +641,7 @@ static enum km_backend_result request_result(struct km_backend *backend, Kmh__Re
     Kmh__Reply *reply;
 
     request.op = op;
-    request.object = (Kml__Object *)(uintptr_t)object;
+    request.object = (Kml__Object *)object;
     request.listed = listed;
     reply = km_supervisor_request(of(backend)->supervisor, &request, error);
     result = reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;

@@ -5,6 +5,7 @@
  */
 #include "server/backend/pkcs11/parent/proxy.h"
 
+#include "common/wire/message.h"
 #include "server/backend/process/channel.h"
 #include "server/backend/pkcs11/token/library.h"
 #include "server/backend/process/child_spawn.h"
@@ -82,7 +83,7 @@ static Kmh__ProxyAttribute **encode_template(struct attribute_storage *storage,
         } else if (is_query) {
             item->len = attrs[i].ulValueLen;
         } else {
-            item->value = (ProtobufCBinaryData){attrs[i].ulValueLen, attrs[i].pValue};
+            item->value = km_bytes(attrs[i].pValue, attrs[i].ulValueLen);
         }
     }
 
@@ -151,7 +152,7 @@ static CK_RV call(const struct arguments *args)
     request.handle = args->handle;
     request.first = args->first;
     request.second = args->second;
-    request.input = (ProtobufCBinaryData){args->input_len, args->input};
+    request.input = km_bytes(args->input, args->input_len);
     request.attrs = encode_template(&storage, args->attrs, args->n_attrs, is_query);
     request.n_attrs = args->n_attrs;
     request.private_attrs =
@@ -159,8 +160,7 @@ static CK_RV call(const struct arguments *args)
     request.n_private_attrs = args->n_private_attrs;
     if (args->mechanism) {
         request.mechanism = args->mechanism->mechanism;
-        request.parameter =
-            (ProtobufCBinaryData){args->mechanism->ulParameterLen, args->mechanism->pParameter};
+        request.parameter = km_bytes(args->mechanism->pParameter, args->mechanism->ulParameterLen);
     }
 
     if (args->output) {

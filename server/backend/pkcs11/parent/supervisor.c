@@ -488,7 +488,7 @@ enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervis
     pthread_condattr_destroy(&attr);
 
     if (!km_thread_start(&supervisor->thread, NULL, "km-supervisor", supervise, supervisor)) {
-        free((char *)(uintptr_t)supervisor->conf.program);
+        free((char *)supervisor->conf.program);
         kmh__conf__free_unpacked(supervisor->copy, NULL);
         free(supervisor);
         return KM_ERR_IO;
@@ -523,7 +523,7 @@ void km_supervisor_free(struct km_supervisor *supervisor)
     while (supervisor->n_deferred > 0)
         kmh__request__free_unpacked(supervisor->deferred[--supervisor->n_deferred], NULL);
     free(supervisor->mechanisms);
-    free((char *)(uintptr_t)supervisor->conf.program);
+    free((char *)supervisor->conf.program);
     kmh__conf__free_unpacked(supervisor->copy, NULL);
     free(supervisor);
 }

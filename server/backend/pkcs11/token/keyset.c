@@ -399,8 +399,7 @@ static CK_RV sign(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJE
     CK_MECHANISM mechanism = {macs[library->conf->quirks.mac].signs, NULL, 0};
     CK_RV rv = library->f->C_SignInit(session, &mechanism, key);
 
-    return rv == CKR_OK ? library->f->C_Sign(session, (CK_BYTE *)(uintptr_t)data, len, ret, ret_len)
-                        : rv;
+    return rv == CKR_OK ? library->f->C_Sign(session, (CK_BYTE *)data, len, ret, ret_len) : rv;
 }
 
 static CK_RV hash_signature(struct km_library *library, CK_SESSION_HANDLE session,

@@ -6,6 +6,7 @@
  */
 #include "server/backend/pkcs11/token/library.h"
 
+#include "common/util/array.h"
 #include "common/util/sanitize.h"
 #include "server/backend/pkcs11/token/refusal.h"
 #include "server/backend/secret_source.h"
@@ -35,7 +36,7 @@ static const struct {
 
 enum km_fault km_fault_of(CK_RV rv)
 {
-    for (size_t i = 0; i < sizeof(faults) / sizeof(faults[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(faults); i++)
         if (faults[i].rv == rv)
             return faults[i].fault;
     return KM_FAULT_INPUT;
@@ -52,7 +53,7 @@ bool km_fault_may_be_refusal(CK_RV rv)
 
 const char *km_fault_text(CK_RV rv, char ret[KM_FAULT_TEXT_SIZE])
 {
-    for (size_t i = 0; i < sizeof(faults) / sizeof(faults[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(faults); i++)
         if (faults[i].rv == rv)
             return faults[i].name;
 
@@ -429,17 +430,17 @@ static CK_ATTRIBUTE *next(struct km_attrs *attrs)
 
 void km_attrs_bytes(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const void *value, size_t len)
 {
-    *next(attrs) = (CK_ATTRIBUTE){type, (void *)(uintptr_t)value, len};
+    *next(attrs) = (CK_ATTRIBUTE){type, (void *)value, len};
 }
 
 void km_attrs_bool(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, bool value)
 {
     static const CK_BBOOL values[] = {CK_FALSE, CK_TRUE};
 
-    *next(attrs) = (CK_ATTRIBUTE){type, (void *)(uintptr_t)&values[value], sizeof(CK_BBOOL)};
+    *next(attrs) = (CK_ATTRIBUTE){type, (void *)&values[value], sizeof(CK_BBOOL)};
 }
 
 void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const CK_ULONG *value)
 {
-    *next(attrs) = (CK_ATTRIBUTE){type, (void *)(uintptr_t)value, sizeof(CK_ULONG)};
+    *next(attrs) = (CK_ATTRIBUTE){type, (void *)value, sizeof(CK_ULONG)};
 }

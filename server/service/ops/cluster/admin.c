@@ -11,6 +11,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "common/wire/revocation.h"
 #include "server/service/ops/cluster/hsm.h"
 #include "server/service/ops/operations.h"
@@ -45,7 +46,7 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->zone = member->zone;
     server->address = member->address;
     server->peer_address = member->peer_address;
-    server->role = (char *)(uintptr_t)role_text(member->role);
+    server->role = (char *)role_text(member->role);
     server->is_leader = member->is_leader;
     server->is_up = member->is_up;
     server->applied = member->applied;
@@ -53,7 +54,7 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->feature_level = member->feature_level;
     server->problem = member->down_reason;
     if (member->has_first_key)
-        server->first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, member->first_key};
+        server->first_key = km_bytes(member->first_key, KM_TLS_KEY_LEN);
 }
 
 /* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of
@@ -169,9 +170,9 @@ static bool put_warnings(struct km_call *call, Kmw__ClusterStatusReply *out)
             continue;
 
         kmw__warning__init(&warnings[i]);
-        warnings[i].topic = (char *)(uintptr_t)found[i].topic;
+        warnings[i].topic = (char *)found[i].topic;
         warnings[i].message = found[i].message.reason;
-        warnings[i].remedy = (char *)(uintptr_t)found[i].remedy;
+        warnings[i].remedy = (char *)found[i].remedy;
         out->warnings[out->n_warnings++] = &warnings[i];
     }
 
@@ -196,7 +197,7 @@ static enum km_flow execute_status(struct km_call *call)
     km_replica_status(service->replica, &status, members, MEMBERS_MAX);
     km_store_digest(service->store, digest, &digest_index);
     kmw__cluster_status_reply__init(out);
-    out->cluster = (char *)(uintptr_t)service->conf.cluster;
+    out->cluster = (char *)service->conf.cluster;
     out->term = status.term;
     out->commit_index = status.commit_index;
     out->leader = status.leader;
@@ -207,13 +208,13 @@ static enum km_flow execute_status(struct km_call *call)
     out->settings = settings_of(call);
     out->keys_since_backup =
         km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
-    out->digest = (ProtobufCBinaryData){32, digest};
+    out->digest = km_bytes(digest, 32);
     out->hsm = km_hsm_report(call);
     out->audit = audit_status_of(call);
     if (!km_service_is_healthy(service, problem))
         out->problem = problem->reason;
     if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))
-        out->master_key_warning = (char *)(uintptr_t)KM_MASTER_KEY_ONLY_IN_MEMORY;
+        out->master_key_warning = (char *)KM_MASTER_KEY_ONLY_IN_MEMORY;
 
     struct km_key_file key_files[KM_KEY_FILES];
     km_master_keys_files(service->master_keys, key_files);
@@ -850,7 +851,7 @@ static bool put_own_state(struct km_call *call, Kmw__ServerListReply *out)
         return false;
 
     out->time_ms = km_utc_ms();
-    out->release = (char *)(uintptr_t)PACKAGE_VERSION;
+    out->release = (char *)PACKAGE_VERSION;
     out->is_serving = km_service_is_healthy(call->service, problem);
     if (call->identity->role == KM_ROLE_SERVER) {
         out->problem = problem->reason;

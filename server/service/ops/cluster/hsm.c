@@ -23,7 +23,7 @@ static char *copy_text(struct km_call *call, const char *text)
 
     if (ret)
         memcpy(ret, text, len);
-    return ret ? ret : (char *)(uintptr_t)"";
+    return ret ? ret : (char *)"";
 }
 
 Kmw__HsmStatus *km_hsm_report(struct km_call *call)
@@ -42,7 +42,7 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     km_hsm_status(hsm, &status);
     snprintf(model, sizeof(model), "%s %s %s", status.manufacturer, status.model, status.firmware);
     kmw__hsm_status__init(out);
-    out->state = (char *)(uintptr_t)km_hsm_state_name(status.state);
+    out->state = (char *)km_hsm_state_name(status.state);
     out->token = copy_text(call, status.label);
     out->serial = copy_text(call, status.serial);
     out->model = copy_text(call, model);
@@ -54,7 +54,7 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     out->restarts = status.restarts;
     out->keys_loaded = status.loaded;
     out->min_hsms = service->conf.min_hsms;
-    out->mode = (char *)(uintptr_t)service->conf.hsm_mode;
+    out->mode = (char *)service->conf.hsm_mode;
 
     km_keyset_status_read(service->keyset_status, &report);
     out->peers_up = report.n_peers_up;

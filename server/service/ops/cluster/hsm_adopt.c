@@ -5,7 +5,9 @@
  * request names only the object: all attributes come from the HSM. Runs on a thread that may block.
  */
 #include "common/client/client.h"
+#include "common/util/array.h"
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
@@ -13,8 +15,6 @@
 #include "server/service/ops/operations.h"
 
 #include <string.h>
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 /* These override the HSM's attributes: an adopted key never leaves its HSM and needs a login. */
 static const struct {
@@ -100,8 +100,9 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
         return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
 
     Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
-    Kmw__Attr **list = km_call_alloc(call, described->n_attrs + COUNT(fixed), sizeof(*list));
-    Kmw__Attr *storage = km_call_alloc(call, described->n_attrs + COUNT(fixed), sizeof(*storage));
+    Kmw__Attr **list = km_call_alloc(call, described->n_attrs + KM_COUNT(fixed), sizeof(*list));
+    Kmw__Attr *storage =
+        km_call_alloc(call, described->n_attrs + KM_COUNT(fixed), sizeof(*storage));
 
     if (!template || !list || !storage)
         return km_call_no_memory(call);
@@ -109,10 +110,9 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
     kmw__template__init(template);
     template->attrs = list;
 
-    for (size_t i = 0; i < COUNT(fixed); i++)
+    for (size_t i = 0; i < KM_COUNT(fixed); i++)
         if (has_secret || fixed[i].is_for_all)
-            add_attribute(template, storage, fixed[i].type,
-                          (ProtobufCBinaryData){1, (uint8_t *)(uintptr_t)&fixed[i].value});
+            add_attribute(template, storage, fixed[i].type, km_bytes(&fixed[i].value, 1));
 
     for (size_t i = 0; i < described->n_attrs; i++)
         add_attribute(template, storage, described->attrs[i]->type, described->attrs[i]->value);
@@ -176,13 +176,13 @@ static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_AT
 {
     const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS, first, second};
     const struct km_object *found = NULL;
-    Kml__Attr *template[COUNT(types)];
+    Kml__Attr *template[KM_COUNT(types)];
     size_t n = 0;
     bool has_more;
 
-    for (size_t i = 0; i < COUNT(types); i++)
+    for (size_t i = 0; i < KM_COUNT(types); i++)
         if (km_metadata_find(metadata, types[i]))
-            template[n++] = (Kml__Attr *)(uintptr_t)km_metadata_find(metadata, types[i]);
+            template[n++] = (Kml__Attr *)km_metadata_find(metadata, types[i]);
 
     size_t n_found = km_store_find(call->service->store, call->token.id, template, n,
                                    true /* with_private */, NULL, &found, 1, &has_more);
@@ -242,7 +242,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
         return km_call_rv(call, CKR_FUNCTION_FAILED,
                           "the HSM gave no fingerprint for the key, so it cannot be adopted");
 
-    out->fingerprint = (ProtobufCBinaryData){fingerprint->len, fingerprint->data};
+    out->fingerprint = km_bytes(fingerprint->data, fingerprint->len);
     km_hex_encode(fingerprint->data, fingerprint->len, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
     km_call_audit_text(call, "fingerprint", text);
     return KM_FLOW_CONTINUE;

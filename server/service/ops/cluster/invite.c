@@ -7,6 +7,7 @@
  */
 #include "common/util/duration.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "server/auth/enrollment.h"
 #include "server/backend/keyring.h"
 #include "server/service/ops/cluster/admin.h"
@@ -75,7 +76,7 @@ static enum km_flow certify(struct km_call *call, struct km_identity *ret_identi
     if (!is_encoded)
         return km_call_err(call, KM_ERR_NOMEM, "issuing the certificate");
 
-    *ret_der = (ProtobufCBinaryData){(size_t)len, der};
+    *ret_der = km_bytes(der, (size_t)len);
     return KM_FLOW_CONTINUE;
 }
 
@@ -126,10 +127,10 @@ static enum km_flow execute_invite(struct km_call *call)
         return km_call_err(call, KM_ERR_CRYPTO, "inviting the server");
 
     body.valid_s = in->valid_s;
-    body.key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, holder.tls_key};
+    body.key = km_bytes(holder.tls_key, KM_TLS_KEY_LEN);
     body.address = packed;
     body.is_voter = member.role == RAFT_VOTER;
-    body.nonce = (ProtobufCBinaryData){sizeof(nonce), nonce};
+    body.nonce = km_bytes(nonce, sizeof(nonce));
     body.master_key_check = in->master_key_check;
     return km_change_commit(call, &command);
 }
@@ -211,7 +212,7 @@ static enum km_flow claim(struct km_call *call, struct join *join)
         Kml__Command command = KML__COMMAND__INIT;
         const Kml__Result *result = NULL;
 
-        body.claim_hash = (ProtobufCBinaryData){sizeof(hash), hash};
+        body.claim_hash = km_bytes(hash, sizeof(hash));
         command.body_case = KML__COMMAND__BODY_SERVER_CLAIM;
         command.server_claim = &body;
         KM_STEP(km_change_propose(call, &command, &result));
@@ -249,7 +250,7 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
 
     kmw__cluster_join_reply__init(out);
     out->id = join->invited.id;
-    out->seal_key = (ProtobufCBinaryData){SEAL_KEY_LEN, key};
+    out->seal_key = km_bytes(key, SEAL_KEY_LEN);
     out->members = list;
 
     for (; out->n_members < join->status.n_members; out->n_members++) {

@@ -41,7 +41,7 @@ static bool add_hsms(struct km_call *call, struct km_peer_hsms *peers, Kmw__HsmS
         if (!own)
             return false;
 
-        own->server = (char *)(uintptr_t)call->service->conf.server_name;
+        own->server = (char *)call->service->conf.server_name;
         out->hsms[out->n_hsms++] = own;
     }
 

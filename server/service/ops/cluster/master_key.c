@@ -3,7 +3,9 @@
  * The operator's requests about the master key (docs/master-key.md). Each step names its key by
  * check value and can be repeated. Runs on a thread that may block.
  */
+#include "common/util/array.h"
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
@@ -47,10 +49,10 @@ static void add_files(struct status *status, struct km_service *service)
         Kmw__MasterKeyFile *message = &status->file_messages[i];
 
         kmw__master_key_file__init(message);
-        message->source = (char *)(uintptr_t)service->conf.master_keys[i];
+        message->source = (char *)service->conf.master_keys[i];
         message->error = file->error.reason;
         if (file->has_key)
-            message->check = (ProtobufCBinaryData){sizeof(file->check), file->check};
+            message->check = km_bytes(file->check, sizeof(file->check));
     }
 
     status->reply.file = &status->file_messages[0];
@@ -122,8 +124,7 @@ static enum km_flow parse_change(struct km_call *call)
     const Kmw__MasterKeyChange *in = call->in->master_key_change;
     const size_t text_size = KM_HEX_SIZE(KM_MASTER_CHECK_LEN);
 
-    if ((size_t)in->step >= sizeof(operations) / sizeof(operations[0]) ||
-        in->check.len != KM_MASTER_CHECK_LEN)
+    if ((size_t)in->step >= KM_COUNT(operations) || in->check.len != KM_MASTER_CHECK_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the request needs a known step and a check value of 16 bytes");
     if (in->seed.len > 0 &&
@@ -269,7 +270,7 @@ static enum km_flow generate_key(struct km_call *call, ProtobufCBinaryData curre
 
     km_master_keys_read_files(call->service->master_keys, files);
     kmw__master_key_status_reply__init(&status->reply);
-    status->reply.check = (ProtobufCBinaryData){KM_MASTER_CHECK_LEN, files[1].check};
+    status->reply.check = km_bytes(files[1].check, KM_MASTER_CHECK_LEN);
 
     enum km_flow flow = report_key(call, status->reply.check);
     if (call->is_committed) {
@@ -307,7 +308,7 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
     ProtobufCBinaryData before;
     ProtobufCBinaryData after = {0, NULL};
 
-    if (km_bytes_are_equal(&state->check, &check))
+    if (km_bytes_equal(state->check, check))
         return commit_state(call, state);
 
     /* The report may be old, and the cluster must never depend on a key that is only in memory. */
@@ -349,7 +350,7 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
 
     bool generates = call->in->master_key_change->seed.len > 0;
     bool retires = call->operation == KM_OPERATION_MASTER_KEY_RETIRE;
-    if ((generates || retires) && !km_bytes_are_equal(&state->check, &check))
+    if ((generates || retires) && !km_bytes_equal(state->check, check))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the master key has changed; repeat the command");
 

@@ -3,6 +3,7 @@
  * Lists, approves and rejects approvals. server/service/governance/approval.c requests and uses
  * them. Runs on a thread that may block.
  */
+#include "common/wire/message.h"
 #include "server/service/governance/approval.h"
 #include "server/service/governance/approval_quorum.h"
 #include "server/service/ops/operations.h"
@@ -127,14 +128,14 @@ static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_appr
         return NULL;
 
     kmw__approval_quorum__init(quorum);
-    quorum->rule = (char *)(uintptr_t)rule->id;
+    quorum->rule = (char *)rule->id;
     quorum->need = km_quorum_need(call, rule, approval);
     quorum->approved_by = names;
     quorum->may_approve = names + policy->n_approvers;
 
     for (size_t i = 0; i < policy->n_approvers; i++) {
         const struct km_pinned_key *approver = &policy->approvers[i];
-        char *who = (char *)(uintptr_t)approver->who;
+        char *who = (char *)approver->who;
 
         if (!km_quorum_includes(call, rule, approver, approval))
             continue;
@@ -171,7 +172,7 @@ static bool put_quorums(struct km_call *call, const Kml__Approval *approval, boo
         info->quorums[info->n_quorums++] = quorum;
     }
 
-    info->state = (char *)(uintptr_t)(is_met ? "approved" : "pending");
+    info->state = (char *)(is_met ? "approved" : "pending");
     return true;
 }
 
@@ -228,7 +229,7 @@ static Kmw__ApprovalInfo *info_of(struct km_call *call, const Kml__Approval *app
     for (; has_details && info->n_voters < approval->n_voters; info->n_voters++)
         voters[info->n_voters] = approval->voters[info->n_voters]->who;
 
-    info->state = (char *)(uintptr_t)final_state(call, approval);
+    info->state = (char *)final_state(call, approval);
     if (!info->state && !put_quorums(call, approval, has_details, info))
         return NULL;
     if (info->new_policy.len > 0 && !put_old_policy(call, approval->policy_version, info))
@@ -318,9 +319,8 @@ static enum km_flow execute_vote(struct km_call *call)
     KM_STEP(select_approvals(call, body.id, &selection));
     KM_STEP(check_voter(call, selection.approvals[0], body.rejects));
 
-    voter.who = (char *)(uintptr_t)call->identity->who;
-    voter.tls_key =
-        (ProtobufCBinaryData){KM_TLS_KEY_LEN, (uint8_t *)(uintptr_t)call->identity->tls_key};
+    voter.who = (char *)call->identity->who;
+    voter.tls_key = km_bytes(call->identity->tls_key, KM_TLS_KEY_LEN);
     body.voter = &voter;
     command.body_case = KML__COMMAND__BODY_APPROVAL_VOTE;
     command.approval_vote = &body;

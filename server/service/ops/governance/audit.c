@@ -9,6 +9,7 @@
 #include "common/audit/reader.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "server/audit/copy.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/recent_reads.h"
@@ -73,7 +74,7 @@ static Kmw__AuditPosition *new_position(struct km_call *call, uint64_t server,
     kmw__audit_position__init(position);
     position->server = server;
     position->sequence = head.sequence;
-    position->hash = (ProtobufCBinaryData){KM_AUDIT_HASH_LEN, hash};
+    position->hash = km_bytes(hash, KM_AUDIT_HASH_LEN);
     return position;
 }
 
@@ -217,7 +218,7 @@ static enum km_flow put_checkpoint(struct km_call *call, const struct members *m
     if (err)
         return km_call_err(call, err, "signing the checkpoint");
 
-    out->checkpoint = (ProtobufCBinaryData){strlen(line), (uint8_t *)line};
+    out->checkpoint = km_text_bytes(line);
     return KM_FLOW_CONTINUE;
 }
 
@@ -324,7 +325,7 @@ static enum km_flow execute_read(struct km_call *call)
     out->first = page.first;
     out->last = page.last;
     out->predecessor = MIN(page.predecessor, page.first - 1);
-    out->lines = (ProtobufCBinaryData){page.len, (uint8_t *)page.lines};
+    out->lines = km_bytes(page.lines, page.len);
 
     call->out.result_case = KMW__REPLY__RESULT_AUDIT_READ;
     call->out.audit_read = out;

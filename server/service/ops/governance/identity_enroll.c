@@ -4,6 +4,7 @@
  * A certificate is of use only once the log lists its key. Runs on a thread that may block.
  */
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 #include "server/auth/enrollment.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
@@ -22,7 +23,7 @@ struct issued {
 
 static ProtobufCBinaryData key_of(struct issued *issued)
 {
-    return (ProtobufCBinaryData){KM_TLS_KEY_LEN, issued->identity.tls_key};
+    return km_bytes(issued->identity.tls_key, KM_TLS_KEY_LEN);
 }
 
 static enum km_flow issue(struct km_call *call, const struct km_identity *subject,
@@ -51,7 +52,7 @@ static enum km_flow issue(struct km_call *call, const struct km_identity *subjec
         return km_call_err(call, KM_ERR_NOMEM, "issuing the certificate");
 
     kmw__certificate_reply__init(&issued->reply);
-    issued->reply.certificate = (ProtobufCBinaryData){(size_t)len, der};
+    issued->reply.certificate = km_bytes(der, (size_t)len);
     km_hex_encode(issued->identity.tls_key, KM_TLS_KEY_LEN, issued->fingerprint,
                   sizeof(issued->fingerprint));
     *ret = issued;

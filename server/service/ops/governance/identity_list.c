@@ -39,7 +39,7 @@ static Kmw__IdentityInfo *add_entry(Kmw__IdentityListReply *out, const Kml__Iden
 
     kmw__identity_info__init(info);
     info->who = record->who;
-    info->state = (char *)(uintptr_t)(revocation ? "revoked" : state);
+    info->state = (char *)(revocation ? "revoked" : state);
     if (revocation) {
         info->revoked_by = revocation->by;
         info->revoked_s = revocation->time_ms / 1000;

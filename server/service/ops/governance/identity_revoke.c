@@ -7,6 +7,7 @@
 #include "common/policy/policy.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
@@ -81,9 +82,8 @@ static bool is_revoked_afterwards(void *arg, const char *who, const uint8_t *key
         Kml__Credential *credential = &remaining->credentials[remaining->n];
 
         kml__credential__init(credential);
-        credential->who = (char *)(uintptr_t)who;
-        credential->key =
-            (ProtobufCBinaryData){key ? KM_TLS_KEY_LEN : 0, (uint8_t *)(uintptr_t)key};
+        credential->who = (char *)who;
+        credential->key = km_bytes(key, key ? KM_TLS_KEY_LEN : 0);
         remaining->pointers[remaining->n++] = credential;
     }
 

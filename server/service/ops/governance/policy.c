@@ -3,8 +3,10 @@
  * Reading and changing the policy. The server checks a new policy itself, because the command line
  * is not trusted. Runs on threads that may block.
  */
+#include "common/util/array.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_policy.h"
@@ -33,7 +35,7 @@ static enum km_flow describe(struct km_call *call, Kml__Policy *stored, Kmw__Pol
     out->author = stored->author;
     out->comment = stored->comment;
     out->time_ms = stored->time_ms;
-    out->sha256 = (ProtobufCBinaryData){SHA256_DIGEST_LENGTH, hash};
+    out->sha256 = km_bytes(hash, SHA256_DIGEST_LENGTH);
     *ret = out;
     return KM_FLOW_CONTINUE;
 }
@@ -49,8 +51,7 @@ static enum km_flow add_history(struct km_call *call, Kmw__PolicyReply *out)
         return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
 
     if (wanted == 0)
-        out->text = (ProtobufCBinaryData){strlen(km_starter_policy),
-                                          (uint8_t *)(uintptr_t)km_starter_policy};
+        out->text = km_text_bytes(km_starter_policy);
 
     for (uint64_t version = oldest; version <= out->version; version++) {
         Kml__Policy *stored = km_store_policy(call->service->store, version);
@@ -132,7 +133,7 @@ static enum km_action find_missing_action(const struct km_call *call,
 {
     static const enum km_action needed[] = {KM_ACTION_INSPECT, KM_ACTION_POLICY};
 
-    for (size_t i = 0; i < sizeof(needed) / sizeof(needed[0]); i++) {
+    for (size_t i = 0; i < KM_COUNT(needed); i++) {
         struct km_query query = km_call_query(call, needed[i], NULL);
 
         query.now_ms = at_ms;
@@ -274,7 +275,7 @@ static enum km_flow execute_apply(struct km_call *call)
                           "the version to be replaced is not in force; repeat the command");
 
     policy.text = in->text;
-    policy.author = (char *)(uintptr_t)call->identity->who;
+    policy.author = (char *)call->identity->who;
     policy.comment = in->comment;
     body.policy = in->text.len > 0 ? &policy : NULL;
     body.expect_version = in->expect_version;

@@ -5,6 +5,7 @@
  * server/jobs/destruction.c erases them later. Runs on a thread that may block.
  */
 #include "common/util/duration.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
@@ -393,10 +394,10 @@ static enum km_flow execute_destroy(struct km_call *call)
 
     KM_STEP(list_ids(call, &body.ids));
     body.n_ids = plan->n_objects;
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.wait_ms = plan->wait_ms;
     body.is_by_officer = is_officer(call);
-    body.series = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)series};
+    body.series = km_bytes(series, KM_ID_LEN);
     body.expect_newest = plan->newest;
     body.expect_current = plan->current;
 
@@ -419,7 +420,7 @@ static enum km_flow execute_cancel(struct km_call *call)
 
     KM_STEP(list_ids(call, &body.ids));
     body.n_ids = plan->n_objects;
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.is_by_officer = is_officer(call);
 
     command.body_case = KML__COMMAND__BODY_DESTRUCTION_CANCEL;

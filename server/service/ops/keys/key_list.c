@@ -4,6 +4,7 @@
  * could also find with its login. The other roles need the action `inspect`. Runs on a thread
  * that may block.
  */
+#include "common/util/array.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/objects/key_info.h"
@@ -24,7 +25,7 @@ static const struct {
     {CKA_DECAPSULATE, "decapsulate"},
 };
 
-#define N_USAGES (sizeof(usages) / sizeof(usages[0]))
+#define N_USAGES KM_COUNT(usages)
 
 /* --- list --- */
 
@@ -57,7 +58,7 @@ static enum km_flow parse_show(struct km_call *call)
 
 static char *or_empty(const char *text)
 {
-    return (char *)(uintptr_t)(text ? text : "");
+    return (char *)(text ? text : "");
 }
 
 static void put_class(const struct km_key_class *class, Kmw__KeyShowReply *out)

@@ -134,7 +134,7 @@ static enum km_flow set_label(struct km_call *call, struct item *item, ProtobufC
 static enum km_flow choose_label(struct km_call *call, struct item *item)
 {
     char *text = call->in->key_restore->new_label;
-    const ProtobufCBinaryData wanted = {strlen(text), (uint8_t *)text};
+    const ProtobufCBinaryData wanted = km_text_bytes(text);
     const uint8_t *id = item->source->place->series.data;
     struct km_resolved_object relative = {0};
     const Kml__Series *series;
@@ -148,7 +148,7 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
             km_metadata_value(relative.policy_object.metadata, CKA_LABEL);
 
         item->has_relatives = true;
-        if (wanted.len > 0 && !(label && km_bytes_are_equal(label, &wanted)))
+        if (wanted.len > 0 && !(label && km_bytes_equal(*label, wanted)))
             return refuse(call, item, "joins a key that exists; leave out --new-label");
         return label ? set_label(call, item, *label) : KM_FLOW_CONTINUE;
     }
@@ -220,7 +220,7 @@ static enum km_flow prepare_restore(struct km_call *call)
 
         for (size_t j = 0; j < i; j++) {
             if (items[j].source->time_ms != items[i].source->time_ms ||
-                km_bytes_are_equal(&items[j].metadata->id, &items[i].metadata->id))
+                km_bytes_equal(items[j].metadata->id, items[i].metadata->id))
                 return km_call_rv(call, CKR_ARGUMENTS_BAD,
                                   "a request restores distinct objects of one backup");
 

@@ -12,8 +12,10 @@
 #include "server/service/ops/keys/key_state.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/objects/key_info.h"
 #include "server/service/objects/resolve.h"
@@ -30,7 +32,7 @@ static bool is_key(uint64_t class)
 
 static ProtobufCBinaryData fingerprint_of(const struct km_object *key)
 {
-    return (ProtobufCBinaryData){key->fingerprint.len, (uint8_t *)(uintptr_t)key->fingerprint.data};
+    return km_bytes(key->fingerprint.data, key->fingerprint.len);
 }
 
 static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinaryData *fingerprint)
@@ -57,7 +59,7 @@ static enum km_flow parse_state(struct km_call *call)
     };
     const Kmw__KeySetState *in = call->in->key_state;
 
-    if ((unsigned)in->state >= sizeof(operations) / sizeof(operations[0]))
+    if ((unsigned)in->state >= KM_COUNT(operations))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown key state");
 
     call->operation = operations[in->state];
@@ -146,7 +148,7 @@ static bool is_first_with_fingerprint(const struct km_call *call, size_t i)
     for (size_t j = 0; j < i; j++) {
         const ProtobufCBinaryData earlier = fingerprint_of(call->listed[j].stored);
 
-        if (km_bytes_are_equal(&earlier, &fingerprint))
+        if (km_bytes_equal(earlier, fingerprint))
             return false;
     }
 
@@ -248,7 +250,7 @@ static void select_copies(struct km_call *call, struct km_fingerprint fingerprin
             copy->may_process != (body->status->may_process != 0)) {
             uint8_t *id = memcpy(id_bytes[body->n_ids], copy->id, KM_ID_LEN);
 
-            body->ids[body->n_ids++] = (ProtobufCBinaryData){KM_ID_LEN, id};
+            body->ids[body->n_ids++] = km_bytes(id, KM_ID_LEN);
             bytes += copy->metadata_len + copy->seal_len;
         }
 
@@ -325,7 +327,7 @@ static enum km_flow name_one_copy(struct km_call *call, struct km_fingerprint fi
 
     KM_STEP(km_resolve_stored(call, stored, &key));
 
-    body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.policy_object.metadata->id;
+    body->ids = (ProtobufCBinaryData *)&key.policy_object.metadata->id;
     body->n_ids = 1;
     return KM_FLOW_CONTINUE;
 }
@@ -415,7 +417,7 @@ static enum km_flow execute_state(struct km_call *call)
     if (plan->series)
         return km_key_state_execute_versions(call);
 
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.status = &status;
     body.is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
     body.ids = call->listed_ids;

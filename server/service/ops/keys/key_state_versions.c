@@ -8,6 +8,7 @@
 #include "server/service/ops/keys/key_state.h"
 
 #include "common/util/clock.h"
+#include "common/wire/message.h"
 #include "server/service/ops/operations.h"
 
 #include <string.h>
@@ -266,7 +267,7 @@ static void select_part(const struct km_call *call, const Kml__Series *series, s
             ret->ids[ret->n_ids++] = version->ids[j];
         if (has_tombstones && now->fingerprint.len > 0)
             ret->fingerprints[ret->n_fingerprints++] =
-                (ProtobufCBinaryData){now->fingerprint.len, now->fingerprint.data};
+                km_bytes(now->fingerprint.data, now->fingerprint.len);
 
         ret->status = next;
         bytes += now->bytes;
@@ -280,7 +281,7 @@ static Kml__Command command_for(const struct km_call *call, Kml__KeyStatus *stat
     Kml__Command command = KML__COMMAND__INIT;
 
     kml__key_state__init(ret_body);
-    ret_body->token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)call->token.id};
+    ret_body->token = km_bytes(call->token.id, KM_ID_LEN);
     ret_body->status = status;
     ret_body->is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
 

@@ -4,6 +4,7 @@
  * objects, so `prepare` replaces the call's key with the secret or private key that the policy has
  * to decide on. Each request is one log entry. Runs on a thread that may block.
  */
+#include "common/wire/message.h"
 #include "server/policy/lineage.h"
 #include "server/service/objects/draft_version.h"
 #include "server/service/ops/operations.h"
@@ -36,13 +37,12 @@ struct plan {
 
 static ProtobufCBinaryData id_of(const struct km_object *object)
 {
-    return (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+    return km_bytes(object->id, KM_ID_LEN);
 }
 
 static ProtobufCBinaryData series_of(const struct km_resolved_object *key)
 {
-    return (ProtobufCBinaryData){KM_ID_LEN,
-                                 (uint8_t *)(uintptr_t)key->policy_object.version.series};
+    return km_bytes(key->policy_object.version.series, KM_ID_LEN);
 }
 
 static bool is_current(const struct km_resolved_object *key)
@@ -106,15 +106,14 @@ static enum km_flow build_revocation(struct km_call *call, struct plan *plan)
     size_t bytes = 0;
 
     kml__key_state__init(body);
-    body->token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body->token = km_bytes(call->token.id, KM_ID_LEN);
     body->status = &plan->status;
     body->ids = plan->revoked_ids;
     body->ids[body->n_ids++] = id_of(key);
     if (key->fingerprint.len == 0)
         return KM_FLOW_CONTINUE;
 
-    plan->fingerprint =
-        (ProtobufCBinaryData){key->fingerprint.len, (uint8_t *)(uintptr_t)key->fingerprint.data};
+    plan->fingerprint = km_bytes(key->fingerprint.data, key->fingerprint.len);
     body->fingerprints = &plan->fingerprint;
     body->n_fingerprints = km_store_feature_level(store) >= KM_FEATURE_LEVEL_QUOTAS;
 
@@ -307,7 +306,7 @@ static enum km_flow build_creation(struct km_call *call, struct plan *plan)
     version->series = series_of(&rotation->current);
     version->mode = (Kml__Series__Mode)rotation->mode;
     version->awaits_backup = rotation->class && rotation->class->rotation.needs_backup;
-    version->creator = (char *)(uintptr_t)call->identity->who;
+    version->creator = (char *)call->identity->who;
     version->replaces_current = plan->revoked.stored && is_current(&plan->revoked);
 
     /* Concurrent requests must not leave several versions waiting. */

@@ -6,6 +6,8 @@
  * draft, so no audit record or approval can show it. Runs on a thread that may block.
  */
 #include "common/pkcs11/secret_object.h"
+#include "common/util/array.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/objects/secret_generate.h"
@@ -106,7 +108,7 @@ static enum km_flow draft_data_object(struct km_call *call)
         ProtobufCBinaryData value;
     } rows[] = {
         {CKA_CLASS, {sizeof(class), class}},
-        {CKA_LABEL, {strlen(name), (uint8_t *)(uintptr_t)name}},
+        {CKA_LABEL, {strlen(name), (uint8_t *)name}},
         {CKA_TOKEN, {1, &yes}},
         {CKA_PRIVATE, {1, &yes}},
         {CKA_MODIFIABLE, {1, &no}},
@@ -116,7 +118,7 @@ static enum km_flow draft_data_object(struct km_call *call)
 
     km_attr_put_u64(class, CKO_DATA);
     KM_STEP(km_draft_template(call, &template));
-    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
+    for (size_t i = 0; i < KM_COUNT(rows); i++)
         km_draft_template_add(template, rows[i].type, &rows[i].value);
 
     enum km_flow flow = km_draft_new(call, template, KM_PHASE_CREATE, CKO_DATA);
@@ -236,13 +238,13 @@ static enum km_flow execute_put(struct km_call *call)
     KM_STEP(check_expectation(call, put->secret.newest));
     KM_STEP(seal_value(call, put->format, &record));
 
-    version.series = (ProtobufCBinaryData){KM_ID_LEN, put->secret.id};
+    version.series = km_bytes(put->secret.id, KM_ID_LEN);
     version.mode = KML__SERIES__MODE__VERSIONED;
     version.has_expectation = true;
     version.expect_newest = put->secret.newest;
     version.may_retry = true;
     version.awaits_backup = class && class->rotation.needs_backup;
-    version.creator = (char *)(uintptr_t)call->identity->who;
+    version.creator = (char *)call->identity->who;
 
     body.objects = records;
     body.n_objects = 1;

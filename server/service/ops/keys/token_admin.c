@@ -3,6 +3,7 @@
  * An officer's requests to create, delete and unlock tokens, and to reset their PINs. None of them
  * needs a PIN. Runs on a thread that may block.
  */
+#include "common/wire/message.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/login.h"
 #include "server/service/ops/pkcs11/token.h"
@@ -159,7 +160,7 @@ static enum km_flow execute_unlock(struct km_call *call)
     if (who[0] != '\0')
         KM_STEP(parse_client(call, who, &identity));
 
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.identity = identity.uri;
     command.body_case = KML__COMMAND__BODY_TOKEN_UNLOCK;
     command.token_unlock = &body;

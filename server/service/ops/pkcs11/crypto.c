@@ -5,6 +5,8 @@
  * HSM pool. A request that is already on a blocking thread (for a strict token, for example)
  * stays there.
  */
+#include "common/util/array.h"
+#include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
@@ -108,7 +110,7 @@ static enum km_flow parse_use(struct km_call *call)
     };
     const Kmw__CryptoRequest *use = call->in->use;
 
-    if ((unsigned)use->operation >= sizeof(operations) / sizeof(operations[0]))
+    if ((unsigned)use->operation >= KM_COUNT(operations))
         return km_call_rv(call, CKR_MECHANISM_INVALID, "unknown cryptographic operation");
 
     call->operation = operations[use->operation];
@@ -159,7 +161,7 @@ static enum km_flow execute_random(struct km_call *call)
     KM_STEP(km_call_backend(call, backend->ops->random(backend, data, len), NULL));
 
     kmw__random_reply__init(out);
-    out->data = (ProtobufCBinaryData){len, data};
+    out->data = km_bytes(data, len);
     call->out.result_case = KMW__REPLY__RESULT_RANDOM;
     call->out.random = out;
     return km_call_rv(call, CKR_OK, NULL);

@@ -9,6 +9,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
+#include "common/wire/message.h"
 #include "server/service/ops/operations.h"
 
 #include <inttypes.h>
@@ -27,10 +28,10 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
     Kml__PinAttempt body = KML__PIN_ATTEMPT__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.user_type = attempt->user_type;
-    body.identity = (char *)(uintptr_t)call->identity->uri;
-    body.attempt = (ProtobufCBinaryData){KM_ATTEMPT_LEN, attempt->attempt};
+    body.identity = (char *)call->identity->uri;
+    body.attempt = km_bytes(attempt->attempt, KM_ATTEMPT_LEN);
     body.is_good = is_good;
     body.expect_instance = attempt->instance;
     body.expect_generation = attempt->generation;
@@ -223,7 +224,7 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
         return km_call_err(call, err, "issuing the ticket");
 
     kmw__login_reply__init(out);
-    out->ticket = (ProtobufCBinaryData){len, data};
+    out->ticket = km_bytes(data, len);
     call->out.result_case = KMW__REPLY__RESULT_LOGIN;
     call->out.login = out;
     return km_call_rv(call, CKR_OK, NULL);
@@ -276,9 +277,9 @@ enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const Proto
     if (err)
         return km_call_err(call, err, "changing the PIN");
 
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.user_type = user_type;
-    body.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
+    body.verifier = km_bytes(verifier, sizeof(verifier));
     command.body_case = KML__COMMAND__BODY_PIN_CHANGE;
     command.pin_change = &body;
     return km_change_commit(call, &command);

@@ -7,6 +7,7 @@
 
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "common/wire/message.h"
 #include "server/backend/router.h"
 #include "server/policy/algorithm.h"
 #include "server/service/objects/omission.h"
@@ -46,11 +47,11 @@ static uint64_t flags_of(struct km_call *call, const struct km_token *token)
 static void put_info(struct km_call *call, const struct km_token *token, Kmw__TokenInfo *info)
 {
     kmw__token_info__init(info);
-    info->id = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)token->id};
+    info->id = km_bytes(token->id, KM_ID_LEN);
     info->slot = token->slot;
-    info->label = (char *)(uintptr_t)token->label;
-    info->serial = (char *)(uintptr_t)token->serial;
-    info->model = (char *)(uintptr_t)call->service->conf.model;
+    info->label = (char *)token->label;
+    info->serial = (char *)token->serial;
+    info->model = (char *)call->service->conf.model;
     info->flags = flags_of(call, token);
     info->pin_len_min = KM_PIN_LEN_MIN;
     info->pin_len_max = KM_PIN_LEN_MAX;
@@ -261,7 +262,7 @@ static enum km_flow execute_register(struct km_call *call)
     if (!out)
         return km_call_err(call, KM_ERR_NOMEM, "registering the client session");
 
-    body.identity = (char *)(uintptr_t)call->identity->uri;
+    body.identity = (char *)call->identity->uri;
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
     command.client_register = &body;
     KM_STEP(km_change_propose(call, &command, &result));
@@ -346,10 +347,10 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
     if (err)
         return km_call_err(call, err, "initializing the token");
 
-    so.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
+    so.verifier = km_bytes(verifier, sizeof(verifier));
     so.generation = pin_id->generation;
     body->so = &so;
-    body->label = (char *)(uintptr_t)call->label;
+    body->label = (char *)call->label;
     command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
     command.token_init = body;
     return km_change_commit(call, &command);
@@ -373,14 +374,14 @@ enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *ow
         if (err)
             return km_call_err(call, err, "initializing the token");
 
-        body.user_verifier = (ProtobufCBinaryData){sizeof(user_verifier), user_verifier};
+        body.user_verifier = km_bytes(user_verifier, sizeof(user_verifier));
     }
 
     km_hex_encode(id, 8, serial, sizeof(serial));
-    body.id = (ProtobufCBinaryData){sizeof(id), id};
+    body.id = km_bytes(id, sizeof(id));
     body.slot = slot;
     body.serial = serial;
-    body.owner = (char *)(uintptr_t)owner;
+    body.owner = (char *)owner;
     return commit_init(call, &body, &(struct km_pin_binding){id, 1, CKU_SO, 1}, so_pin);
 }
 
@@ -391,13 +392,13 @@ static enum km_flow init_again(struct km_call *call)
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     const Kmw__Change *change = call->in->change;
     uint64_t attempt[2] = {change ? change->session : 0, change ? change->number : 0};
-    const ProtobufCBinaryData attempt_id = {sizeof(attempt), (uint8_t *)attempt};
+    const ProtobufCBinaryData attempt_id = km_bytes(attempt, sizeof(attempt));
 
     body.expect_version = call->token.version; /* km_pin_verify reads the token again */
     KM_STEP(km_pin_verify(call, CKU_SO, &call->in->token_init->so_pin, &attempt_id, 0));
     km_call_audit_number(call, "destroyed_objects", call->token.objects);
 
-    body.id = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.id = km_bytes(call->token.id, KM_ID_LEN);
     body.serial = call->token.serial;
     body.owner = call->token.owner;
     body.expect_instance = call->token.instance;
@@ -529,7 +530,7 @@ static enum km_flow execute_set(struct km_call *call)
     Kml__TokenSet body = KML__TOKEN_SET__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.expect_instance = call->token.instance;
     body.is_strict = in->is_strict;
     command.body_case = KML__COMMAND__BODY_TOKEN_SET;
