@@ -73,7 +73,9 @@ server_raft_sources = \
 	server/raft/replica.h \
 	server/raft/replica_clock.c \
 	server/raft/replica_erase.c \
+	server/raft/replica_fsm.c \
 	server/raft/replica_keys.c \
+	server/raft/replica_lifecycle.c \
 	server/raft/replica_member.c \
 	server/raft/replica_peer.c \
 	server/raft/replica_private.h \

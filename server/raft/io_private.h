@@ -36,7 +36,7 @@
  * F. Setting an election timeout of 150 ms when the heartbeat is already 15 ms silently triples
  * both. km_io_set_timers sets another heartbeat first.
  *
- * G. A lost InstallSnapshot is not sent again for 30 s. replica.c lowers that timeout to 2 s,
+ * G. A lost InstallSnapshot is not sent again for 30 s. The replica lowers that timeout to 2 s,
  * and the workaround for C defers the message instead of dropping it.
  *
  * H. A candidate that received TimeoutNow keeps setting disrupt_leader in later terms, which
@@ -49,7 +49,7 @@
  *
  * L. A snapshot taken after a configuration entry was applied, but before libraft marked it as
  * committed, stores the previous configuration. The change is lost at the next start.
- * fsm_snapshot in replica.c refuses to take a snapshot at that point.
+ * fsm_snapshot in replica_fsm.c refuses to take a snapshot at that point.
  *
  * M. A sole voter becomes leader without starting a new term, also after a restart or after the
  * removal of the previous leader. One term can then have two leaders. io_load and

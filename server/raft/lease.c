@@ -56,7 +56,7 @@
  * E / 4 in that time. Four events could make m vote earlier, and each is excluded:
  *
  * - m applies a shorter E. But the leader applied it first, and then discarded all echoes.
- * - m restarts and forgets its leader. replica.c accepts no Raft message for the longest E on m's
+ * - m restarts and forgets its leader. It accepts no Raft message for the longest E on m's
  *   disk after a start (the boot wait), unless the server has never run before.
  * - The vote request has disrupt_leader set. A server sets it after receiving TimeoutNow, which
  *   the leader sends only after km_lease_drop. libraft keeps the flag in later elections (bug H in

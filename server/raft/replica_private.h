@@ -2,7 +2,9 @@
  *
  * State and functions shared by the files that implement the replica:
  *
- *   replica.c            start, stop, the state machine, and the work after each event
+ *   replica.c            the work after each event and on each tick
+ *   replica_lifecycle.c  start and stop
+ *   replica_fsm.c        applying entries; snapshots
  *   replica_peer.c       the list of peers; sending and receiving messages
  *   replica_propose.c    commands
  *   replica_read.c       linearizable reads
@@ -346,6 +348,28 @@ uint64_t km_replica_leader(struct km_replica *replica);
 /* [any] Queues `request` for the event loop, which takes ownership. Returns false, leaving it
  * with the caller, if the replica is stopping. */
 bool km_replica_post(struct km_replica *replica, struct km_inbox_item *request);
+
+/* Moves the posted requests to the lists of proposals, reads and changes. */
+void km_replica_take_inbox(struct km_replica *replica);
+
+/* --- replica_lifecycle.c --- */
+
+/* Starts libraft if the wait for that is over. Call it on each tick until `is_started` is set. */
+void km_replica_advance_start(struct km_replica *replica);
+
+/* Advances a leader's shutdown, if one has begun. It may close libraft. */
+void km_replica_advance_shutdown(struct km_replica *replica);
+
+/* --- replica_fsm.c --- */
+
+/* Fills in replica->fsm for raft_init. */
+void km_fsm_init(struct km_replica *replica);
+
+/* Runs the callbacks of libraft's completed requests, then frees the results of their commands. */
+void km_fsm_run_completions(struct km_replica *replica);
+
+/* Sets the number of entries after which libraft takes a snapshot. Call it on each tick. */
+void km_fsm_adjust_threshold(struct km_replica *replica);
 
 /* --- replica_peer.c --- */
 
