@@ -130,6 +130,10 @@ static void observe_raft(struct km_replica *replica)
         replica->seen_leader = leader;
     }
 
+    /* A barrier counts only in the term in which this server wrote it as the leader. */
+    if (atomic_load(&replica->is_leader))
+        assert(replica->seen_state == RAFT_LEADER && replica->seen_term == replica->barrier_term);
+
     if (km_raft_committed_configuration_index(raft) != replica->seen_committed ||
         km_raft_uncommitted_configuration_index(raft) != replica->seen_uncommitted) {
         replica->seen_committed = km_raft_committed_configuration_index(raft);
@@ -143,6 +147,8 @@ static void observe_raft(struct km_replica *replica)
 bool km_replica_post(struct km_replica *replica, struct km_inbox_item *request)
 {
     bool is_open;
+
+    assert((request->proposal != NULL) + (request->read != NULL) + (request->change != NULL) == 1);
 
     pthread_mutex_lock(&replica->lock);
     is_open = !replica->is_inbox_closed;

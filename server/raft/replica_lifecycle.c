@@ -60,8 +60,10 @@ static const struct km_io_events io_events = {.send = io_send,
 static enum km_err start_raft(struct km_replica *replica, struct km_error *error)
 {
     struct raft *raft = replica->raft;
-    int rv = raft_start(raft);
 
+    assert(!replica->is_started && replica->phase == KM_RUNNING);
+
+    int rv = raft_start(raft);
     if (rv != 0) {
         km_error_set(error, "cannot start Raft: %s %s", raft_strerror(rv), raft_errmsg(raft));
         return KM_ERR_CORRUPT;
@@ -218,6 +220,7 @@ static void on_raft_closed(struct raft *raft)
     void (*cb)(void *) = replica->stop_cb;
     void *arg = replica->stop_arg;
 
+    assert(replica->phase == KM_CLOSING);
     free_replica(replica);
     cb(arg);
 }
@@ -230,7 +233,7 @@ static void ignore_wake(void *arg)
 
 static void close_raft(struct km_replica *replica)
 {
-    struct km_inbox_item *request;
+    assert(replica->phase != KM_CLOSING);
 
     replica->phase = KM_CLOSING;
     km_lease_end(&replica->lease);
@@ -239,11 +242,8 @@ static void close_raft(struct km_replica *replica)
     replica->platform->set_wake(replica->platform, ignore_wake, NULL);
     km_replica_take_inbox(replica);
 
-    while ((request = STAILQ_FIRST(&replica->inbox))) {
-        STAILQ_REMOVE_HEAD(&replica->inbox, link);
-        free(request);
-    }
-
+    /* The inbox is closed, so no request can arrive after the pending ones have failed. */
+    assert(replica->is_inbox_closed && STAILQ_EMPTY(&replica->inbox));
     km_changes_fail(replica);
     km_reads_fail(replica);
     km_proposals_fail(replica);
@@ -267,11 +267,14 @@ void km_replica_advance_shutdown(struct km_replica *replica)
 
     if (replica->phase == KM_RUNNING || replica->phase == KM_CLOSING)
         return;
+
+    assert(replica->is_started && replica->stop_cb);
     if (replica->phase == KM_HANDING_OVER && raft_state(replica->raft) == RAFT_LEADER &&
         now_us < replica->phase_end_us) {
         if (!km_proposals_are_drained(replica))
             return;
 
+        assert(!replica->is_transfer_pending);
         km_lease_drop(&replica->lease);
         replica->transfer.data = replica;
         replica->phase = KM_TRANSFERRING;
@@ -287,6 +290,8 @@ void km_replica_advance_shutdown(struct km_replica *replica)
 
 void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *arg)
 {
+    assert(cb && replica->phase == KM_RUNNING);
+
     replica->stop_cb = cb;
     replica->stop_arg = arg;
     pthread_mutex_lock(&replica->lock);
