@@ -433,8 +433,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/objects/template_rules.h \
 	server/service/objects/version_select.c \
 	server/service/objects/version_select.h \
-	server/service/ops/cluster/admin.c \
-	server/service/ops/cluster/admin.h \
 	server/service/ops/cluster/backup.c \
 	server/service/ops/cluster/hsm.c \
 	server/service/ops/cluster/hsm.h \
@@ -444,7 +442,12 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/cluster/invite.c \
 	server/service/ops/cluster/keyset.c \
 	server/service/ops/cluster/master_key.c \
+	server/service/ops/cluster/membership.c \
+	server/service/ops/cluster/membership.h \
 	server/service/ops/cluster/metrics.c \
+	server/service/ops/cluster/settings.c \
+	server/service/ops/cluster/status.c \
+	server/service/ops/cluster/status.h \
 	server/service/ops/governance/alerts.c \
 	server/service/ops/governance/approval.c \
 	server/service/ops/governance/audit.c \

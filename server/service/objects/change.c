@@ -231,6 +231,18 @@ enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, cons
     return flow;
 }
 
+enum km_flow km_change_run(struct km_call *call, Kml__Command *command)
+{
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, result->reason);
+
+    call->is_committed = true;
+    return km_call_done(call);
+}
+
 enum km_flow km_change_check_number(struct km_call *call)
 {
     const Kmw__Change *change = call->in->change;

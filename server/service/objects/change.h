@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Writes to the replicated log. Commands are borrowed. All functions but km_command_dup block.
+ * Writes to the replicated log. Commands are borrowed. The functions may block.
  */
 #ifndef KM_SERVICE_OBJECTS_CHANGE_H
 #define KM_SERVICE_OBJECTS_CHANGE_H
@@ -32,6 +32,10 @@ enum km_flow km_change_check_number(struct km_call *call);
  */
 enum km_flow km_change_propose(struct km_call *call, Kml__Command *command,
                                const Kml__Result **ret);
+
+/* As km_change_propose, but ends the call: with an empty success, or with CKR_ARGUMENTS_BAD and the
+ * store's reason for refusing the command. */
+enum km_flow km_change_run(struct km_call *call, Kml__Command *command);
 
 /* Waits until every server has applied the committed revocations or lost its lease. Errors:
  * UNDECIDED on a timeout, RETRY_OTHER. */

@@ -327,3 +327,37 @@ static enum km_flow execute_backup(struct km_call *call)
 
 KM_DEFINE_OP(km_op_backup, effects_of_backup, .parse = parse_backup, .describe = describe_backup,
              .execute = execute_backup);
+
+/* --- recording a finished backup --- */
+
+static enum km_flow parse_backup_done(struct km_call *call)
+{
+    km_call_audit_number(call, "index", call->in->backup_done->index);
+    if (call->in->backup_done->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the backup names too many key sets");
+    return KM_FLOW_CONTINUE;
+}
+
+/* The report belongs to a backup that was approved when it was taken. */
+static void effects_of_backup_done(struct km_call *call, struct km_effects *effects)
+{
+    (void)call;
+    km_effects_add_step(effects, false /* makes_change */);
+}
+
+static enum km_flow execute_backup_done(struct km_call *call)
+{
+    const Kmw__BackupDone *in = call->in->backup_done;
+    Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.index = in->index;
+    body.key_sets = in->key_sets;
+    body.n_key_sets = in->n_key_sets;
+    command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
+    command.backup_record = &body;
+    return km_change_run(call, &command);
+}
+
+KM_DEFINE_OP(km_op_backup_done, effects_of_backup_done, .parse = parse_backup_done,
+             .execute = execute_backup_done);

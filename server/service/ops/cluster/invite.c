@@ -10,7 +10,7 @@
 #include "common/wire/message.h"
 #include "server/auth/enrollment.h"
 #include "server/backend/keyring.h"
-#include "server/service/ops/cluster/admin.h"
+#include "server/service/ops/cluster/membership.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 

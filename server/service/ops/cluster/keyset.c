@@ -6,8 +6,8 @@
  */
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
-#include "server/service/ops/cluster/admin.h"
 #include "server/service/ops/cluster/hsm.h"
+#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/keyset_status.h"
 

@@ -2,18 +2,13 @@
  *
  * What other operations share with those that administer the membership.
  */
-#ifndef KM_SERVICE_OPS_CLUSTER_ADMIN_H
-#define KM_SERVICE_OPS_CLUSTER_ADMIN_H
+#ifndef KM_SERVICE_OPS_CLUSTER_MEMBERSHIP_H
+#define KM_SERVICE_OPS_CLUSTER_MEMBERSHIP_H
 
 #include "common/wire/tls.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/raft/replica.h"
 #include "server/service/call/op_table.h"
-
-#include <stdbool.h>
-
-/* Lists the signed revocations of removed servers. The call owns `*ret`. False: out of memory. */
-bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n);
 
 /* Adds the fields of a new server to the audit record. Errors: CKR_ARGUMENTS_BAD if `server` is
  * NULL or its first key is malformed. */

@@ -1,0 +1,176 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Changes the cluster's settings: automatic promotion, the timers, the leader's zone and the
+ * feature level. Each change is one log command. Runs on a thread that may block.
+ */
+#include "common/client/client.h"
+#include "common/util/sanitize.h"
+#include "server/service/ops/cluster/status.h"
+#include "server/service/ops/operations.h"
+
+#include <raft.h>
+#include <stdio.h>
+#include <string.h>
+
+static enum km_flow parse_auto_promote(struct km_call *call)
+{
+    km_call_audit_number(call, "voters", call->in->cluster_auto_promote->voters);
+    km_call_audit_number(call, "timeout_s", call->in->cluster_auto_promote->after_s);
+    return KM_FLOW_CONTINUE;
+}
+
+static void describe_auto_promote(struct km_subject *subject)
+{
+    const Kmw__ClusterAutoPromote *in = subject->call->in->cluster_auto_promote;
+
+    km_subject_allow_repetition(subject);
+    strcpy(subject->target, "auto-promote");
+
+    if (in->voters == 0)
+        km_subject_say(subject, "turn automatic promotion off");
+    else
+        km_subject_say(subject, "keep %u voters, and replace one that is down for %u s", in->voters,
+                       in->after_s);
+}
+
+static enum km_flow execute_auto_promote(struct km_call *call)
+{
+    Kml__AutoPromote body = KML__AUTO_PROMOTE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.voters = call->in->cluster_auto_promote->voters;
+    body.after_s = call->in->cluster_auto_promote->after_s;
+    command.body_case = KML__COMMAND__BODY_AUTO_PROMOTE;
+    command.auto_promote = &body;
+    return km_change_run(call, &command);
+}
+
+KM_DEFINE_OP(km_op_cluster_auto_promote, km_effects_of_operation, .parse = parse_auto_promote,
+             .describe = describe_auto_promote, .execute = execute_auto_promote);
+
+static enum km_flow parse_set(struct km_call *call)
+{
+    const Kmw__ClusterSet *in = call->in->cluster_set;
+
+    if (in->leader_zone[0] != '\0' && !(in->sets_leader_zone && km_is_name(in->leader_zone)))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the leader zone is not a valid zone name");
+
+    if (in->election_ms != 0)
+        km_call_audit_number(call, "election_ms", in->election_ms);
+    if (in->lease_ms != 0)
+        km_call_audit_number(call, "lease_ms", in->lease_ms);
+    if (in->sets_leader_zone)
+        km_call_audit_text(call, "leader_zone", in->leader_zone);
+    return KM_FLOW_CONTINUE;
+}
+
+static bool has_voter_in(const struct km_member *members, size_t n, const char *zone)
+{
+    for (size_t i = 0; i < n; i++)
+        if (members[i].role == RAFT_VOTER && strcmp(members[i].zone, zone) == 0)
+            return true;
+
+    return false;
+}
+
+/* Refuses a zone in which no server could lead, which is probably mistyped. */
+static enum km_flow check_leader_zone(struct km_call *call, const char *zone)
+{
+    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
+    struct km_replica_status status;
+    struct km_error error = {0};
+    char zones[KM_ERROR_REASON_MAX] = "";
+    size_t len = 0;
+
+    if (!members)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
+    if (has_voter_in(members, status.n_members, zone))
+        return KM_FLOW_CONTINUE;
+
+    for (size_t i = 0; i < status.n_members && len < sizeof(zones); i++)
+        if (members[i].role == RAFT_VOTER && !has_voter_in(members, i, members[i].zone))
+            len += (size_t)snprintf(zones + len, sizeof(zones) - len, "%s%s", len > 0 ? ", " : "",
+                                    members[i].zone);
+
+    km_error_set(&error, "no voter is in zone '%s'; the zones with voters are %s", zone, zones);
+    return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+}
+
+/* Refuses an election timeout with which no leader would last long enough to commit a change. */
+static enum km_flow check_election_timeout(struct km_call *call, unsigned election_ms)
+{
+    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
+    struct km_replica_status status;
+    struct km_error error = {0};
+
+    if (!members)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
+    for (size_t i = 0; i < status.n_members; i++) {
+        unsigned round_trip_ms = members[i].round_trip_us / 1000;
+
+        if (members[i].role == RAFT_VOTER && election_ms < 3 * round_trip_ms) {
+            km_error_set(&error,
+                         "the round trip to server %s takes %u ms, too long for this election "
+                         "timeout; use five times the round trip",
+                         members[i].name, round_trip_ms);
+            return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+        }
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_set(struct km_call *call)
+{
+    const Kmw__ClusterSet *in = call->in->cluster_set;
+    Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    /* A longer timeout is never refused: it is the remedy for round trips that are too long. */
+    if (in->election_ms != 0 &&
+        in->election_ms < km_store_settings(call->service->store).election_ms)
+        KM_STEP(check_election_timeout(call, in->election_ms));
+    if (in->leader_zone[0] != '\0')
+        KM_STEP(check_leader_zone(call, in->leader_zone));
+
+    body.election_ms = in->election_ms;
+    body.lease_ms = in->lease_ms;
+    body.sets_leader_zone = in->sets_leader_zone;
+    body.leader_zone = in->leader_zone;
+    command.body_case = KML__COMMAND__BODY_SETTINGS_CHANGE;
+    command.settings_change = &body;
+
+    enum km_flow flow = km_change_run(call, &command);
+    if (call->is_committed)
+        call->out.cluster_settings = km_call_settings(call);
+    if (call->out.cluster_settings)
+        call->out.result_case = KMW__REPLY__RESULT_CLUSTER_SETTINGS;
+    return flow;
+}
+
+KM_DEFINE_OP(km_op_cluster_set, km_effects_of_operation, .parse = parse_set,
+             .execute = execute_set);
+
+static enum km_flow parse_upgrade(struct km_call *call)
+{
+    km_call_audit_number(call, "level", call->in->cluster_upgrade->level);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_upgrade(struct km_call *call)
+{
+    Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.level = call->in->cluster_upgrade->level;
+    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
+    command.feature_level = &body;
+    return km_change_run(call, &command);
+}
+
+KM_DEFINE_OP(km_op_cluster_upgrade, km_effects_of_operation, .parse = parse_upgrade,
+             .execute = execute_upgrade);

@@ -1,0 +1,312 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reports the cluster as this server sees it: the status for administrators, and the list of
+ * servers for clients. Neither request changes anything or needs a lease. Any thread.
+ */
+#include "config.h"
+
+#include "server/service/ops/cluster/status.h"
+
+#include "common/client/client.h"
+#include "common/util/clock.h"
+#include "common/wire/message.h"
+#include "server/service/ops/cluster/hsm.h"
+#include "server/service/ops/operations.h"
+#include "server/service/state/health.h"
+#include "server/service/state/warnings.h"
+#include "server/store/store_alerts.h"
+
+#include <raft.h>
+
+const char *km_member_role_text(int role)
+{
+    switch (role) {
+    case RAFT_VOTER:
+        return "voter";
+    case RAFT_STANDBY:
+        return "standby";
+    default:
+        return "spare";
+    }
+}
+
+static void put_member(Kmw__Server *server, struct km_member *member)
+{
+    kmw__server__init(server);
+    server->id = member->id;
+    server->name = member->name;
+    server->zone = member->zone;
+    server->address = member->address;
+    server->peer_address = member->peer_address;
+    server->role = (char *)km_member_role_text(member->role);
+    server->is_leader = member->is_leader;
+    server->is_up = member->is_up;
+    server->applied = member->applied;
+    server->round_trip_us = member->round_trip_us;
+    server->feature_level = member->feature_level;
+    server->problem = member->down_reason;
+    if (member->has_first_key)
+        server->first_key = km_bytes(member->first_key, KM_TLS_KEY_LEN);
+}
+
+/* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of
+ * memory. */
+static Kmw__Server *server_of_record(struct km_call *call, Kmw__ClusterStatusReply *out,
+                                     const Kml__ServerRecord *record)
+{
+    for (size_t i = 0; i < out->n_servers; i++)
+        if (out->servers[i]->id == record->id)
+            return out->servers[i];
+
+    Kmw__Server *server = km_call_alloc(call, 1, sizeof(*server));
+    struct km_member *member = km_call_alloc(call, 1, sizeof(*member));
+    if (!server || !member)
+        return NULL;
+
+    if (km_member_unpack(record->address, member) != KM_OK)
+        *member = (struct km_member){0};
+    member->id = record->id;
+    member->role = record->is_voter ? RAFT_VOTER : RAFT_STANDBY;
+    put_member(server, member);
+    return out->removed[out->n_removed++] = server;
+}
+
+static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *out)
+{
+    const Kml__ClusterState *cluster =
+        km_replica_cluster(call->service->replica, &call->arena.allocator);
+
+    out->removed =
+        cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*out->removed)) : NULL;
+    if (!out->removed)
+        return false;
+
+    out->history = cluster->history;
+    out->backup_needs_old_master_key =
+        out->backup_index > 0 && out->backup_index < km_cluster_master_key(cluster)->switch_index;
+
+    for (size_t i = 0; i < cluster->n_servers; i++) {
+        const Kml__ServerRecord *record = cluster->servers[i];
+        if (record->id == 0)
+            continue;
+
+        Kmw__Server *server = server_of_record(call, out, record);
+        if (!server)
+            return false;
+
+        server->tls_keys = record->tls_keys;
+        server->is_bound = record->member_key.len > 0;
+        server->is_revoked = record->is_removed;
+        server->has_notice = record->notice.len > 0;
+    }
+
+    return true;
+}
+
+Kmw__ClusterSettings *km_call_settings(struct km_call *call)
+{
+    struct km_settings *settings = km_call_alloc(call, 1, sizeof(*settings));
+    Kmw__ClusterSettings *out = km_call_alloc(call, 1, sizeof(*out));
+
+    if (!settings || !out)
+        return NULL;
+
+    *settings = km_store_settings(call->service->store);
+    kmw__cluster_settings__init(out);
+    out->election_ms = settings->election_ms;
+    out->lease_ms = settings->lease_ms;
+    out->longest_lease_ms = settings->longest_lease_ms;
+    out->leader_zone = settings->leader_zone;
+    return settings->election_ms != 0 ? out : NULL;
+}
+
+/* Returns the audit log's state in the call's arena, or NULL if memory is short. */
+static Kmw__AuditStatus *audit_status_of(struct km_call *call)
+{
+    struct km_audit_status *status = km_call_alloc(call, 1, sizeof(*status));
+    Kmw__AuditStatus *out = km_call_alloc(call, 1, sizeof(*out));
+    char **warnings = km_call_alloc(call, KM_AUDIT_WARNINGS_MAX, sizeof(*warnings));
+
+    if (!status || !out || !warnings)
+        return NULL;
+
+    km_audit_status(call->service->audit, status);
+    kmw__audit_status__init(out);
+    out->bytes = status->bytes;
+    out->limit_bytes = status->limit_bytes;
+    out->copy_bytes = status->copy_bytes;
+    out->free_bytes = status->free_bytes;
+    out->damage_ms = status->damage_ms;
+
+    out->warnings = warnings;
+    out->n_warnings = status->n_warnings;
+    for (size_t i = 0; i < status->n_warnings; i++)
+        warnings[i] = status->warnings[i].reason;
+    return out;
+}
+
+/* Returns false if memory is short. */
+static bool put_warnings(struct km_call *call, Kmw__ClusterStatusReply *out)
+{
+    struct km_warning *found = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*found));
+    Kmw__Warning *warnings = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*warnings));
+
+    out->warnings = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*out->warnings));
+    if (!found || !warnings || !out->warnings)
+        return false;
+
+    km_service_warnings(call->service, found);
+    for (size_t i = 0; i < KM_WARNING_TOPICS; i++) {
+        if (found[i].message.reason[0] == '\0')
+            continue;
+
+        kmw__warning__init(&warnings[i]);
+        warnings[i].topic = (char *)found[i].topic;
+        warnings[i].message = found[i].message.reason;
+        warnings[i].remedy = (char *)found[i].remedy;
+        out->warnings[out->n_warnings++] = &warnings[i];
+    }
+
+    return true;
+}
+
+static enum km_flow execute_status(struct km_call *call)
+{
+    struct km_service *service = call->service;
+    struct km_replica_status status;
+    uint64_t digest_index;
+    Kmw__ClusterStatusReply *out = km_call_alloc(call, 1, sizeof(*out));
+    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
+    Kmw__Server *servers = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*servers));
+    Kmw__Server **list = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*list));
+    uint8_t *digest = km_call_alloc(call, 32, 1);
+    struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
+
+    if (!out || !members || !servers || !list || !digest || !problem)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+
+    km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);
+    km_store_digest(service->store, digest, &digest_index);
+    kmw__cluster_status_reply__init(out);
+    out->cluster = (char *)service->conf.cluster;
+    out->term = status.term;
+    out->commit_index = status.commit_index;
+    out->leader = status.leader;
+    out->answered_by = service->conf.server_id;
+    out->lease_valid = status.has_lease;
+    out->feature_level = km_store_feature_level(service->store);
+    out->auto_promote_voters = km_store_auto_promote(service->store, &out->auto_promote_after_s);
+    out->settings = km_call_settings(call);
+    out->keys_since_backup =
+        km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
+    out->digest = km_bytes(digest, 32);
+    out->hsm = km_hsm_report(call);
+    out->audit = audit_status_of(call);
+    if (!km_service_is_healthy(service, problem))
+        out->problem = problem->reason;
+    if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))
+        out->master_key_warning = (char *)KM_MASTER_KEY_ONLY_IN_MEMORY;
+
+    struct km_key_file key_files[KM_KEY_FILES];
+    km_master_keys_files(service->master_keys, key_files);
+    out->is_master_key_encrypted = key_files[0].is_encrypted;
+
+    struct km_alert_totals alerts = km_store_alert_totals(service->store);
+    out->open_alerts = alerts.open;
+    out->blocked_identities = alerts.blocked;
+
+    out->servers = list;
+    out->n_servers = status.n_members < KM_SERVERS_MAX ? status.n_members : KM_SERVERS_MAX;
+
+    for (size_t i = 0; i < out->n_servers; i++) {
+        list[i] = &servers[i];
+        put_member(&servers[i], &members[i]);
+    }
+
+    if (!put_history_and_keys(call, out) || !put_warnings(call, out))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+
+    call->out.result_case = KMW__REPLY__RESULT_CLUSTER_STATUS;
+    call->out.cluster_status = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_cluster_status, km_effects_of_operation, .execute = execute_status);
+
+bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n)
+{
+    const Kml__ClusterState *cluster =
+        km_replica_cluster(call->service->replica, &call->arena.allocator);
+
+    ProtobufCBinaryData *notices =
+        cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*notices)) : NULL;
+
+    if (!notices)
+        return false;
+
+    *ret = notices;
+    *ret_n = 0;
+
+    for (size_t i = 0; i < cluster->n_servers; i++)
+        if (cluster->servers[i]->notice.len > 0)
+            notices[(*ret_n)++] = cluster->servers[i]->notice;
+    return true;
+}
+
+/* Adds what `keymoot doctor` needs to know about this server. Returns false if memory is short. */
+static bool put_own_state(struct km_call *call, Kmw__ServerListReply *out)
+{
+    struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
+    if (!problem)
+        return false;
+
+    out->time_ms = km_utc_ms();
+    out->release = (char *)PACKAGE_VERSION;
+    out->is_serving = km_service_is_healthy(call->service, problem);
+    if (call->identity->role == KM_ROLE_SERVER) {
+        out->problem = problem->reason;
+        out->hsm = km_hsm_report(call);
+    }
+
+    return true;
+}
+
+static enum km_flow execute_server_list(struct km_call *call)
+{
+    struct km_replica_status status;
+    Kmw__ServerListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
+    Kmw__Server *servers = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*servers));
+    Kmw__Server **list = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*list));
+
+    if (!out || !members || !servers || !list)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
+    kmw__server_list_reply__init(out);
+    out->servers = list;
+
+    /* Without a lease the members may be out of date, but a signed revocation always stays
+     * valid. */
+    for (; status.has_lease && out->n_servers < status.n_members; out->n_servers++) {
+        Kmw__Server *server = list[out->n_servers] = &servers[out->n_servers];
+        kmw__server__init(server);
+        server->name = members[out->n_servers].name;
+        server->zone = members[out->n_servers].zone;
+        server->address = members[out->n_servers].address;
+        if (call->identity->role == KM_ROLE_SERVER)
+            server->peer_address = members[out->n_servers].peer_address;
+    }
+
+    if (!put_own_state(call, out))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+
+    if (!km_call_list_revocations(call, &out->notices, &out->n_notices))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the revocations");
+
+    call->out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
+    call->out.server_list = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_server_list);
