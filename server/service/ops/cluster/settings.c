@@ -74,22 +74,17 @@ static bool has_voter_in(const struct km_member *members, size_t n, const char *
 }
 
 /* Refuses a zone in which no server could lead, which is probably mistyped. */
-static enum km_flow check_leader_zone(struct km_call *call, const char *zone)
+static enum km_flow check_leader_zone(struct km_call *call, const struct km_member *members,
+                                      size_t n, const char *zone)
 {
-    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
-    struct km_replica_status status;
     struct km_error error = {0};
     char zones[KM_ERROR_REASON_MAX] = "";
     size_t len = 0;
 
-    if (!members)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
-
-    km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
-    if (has_voter_in(members, status.n_members, zone))
+    if (has_voter_in(members, n, zone))
         return KM_FLOW_CONTINUE;
 
-    for (size_t i = 0; i < status.n_members && len < sizeof(zones); i++)
+    for (size_t i = 0; i < n && len < sizeof(zones); i++)
         if (members[i].role == RAFT_VOTER && !has_voter_in(members, i, members[i].zone))
             len += (size_t)snprintf(zones + len, sizeof(zones) - len, "%s%s", len > 0 ? ", " : "",
                                     members[i].zone);
@@ -99,17 +94,12 @@ static enum km_flow check_leader_zone(struct km_call *call, const char *zone)
 }
 
 /* Refuses an election timeout with which no leader would last long enough to commit a change. */
-static enum km_flow check_election_timeout(struct km_call *call, unsigned election_ms)
+static enum km_flow check_election_timeout(struct km_call *call, const struct km_member *members,
+                                           size_t n, unsigned election_ms)
 {
-    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
-    struct km_replica_status status;
     struct km_error error = {0};
 
-    if (!members)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
-
-    km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
-    for (size_t i = 0; i < status.n_members; i++) {
+    for (size_t i = 0; i < n; i++) {
         unsigned round_trip_ms = members[i].round_trip_us / 1000;
 
         if (members[i].role == RAFT_VOTER && election_ms < 3 * round_trip_ms) {
@@ -129,13 +119,20 @@ static enum km_flow execute_set(struct km_call *call)
     const Kmw__ClusterSet *in = call->in->cluster_set;
     Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
+    struct km_replica_status status;
+
+    if (!members)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
 
     /* A longer timeout is never refused: it is the remedy for round trips that are too long. */
     if (in->election_ms != 0 &&
         in->election_ms < km_store_settings(call->service->store).election_ms)
-        KM_STEP(check_election_timeout(call, in->election_ms));
+        KM_STEP(check_election_timeout(call, members, status.n_members, in->election_ms));
     if (in->leader_zone[0] != '\0')
-        KM_STEP(check_leader_zone(call, in->leader_zone));
+        KM_STEP(check_leader_zone(call, members, status.n_members, in->leader_zone));
 
     body.election_ms = in->election_ms;
     body.lease_ms = in->lease_ms;
