@@ -489,8 +489,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/state/health.h \
 	server/service/state/keyset_status.c \
 	server/service/state/keyset_status.h \
-	server/service/state/last_use.c \
-	server/service/state/last_use.h \
 	server/service/state/master_keys.c \
 	server/service/state/master_keys.h \
 	server/service/state/peer_hsm_check.c \
@@ -499,11 +497,11 @@ server_libkmserver_la_SOURCES = \
 	server/service/state/policy_cache.h \
 	server/service/state/recent_reads.c \
 	server/service/state/recent_reads.h \
-	server/service/state/sightings.c \
-	server/service/state/sightings.h \
 	server/service/state/state.c \
 	server/service/state/state.h \
 	server/service/state/state_private.h \
+	server/service/state/usage.c \
+	server/service/state/usage.h \
 	server/service/state/warnings.c \
 	server/service/state/warnings.h \
 	server/store/command.c \

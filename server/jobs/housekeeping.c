@@ -10,8 +10,7 @@
 #include "server/service/objects/change.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/state/health.h"
-#include "server/service/state/last_use.h"
-#include "server/service/state/sightings.h"
+#include "server/service/state/usage.h"
 
 #include <limits.h>
 
@@ -131,7 +130,7 @@ unsigned km_job_record_sightings(void *arg)
 {
     const struct km_housekeeping *state = arg;
 
-    km_service_record_sightings(state->env->service);
+    km_usage_commit_certificates(state->env->service);
     return PERIOD_MS;
 }
 
@@ -139,7 +138,7 @@ unsigned km_job_record_uses(void *arg)
 {
     const struct km_housekeeping *state = arg;
 
-    km_last_use_commit(state->env->service);
+    km_usage_commit_objects(state->env->service);
     return PERIOD_MS;
 }
 

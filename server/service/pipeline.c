@@ -38,7 +38,7 @@
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/login.h"
 #include "server/service/state/health.h"
-#include "server/service/state/last_use.h"
+#include "server/service/state/usage.h"
 
 #include <inttypes.h>
 #include <string.h>
@@ -464,7 +464,7 @@ static void note_last_use(const struct km_call *call)
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++)
         if (call->keys[role] && call->keys[role]->stored)
-            km_last_use_note(call->service, call->identity->who, call->keys[role]->stored->id);
+            km_usage_note_object(call->service, call->identity->who, call->keys[role]->stored->id);
 }
 
 /* Requests that the client will retry have a rate limit of their own, because an election causes

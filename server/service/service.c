@@ -22,10 +22,9 @@
 #include "server/service/service_private.h"
 #include "server/service/state/alert_queue.h"
 #include "server/service/state/keyset_status.h"
-#include "server/service/state/last_use.h"
 #include "server/service/state/recent_reads.h"
-#include "server/service/state/sightings.h"
 #include "server/service/state/state_private.h"
+#include "server/service/state/usage.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>
@@ -204,19 +203,17 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->large_reads = km_fair_share_new(2 /* calls */, 1 /* reserve */);
     service->recent_reads = km_recent_reads_new();
     service->progress = km_progress_new();
-    service->sightings = km_sightings_new();
-    service->last_use_queue = km_last_use_queue_new();
+    service->usage = km_usage_new();
     service->keygen_queue = km_keygen_queue_new();
     service->keyset_status = km_keyset_status_new();
     service->rate_counters = km_rate_counters_new();
     service->alert_queue = km_alert_queue_new();
     service->statistics = km_statistics_new();
-    if (!service->sightings || !service->progress || !service->keygen_queue ||
-        !service->pin_locks || !service->ticket_cache || !service->metadata_cache ||
-        !service->master_keys || !service->uncommitted || !service->keyset_status ||
-        !service->rate_counters || !service->alert_queue || !service->policy_cache ||
-        !service->recent_reads || !service->last_use_queue || !service->statistics ||
-        !service->hsm_sessions || !service->large_reads)
+    if (!service->progress || !service->keygen_queue || !service->pin_locks ||
+        !service->ticket_cache || !service->metadata_cache || !service->master_keys ||
+        !service->uncommitted || !service->keyset_status || !service->rate_counters ||
+        !service->alert_queue || !service->policy_cache || !service->recent_reads ||
+        !service->usage || !service->statistics || !service->hsm_sessions || !service->large_reads)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -269,8 +266,7 @@ void km_service_free(struct km_service *service)
     km_rate_counters_free(service->rate_counters);
     km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
-    km_sightings_free(service->sightings);
-    km_last_use_queue_free(service->last_use_queue);
+    km_usage_free(service->usage);
     km_recent_reads_free(service->recent_reads);
     km_progress_free(service->progress);
     km_policy_cache_free(service->policy_cache);

@@ -5,8 +5,8 @@
  */
 #include "tests/unit/server_fixture.h"
 
-#include "server/service/state/last_use.h"
 #include "server/service/state/state_private.h"
+#include "server/service/state/usage.h"
 #include "server/store/store_last_use.h"
 #include "server/store/store_policy.h"
 #include "server/store/store_tree.h"
@@ -268,7 +268,7 @@ static void a_flood_of_key_uses_leaves_room_for_the_last_use_of_others(void **st
         .store = fixture_store,
         .replica = fixture_replica(),
         .rate_counters = fixture_service->rate_counters,
-        .last_use_queue = km_last_use_queue_new(),
+        .usage = km_usage_new(),
     };
 
     (void)state;
@@ -280,13 +280,13 @@ static void a_flood_of_key_uses_leaves_room_for_the_last_use_of_others(void **st
     const uint8_t *id = pair->objects->objects[1]->id.data;
 
     for (uint64_t flood[2] = {0}; flood[0] < 100000; flood[0]++)
-        km_last_use_note(&service, "client/other", (const uint8_t *)flood);
-    km_last_use_note(&service, "client/app", id);
+        km_usage_note_object(&service, "client/other", (const uint8_t *)flood);
+    km_usage_note_object(&service, "client/app", id);
 
     for (size_t i = 0; i < 100; i++)
-        km_last_use_commit(&service);
+        km_usage_commit_objects(&service);
     assert_int_not_equal(km_store_last_use_ms(fixture_store, id), 0);
-    km_last_use_queue_free(service.last_use_queue);
+    km_usage_free(service.usage);
     rv_of(pair);
 }
 

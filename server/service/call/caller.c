@@ -11,8 +11,8 @@
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
 #include "server/service/state/alert_queue.h"
-#include "server/service/state/sightings.h"
 #include "server/service/state/state_private.h"
+#include "server/service/state/usage.h"
 #include "server/store/store_alerts.h"
 
 static enum km_standing standing_of(struct km_service *service, const struct km_identity *identity)
@@ -68,7 +68,7 @@ enum km_flow km_caller_check_standing(struct km_call *call)
 enum km_flow km_caller_authenticate(struct km_call *call)
 {
     KM_STEP(km_caller_check_standing(call));
-    km_sightings_note(call->service, call->identity);
+    km_usage_note_certificate(call->service, call->identity);
     return KM_FLOW_CONTINUE;
 }
 

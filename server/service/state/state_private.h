@@ -34,8 +34,7 @@ struct km_service {
     struct km_metadata_cache *metadata_cache;
     struct km_executor *executor;
     struct km_progress *progress;
-    struct km_sightings *sightings;
-    struct km_last_use_queue *last_use_queue;
+    struct km_usage *usage;
     struct km_recent_reads *recent_reads;
     struct km_keygen_queue *keygen_queue;
     struct km_keyset_status *keyset_status;

@@ -1,0 +1,250 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Two bounded queues without duplicates: used objects and newly seen certificates. Any thread may
+ * append to a queue. Only its committing thread removes items, so that thread can read them without
+ * the lock. However often a key is used, it is written to the log about once per hour.
+ */
+#include "server/service/state/usage.h"
+
+#include "common/util/clock.h"
+#include "common/util/hash_table.h"
+#include "common/wire/message.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_identity.h"
+#include "server/store/store_last_use.h"
+
+#include <assert.h>
+#include <pthread.h>
+#include <stddef.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#define PRECISION_MS (60u * 60 * 1000)
+#define OBJECTS_MAX 65536
+#define CERTIFICATES_PER_COMMAND 64
+#define CERTIFICATES_MAX (2 * CERTIFICATES_PER_COMMAND) /* leaves room during a proposal */
+#define PROPOSAL_TIMEOUT_MS 2000
+
+struct entry {
+    UT_hash_handle hh;
+    _Alignas(max_align_t) uint8_t item[];
+};
+
+struct queue {
+    pthread_mutex_t lock;
+    struct entry *entries; /* by key, in the order of their arrival */
+    size_t item_size;
+    size_t key_offset; /* within an item */
+    size_t max;
+};
+
+struct km_usage {
+    struct queue objects;      /* of ids */
+    struct queue certificates; /* of struct km_identity, by serial number */
+};
+
+/* --- the queue --- */
+
+static void queue_init(struct queue *queue, size_t item_size, size_t key_offset, size_t max)
+{
+    *queue = (struct queue){.item_size = item_size, .key_offset = key_offset, .max = max};
+    pthread_mutex_init(&queue->lock, NULL);
+}
+
+/* True if the queue has room and no item with this key. The caller holds the lock. */
+static bool queue_accepts(const struct queue *queue, const void *key, size_t key_len)
+{
+    struct entry *entry = NULL;
+
+    HASH_FIND(hh, queue->entries, key, key_len, entry);
+    return !entry && HASH_COUNT(queue->entries) < queue->max;
+}
+
+/* Appends a copy of an accepted item, unless memory is short. The caller holds the lock. */
+static void queue_append(struct queue *queue, const void *item, size_t key_len)
+{
+    assert(HASH_COUNT(queue->entries) < queue->max);
+    assert(queue->key_offset + key_len <= queue->item_size);
+
+    struct entry *entry = calloc(1, sizeof(*entry) + queue->item_size);
+    if (!entry)
+        return;
+
+    memcpy(entry->item, item, queue->item_size);
+    HASH_ADD_KEYPTR(hh, queue->entries, entry->item + queue->key_offset, key_len, entry);
+    if (!KM_HASH_WAS_ADDED(entry))
+        free(entry);
+}
+
+/* Borrows up to `max` of the oldest items, and returns their number. */
+static size_t queue_peek(struct queue *queue, const void **ret_items, size_t max)
+{
+    size_t n = 0;
+
+    pthread_mutex_lock(&queue->lock);
+    for (const struct entry *entry = queue->entries; entry && n < max; entry = entry->hh.next)
+        ret_items[n++] = entry->item;
+    pthread_mutex_unlock(&queue->lock);
+    return n;
+}
+
+static void queue_remove_oldest(struct queue *queue, size_t n)
+{
+    pthread_mutex_lock(&queue->lock);
+    for (; n > 0 && queue->entries; n--) {
+        struct entry *entry = queue->entries;
+
+        /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): it misses that HASH_DEL moves the head */
+        HASH_DEL(queue->entries, entry);
+        free(entry);
+    }
+
+    pthread_mutex_unlock(&queue->lock);
+}
+
+static void queue_fini(struct queue *queue)
+{
+    queue_remove_oldest(queue, queue->max);
+    pthread_mutex_destroy(&queue->lock);
+}
+
+struct km_usage *km_usage_new(void)
+{
+    struct km_usage *usage = malloc(sizeof(*usage));
+    if (!usage)
+        return NULL;
+
+    queue_init(&usage->objects, KM_ID_LEN, 0 /* key_offset */, OBJECTS_MAX);
+    queue_init(&usage->certificates, sizeof(struct km_identity),
+               offsetof(struct km_identity, serial), CERTIFICATES_MAX);
+    return usage;
+}
+
+void km_usage_free(struct km_usage *usage)
+{
+    if (!usage)
+        return;
+
+    queue_fini(&usage->objects);
+    queue_fini(&usage->certificates);
+    free(usage);
+}
+
+/* Returns true if the command reached the store, even if the store refused it. */
+static bool propose(struct km_service *service, Kml__Command *command)
+{
+    Kml__Result *result = NULL;
+
+    if (!km_replica_has_lease(service->replica) ||
+        km_service_propose(service, command, PROPOSAL_TIMEOUT_MS, &result) != KM_OK)
+        return false;
+
+    kml__result__free_unpacked(result, NULL);
+    return true;
+}
+
+/* --- objects --- */
+
+/* The queue drains by one command each second, so one identity cannot fill its second half. The
+ * caller holds the lock. */
+static bool charge_share(struct km_service *service, const char *who)
+{
+    const struct km_rate share = {who, "last use", KM_USES_PER_COMMAND / 4, 1000 /* ms */};
+
+    return HASH_COUNT(service->usage->objects.entries) < OBJECTS_MAX / 2 ||
+           km_rate_count(service->rate_counters, &share, km_now_ms()) == KM_OK;
+}
+
+void km_usage_note_object(struct km_service *service, const char *who, const uint8_t id[KM_ID_LEN])
+{
+    struct queue *queue = &service->usage->objects;
+
+    if (km_store_last_use_ms(service->store, id) + PRECISION_MS > km_store_time_ms(service->store))
+        return;
+
+    pthread_mutex_lock(&queue->lock);
+    if (queue_accepts(queue, id, KM_ID_LEN) && charge_share(service, who))
+        queue_append(queue, id, KM_ID_LEN);
+    pthread_mutex_unlock(&queue->lock);
+}
+
+void km_usage_commit_objects(struct km_service *service)
+{
+    struct queue *queue = &service->usage->objects;
+    const void *items[KM_USES_PER_COMMAND];
+    ProtobufCBinaryData ids[KM_USES_PER_COMMAND];
+    Kml__ObjectsUsed body = KML__OBJECTS_USED__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.n_ids = queue_peek(queue, items, KM_USES_PER_COMMAND);
+    for (size_t i = 0; i < body.n_ids; i++)
+        ids[i] = km_bytes(items[i], KM_ID_LEN);
+
+    body.ids = ids;
+    command.body_case = KML__COMMAND__BODY_OBJECTS_USED;
+    command.objects_used = &body;
+    if (body.n_ids > 0 && propose(service, &command))
+        queue_remove_oldest(queue, body.n_ids);
+}
+
+/* --- certificates --- */
+
+static Kml__Sighting sighting_of(const struct km_identity *identity,
+                                 Kml__Credential *ret_credential)
+{
+    Kml__Sighting sighting = KML__SIGHTING__INIT;
+
+    *ret_credential = km_credential_of(identity);
+    sighting.credential = ret_credential;
+    sighting.serial = (char *)identity->serial;
+    sighting.not_before_s = (uint64_t)MAX(identity->not_before, 0);
+    sighting.not_after_s = (uint64_t)identity->not_after;
+    return sighting;
+}
+
+static bool is_new(struct km_service *service, const struct km_identity *identity)
+{
+    Kml__Credential credential;
+    Kml__Sighting sighting = sighting_of(identity, &credential);
+
+    return km_store_is_sighting_new(service->store, &sighting);
+}
+
+void km_usage_note_certificate(struct km_service *service, const struct km_identity *identity)
+{
+    struct queue *queue = &service->usage->certificates;
+
+    if (identity->role == KM_ROLE_SERVER || identity->not_after == 0 || !is_new(service, identity))
+        return;
+
+    pthread_mutex_lock(&queue->lock);
+    if (queue_accepts(queue, identity->serial, strlen(identity->serial)))
+        queue_append(queue, identity, strlen(identity->serial));
+    pthread_mutex_unlock(&queue->lock);
+}
+
+void km_usage_commit_certificates(struct km_service *service)
+{
+    struct queue *queue = &service->usage->certificates;
+    const void *items[CERTIFICATES_PER_COMMAND];
+    Kml__Credential credentials[CERTIFICATES_PER_COMMAND];
+    Kml__Sighting sightings[CERTIFICATES_PER_COMMAND];
+    Kml__Sighting *pointers[CERTIFICATES_PER_COMMAND];
+    Kml__IdentitySeen body = KML__IDENTITY_SEEN__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    /* Leave out the certificates that another server has recorded in the meantime. */
+    size_t n = queue_peek(queue, items, CERTIFICATES_PER_COMMAND);
+    for (size_t i = 0; i < n; i++) {
+        sightings[i] = sighting_of(items[i], &credentials[i]);
+        if (km_store_is_sighting_new(service->store, &sightings[i]))
+            pointers[body.n_sightings++] = &sightings[i];
+    }
+
+    body.sightings = pointers;
+    command.body_case = KML__COMMAND__BODY_IDENTITY_SEEN;
+    command.identity_seen = &body;
+    if (body.n_sightings == 0 || propose(service, &command))
+        queue_remove_oldest(queue, n);
+}

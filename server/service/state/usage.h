@@ -1,0 +1,32 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The uses of objects and certificates that this server has seen and that the store does not show
+ * yet. Background jobs write them to the log, so that no request waits for it. Any thread.
+ */
+#ifndef KM_SERVICE_STATE_USAGE_H
+#define KM_SERVICE_STATE_USAGE_H
+
+#include "server/service/state/state.h"
+
+struct km_usage;
+
+/* Returns empty queues, or NULL when out of memory. */
+struct km_usage *km_usage_new(void);
+
+/* Frees the queues. NULL is allowed. */
+void km_usage_free(struct km_usage *usage);
+
+/* Queues a use of the token object `id`, unless one was recorded within the last hour. If the queue
+ * is full, or half full and `who` has added its share, the use is not recorded. */
+void km_usage_note_object(struct km_service *service, const char *who, const uint8_t id[KM_ID_LEN]);
+
+/* Queues a copy of `identity` if its certificate is new. If the queue is full, a later request
+ * does. Servers are left out; the membership lists them. */
+void km_usage_note_certificate(struct km_service *service, const struct km_identity *identity);
+
+/* Write the oldest items of a queue to the log, in one entry. They stay queued if that fails. Both
+ * block, and each may be called by only one thread. */
+void km_usage_commit_objects(struct km_service *service);
+void km_usage_commit_certificates(struct km_service *service);
+
+#endif
