@@ -40,14 +40,36 @@ uint64_t km_utc_ms(void)
     return (uint64_t)read_ms(CLOCK_REALTIME);
 }
 
-const char *km_utc_format(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX])
+/* Returns all zeros if the time is out of range. */
+static struct tm calendar_time(uint64_t utc_ms)
 {
     time_t seconds = (time_t)(utc_ms / 1000);
     struct tm utc;
-    size_t len = 0;
 
-    if (gmtime_r(&seconds, &utc))
-        len = strftime(ret, KM_UTC_TEXT_MAX, "%Y-%m-%dT%H:%M:%S", &utc);
+    return gmtime_r(&seconds, &utc) ? utc : (struct tm){0};
+}
+
+const char *km_utc_format_date(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX])
+{
+    struct tm utc = calendar_time(utc_ms);
+
+    strftime(ret, KM_UTC_TEXT_MAX, "%Y-%m-%d", &utc);
+    return ret;
+}
+
+const char *km_utc_format_readable(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX])
+{
+    struct tm utc = calendar_time(utc_ms);
+
+    strftime(ret, KM_UTC_TEXT_MAX, "%Y-%m-%d %H:%M:%S UTC", &utc);
+    return ret;
+}
+
+const char *km_utc_format(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX])
+{
+    struct tm utc = calendar_time(utc_ms);
+    size_t len = strftime(ret, KM_UTC_TEXT_MAX, "%Y-%m-%dT%H:%M:%S", &utc);
+
     snprintf(ret + len, KM_UTC_TEXT_MAX - len, ".%03uZ", (unsigned)(utc_ms % 1000));
     return ret;
 }

@@ -27,6 +27,10 @@ uint64_t km_utc_ms(void);
 /* Writes a time as 2027-01-15T18:00:00.000Z to `ret`, and returns `ret`. */
 const char *km_utc_format(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX]);
 
+/* Likewise, as 2027-01-15 and as 2027-01-15 18:00:00 UTC. */
+const char *km_utc_format_date(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX]);
+const char *km_utc_format_readable(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX]);
+
 /* Returns the time at which certificates are verified, in seconds since 1970. It is CLOCK_REALTIME
  * unless km_certificate_time_set has replaced it. */
 long long km_certificate_time_s(void);

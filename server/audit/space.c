@@ -22,7 +22,6 @@
 #include <string.h>
 #include <sys/param.h>
 #include <sys/statvfs.h>
-#include <time.h>
 #include <unistd.h>
 
 #define MIB (UINT64_C(1024) * 1024)
@@ -449,15 +448,10 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
 
 static void describe_damage(const struct km_audit_damage *damage, struct km_error *ret)
 {
-    time_t time = (time_t)(damage->utc_ms / 1000);
-    char date[32] = "";
-    struct tm tm;
+    char time[KM_UTC_TEXT_MAX];
 
-    if (gmtime_r(&time, &tm))
-        strftime(date, sizeof(date), "%Y-%m-%d %H:%M:%S", &tm);
-
-    km_error_set(ret, "the audit log was found damaged at %s UTC: %s; run `keymoot audit verify`",
-                 date, damage->cause.reason);
+    km_error_set(ret, "the audit log was found damaged at %s: %s; run `keymoot audit verify`",
+                 km_utc_format_readable(damage->utc_ms, time), damage->cause.reason);
 }
 
 void km_audit_status(struct km_audit *audit, struct km_audit_status *ret)

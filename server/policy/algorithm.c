@@ -5,17 +5,16 @@
 #include "server/policy/algorithm.h"
 
 #include "common/policy/algorithm_table.h"
+#include "common/util/clock.h"
 #include "server/object/pubkey.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rules.h"
 
 #include <string.h>
 #include <sys/param.h>
-#include <time.h>
 
 #define RSA_LEGACY_BITS 1024
 #define RSA_MODERN_BITS 2048
-#define DATE_SIZE 16
 
 /* What a request does with an algorithm. A retiring algorithm loses these in this order. */
 enum purpose {
@@ -231,22 +230,11 @@ void km_algorithm_limit_mechanism(const struct km_policy *policy, const struct k
 
 /* --- compliance --- */
 
-/* Writes the last day on which the algorithm may still apply protection, and returns `ret`. */
-static const char *last_day(const struct km_retiring_algorithm *retiring, char ret[DATE_SIZE])
-{
-    time_t seconds = (time_t)((retiring->until_ms - 1) / 1000);
-    struct tm utc;
-
-    if (!gmtime_r(&seconds, &utc) || strftime(ret, DATE_SIZE, "%Y-%m-%d", &utc) == 0)
-        ret[0] = '\0';
-    return ret;
-}
-
 bool km_algorithm_complies(const struct km_policy *policy, const struct km_key_class *class,
                            const Kml__Metadata *key, uint64_t now_ms, struct km_error *error)
 {
     const struct km_algorithm *algorithm = algorithm_of(key);
-    char day[DATE_SIZE];
+    char last_day[KM_UTC_TEXT_MAX];
 
     if (!algorithm)
         return true;
@@ -258,7 +246,7 @@ bool km_algorithm_complies(const struct km_policy *policy, const struct km_key_c
     else if (retiring)
         km_error_set(error, "%s %s on %s", algorithm->name,
                      now_ms < retiring->until_ms ? "retires" : "was retired",
-                     last_day(retiring, day));
+                     km_utc_format_date(retiring->until_ms - 1, last_day));
     else if (!km_algorithm_is_listed(algorithm, &policy->algorithms))
         km_error_set(error, "the policy does not allow %s", algorithm->name);
     else

@@ -6,6 +6,7 @@
 #include "server/recovery/contents.h"
 
 #include "common/util/array.h"
+#include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
 #include "server/backend/backend.h"
@@ -17,20 +18,6 @@
 #include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <time.h>
-
-#define TIME_TEXT_SIZE 32
-
-static const char *format_time(uint64_t utc_ms, char ret[TIME_TEXT_SIZE])
-{
-    time_t seconds = (time_t)(utc_ms / 1000);
-    struct tm tm;
-
-    if (!gmtime_r(&seconds, &tm) ||
-        strftime(ret, TIME_TEXT_SIZE, "%Y-%m-%d %H:%M:%S UTC", &tm) == 0)
-        return "unknown";
-    return ret;
-}
 
 enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret)
 {
@@ -118,7 +105,7 @@ enum km_err km_contents_summarize(struct km_store *store, ProtobufCBinaryData *r
 enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TEXT_MAX])
 {
     struct km_token *tokens = NULL;
-    char time[TIME_TEXT_SIZE];
+    char time[KM_UTC_TEXT_MAX];
     size_t n_tokens;
 
     if (km_store_tokens(store, &tokens, &n_tokens) != KM_OK)
@@ -128,7 +115,7 @@ enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TE
 
     snprintf(ret, KM_CONTENTS_TEXT_MAX,
              "tokens: %zu, objects: %zu, last change: %s (index %" PRIu64 ")", n_tokens,
-             km_store_object_count(store), format_time(km_store_time_ms(store), time),
+             km_store_object_count(store), km_utc_format_readable(km_store_time_ms(store), time),
              km_store_index(store));
     return KM_OK;
 }
@@ -148,14 +135,14 @@ size_t km_contents_needed_sets(const Kmw__BackupHeader *header, uint32_t ret[KM_
 void km_contents_print_header(const struct km_backup *backup)
 {
     const Kmw__BackupHeader *header = backup->header;
-    char time[TIME_TEXT_SIZE];
+    char time[KM_UTC_TEXT_MAX];
     char hex[KM_HEX_SIZE(32)];
     struct km_keyset_list list;
 
     printf("cluster:     %s\n", header->cluster);
     printf("history:     %s\n",
            km_hex_encode(header->history.data, header->history.len, hex, sizeof(hex)));
-    printf("taken:       %s (index %" PRIu64 ")\n", format_time(header->time_ms, time),
+    printf("taken:       %s (index %" PRIu64 ")\n", km_utc_format_readable(header->time_ms, time),
            header->index);
     printf("fingerprint: %s\n", backup->fingerprint);
     printf("master key:  %s (%s)\n",

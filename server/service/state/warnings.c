@@ -6,6 +6,7 @@
 #include "server/service/state/warnings.h"
 
 #include "common/policy/check.h"
+#include "common/util/clock.h"
 #include "server/service/state/policy_cache.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
@@ -13,9 +14,7 @@
 
 #include <stdio.h>
 #include <string.h>
-#include <time.h>
 
-#define DATE_SIZE 16
 #define IF_UNUSED "; if it is no longer used, an officer runs `keymoot identity revoke`"
 #define FIND_WAITING "find them with `keymoot key list --versions` and `keymoot secret list`; "
 
@@ -63,31 +62,22 @@ struct km_validity km_service_certificate(const struct km_service *service)
     return (struct km_validity){service->certificate_start_s, service->certificate_end_s};
 }
 
-static const char *format_date(time_t time, char ret[DATE_SIZE])
-{
-    struct tm utc;
-
-    if (!gmtime_r(&time, &utc) || strftime(ret, DATE_SIZE, "%Y-%m-%d", &utc) == 0)
-        return "an unknown date";
-    return ret;
-}
-
 static void check_own_certificates(const struct km_service *service, long long now_s,
                                    struct km_warning *ret)
 {
     const struct km_validity own = km_service_certificate(service);
     const struct km_validity ca = {service->ca_start_s, service->ca_end_s};
-    char date[DATE_SIZE];
+    char date[KM_UTC_TEXT_MAX];
 
     if (ca.end_s != 0 && km_expiry_is_near(ca, now_s))
         km_error_set(&ret[KM_WARNING_CA].message, "the CA expires on %s, which stops the cluster",
-                     format_date(ca.end_s, date));
+                     km_utc_format_date((uint64_t)ca.end_s * 1000, date));
 
     /* Renewing does not help a certificate that ends with its CA. */
     if (own.end_s < ca.end_s && km_expiry_is_near(own, now_s))
         km_error_set(&ret[KM_WARNING_SERVER_CERTIFICATE].message,
                      "the certificate of server %s expires on %s", service->conf.server_name,
-                     format_date(own.end_s, date));
+                     km_utc_format_date((uint64_t)own.end_s * 1000, date));
 }
 
 /* A number of identities, and the one whose expiry is closest to the present. */
@@ -136,11 +126,11 @@ static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *valu
 static void describe_identities(const struct identities *group, const char *verb,
                                 struct km_error *ret)
 {
-    char date[DATE_SIZE];
+    char date[KM_UTC_TEXT_MAX];
 
     if (group->n > 0)
         km_error_set(ret, "the certificate of %s %s on %s", group->who, verb,
-                     format_date(group->end_s, date));
+                     km_utc_format_date((uint64_t)group->end_s * 1000, date));
     if (group->n > 1)
         km_error_set(ret, "%s; `keymoot identity list` shows %zu more", ret->reason, group->n - 1);
 }
