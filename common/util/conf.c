@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads configuration files with OpenSSL's NCONF, which handles quotes, escapes and continuation
- * lines. NCONF keeps no line numbers, silently accepts duplicate keys, includes other files and
- * expands variables. The text is therefore scanned first, to record each key's line and to
- * refuse those features. Each key is then checked against the caller's table, in file order.
- * OpenSSL's own configuration is not affected. Any thread.
+ * Reads configuration files. The syntax is that of OpenSSL's config(5), with its quotes, escapes
+ * and continuation lines, but without variables and directives. The text is first split into
+ * entries, in place. Each entry is then checked against the caller's table, in file order. Any
+ * thread.
  */
 #include "common/util/array.h"
 #include "common/util/conf.h"
@@ -15,8 +14,6 @@
 #include <errno.h>
 #include <libgen.h>
 #include <limits.h>
-#include <openssl/conf.h>
-#include <openssl/err.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -25,10 +22,14 @@
 #define FILE_MAX (1u << 20) /* bytes of a configuration file */
 #define NAME_LEN_MAX 128    /* bytes of a key or section name */
 #define FOUND_MAX 80        /* bytes of the offending text that an error quotes */
+#define SPACES " \t\r"
+#define QUOTES "'\"`"
 
+/* The strings are borrowed from the reader's text. */
 struct entry {
-    char section[NAME_LEN_MAX + 1];
-    char name[NAME_LEN_MAX + 1]; /* "" for the section's header */
+    const char *section;
+    const char *name; /* "" for the section's header */
+    const char *value;
     unsigned line;
 };
 
@@ -40,7 +41,7 @@ struct reader {
     char *text;
     struct entry *entries; /* in file order */
     size_t n_entries;
-    CONF *conf;
+    const char *section; /* of the line that is being scanned */
     bool ignores_unknown;
 };
 
@@ -74,19 +75,18 @@ static enum km_err fail(struct reader *r, unsigned line, const char *section, co
     return locate(r, line, section, key, found);
 }
 
-static enum km_err locate_value(struct reader *r, const struct entry *e, const char *value)
+static enum km_err locate_value(struct reader *r, const struct entry *e)
 {
     char found[FOUND_MAX + 16];
-    snprintf(found, sizeof(found), "\"%.*s\"%s", FOUND_MAX - 8, value,
-             strlen(value) > FOUND_MAX - 8 ? "..." : "");
-    return locate(r, e->line, e->section, e->name, value[0] != '\0' ? found : "nothing");
+    snprintf(found, sizeof(found), "\"%.*s\"%s", FOUND_MAX - 8, e->value,
+             strlen(e->value) > FOUND_MAX - 8 ? "..." : "");
+    return locate(r, e->line, e->section, e->name, e->value[0] != '\0' ? found : "nothing");
 }
 
-static enum km_err fail_value(struct reader *r, const struct entry *e, const char *value,
-                              const char *expected)
+static enum km_err fail_value(struct reader *r, const struct entry *e, const char *expected)
 {
     km_conf_expected(r->error, expected);
-    return locate_value(r, e, value);
+    return locate_value(r, e);
 }
 
 /* Appends `word` to a comma-separated list, truncating it at `len` bytes. */
@@ -117,9 +117,9 @@ static enum km_err read_text(struct reader *r)
     return KM_OK;
 }
 
-static bool is_space(char c)
+static char *skip_spaces(char *text)
 {
-    return c == ' ' || c == '\t' || c == '\r' || c == '\v' || c == '\f';
+    return text + strspn(text, SPACES);
 }
 
 static size_t name_length(const char *text)
@@ -133,7 +133,7 @@ static bool cut_comment(char *line)
     for (char *p = line; *p != '\0'; p++) {
         if (*p == '\\' && p[1] != '\0')
             p++;
-        else if (*p == '\'' || *p == '"' || *p == '`') {
+        else if (strchr(QUOTES, *p)) {
             char quote = *p++;
             while (*p != '\0' && *p != quote)
                 p += p[0] == '\\' && p[1] != '\0' ? 2 : 1;
@@ -149,153 +149,157 @@ static bool cut_comment(char *line)
     return true;
 }
 
-static enum km_err add_entry(struct reader *r, const char *section, const char *name,
-                             size_t name_len, unsigned line)
+static char unescape(char c)
+{
+    static const char letters[] = "nrbt";
+    static const char controls[] = "\n\r\b\t";
+    const char *letter = strchr(letters, c);
+
+    if (!letter)
+        return c;
+    return controls[letter - letters];
+}
+
+/* Removes trailing spaces, quotes and escapes from `value` in place, and returns it. */
+static char *decode_value(char *value)
+{
+    const char *end = value + strlen(value);
+    char *out = value;
+    char quote = '\0';
+
+    while (end > value && strchr(SPACES, end[-1]))
+        end--;
+
+    for (const char *p = value; p < end; p++) {
+        bool is_escaped = *p == '\\';
+        if (is_escaped && ++p == end)
+            break;
+
+        /* Between quotes, a backslash only protects the next character: "\n" is the letter n. */
+        if (is_escaped && !quote)
+            *out++ = unescape(*p);
+        else if (!is_escaped && *p == quote)
+            quote = '\0';
+        else if (!quote && strchr(QUOTES, *p))
+            quote = *p;
+        else
+            *out++ = *p;
+    }
+
+    assert(out <= end);
+    *out = '\0';
+    return value;
+}
+
+static enum km_err add_entry(struct reader *r, const char *name, const char *value, unsigned line)
 {
     struct entry *grown = realloc(r->entries, (r->n_entries + 1) * sizeof(*grown));
     if (!grown)
         return KM_ERR_NOMEM;
 
     r->entries = grown;
-    struct entry *e = &r->entries[r->n_entries++];
-    snprintf(e->section, sizeof(e->section), "%s", section);
-    snprintf(e->name, sizeof(e->name), "%.*s", (int)name_len, name);
-    e->line = line;
+    r->entries[r->n_entries++] = (struct entry){r->section, name, value, line};
     return KM_OK;
 }
 
-/* Scans one logical line: blank, [section] or name = value. A header updates `section`. */
-static enum km_err scan_line(struct reader *r, char *line, unsigned number,
-                             char section[NAME_LEN_MAX + 1])
+static enum km_err scan_header(struct reader *r, char *line, unsigned number)
 {
-    char *p = line;
+    char *name = skip_spaces(skip_spaces(line) + 1);
+    size_t len = name_length(name);
+    char *end = skip_spaces(name + len);
 
-    while (is_space(*p))
-        p++;
+    if (len == 0 || len > NAME_LEN_MAX || *end != ']' || *skip_spaces(end + 1) != '\0')
+        return fail(r, number, r->section, "", line, "a section's name in brackets: [name]");
 
-    bool is_plain = cut_comment(p);
-    if (*p == '\0')
+    name[len] = '\0';
+    r->section = name;
+    return add_entry(r, "", "", number);
+}
+
+/* Scans one logical line: blank, [section] or name = value. */
+static enum km_err scan_line(struct reader *r, char *line, unsigned number)
+{
+    bool is_plain = cut_comment(line);
+    char *name = skip_spaces(line);
+    size_t len = name_length(name);
+    char *equals = skip_spaces(name + len);
+
+    if (*name == '\0')
         return KM_OK;
-
-    if (*p == '[') {
-        for (p++; is_space(*p); p++)
-            ;
-
-        size_t len = name_length(p);
-        char *end = p + len;
-        while (is_space(*end))
-            end++;
-        if (len == 0 || len > NAME_LEN_MAX || *end != ']' ||
-            end[1 + strspn(end + 1, " \t\r\v\f")] != '\0')
-            return fail(r, number, section, "", line, "a section's name in brackets: [name]");
-
-        memcpy(section, p, len);
-        section[len] = '\0';
-        return add_entry(r, section, "", 0, number);
-    }
-
-    size_t len = name_length(p);
-    char *equals = p + len;
-    while (is_space(*equals))
-        equals++;
-    if (*p == '.')
-        return fail(r, number, section, "", line,
+    if (*name == '[')
+        return scan_header(r, line, number);
+    if (*name == '.')
+        return fail(r, number, r->section, "", line,
                     "name = value (directives such as .include are not supported)");
     if (len == 0 || len > NAME_LEN_MAX || *equals != '=')
-        return fail(r, number, section, "", line, "name = value");
-    if (!is_plain) {
-        *equals = '\0';
-        p[len] = '\0';
-        return fail(r, number, section, p, "a variable",
+        return fail(r, number, r->section, "", line, "name = value");
+
+    name[len] = '\0';
+    if (!is_plain)
+        return fail(r, number, r->section, name, "a variable",
                     "a literal value (write \\$ for a dollar sign)");
-    }
 
     for (size_t i = 0; i < r->n_entries; i++) {
         const struct entry *e = &r->entries[i];
-        if (strcmp(e->section, section) == 0 && strlen(e->name) == len &&
-            strncmp(e->name, p, len) == 0) {
+        if (strcmp(e->section, r->section) == 0 && strcmp(e->name, name) == 0) {
             char expected[64];
             snprintf(expected, sizeof(expected), "it only once (first set on line %u)", e->line);
-            p[len] = '\0';
-            return fail(r, number, section, p, "a duplicate key", expected);
+            return fail(r, number, r->section, name, "a duplicate key", expected);
         }
     }
 
-    return add_entry(r, section, p, len, number);
+    return add_entry(r, name, decode_value(skip_spaces(equals + 1)), number);
 }
 
-/* As in NCONF, a line is continued if it ends with a single backslash. */
+/* A line is continued if it ends with a single backslash. */
 static bool is_continued(const char *line, size_t len)
 {
     return len > 0 && line[len - 1] == '\\' && (len == 1 || line[len - 2] != '\\');
 }
 
+/* Joins the line at `*text` with its continuation lines in place, and returns it. Advances `*text`
+ * and the line `*number` past them. */
+static char *next_line(char **text, unsigned *number)
+{
+    char *line = *text;
+    size_t used = 0;
+
+    while (**text != '\0') {
+        char *part = *text;
+        size_t len = strcspn(part, "\n");
+
+        *text = part + len + (part[len] == '\n');
+        (*number)++;
+        while (len > 0 && part[len - 1] == '\r')
+            len--;
+
+        assert(line + used <= part);
+        memmove(line + used, part, len);
+        used += len;
+        if (!is_continued(line, used))
+            break;
+        used--;
+    }
+
+    line[used] = '\0';
+    return line;
+}
+
 static enum km_err scan_text(struct reader *r)
 {
     enum km_err err = KM_OK;
-    char section[NAME_LEN_MAX + 1];
+    unsigned number = 1;
 
-    strcpy(section, default_section);
-    char *logical = malloc(strlen(r->text) + 1);
-    if (!logical)
-        return KM_ERR_NOMEM;
-
-    size_t used = 0;
-    unsigned number = 0;
-    unsigned first = 0;
-
-    for (const char *p = r->text; *p != '\0' && err == KM_OK;) {
-        size_t len = strcspn(p, "\n");
-        const char *next = p + len + (p[len] == '\n');
-        while (len > 0 && p[len - 1] == '\r')
-            len--;
-
-        number++;
-        if (used == 0)
-            first = number;
-        memcpy(logical + used, p, len);
-        used += len;
-        p = next;
-        if (is_continued(logical, used) && *next != '\0') {
-            used--;
-            continue;
-        }
-
-        logical[used] = '\0';
-        used = 0;
-        err = scan_line(r, logical, first, section);
+    r->section = default_section;
+    for (char *rest = r->text; *rest != '\0' && err == KM_OK;) {
+        unsigned first = number;
+        err = scan_line(r, next_line(&rest, &number), first);
     }
 
-    free(logical);
     return err;
 }
 
 /* --- values --- */
-
-static enum km_err load(struct reader *r)
-{
-    enum km_err err = KM_ERR_NOMEM;
-    long line = 0;
-
-    ERR_set_mark();
-    BIO *bio = BIO_new_mem_buf(r->text, -1);
-    r->conf = NCONF_new(NULL);
-    if (!bio || !r->conf)
-        goto out;
-    if (NCONF_load_bio(r->conf, bio, &line) != 1) {
-        const char *reason = ERR_reason_error_string(ERR_peek_last_error());
-        err = fail(r, (unsigned)line, default_section, "", reason ? reason : "an error",
-                   "OpenSSL's .conf format");
-        goto out;
-    }
-
-    err = KM_OK;
-
-out:
-    BIO_free(bio);
-    ERR_pop_to_mark();
-    return err;
-}
 
 static enum km_err set_string(void *field, const char *value)
 {
@@ -370,30 +374,28 @@ static int choice_parse(const char *value, const char *choices, char *ret_expect
     return -1;
 }
 
-static enum km_err set_value(struct reader *r, const struct km_conf_row *row, const struct entry *e,
-                             const char *value)
+static enum km_err set_value(struct reader *r, const struct km_conf_row *row, const struct entry *e)
 {
+    const char *value = e->value;
     void *field = (char *)r->target + row->offset;
     char expected[512];
 
     switch (row->kind) {
     case KM_CONF_STRING:
-        return value[0] == '\0' ? fail_value(r, e, value, "a string") : set_string(field, value);
+        return value[0] == '\0' ? fail_value(r, e, "a string") : set_string(field, value);
     case KM_CONF_PATH:
-        return value[0] == '\0' ? fail_value(r, e, value, "a file name")
-                                : set_path(r, field, value);
+        return value[0] == '\0' ? fail_value(r, e, "a file name") : set_path(r, field, value);
     case KM_CONF_UINT:
         snprintf(expected, sizeof(expected), "a number from %u to %u", row->min, row->max);
-        return uint_parse(value, row->min, row->max, field) ? KM_OK
-                                                            : fail_value(r, e, value, expected);
+        return uint_parse(value, row->min, row->max, field) ? KM_OK : fail_value(r, e, expected);
     case KM_CONF_BOOL:
-        return bool_parse(value, field) ? KM_OK : fail_value(r, e, value, "yes or no");
+        return bool_parse(value, field) ? KM_OK : fail_value(r, e, "yes or no");
     case KM_CONF_CHOICE:
         *(int *)field = choice_parse(value, row->choices, expected, sizeof(expected));
-        return *(int *)field >= 0 ? KM_OK : fail_value(r, e, value, expected);
+        return *(int *)field >= 0 ? KM_OK : fail_value(r, e, expected);
     case KM_CONF_SECTION: {
         enum km_err err = row->each(r->target, e->name, value, r->error);
-        return err == KM_ERR_CONF ? locate_value(r, e, value) : err;
+        return err == KM_ERR_CONF ? locate_value(r, e) : err;
     }
     case KM_CONF_POLICY: /* set_given refuses it */
         break;
@@ -475,10 +477,8 @@ static enum km_err set_absent(struct reader *r)
         if (!row->init || row->kind == KM_CONF_SECTION)
             continue;
 
-        struct entry e = {.line = 0};
-        snprintf(e.section, sizeof(e.section), "%s", row->section);
-        snprintf(e.name, sizeof(e.name), "%s", row->key);
-        enum km_err err = set_value(r, row, &e, row->init);
+        const struct entry e = {row->section, row->key, row->init, 0 /* line */};
+        enum km_err err = set_value(r, row, &e);
         assert(err != KM_ERR_CONF); /* a default in the table must be valid */
         if (err != KM_OK)
             return err;
@@ -510,12 +510,7 @@ static enum km_err set_given(struct reader *r)
         if (is_header)
             continue;
 
-        const char *value = NCONF_get_string(r->conf, e->section, e->name);
-        if (!value)
-            return fail(r, e->line, e->section, e->name, "a line that OpenSSL parses differently",
-                        "name = value");
-
-        enum km_err err = set_value(r, row, e, value);
+        enum km_err err = set_value(r, row, e);
         if (err != KM_OK)
             return err;
     }
@@ -561,8 +556,6 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
     if (err == KM_OK)
         err = scan_text(&r);
     if (err == KM_OK)
-        err = load(&r);
-    if (err == KM_OK)
         err = set_given(&r);
     if (err == KM_OK)
         err = set_absent(&r);
@@ -572,7 +565,6 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
     if (err != KM_OK)
         km_conf_fini(rows, target);
 
-    NCONF_free(r.conf);
     free(r.entries);
     free(r.text);
     return err;

@@ -218,6 +218,40 @@ static void a_dollar_sign_can_be_escaped(void **state)
     km_conf_fini(rows, &s);
 }
 
+static void assert_decodes(const char *written, const char *wanted)
+{
+    char text[8192];
+    struct sample s;
+
+    snprintf(text, sizeof(text), "[servers]\na = h:1\n[default]\ncluster = %s", written);
+    assert_int_equal(read_bytes(text, strlen(text), &s), KM_OK);
+    assert_string_equal(s.cluster, wanted);
+    km_conf_fini(rows, &s);
+}
+
+static void quotes_and_escapes_mean_the_same_as_in_openssl(void **state)
+{
+    (void)state;
+    assert_decodes("a ;b=c#d", "a ;b=c");
+    assert_decodes("a\\#b \t# c", "a#b");
+    assert_decodes("\" a'#\"`b ` ", " a'#b ");
+    assert_decodes("a\\n\\r\\b\\t\\x\\'", "a\n\r\b\tx'");
+    assert_decodes("'a\\n\\''", "an'");
+    assert_decodes("'a # b ", "a # b");
+    assert_decodes("a\\\\\n", "a\\");
+    assert_decodes("a\\\r\nb\\\n\nlog = c", "ab");
+    assert_decodes("a \\", "a");
+}
+
+static void a_long_line_is_read_whole(void **state)
+{
+    (void)state;
+    char value[8000] = "";
+
+    memset(value, 'x', sizeof(value) - 1);
+    assert_decodes(value, value);
+}
+
 static void binary_and_oversized_files_are_refused(void **state)
 {
     (void)state;
@@ -252,6 +286,8 @@ int main(void)
         cmocka_unit_test(values_are_checked),
         cmocka_unit_test(variables_directives_and_bad_syntax_are_refused),
         cmocka_unit_test(a_dollar_sign_can_be_escaped),
+        cmocka_unit_test(quotes_and_escapes_mean_the_same_as_in_openssl),
+        cmocka_unit_test(a_long_line_is_read_whole),
         cmocka_unit_test(binary_and_oversized_files_are_refused),
         cmocka_unit_test(a_missing_file_is_named),
     };
