@@ -178,6 +178,8 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/child/identify.c \
 	server/backend/pkcs11/child/key.c \
 	server/backend/pkcs11/child/key_create.c \
+	server/backend/pkcs11/child/key_derive.c \
+	server/backend/pkcs11/child/key_rewrap.c \
 	server/backend/pkcs11/child/mechanisms.c \
 	server/backend/pkcs11/child/objects.c \
 	server/backend/pkcs11/child/operation.c \

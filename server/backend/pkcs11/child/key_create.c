@@ -1,14 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Creates the records of new HSM keys: generated, imported, derived, or rewrapped under another
- * key set. In wrap mode a new key is a short-lived session object that is wrapped into a record
- * and destroyed; its first use loads it like any other key. Runs in the child process, on any
- * thread.
+ * Creates the records of generated and imported HSM keys. In wrap mode a new key is a short-lived
+ * session object that is wrapped into a record and destroyed; its first use loads it like any other
+ * key. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/wire/message.h"
-#include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -97,7 +95,7 @@ bool km_p11_can_store(struct km_p11 *p11, const Kml__Metadata *metadata, struct 
 
 /* Wrapping is deterministic under one KEK, so all secret ids use KM_KR_SECRET, even if the
  * record uses another KEK. It is the stricter one: keys that it unwraps are unextractable. */
-static bool needs_wrap_for_secret_id(const Kml__Metadata *metadata)
+bool km_p11_needs_wrap_for_secret_id(const Kml__Metadata *metadata)
 {
     return metadata->secret_id.len == KM_SECRET_ID_REQUESTED &&
            km_record_kek(metadata, false) == KM_KR_SECRET_OPEN;
@@ -116,7 +114,7 @@ CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
         return km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__NATIVE, &metadata->id,
                               ret);
 
-    if (needs_wrap_for_secret_id(metadata)) {
+    if (km_p11_needs_wrap_for_secret_id(metadata)) {
         rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped,
                                        &len);
         if (rv != CKR_OK)
@@ -338,9 +336,7 @@ static enum km_backend_result hide_wrap_error(enum km_backend_result result, CK_
     return result;
 }
 
-/* Releases the session, and destroys `key` unless it is a native key that was stored
- * successfully. */
-static void finish_creation(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+void km_p11_finish_creation(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                             CK_RV rv)
 {
     if (key != KM_NO_OBJECT && (!km_p11_is_native(p11) || rv != CKR_OK))
@@ -381,7 +377,7 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
     if (rv == CKR_OK)
         rv = km_p11_seal_and_test(p11, session, &set, metadata, key, ret);
 
-    finish_creation(p11, session, key, rv);
+    km_p11_finish_creation(p11, session, key, rv);
     return hide_wrap_error(km_p11_map_error(p11, rv, "generating a key", KM_BE_UNSUPPORTED, error),
                            CKR_MECHANISM_INVALID, error);
 }
@@ -486,8 +482,7 @@ void km_p11_secrets_free(Kmw__Template *t)
         kmw__template__free_unpacked(t, NULL);
 }
 
-/* `secret` is the output of km_key_import or km_value_encode. */
-static enum km_backend_result import_secret(struct km_p11 *p11, unsigned set_number,
+enum km_backend_result km_p11_import_secret(struct km_p11 *p11, unsigned set_number,
                                             Kml__Metadata *metadata, const struct km_secret *secret,
                                             Kml__Object *ret, struct km_error *error)
 {
@@ -511,7 +506,7 @@ static enum km_backend_result import_secret(struct km_p11 *p11, unsigned set_num
                            km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &key);
         if (rv == CKR_OK)
             rv = km_p11_seal_and_test(p11, session, &set, metadata, key, ret);
-        finish_creation(p11, session, key, rv);
+        km_p11_finish_creation(p11, session, key, rv);
     }
 
     km_p11_secrets_free(secrets);
@@ -530,324 +525,9 @@ enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Request *request,
         error->rv = km_key_import(&p11->crypto, request->metadata, request->secrets,
                                   request->n_secrets, &secret, error);
     if (error->rv == CKR_OK)
-        result =
-            import_secret(p11, request->number, request->metadata, &secret, &ret->object, error);
+        result = km_p11_import_secret(p11, request->number, request->metadata, &secret,
+                                      &ret->object, error);
 
     km_secret_free(&secret);
-    return result;
-}
-
-/* --- resealing and rewrapping --- */
-
-/* Unwraps the key so that it can be wrapped again, and wraps it under the KEK that `to` and the
- * request's metadata select. */
-static CK_RV rewrap(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to,
-                    const Kml__Metadata *old, const Kmh__Seal *seal, const Kmh__Request *request,
-                    Kml__Object *ret)
-{
-    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
-    CK_SESSION_HANDLE session;
-    CK_RV rv = km_library_session_take(&p11->library, &session);
-
-    if (rv != CKR_OK)
-        return rv;
-
-    rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
-    if (rv == CKR_OK)
-        rv = km_p11_seal(p11, session, to, request->metadata, key, ret);
-    finish_creation(p11, session, key, rv);
-    return rv == CKR_OK ? km_record_test(p11, ret, request->object, KM_NO_OBJECT) : rv;
-}
-
-/* Computes a new tag and leaves the wrapped key unchanged. */
-static CK_RV retag(struct km_p11 *p11, const struct km_keyset *set, const Kmh__Seal *seal,
-                   Kml__Metadata *metadata, Kml__Object *ret)
-{
-    CK_SESSION_HANDLE session;
-    CK_RV rv = km_library_session_take(&p11->library, &session);
-
-    if (rv == CKR_OK) {
-        rv = km_record_make(p11, session, set, metadata, seal->form, &seal->key, ret);
-        km_library_session_release(&p11->library, session, rv);
-    }
-
-    return rv == CKR_OK ? km_record_test(p11, ret, NULL, KM_NO_OBJECT) : rv;
-}
-
-/* Authenticates the request's record and unpacks its metadata. */
-static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Request *request,
-                                       Kml__Metadata **ret_metadata, Kmh__Seal **ret_seal,
-                                       struct km_keyset *ret_set, struct km_error *error)
-{
-    enum km_backend_result result;
-
-    error->rv = CKR_ARGUMENTS_BAD;
-    if (!request->object || !request->metadata)
-        return KM_BE_ARG;
-
-    result = km_record_open(p11, request->object, ret_seal, ret_set, error);
-    if (result != KM_BE_OK)
-        return result;
-
-    *ret_metadata =
-        kml__metadata__unpack(NULL, request->object->metadata.len, request->object->metadata.data);
-    if (*ret_metadata)
-        return KM_BE_OK;
-
-    kmh__seal__free_unpacked(*ret_seal, NULL);
-    return KM_BE_NO_MEMORY;
-}
-
-enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Request *request,
-                                     struct km_p11_reply *ret, struct km_error *error)
-{
-    bool is_adopted = request->object && km_hsm_is_adopted(request->object);
-    enum km_backend_result result;
-    Kmh__Seal *seal = NULL;
-    struct km_keyset set;
-    Kml__Metadata *old;
-    bool is_native;
-    CK_RV rv = CKR_OK;
-
-    if (request->metadata && !is_adopted && !km_p11_can_store(p11, request->metadata, error))
-        return KM_BE_UNSUPPORTED;
-
-    result = open_old(p11, request, &old, &seal, &set, error);
-    if (result != KM_BE_OK)
-        return result;
-
-    is_native = seal->form == KMH__SEAL__FORM__NATIVE;
-    if (is_native && !km_bytes_equal(seal->key, request->metadata->id))
-        result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode cannot copy keys",
-                               error);
-    else if (is_native || is_adopted ||
-             (km_record_kek(old, false) == km_record_kek(request->metadata, false) &&
-              !needs_wrap_for_secret_id(request->metadata)))
-        rv = retag(p11, &set, seal, request->metadata, &ret->object);
-    else /* the old record is extractable, so its key can be wrapped again */
-        rv = rewrap(p11, &set, &set, old, seal, request, &ret->object);
-
-    kmh__seal__free_unpacked(seal, NULL);
-    kml__metadata__free_unpacked(old, NULL);
-    return result == KM_BE_OK
-               ? km_p11_map_refusal(p11, rv, "sealing a record", true /* can_wait */, error)
-               : result;
-}
-
-enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Request *request,
-                                     struct km_p11_reply *ret, struct km_error *error)
-{
-    struct km_keyset from;
-    struct km_keyset to;
-    Kmh__Seal *seal = NULL;
-    Kml__Metadata *old;
-    CK_RV rv;
-    enum km_backend_result result = open_old(p11, request, &old, &seal, &from, error);
-
-    if (result != KM_BE_OK)
-        return result;
-    if (!km_p11_get_keyset(p11, request->number, &to) ||
-        (seal->form == KMH__SEAL__FORM__RFC5649 &&
-         from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
-        km_error_set(error,
-                     "records of key set %u can be rewrapped only by the HSM on which keymoot hsm "
-                     "rotate ran",
-                     from.number);
-        result = KM_BE_RETRY_OTHER;
-    } else {
-        rv = seal->form != KMH__SEAL__FORM__RFC5649
-                 ? retag(p11, &to, seal, request->metadata, &ret->object)
-                 : rewrap(p11, &from, &to, old, seal, request, &ret->object);
-        result = km_p11_map_refusal(p11, rv, "moving a key to another key set", true /* can_wait */,
-                                    error);
-    }
-
-    kmh__seal__free_unpacked(seal, NULL);
-    kml__metadata__free_unpacked(old, NULL);
-    return result;
-}
-
-/* --- deriving --- */
-
-/* Returns a derived value in the reply if the application may read it, and otherwise imports it
- * into the HSM. */
-static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *request,
-                                              struct km_secret *value, struct km_p11_reply *ret,
-                                              struct km_error *error)
-{
-    struct km_secret sealed = KM_SECRET_EMPTY;
-    enum km_backend_result result;
-
-    if (km_p11_is_readable(request->metadata)) {
-        ret->message.data.data = malloc(value->len);
-        if (!ret->message.data.data)
-            return KM_BE_NO_MEMORY;
-
-        memcpy(ret->message.data.data, value->data, value->len);
-        ret->message.data.len = value->len;
-        return KM_BE_OK;
-    }
-
-    error->rv = km_secret_describe(&p11->crypto, value, request->metadata, error);
-    if (error->rv == CKR_OK)
-        error->rv = km_value_encode(value, &sealed);
-    result = error->rv == CKR_OK ? import_secret(p11, request->number, request->metadata, &sealed,
-                                                 &ret->object, error)
-                                 : KM_BE_ARG;
-    km_secret_free(&sealed);
-    return result;
-}
-
-/* Derives a key in the HSM and reads its value, which must have ret->len bytes. */
-static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
-                           CK_MECHANISM *mechanism, struct km_secret *ret)
-{
-    static const CK_ULONG class = CKO_SECRET_KEY;
-    static const CK_ULONG type = CKK_GENERIC_SECRET;
-    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
-    struct km_attrs attrs = {.n = 0};
-    CK_ULONG len = ret->len;
-    CK_SESSION_HANDLE session;
-    CK_ATTRIBUTE value;
-    CK_RV rv = km_library_session_take(&p11->library, &session);
-
-    if (rv != CKR_OK)
-        return rv;
-
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
-    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
-    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
-    km_attrs_bool(&attrs, CKA_TOKEN, false);
-    km_attrs_bool(&attrs, CKA_SENSITIVE, false);
-    km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
-    rv = km_library_derive(&p11->library, session, mechanism, base->handle, attrs, &key);
-    value = (CK_ATTRIBUTE){CKA_VALUE, ret->data, ret->len};
-    if (rv == CKR_OK)
-        rv = p11->library.f->C_GetAttributeValue(session, key, &value, 1);
-    if (rv == CKR_OK && value.ulValueLen != ret->len)
-        rv = CKR_DEVICE_ERROR;
-    if (key != KM_NO_OBJECT)
-        p11->library.f->C_DestroyObject(session, key);
-
-    km_library_session_release(&p11->library, session, rv);
-    return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11)
-               ? CKR_MECHANISM_PARAM_INVALID
-               : rv;
-}
-
-static CK_RV agree_with(struct km_p11 *p11, const struct km_loaded_key *base,
-                        const struct km_mech *mech, uint8_t *point, size_t len,
-                        struct km_secret *ret)
-{
-    CK_ECDH1_DERIVE_PARAMS ecdh = {CKD_NULL, 0, NULL, len, point};
-
-    return derive_in_hsm(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
-}
-
-/* The shared secret leaves the HSM, because all key derivation functions are computed here. */
-CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
-                   const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error)
-{
-    uint8_t der[KM_POINT_DER_MAX];
-
-    if (base->key_type != CKK_EC && base->key_type != CKK_EC_MONTGOMERY)
-        return CKR_KEY_TYPE_INCONSISTENT;
-
-    size_t len = base->param_set->public_len;
-    size_t header_len = km_point_der_header(der, len);
-    if (!km_ecdh_peer(base->param_set, &param->public_data, der + header_len)) {
-        km_error_set(error, "%s: public_data must be a point on the key's curve", mech->name);
-        return CKR_MECHANISM_PARAM_INVALID;
-    }
-
-    if (km_secret_new(ret, base->param_set->secret_len) != KM_OK)
-        return CKR_DEVICE_MEMORY;
-
-    /* The standard requires HSMs to accept the raw point. Those that also accept DER may mistake a
-     * raw point for it, and some accept nothing else. */
-    CK_RV rv = agree_with(p11, base, mech, der + header_len, len, ret);
-    if (km_fault_of(rv) == KM_FAULT_INPUT)
-        rv = agree_with(p11, base, mech, der, header_len + len, ret);
-    return rv;
-}
-
-static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded_key *base,
-                          const struct km_mech *mech, const Kmw__Mechanism *param,
-                          struct km_secret *ret)
-{
-    const ProtobufCBinaryData *data = &param->shared_data;
-    CK_KEY_DERIVATION_STRING_DATA ecb = {data->data, data->len};
-    CK_AES_CBC_ENCRYPT_DATA_PARAMS cbc = {{0}, data->data, data->len};
-    bool is_cbc = mech->type == CKM_AES_CBC_ENCRYPT_DATA;
-
-    if (base->key_type != CKK_AES)
-        return CKR_KEY_TYPE_INCONSISTENT;
-    if (is_cbc)
-        memcpy(cbc.iv, param->iv.data, sizeof(cbc.iv));
-    if (km_secret_new(ret, data->len) != KM_OK)
-        return CKR_DEVICE_MEMORY;
-
-    return derive_in_hsm(p11, base,
-                         is_cbc ? &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)}
-                                : &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)},
-                         ret);
-}
-
-/* Computes the new key's value from the HSM's output. */
-static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param,
-                    const struct km_secret *derived, const Kml__Metadata *metadata,
-                    struct km_secret *ret)
-{
-    bool is_ecdh = mech->scheme == KM_MS_ECDH;
-    size_t default_len = is_ecdh ? km_ecdh_default_len(param, derived->len) : derived->len;
-    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, default_len);
-
-    if (!km_secret_len_is_valid(metadata->key_type, len) || (!is_ecdh && len > derived->len))
-        return CKR_KEY_SIZE_RANGE;
-    if (km_secret_new(ret, len) != KM_OK)
-        return CKR_DEVICE_MEMORY;
-    if (is_ecdh)
-        return km_ecdh_finish(derived, param, ret);
-
-    memcpy(ret->data, derived->data, len);
-    return CKR_OK;
-}
-
-enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Request *request,
-                                     struct km_p11_reply *ret, struct km_error *error)
-{
-    struct km_secret derived = KM_SECRET_EMPTY;
-    struct km_secret value = KM_SECRET_EMPTY;
-    const struct km_mech *mech = km_mech(request->mechanism);
-    struct km_loaded_key *base = NULL;
-    enum km_backend_result result;
-    CK_RV rv;
-
-    error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !request->object || !request->metadata || !request->param)
-        return KM_BE_ARG;
-    if (mech->scheme != KM_MS_ECDH && mech->scheme != KM_MS_ENCRYPT_DATA)
-        return km_p11_refuse(
-            CKR_MECHANISM_INVALID,
-            "HSM keys support derivation only with ECDH and CKM_AES_..._ENCRYPT_DATA", error);
-
-    result = km_p11_load(p11, request->object, &base, error);
-    if (result != KM_BE_OK)
-        return result;
-
-    if (mech->scheme == KM_MS_ECDH)
-        rv = km_p11_agree(p11, base, mech, request->param, &derived, error);
-    else
-        rv = encrypt_data(p11, base, mech, request->param, &derived);
-    km_loaded_key_release(base);
-    result = km_p11_map_error(p11, rv, "deriving a key", KM_BE_ARG, error);
-    if (result == KM_BE_OK) {
-        error->rv = finish(mech, request->param, &derived, request->metadata, &value);
-        result =
-            error->rv == CKR_OK ? deliver_derived(p11, request, &value, ret, error) : KM_BE_ARG;
-    }
-
-    km_secret_free(&value);
-    km_secret_free(&derived);
     return result;
 }

@@ -7,7 +7,9 @@
  *   record.c        the format and authentication of records
  *   record_check.c  the test of a new record
  *   key.c           loading a record's key into the HSM, and the key cache
- *   key_create.c    generating, importing, deriving and rewrapping keys
+ *   key_create.c    generating and importing keys
+ *   key_derive.c    deriving keys
+ *   key_rewrap.c    resealing and rewrapping keys
  *   wrap.c          C_WrapKey and C_UnwrapKey
  *   operation.c     cryptographic operations
  *   mechanisms.c    translating and listing mechanisms
@@ -252,6 +254,19 @@ CK_RV km_p11_seal_and_test(struct km_p11 *p11, CK_SESSION_HANDLE session,
 CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                     const Kmw__Template *secrets, bool is_token,
                     enum km_key_disposition disposition, CK_OBJECT_HANDLE *ret);
+
+/* Releases the session, and destroys `key` unless it is a native key and `rv` is CKR_OK. */
+void km_p11_finish_creation(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+                            CK_RV rv);
+
+/* Imports `secret`, the output of km_key_import or km_value_encode, and builds its record. The
+ * caller frees both fields of `ret`. */
+enum km_backend_result km_p11_import_secret(struct km_p11 *p11, unsigned set_number,
+                                            Kml__Metadata *metadata, const struct km_secret *secret,
+                                            Kml__Object *ret, struct km_error *error);
+
+/* True if `metadata` requests a secret id that the record's own wrapped key cannot provide. */
+bool km_p11_needs_wrap_for_secret_id(const Kml__Metadata *metadata);
 
 /* Copies an attribute of an HSM object to `metadata`. A missing or sensitive attribute is
  * skipped. */

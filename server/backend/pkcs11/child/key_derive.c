@@ -1,0 +1,197 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Derives keys from HSM keys. The base key stays in the HSM. The derived value passes through this
+ * process, and is imported unless the application may read it. Runs in the child process, on any
+ * thread.
+ */
+#include "server/backend/pkcs11/child/p11.h"
+
+#include "server/backend/builtin/derive_wrap.h"
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+/* Returns a derived value in the reply if the application may read it, and otherwise imports it
+ * into the HSM. */
+static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *request,
+                                              struct km_secret *value, struct km_p11_reply *ret,
+                                              struct km_error *error)
+{
+    struct km_secret sealed = KM_SECRET_EMPTY;
+    enum km_backend_result result;
+
+    if (km_p11_is_readable(request->metadata)) {
+        ret->message.data.data = malloc(value->len);
+        if (!ret->message.data.data)
+            return KM_BE_NO_MEMORY;
+
+        memcpy(ret->message.data.data, value->data, value->len);
+        ret->message.data.len = value->len;
+        return KM_BE_OK;
+    }
+
+    error->rv = km_secret_describe(&p11->crypto, value, request->metadata, error);
+    if (error->rv == CKR_OK)
+        error->rv = km_value_encode(value, &sealed);
+    result = error->rv == CKR_OK ? km_p11_import_secret(p11, request->number, request->metadata,
+                                                        &sealed, &ret->object, error)
+                                 : KM_BE_ARG;
+    km_secret_free(&sealed);
+    return result;
+}
+
+/* Derives a key in the HSM and reads its value, which must have ret->len bytes. */
+static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
+                           CK_MECHANISM *mechanism, struct km_secret *ret)
+{
+    static const CK_ULONG class = CKO_SECRET_KEY;
+    static const CK_ULONG type = CKK_GENERIC_SECRET;
+    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    struct km_attrs attrs = {.n = 0};
+    CK_ULONG len = ret->len;
+    CK_SESSION_HANDLE session;
+    CK_ATTRIBUTE value;
+    CK_RV rv = km_library_session_take(&p11->library, &session);
+
+    if (rv != CKR_OK)
+        return rv;
+
+    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
+    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+    km_attrs_bool(&attrs, CKA_TOKEN, false);
+    km_attrs_bool(&attrs, CKA_SENSITIVE, false);
+    km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
+    rv = km_library_derive(&p11->library, session, mechanism, base->handle, attrs, &key);
+    value = (CK_ATTRIBUTE){CKA_VALUE, ret->data, ret->len};
+    if (rv == CKR_OK)
+        rv = p11->library.f->C_GetAttributeValue(session, key, &value, 1);
+    if (rv == CKR_OK && value.ulValueLen != ret->len)
+        rv = CKR_DEVICE_ERROR;
+    if (key != KM_NO_OBJECT)
+        p11->library.f->C_DestroyObject(session, key);
+
+    km_library_session_release(&p11->library, session, rv);
+    return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11)
+               ? CKR_MECHANISM_PARAM_INVALID
+               : rv;
+}
+
+static CK_RV agree_with(struct km_p11 *p11, const struct km_loaded_key *base,
+                        const struct km_mech *mech, uint8_t *point, size_t len,
+                        struct km_secret *ret)
+{
+    CK_ECDH1_DERIVE_PARAMS ecdh = {CKD_NULL, 0, NULL, len, point};
+
+    return derive_in_hsm(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
+}
+
+/* The shared secret leaves the HSM, because all key derivation functions are computed here. */
+CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
+                   const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error)
+{
+    uint8_t der[KM_POINT_DER_MAX];
+
+    if (base->key_type != CKK_EC && base->key_type != CKK_EC_MONTGOMERY)
+        return CKR_KEY_TYPE_INCONSISTENT;
+
+    size_t len = base->param_set->public_len;
+    size_t header_len = km_point_der_header(der, len);
+    if (!km_ecdh_peer(base->param_set, &param->public_data, der + header_len)) {
+        km_error_set(error, "%s: public_data must be a point on the key's curve", mech->name);
+        return CKR_MECHANISM_PARAM_INVALID;
+    }
+
+    if (km_secret_new(ret, base->param_set->secret_len) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+
+    /* The standard requires HSMs to accept the raw point. Those that also accept DER may mistake a
+     * raw point for it, and some accept nothing else. */
+    CK_RV rv = agree_with(p11, base, mech, der + header_len, len, ret);
+    if (km_fault_of(rv) == KM_FAULT_INPUT)
+        rv = agree_with(p11, base, mech, der, header_len + len, ret);
+    return rv;
+}
+
+static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded_key *base,
+                          const struct km_mech *mech, const Kmw__Mechanism *param,
+                          struct km_secret *ret)
+{
+    const ProtobufCBinaryData *data = &param->shared_data;
+    CK_KEY_DERIVATION_STRING_DATA ecb = {data->data, data->len};
+    CK_AES_CBC_ENCRYPT_DATA_PARAMS cbc = {{0}, data->data, data->len};
+    bool is_cbc = mech->type == CKM_AES_CBC_ENCRYPT_DATA;
+
+    if (base->key_type != CKK_AES)
+        return CKR_KEY_TYPE_INCONSISTENT;
+    if (is_cbc)
+        memcpy(cbc.iv, param->iv.data, sizeof(cbc.iv));
+    if (km_secret_new(ret, data->len) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+
+    return derive_in_hsm(p11, base,
+                         is_cbc ? &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)}
+                                : &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)},
+                         ret);
+}
+
+/* Computes the new key's value from the HSM's output. */
+static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param,
+                    const struct km_secret *derived, const Kml__Metadata *metadata,
+                    struct km_secret *ret)
+{
+    bool is_ecdh = mech->scheme == KM_MS_ECDH;
+    size_t default_len = is_ecdh ? km_ecdh_default_len(param, derived->len) : derived->len;
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, default_len);
+
+    if (!km_secret_len_is_valid(metadata->key_type, len) || (!is_ecdh && len > derived->len))
+        return CKR_KEY_SIZE_RANGE;
+    if (km_secret_new(ret, len) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+    if (is_ecdh)
+        return km_ecdh_finish(derived, param, ret);
+
+    memcpy(ret->data, derived->data, len);
+    return CKR_OK;
+}
+
+enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
+{
+    struct km_secret derived = KM_SECRET_EMPTY;
+    struct km_secret value = KM_SECRET_EMPTY;
+    const struct km_mech *mech = km_mech(request->mechanism);
+    struct km_loaded_key *base = NULL;
+    enum km_backend_result result;
+    CK_RV rv;
+
+    error->rv = CKR_MECHANISM_INVALID;
+    if (!mech || !request->object || !request->metadata || !request->param)
+        return KM_BE_ARG;
+    if (mech->scheme != KM_MS_ECDH && mech->scheme != KM_MS_ENCRYPT_DATA)
+        return km_p11_refuse(
+            CKR_MECHANISM_INVALID,
+            "HSM keys support derivation only with ECDH and CKM_AES_..._ENCRYPT_DATA", error);
+
+    result = km_p11_load(p11, request->object, &base, error);
+    if (result != KM_BE_OK)
+        return result;
+
+    if (mech->scheme == KM_MS_ECDH)
+        rv = km_p11_agree(p11, base, mech, request->param, &derived, error);
+    else
+        rv = encrypt_data(p11, base, mech, request->param, &derived);
+    km_loaded_key_release(base);
+    result = km_p11_map_error(p11, rv, "deriving a key", KM_BE_ARG, error);
+    if (result == KM_BE_OK) {
+        error->rv = finish(mech, request->param, &derived, request->metadata, &value);
+        result =
+            error->rv == CKR_OK ? deliver_derived(p11, request, &value, ret, error) : KM_BE_ARG;
+    }
+
+    km_secret_free(&value);
+    km_secret_free(&derived);
+    return result;
+}
