@@ -35,6 +35,10 @@ struct km_conf_row {
     enum km_err (*each)(void *target, const char *name, const char *value, struct km_error *error);
 };
 
+/* Turns a macro for a decimal number into the text for km_conf_row.init. */
+#define KM_CONF_NUMBER(macro) KM_CONF_QUOTE(macro)
+#define KM_CONF_QUOTE(text) #text
+
 /* Rejects a value: sets the reason to "expected " followed by `what`, and returns KM_ERR_CONF.
  * km_conf_read adds the location and the value. */
 enum km_err km_conf_expected(struct km_error *error, const char *what);

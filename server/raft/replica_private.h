@@ -9,7 +9,7 @@
  *   replica_propose.c    commands
  *   replica_read.c       linearizable reads
  *   replica_member.c     membership changes and transfers of leadership
- *   replica_settings.c   the timers
+ *   replica_settings.c   the timers; the expiry of longer leases and of those of removed servers
  *   replica_wait.c       blocking wrappers for worker threads
  *   replica_keys.c       members' keys and the history id
  *   replica_status.c     status for operators
@@ -157,7 +157,7 @@ struct km_replica_peer {
     bool has_replied;  /* to our watermark */
     bool has_no_space; /* it reported that its disk is full */
 
-    /* The times that its last replies to our watermark took, as a ring. */
+    /* A ring buffer of recent round-trip times, measured with our watermark announcements. */
     uint32_t round_trips_us[KM_REPLICA_ROUND_TRIPS];
     size_t n_round_trips;
 };
