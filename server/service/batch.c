@@ -44,8 +44,7 @@ static enum km_flow reply_to_batch(struct km_batch *batch)
     ProtobufCBinaryData *replies = km_call_alloc(call, n, sizeof(*replies));
     uint8_t *refusal = km_call_alloc(call, refusal_len, 1);
 
-    if (!out || !replies || !refusal)
-        return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
+    KM_CHECK_MEMORY(call, out && replies && refusal);
 
     kmw__reply__pack(&not_batchable, refusal);
     for (size_t i = 0; i < n; i++) {
@@ -112,14 +111,12 @@ static enum km_flow execute_batch(struct km_call *call)
         if (in->messages[i].len > KM_BATCH_ENTRY_LEN_MAX)
             return km_call_rv(call, CKR_DEVICE_ERROR,
                               "a request in a batch has at most 4096 bytes");
-    if (!batch)
-        return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
+    KM_CHECK_MEMORY(call, batch);
 
     batch->call = call;
     for (size_t i = 0; i < in->n_messages; i++) {
         struct km_call *member = km_call_new(call->service, call->identity);
-        if (!member || !km_call_own_call(call, member))
-            return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
+        KM_CHECK_MEMORY(call, member && km_call_own_call(call, member));
 
         batch->members[i] = member;
         bool is_ready = start_member(member, &in->messages[i]);

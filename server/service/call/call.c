@@ -125,8 +125,7 @@ enum km_flow km_call_load_policy(struct km_call *call)
     const struct km_policies *policies = km_policy_cache_get(cache, &call->error);
     if (!policies)
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
-    if (!km_call_own_policy(call, policies))
-        return km_call_err(call, KM_ERR_NOMEM, "loading the policy");
+    KM_CHECK_MEMORY(call, km_call_own_policy(call, policies));
 
     call->policies = policies;
     call->policy = policies->enforced;

@@ -117,8 +117,7 @@ enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)
 
     /* Copy the identity, because the cleanup runs after the reply. */
     struct km_identity *identity = km_call_alloc(call, 1, sizeof(*identity));
-    if (!identity)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the objects");
+    KM_CHECK_MEMORY(call, identity);
 
     unsigned wait_ms = call->context == KM_CONTEXT_BLOCKING ? km_call_left_ms(call) : 0;
 
@@ -126,8 +125,7 @@ enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)
     if (!km_fair_share_acquire_wait(call->service->large_reads, identity, 1, wait_ms))
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "other requests for very large keys are in progress; try again");
-    if (!add_cleanup(call, END_LARGE_READ, identity, 0))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the objects");
+    KM_CHECK_MEMORY(call, add_cleanup(call, END_LARGE_READ, identity, 0));
 
     return KM_FLOW_CONTINUE;
 }
@@ -149,7 +147,7 @@ enum km_flow km_call_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
     Kml__Series *series = km_store_series(call->service->store, id);
 
     if (series && !km_call_own_message(call, &series->base))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the versions");
+        return km_call_no_memory(call);
 
     *ret = series;
     return KM_FLOW_CONTINUE;
@@ -160,8 +158,7 @@ enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *messag
 {
     ret->len = protobuf_c_message_get_packed_size(message);
     ret->data = km_call_alloc(call, ret->len, 1);
-    if (!ret->data)
-        return km_call_err(call, KM_ERR_NOMEM, "encoding the object");
+    KM_CHECK_MEMORY(call, ret->data);
 
     protobuf_c_message_pack(message, ret->data);
     return KM_FLOW_CONTINUE;
@@ -176,8 +173,7 @@ enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryDa
                                        record->metadata.data)
                : NULL;
 
-    if (!metadata)
-        return km_call_err(call, KM_ERR_NOMEM, "decoding the object");
+    KM_CHECK_MEMORY(call, metadata);
 
     kml__object__init(ret_record);
     ret_record->metadata = record->metadata;

@@ -41,6 +41,14 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
 /* As km_call_err for KM_ERR_NOMEM. */
 enum km_flow km_call_no_memory(struct km_call *call);
 
+/* Returns km_call_no_memory from the calling function unless `has_succeeded`, such as a pointer
+ * from km_call_alloc. Only this request fails. */
+#define KM_CHECK_MEMORY(call, has_succeeded) \
+    do {                                     \
+        if (!(has_succeeded))                \
+            return km_call_no_memory(call);  \
+    } while (0)
+
 /* Replies with the policy's denial, and saves its rule for the audit log. */
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision);
 

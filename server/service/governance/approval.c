@@ -26,8 +26,7 @@
 enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id)
 {
     char *text = km_call_alloc(call, ID_SIZE, 1);
-    if (!text)
-        return km_call_err(call, KM_ERR_NOMEM, "auditing the approval");
+    KM_CHECK_MEMORY(call, text);
 
     snprintf(text, ID_SIZE, "%016" PRIx64, id);
 

@@ -40,8 +40,7 @@ static enum km_flow list_queries(struct km_call *call)
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
 
     call->queries = km_call_alloc(call, effects->n * KM_QUERIES_PER_EFFECT, sizeof(*call->queries));
-    if (!call->queries)
-        return km_call_err(call, KM_ERR_NOMEM, "authorizing the request");
+    KM_CHECK_MEMORY(call, call->queries);
 
     for (size_t i = 0; i < effects->n; i++) {
         struct km_query queries[KM_QUERIES_PER_EFFECT];
@@ -60,8 +59,7 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
     struct km_policy_request *request = km_call_alloc(call, 1, sizeof(*request));
     struct km_effects *effects = km_call_alloc(call, 1, sizeof(*effects));
 
-    if (!request || !effects)
-        return km_call_err(call, KM_ERR_NOMEM, "authorizing the request");
+    KM_CHECK_MEMORY(call, request && effects);
 
     *request = (struct km_policy_request){
         .operation = call->operation,
@@ -82,7 +80,7 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
     km_effects_init(effects, request, &call->arena.allocator);
     (*call->row->effects)(call, effects);
     if (effects->has_failed)
-        return km_call_err(call, KM_ERR_NOMEM, "authorizing the request");
+        return km_call_no_memory(call);
 
     call->effects = effects;
     return list_queries(call);
@@ -100,8 +98,7 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
         kml__metadata__unpack(&call->arena.allocator, record->metadata.len, record->metadata.data);
     struct km_resolved_object duplicate;
 
-    if (!metadata)
-        return km_call_err(call, KM_ERR_NOMEM, "authorizing the new object");
+    KM_CHECK_MEMORY(call, metadata);
 
     KM_STEP(km_resolve_fingerprint(
         call, km_fingerprint_of(metadata->class_, record->metadata.data, record->metadata.len),

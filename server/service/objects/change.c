@@ -42,8 +42,7 @@ static enum km_flow hash_request(struct km_call *call, uint32_t generation, uint
 
     uint8_t *data = km_call_alloc(call, len, 1);
 
-    if (!data)
-        return km_call_err(call, KM_ERR_NOMEM, "hashing the request");
+    KM_CHECK_MEMORY(call, data);
 
     data[0] = 'C';
     for (size_t i = 0; i < sizeof(op_case); i++)

@@ -49,8 +49,7 @@ enum km_flow km_draft_template(struct km_call *call, Kmw__Template **ret)
     Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
     Kmw__Attr *storage = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*storage));
 
-    if (!template || !attrs || !storage)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, template && attrs && storage);
 
     kmw__template__init(template);
     template->attrs = attrs;
@@ -207,8 +206,7 @@ const char *km_call_backend_for(const struct km_call *call, const char *label)
 static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
                            const Kmw__Template *template)
 {
-    if (!km_call_own_message(call, &metadata->base))
-        return check_memory(call, KM_ERR_NOMEM);
+    KM_CHECK_MEMORY(call, km_call_own_message(call, &metadata->base));
 
     assert(call->n_drafts < KM_DRAFTS_MAX);
     call->templates[call->n_drafts] = template;
@@ -352,8 +350,7 @@ static enum km_flow impose(struct km_call *call, const struct km_resolved_object
 
     Kmw__Template *imposed =
         kmw__template__unpack(&call->arena.allocator, packed->len, packed->data);
-    if (!imposed)
-        return check_memory(call, KM_ERR_NOMEM);
+    KM_CHECK_MEMORY(call, imposed);
 
     for (size_t i = 0; i < imposed->n_attrs; i++) {
         const Kmw__Attr *given =
@@ -410,8 +407,7 @@ enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *templ
 
     Kmw__Template *merged = km_call_alloc(call, 1, sizeof(*merged));
     Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
-    if (!merged || !attrs)
-        return check_memory(call, KM_ERR_NOMEM);
+    KM_CHECK_MEMORY(call, merged && attrs);
 
     kmw__template__init(merged);
     merged->attrs = attrs;
@@ -451,7 +447,7 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
     KM_STEP(check_memory(call, classify_changed(call, metadata)));
 
     if (km_template_take_secrets(metadata, &call->secrets, &call->n_secrets) != CKR_OK)
-        return check_memory(call, KM_ERR_NOMEM);
+        return km_call_no_memory(call);
     return KM_FLOW_CONTINUE;
 }
 
@@ -489,7 +485,7 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
         is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
     }
 
-    return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "creating the object");
+    return is_owned ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 static bool needs_unused_label(const struct km_call *call)

@@ -105,8 +105,7 @@ static enum km_flow add_modulus_bits(struct km_call *call, Kmw__Template *templa
     uint8_t *bits = km_call_alloc(call, 8, 1);
     size_t len = modulus->len;
 
-    if (!bits)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, bits);
 
     while (len > 0 && modulus->data[modulus->len - len] == 0)
         len--;
@@ -123,8 +122,7 @@ static enum km_flow choose_mechanism(struct km_call *call, const Kml__Metadata *
     Kmw__Mechanism *param = km_call_alloc(call, 1, sizeof(*param));
     const struct km_mech *mech = km_mech_generator(key->key_type);
 
-    if (!param)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, param);
     if (!mech)
         return km_call_rv(call, CKR_MECHANISM_INVALID,
                           "keys of this type cannot be generated; import a new key instead");

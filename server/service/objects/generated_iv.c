@@ -23,8 +23,7 @@ enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
         return KM_FLOW_CONTINUE;
 
     ret->iv.data = km_call_alloc(call, MAX(ret->iv.len, KM_HSM_IV_LEN), 1);
-    if (!ret->iv.data)
-        return km_call_err(call, KM_ERR_NOMEM, "generating an IV");
+    KM_CHECK_MEMORY(call, ret->iv.data);
 
     if (backend->ops->random(backend, ret->iv.data, ret->iv.len) != KM_BE_OK)
         return km_call_err(call, KM_ERR_CRYPTO, "generating an IV");
@@ -40,7 +39,7 @@ enum km_flow km_iv_reply(struct km_call *call, const Kmw__Mechanism *param, uint
     uint8_t *both = realloc(data, param->iv.len + len);
     if (!both) {
         free(data);
-        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+        return km_call_no_memory(call);
     }
 
     memmove(both + param->iv.len, both, len);

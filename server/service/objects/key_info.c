@@ -33,8 +33,7 @@ static enum km_flow copy_bytes(struct km_call *call, const void *data, size_t le
                                ProtobufCBinaryData *ret)
 {
     *ret = (ProtobufCBinaryData){len, km_call_alloc(call, len + 1, 1)};
-    if (!ret->data)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, ret->data);
 
     if (len > 0)
         memcpy(ret->data, data, len);
@@ -138,8 +137,7 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
     struct km_error cause = {0};
 
     info->violations = km_call_alloc(call, VIOLATIONS_MAX, sizeof(*info->violations));
-    if (!info->violations)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, info->violations);
 
     if (!km_algorithm_complies(call->policy, class, metadata, now_ms, &violation))
         KM_STEP(copy_text(call, violation.reason, &info->violations[info->n_violations++]));
@@ -209,8 +207,7 @@ static enum km_flow put_dates(struct km_call *call, const struct km_policy_objec
 
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, handle->metadata_len, handle->metadata);
     km_object_unref(handle);
-    if (!metadata)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, metadata);
 
     apply_dates(metadata, now_ms, info);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -269,8 +266,7 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
         return KM_FLOW_CONTINUE;
 
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
-    if (!info)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, info);
 
     kmw__key_info__init(info);
     KM_STEP(put_names(call, object, metadata, info));
@@ -293,8 +289,7 @@ enum km_flow km_describe_object(struct km_call *call, const struct km_object *ob
                                 Kmw__KeyInfo **ret)
 {
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
-    if (!metadata)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, metadata);
 
     enum km_flow flow = describe(call, object, metadata, ret);
 
@@ -351,8 +346,7 @@ enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
     Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__KeyInfo **keys = km_call_alloc(call, page->n_objects, sizeof(*keys));
 
-    if (!out || !keys)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, out && keys);
 
     kmw__key_list_reply__init(out);
     out->keys = keys;

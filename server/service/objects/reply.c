@@ -21,8 +21,7 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
     Kmw__ObjectsReply *reply = km_call_alloc(call, 1, sizeof(*reply));
     Kmw__Object **objects = km_call_alloc(call, n, sizeof(*objects));
 
-    if (!reply || !objects)
-        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+    KM_CHECK_MEMORY(call, reply && objects);
 
     kmw__objects_reply__init(reply);
     reply->objects = objects;
@@ -62,8 +61,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     Kmw__Attr *storage = km_call_alloc(call, n_attrs, sizeof(*storage));
     uint8_t *series = km_call_alloc(call, KM_ID_LEN, 1);
 
-    if (!out || !list || !storage || !series)
-        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+    KM_CHECK_MEMORY(call, out && list && storage && series);
 
     kmw__object__init(out);
     out->id = metadata->id;
@@ -169,8 +167,7 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
 {
     Kmw__CryptoReply *out = km_call_alloc(call, 1, sizeof(*out));
 
-    if (!km_call_own(call, data, len) || !out)
-        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+    KM_CHECK_MEMORY(call, km_call_own(call, data, len) && out);
 
     kmw__crypto_reply__init(out);
     out->data = km_bytes(data, len);

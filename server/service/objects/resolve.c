@@ -202,15 +202,13 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
                                struct km_resolved_object *ret)
 {
     *ret = (struct km_resolved_object){0};
-    if (!km_call_own_object(call, object))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+    KM_CHECK_MEMORY(call, km_call_own_object(call, object));
 
     KM_STEP(km_call_charge_decoding(call, object->metadata_len));
 
     struct km_shared_metadata *shared = km_metadata_cache_get(
         call->service->metadata_cache, object->metadata, object->metadata_len);
-    if (!shared || !km_call_own_shared_metadata(call, shared))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+    KM_CHECK_MEMORY(call, shared && km_call_own_shared_metadata(call, shared));
 
     describe_stored(call, object, km_shared_metadata(shared), ret);
     return KM_FLOW_CONTINUE;
@@ -261,8 +259,7 @@ enum km_flow km_resolve_with_handle(struct km_call *call, const struct km_policy
     *ret = (struct km_resolved_object){0};
     if (!object)
         return KM_FLOW_CONTINUE;
-    if (!km_call_own_object(call, object))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+    KM_CHECK_MEMORY(call, km_call_own_object(call, object));
 
     describe_stored(call, object, handle->metadata, ret);
     return KM_FLOW_CONTINUE;
@@ -540,8 +537,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
         return km_call_rv(call, invalid, error.reason);
 
     km_secret_attrs_free(secrets, n_secrets);
-    if (!km_call_own_message(call, &metadata->base))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the public key");
+    KM_CHECK_MEMORY(call, km_call_own_message(call, &metadata->base));
 
     metadata->scope = KML__METADATA__SCOPE__TEMPORARY;
     kml__object__init(&ret->record);
@@ -586,8 +582,7 @@ enum km_flow km_resolve_keys(struct km_call *call)
     struct km_resolved_object *objects =
         km_call_alloc(call, call->n_listed + KM_KEY_ROLES, sizeof(*objects));
 
-    if (!objects)
-        return km_call_err(call, KM_ERR_NOMEM, "looking up the keys");
+    KM_CHECK_MEMORY(call, objects);
 
     for (size_t i = 0; i < call->n_listed; i++)
         KM_STEP(resolve_id(call, &call->listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID, &objects[i]));

@@ -129,7 +129,7 @@ static enum km_flow consider(struct km_call *call, const struct query *query,
         return km_page_add(call, page, query->max, object);
 
     km_object_unref(object);
-    return is_decoded ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "searching");
+    return is_decoded ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 /* Considers the `n` candidates until the page is full. Takes all references. */

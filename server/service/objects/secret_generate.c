@@ -47,8 +47,7 @@ enum km_flow km_named_secret_generate(struct km_call *call, const Kmw__SecretFor
     uint8_t *random = km_call_alloc(call, format->len, 1);
     char *text = km_call_alloc(call, size, 1);
 
-    if (!random || !text)
-        return km_call_err(call, KM_ERR_NOMEM, "generating the secret");
+    KM_CHECK_MEMORY(call, random && text);
 
     if (format->alphabet == KMW__SECRET_FORMAT__ALPHABET__ALPHANUMERIC) {
         KM_STEP(choose_characters(call, random, format->len, text));

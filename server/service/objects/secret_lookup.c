@@ -28,8 +28,7 @@ static enum km_flow derive_id(struct km_call *call, const char *name, uint8_t re
 
     memcpy(input, call->token.id, KM_ID_LEN);
     memcpy(input + KM_ID_LEN, name, len);
-    if (!EVP_Digest(input, KM_ID_LEN + len, digest, NULL, EVP_sha256(), NULL))
-        return km_call_err(call, KM_ERR_NOMEM, "looking up the secret");
+    KM_CHECK_MEMORY(call, EVP_Digest(input, KM_ID_LEN + len, digest, NULL, EVP_sha256(), NULL));
 
     memcpy(ret, digest, KM_ID_LEN);
     return KM_FLOW_CONTINUE;

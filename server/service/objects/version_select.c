@@ -49,8 +49,7 @@ static enum km_flow select_handle(struct km_call *call)
     const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
     struct km_resolved_object *handle = km_call_alloc(call, 1, sizeof(*handle));
 
-    if (!handle)
-        return km_call_err(call, KM_ERR_NOMEM, "selecting the key's version");
+    KM_CHECK_MEMORY(call, handle);
 
     const struct km_object *object = km_store_object(call->service->store, named->series);
     if (!object)
@@ -65,8 +64,7 @@ static enum km_flow select_one(struct km_call *call, uint32_t number)
 {
     struct km_resolved_object *version = km_call_alloc(call, 1, sizeof(*version));
 
-    if (!version)
-        return km_call_err(call, KM_ERR_NOMEM, "selecting the key's version");
+    KM_CHECK_MEMORY(call, version);
 
     KM_STEP(resolve_number(call, number, version));
     if (!version->stored)
@@ -88,8 +86,7 @@ static enum km_flow select_candidates(struct km_call *call)
     struct km_resolved_object *candidates = km_call_alloc(call, n_versions, sizeof(*candidates));
     size_t n = 0;
 
-    if (!candidates)
-        return km_call_err(call, KM_ERR_NOMEM, "selecting the key's version");
+    KM_CHECK_MEMORY(call, candidates);
 
     for (size_t i = n_versions; i-- > 0;) {
         KM_STEP(resolve_number(call, series->versions[i]->number, &candidates[n]));

@@ -304,8 +304,7 @@ static enum km_flow execute_backup(struct km_call *call)
     Kmw__BackupReply *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t *piece = km_call_alloc(call, PIECE_LEN, 1);
 
-    if (!out || !piece)
-        return km_call_err(call, KM_ERR_NOMEM, "copying the state");
+    KM_CHECK_MEMORY(call, out && piece);
 
     /* A lease does not prove that the store has the newest keys. */
     if (call->in->backup->index == 0)

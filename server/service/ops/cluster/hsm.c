@@ -74,8 +74,7 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
 static enum km_flow reply_status(struct km_call *call)
 {
     call->out.hsm_check = km_hsm_report(call);
-    if (!call->out.hsm_check)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+    KM_CHECK_MEMORY(call, call->out.hsm_check);
 
     call->out.result_case = KMW__REPLY__RESULT_HSM_CHECK;
     return km_call_rv(call, CKR_OK, NULL);

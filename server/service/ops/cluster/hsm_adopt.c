@@ -104,8 +104,7 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
     Kmw__Attr *storage =
         km_call_alloc(call, described->n_attrs + KM_COUNT(fixed), sizeof(*storage));
 
-    if (!template || !list || !storage)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, template && list && storage);
 
     kmw__template__init(template);
     template->attrs = list;
@@ -211,8 +210,7 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
     const struct km_object *stored = km_store_object(call->service->store, location.id);
     if (!stored)
         return KM_FLOW_CONTINUE;
-    if (!km_call_own_object(call, stored))
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, km_call_own_object(call, stored));
 
     *record = km_object_record(stored);
     out->was_present = true;
@@ -229,8 +227,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
     struct km_fingerprint *fingerprint = km_call_alloc(call, 1, sizeof(*fingerprint));
     char *text = km_call_alloc(call, KM_HEX_SIZE(KM_FINGERPRINT_LEN), 1);
 
-    if (!fingerprint || !text)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, fingerprint && text);
 
     KM_STEP(km_call_local_hsm_result(
         call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0], &error), &error));
@@ -261,8 +258,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
 
     out->holders = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->holders));
     out->unknown = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->unknown));
-    if (!members || !out->holders || !out->unknown)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, members && out->holders && out->unknown);
 
     enum km_backend_result own = km_hsm_check_key(km_router_hsm(service->backend), record, &error);
     if (!out->was_present || own != KM_BE_RETRY_OTHER)
@@ -330,8 +326,7 @@ static enum km_flow execute_adopt(struct km_call *call)
     const Kml__Metadata *metadata = call->drafts[0];
 
     Kmw__HsmAdoptReply *out = km_call_alloc(call, 1, sizeof(*out));
-    if (!out)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, out);
 
     kmw__hsm_adopt_reply__init(out);
 

@@ -62,8 +62,7 @@ enum km_flow km_call_name_hsm_object(struct km_call *call, const Kmw__HsmObject 
 
     char *id = km_call_alloc(call, AUDITED_NAME_SIZE, 1);
     char *label = km_call_alloc(call, AUDITED_NAME_SIZE, 1);
-    if (!id || !label)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the request");
+    KM_CHECK_MEMORY(call, id && label);
 
     if (object->cka_label.len > 0)
         snprintf(label, AUDITED_NAME_SIZE, "%.*s", (int)object->cka_label.len,

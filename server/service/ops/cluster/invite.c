@@ -144,8 +144,7 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
         return km_call_done(call);
 
     Kmw__ClusterInviteReply *out = km_call_alloc(call, 1, sizeof(*out));
-    if (!out)
-        return km_call_err(call, KM_ERR_NOMEM, "inviting the server");
+    KM_CHECK_MEMORY(call, out);
 
     kmw__cluster_invite_reply__init(out);
     out->nonce = result->ids[0];
@@ -240,8 +239,7 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
     Kmw__Server **list = km_call_alloc(call, MEMBERS_MAX, sizeof(*list));
     uint8_t *key = km_call_alloc(call, SEAL_KEY_LEN, 1);
 
-    if (!out || !servers || !list || !key)
-        return km_call_err(call, KM_ERR_NOMEM, "using the invitation");
+    KM_CHECK_MEMORY(call, out && servers && list && key);
 
     KM_STEP(km_call_backend(call,
                             backend->ops->mac(backend, KM_INVITATION_PURPOSE, KM_MAC_CURRENT,
@@ -331,8 +329,7 @@ static enum km_flow execute_join(struct km_call *call)
 {
     struct join *join = km_call_alloc(call, 1, sizeof(*join));
 
-    if (!join)
-        return km_call_err(call, KM_ERR_NOMEM, "using the invitation");
+    KM_CHECK_MEMORY(call, join);
 
     KM_STEP(read_invitation(call, join));
     km_call_audit_text(call, "name", join->record->name);

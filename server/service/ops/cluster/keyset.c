@@ -74,15 +74,13 @@ static enum km_flow execute_survey(struct km_call *call)
     KM_STEP(km_call_sync(call));
 
     Kmw__HsmSurveyReply *out = km_call_alloc(call, 1, sizeof(*out));
-    if (!peers || !out)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
+    KM_CHECK_MEMORY(call, peers && out);
 
     km_store_count_keysets(call->service->store, &listed);
     kmw__hsm_survey_reply__init(out);
     out->listed = encode_list(call, &listed);
-    if (!out->listed || !add_hsms(call, peers, out) ||
-        !km_call_list_revocations(call, &out->notices, &out->n_notices))
-        return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
+    KM_CHECK_MEMORY(call, out->listed && add_hsms(call, peers, out) &&
+                              km_call_list_revocations(call, &out->notices, &out->n_notices));
 
     call->out.result_case = KMW__REPLY__RESULT_HSM_SURVEY;
     call->out.hsm_survey = out;
@@ -136,8 +134,7 @@ static enum km_flow check_retirement(struct km_call *call, unsigned current)
     }
 
     const struct km_peer_hsms *peers = survey_peers(call, false /* skips_peers */);
-    if (!peers)
-        return km_call_err(call, KM_ERR_NOMEM, "asking the other servers");
+    KM_CHECK_MEMORY(call, peers);
 
     const struct km_peer_hsm *lacking = km_peer_lacking(peers, set);
     return lacking ? refuse_hsm(call, lacking->server, lacking->state, current) : KM_FLOW_CONTINUE;

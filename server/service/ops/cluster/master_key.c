@@ -93,8 +93,7 @@ static enum km_flow execute_status(struct km_call *call)
 
     const Kml__MasterKeyState *state = copy_state(call);
     struct status *status = km_call_alloc(call, 1, sizeof(*status));
-    if (!state || !status)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the master key's state");
+    KM_CHECK_MEMORY(call, state && status);
 
     kmw__master_key_status_reply__init(&status->reply);
     status->reply.lease_valid = has_lease;
@@ -137,8 +136,7 @@ static enum km_flow parse_change(struct km_call *call)
     call->needs_no_master_key = call->operation == KM_OPERATION_MASTER_KEY_PREPARE;
 
     char *text = km_call_alloc(call, text_size, 1);
-    if (!text)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the request");
+    KM_CHECK_MEMORY(call, text);
 
     km_call_audit_text(call, "master_key",
                        km_hex_encode(in->check.data, in->check.len, text, text_size));
@@ -170,8 +168,7 @@ static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *stat
 
     struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
 
-    if (!members)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+    KM_CHECK_MEMORY(call, members);
 
     km_replica_status(call->service->replica, &status, members, MEMBERS_MAX);
     for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++)
@@ -252,8 +249,7 @@ static enum km_flow generate_key(struct km_call *call, ProtobufCBinaryData curre
     struct status *status = km_call_alloc(call, 1, sizeof(*status));
     struct km_error error = {0};
 
-    if (!status)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, status);
 
     /* An interrupted command may be repeated before the job has finished the last rotation. */
     struct km_key_file *files = status->files;

@@ -95,8 +95,7 @@ enum km_flow km_call_audit_server(struct km_call *call, const Kmw__Server *serve
 
     const size_t size = KM_HEX_SIZE(KM_TLS_KEY_LEN);
     char *hex = km_call_alloc(call, size, 1);
-    if (!hex)
-        return km_call_err(call, KM_ERR_NOMEM, "adding the server");
+    KM_CHECK_MEMORY(call, hex);
 
     km_call_audit_text(call, "tls_key",
                        km_hex_encode(server->first_key.data, KM_TLS_KEY_LEN, hex, size));
@@ -243,8 +242,7 @@ static enum km_flow execute_move(struct km_call *call)
 
     const Kml__ClusterState *cluster =
         km_replica_cluster(call->service->replica, &call->arena.allocator);
-    if (!cluster)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+    KM_CHECK_MEMORY(call, cluster);
 
     const Kml__ServerRecord *record = km_server_record(cluster, in->id);
     if (!record || km_member_unpack(record->address, &member) != KM_OK)

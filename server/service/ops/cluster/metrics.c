@@ -11,8 +11,7 @@ static enum km_flow collect(struct km_call *call)
 {
     struct km_samples *samples = km_call_alloc(call, 1, sizeof(*samples));
 
-    if (!samples)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, samples);
 
     km_samples_init(samples, &call->arena);
     km_service_collect_metrics(call->service, samples);

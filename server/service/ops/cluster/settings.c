@@ -122,8 +122,7 @@ static enum km_flow execute_set(struct km_call *call)
     struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
     struct km_replica_status status;
 
-    if (!members)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+    KM_CHECK_MEMORY(call, members);
 
     km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
 

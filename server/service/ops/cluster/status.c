@@ -182,8 +182,7 @@ static enum km_flow execute_status(struct km_call *call)
     uint8_t *digest = km_call_alloc(call, 32, 1);
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
-    if (!out || !members || !servers || !list || !digest || !problem)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+    KM_CHECK_MEMORY(call, out && members && servers && list && digest && problem);
 
     km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);
     km_store_digest(service->store, digest, &digest_index);
@@ -223,8 +222,7 @@ static enum km_flow execute_status(struct km_call *call)
         put_member(&servers[i], &members[i]);
     }
 
-    if (!put_history_and_keys(call, out) || !put_warnings(call, out))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+    KM_CHECK_MEMORY(call, put_history_and_keys(call, out) && put_warnings(call, out));
 
     call->out.result_case = KMW__REPLY__RESULT_CLUSTER_STATUS;
     call->out.cluster_status = out;
@@ -279,8 +277,7 @@ static enum km_flow execute_server_list(struct km_call *call)
     Kmw__Server *servers = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*servers));
     Kmw__Server **list = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*list));
 
-    if (!out || !members || !servers || !list)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+    KM_CHECK_MEMORY(call, out && members && servers && list);
 
     km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
     kmw__server_list_reply__init(out);
@@ -298,11 +295,9 @@ static enum km_flow execute_server_list(struct km_call *call)
             server->peer_address = members[out->n_servers].peer_address;
     }
 
-    if (!put_own_state(call, out))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+    KM_CHECK_MEMORY(call, put_own_state(call, out));
 
-    if (!km_call_list_revocations(call, &out->notices, &out->n_notices))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the revocations");
+    KM_CHECK_MEMORY(call, km_call_list_revocations(call, &out->notices, &out->n_notices));
 
     call->out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
     call->out.server_list = out;

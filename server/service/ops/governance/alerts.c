@@ -74,14 +74,13 @@ static enum km_flow execute_list(struct km_call *call)
     Kmw__Alert **alerts = km_call_alloc(call, capacity, sizeof(*alerts));
     struct listing listing = {.call = call, .out = out, .capacity = capacity};
 
-    if (!out || !alerts)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the alerts");
+    KM_CHECK_MEMORY(call, out && alerts);
 
     kmw__alert_list_reply__init(out);
     out->alerts = alerts;
     km_store_each_alert(store, add_alert, &listing);
     if (listing.has_failed)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the alerts");
+        return km_call_no_memory(call);
 
     call->out.result_case = KMW__REPLY__RESULT_ALERT_LIST;
     call->out.alert_list = out;
@@ -122,8 +121,7 @@ static enum km_flow execute_clear(struct km_call *call)
     Kml__Command command = KML__COMMAND__INIT;
     struct search *search = km_call_alloc(call, 1, sizeof(*search));
 
-    if (!search)
-        return km_call_err(call, KM_ERR_NOMEM, "clearing the alert");
+    KM_CHECK_MEMORY(call, search);
 
     KM_STEP(km_call_sync(call));
     search->id = call->in->alert_clear->id;

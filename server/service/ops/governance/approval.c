@@ -105,7 +105,7 @@ static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct s
         km_store_table_each(call->service->store, KM_TABLE_APPROVALS, select_approval, ret);
 
     if (!ret->approvals || ret->has_failed)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the approvals");
+        return km_call_no_memory(call);
     if (id != 0 && ret->n == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "there is no such approval for this identity; see `keymoot approval "
@@ -246,13 +246,11 @@ static enum km_flow reply_approvals(struct km_call *call, uint64_t id)
 
     Kmw__ApprovalListReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__ApprovalInfo **infos = km_call_alloc(call, selection.n + 1, sizeof(*infos));
-    if (!out || !infos)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the approvals");
+    KM_CHECK_MEMORY(call, out && infos);
 
     for (size_t i = 0; i < selection.n; i++) {
         infos[i] = info_of(call, selection.approvals[i], id != 0);
-        if (!infos[i])
-            return km_call_err(call, KM_ERR_NOMEM, "listing the approvals");
+        KM_CHECK_MEMORY(call, infos[i]);
     }
 
     kmw__approval_list_reply__init(out);

@@ -231,8 +231,7 @@ static enum km_flow execute_heads(struct km_call *call)
     struct km_audit_chain committed;
     struct km_audit_status status;
 
-    if (!out || !members)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the audit logs");
+    KM_CHECK_MEMORY(call, out && members);
 
     km_store_audit_head(service->store, self, &committed.sequence, committed.hash);
     if (stored_head(service, self).sequence < committed.sequence)
@@ -242,8 +241,7 @@ static enum km_flow execute_heads(struct km_call *call)
     kmw__audit_heads_reply__init(out);
     if (put_committed(call, out))
         out->own = new_position(call, self, stored_head(service, self));
-    if (!out->own || !put_copies(call, out) || !put_members(call, members, out))
-        return km_call_err(call, KM_ERR_NOMEM, "listing the audit logs");
+    KM_CHECK_MEMORY(call, out->own && put_copies(call, out) && put_members(call, members, out));
 
     km_audit_status(service->audit, &status);
     out->damage_record = status.damage_record;
@@ -311,8 +309,7 @@ static enum km_flow execute_read(struct km_call *call)
     struct km_error error = {0};
     char dir[KM_AUDIT_DIR_MAX];
 
-    if (!out || !page.lines)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the audit log");
+    KM_CHECK_MEMORY(call, out && page.lines);
 
     request.to = MIN(request.to, stored_head(call->service, request.server).sequence);
     record_read(call);
@@ -359,8 +356,7 @@ static enum km_flow execute_copy(struct km_call *call)
         return KM_FLOW_NEEDS_BLOCKING;
 
     struct members *members = get_members(call);
-    if (!members)
-        return km_call_err(call, KM_ERR_NOMEM, "copying the audit log");
+    KM_CHECK_MEMORY(call, members);
 
     if (in->lines.len > KM_AUDIT_PAGE_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "too many records in one request");
@@ -374,8 +370,7 @@ static enum km_flow execute_copy(struct km_call *call)
 
     Kmw__AuditPosition *out =
         new_position(call, in->server, km_audit_copy_head(call->service->audit, in->server));
-    if (!out)
-        return km_call_err(call, KM_ERR_NOMEM, "copying the audit log");
+    KM_CHECK_MEMORY(call, out);
 
     call->out.result_case = KMW__REPLY__RESULT_AUDIT_COPY;
     call->out.audit_copy = out;

@@ -110,7 +110,7 @@ static enum km_flow read_record(struct km_call *call, const char *who, const Kml
     KM_STEP(flow);
 
     *ret = kml__identity__unpack(&call->arena.allocator, packed.len, packed.data);
-    return *ret ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "listing the identities");
+    return *ret ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 static enum km_flow execute_list(struct km_call *call)
@@ -124,8 +124,7 @@ static enum km_flow execute_list(struct km_call *call)
 
     if (strlen(in->after) >= KM_WHO_MAX || strlen(in->only) >= KM_WHO_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
-    if (!page || !out || !infos || !entries)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the identities");
+    KM_CHECK_MEMORY(call, page && out && infos && entries);
 
     kmw__identity_list_reply__init(out);
     out->entries = entries;

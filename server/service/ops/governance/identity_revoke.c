@@ -43,8 +43,7 @@ static enum km_flow parse_revoke(struct km_call *call)
         return KM_FLOW_CONTINUE;
 
     char *key = km_call_alloc(call, KM_HEX_SIZE(KM_TLS_KEY_LEN), 1);
-    if (!key)
-        return km_call_err(call, KM_ERR_NOMEM, "revoking the identity");
+    KM_CHECK_MEMORY(call, key);
 
     km_hex_encode(in->key.data, in->key.len, key, KM_HEX_SIZE(KM_TLS_KEY_LEN));
     km_call_audit_text(call, "fingerprint", key);
@@ -104,8 +103,7 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
         return KM_FLOW_CONTINUE;
 
     struct remaining *remaining = km_call_alloc(call, 1, sizeof(*remaining));
-    if (!remaining)
-        return km_call_err(call, KM_ERR_NOMEM, "revoking the identity");
+    KM_CHECK_MEMORY(call, remaining);
 
     remaining->call = call;
     if (!km_policy_is_changeable(call->policy, now_ms, is_revoked_afterwards, remaining))

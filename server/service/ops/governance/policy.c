@@ -26,9 +26,8 @@ static enum km_flow describe(struct km_call *call, Kml__Policy *stored, Kmw__Pol
     Kmw__PolicyVersion *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t *hash = km_call_alloc(call, SHA256_DIGEST_LENGTH, 1);
 
-    if (!km_call_own_message(call, &stored->base) || !out || !hash ||
-        !SHA256(stored->text.data, stored->text.len, hash))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+    KM_CHECK_MEMORY(call, km_call_own_message(call, &stored->base) && out && hash &&
+                              SHA256(stored->text.data, stored->text.len, hash));
 
     kmw__policy_version__init(out);
     out->version = stored->version;
@@ -47,8 +46,7 @@ static enum km_flow add_history(struct km_call *call, Kmw__PolicyReply *out)
     uint64_t oldest = out->version > KM_POLICY_HISTORY ? out->version - KM_POLICY_HISTORY + 1 : 1;
 
     out->history = km_call_alloc(call, KM_POLICY_HISTORY, sizeof(*out->history));
-    if (!out->history)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+    KM_CHECK_MEMORY(call, out->history);
 
     if (wanted == 0)
         out->text = km_text_bytes(km_starter_policy);
@@ -71,8 +69,7 @@ static enum km_flow execute_get(struct km_call *call)
     const Kmw__PolicyGet *in = call->in->policy_get;
     Kmw__PolicyReply *out = km_call_alloc(call, 1, sizeof(*out));
 
-    if (!out)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+    KM_CHECK_MEMORY(call, out);
 
     kmw__policy_reply__init(out);
     out->version = km_store_policy_version(call->service->store);
@@ -116,8 +113,7 @@ static enum km_flow parse_apply(struct km_call *call)
     if (strlen(in->comment) > KM_POLICY_COMMENT_MAX || !km_is_printable(in->comment))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the comment must be one line of at most 200 bytes");
-    if (!hex || !SHA256(in->text.data, in->text.len, hash))
-        return km_call_err(call, KM_ERR_NOMEM, "hashing the policy");
+    KM_CHECK_MEMORY(call, hex && SHA256(in->text.data, in->text.len, hash));
 
     if (in->is_report_only)
         call->operation = KM_OPERATION_POLICY_REPORT_ONLY;

@@ -169,8 +169,7 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
 
     plan->objects =
         km_call_alloc(call, n_versions * KM_OBJECTS_PER_VERSION, sizeof(*plan->objects));
-    if (!plan->objects)
-        return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
+    KM_CHECK_MEMORY(call, plan->objects);
 
     /* Applications see each version of the other keys as an object of its own. A disabled current
      * version is what keeps clients from promoting another one, so they must not remove it. */
@@ -248,8 +247,7 @@ static enum km_flow prepare(struct km_call *call)
     struct plan *plan = km_call_alloc(call, 1, sizeof(*plan));
     const Kml__Series *series;
 
-    if (!plan)
-        return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
+    KM_CHECK_MEMORY(call, plan);
 
     KM_STEP(km_call_series(call, named->stored->id, &series));
     if (named->policy_object.version.mode != (series ? series->mode : KML__SERIES__MODE__NONE))
@@ -359,8 +357,7 @@ static enum km_flow list_ids(struct km_call *call, ProtobufCBinaryData **ret)
     const struct plan *plan = call->prepared;
     ProtobufCBinaryData *ids = km_call_alloc(call, plan->n_objects, sizeof(*ids));
 
-    if (!ids)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the objects");
+    KM_CHECK_MEMORY(call, ids);
 
     for (size_t i = 0; i < plan->n_objects; i++)
         ids[i] = plan->objects[i].policy_object.metadata->id;
@@ -434,8 +431,7 @@ static enum km_flow parse_object(struct km_call *call)
 {
     Kmw__Key *key = km_call_alloc(call, 1, sizeof(*key));
 
-    if (!key)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the request");
+    KM_CHECK_MEMORY(call, key);
 
     kmw__key__init(key);
     key->id = call->in->object_destroy->id;
@@ -474,8 +470,7 @@ static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
     Kmw__KeyInfo **keys = km_call_alloc(call, result->n_ids, sizeof(*keys));
     Kmw__KeyInfo *infos = km_call_alloc(call, result->n_ids, sizeof(*infos));
 
-    if (!out || !keys || !infos)
-        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+    KM_CHECK_MEMORY(call, out && keys && infos);
 
     kmw__key_list_reply__init(out);
     out->keys = keys;

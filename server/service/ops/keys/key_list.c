@@ -75,8 +75,7 @@ static enum km_flow put_usages(struct km_call *call, const Kml__Metadata *key,
     const ProtobufCBinaryData *mechanisms = km_metadata_value(key, CKA_ALLOWED_MECHANISMS);
 
     out->usages = km_call_alloc(call, N_USAGES, sizeof(*out->usages));
-    if (!out->usages)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, out->usages);
 
     for (size_t i = 0; i < N_USAGES; i++)
         if (km_metadata_bool(key, usages[i].type, false))
@@ -93,8 +92,7 @@ static enum km_flow describe_destroyed(struct km_call *call, const Kml__Series *
 {
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
 
-    if (!info)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, info);
 
     kmw__key_info__init(info);
     info->state = KMW__KEY_STATE__KEY_DESTROYED;
@@ -138,8 +136,7 @@ static enum km_flow put_versions(struct km_call *call, Kmw__KeyShowReply *out)
 
     out->mode = (Kmw__RotationMode)series->mode;
     out->versions = km_call_alloc(call, series->n_versions, sizeof(*out->versions));
-    if (!out->versions)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, out->versions);
 
     for (size_t i = 0; i < series->n_versions; i++)
         KM_STEP(put_version(call, series, series->versions[i], out));
@@ -154,8 +151,7 @@ static enum km_flow execute_show(struct km_call *call)
     Kmw__KeyShowReply *out = km_call_alloc(call, 1, sizeof(*out));
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
-    if (!out || !problem)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, out && problem);
 
     kmw__key_show_reply__init(out);
     if (key->stored)

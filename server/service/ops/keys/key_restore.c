@@ -85,8 +85,7 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, con
     ret->source = source;
     ret->metadata =
         kml__metadata__unpack(NULL, source->record->metadata.len, source->record->metadata.data);
-    if (!ret->metadata || !km_call_own_message(call, &ret->metadata->base))
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, ret->metadata && km_call_own_message(call, &ret->metadata->base));
     if (ret->metadata->id.len != KM_ID_LEN || ret->metadata->token.len != KM_ID_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an object of the backup is malformed");
 
@@ -208,8 +207,7 @@ static enum km_flow prepare_restore(struct km_call *call)
     struct item *items = km_call_alloc(call, in->n_objects, sizeof(*items));
     uint8_t *key = km_call_alloc(call, KM_BACKUP_TAG_KEY_LEN, 1); /* the call wipes it */
 
-    if (!items || !key)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, items && key);
 
     KM_STEP(km_call_sync(call));
     KM_STEP(km_call_backend(call, km_backup_tag_key(call->service->backend, key), NULL));
@@ -338,8 +336,7 @@ static enum km_flow build_command(struct km_call *call)
     Kml__Object **records = km_call_alloc(call, n, sizeof(*records));
     Kml__Restoration **restorations = km_call_alloc(call, n, sizeof(*restorations));
 
-    if (!body || !records || !restorations)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, body && records && restorations);
 
     kml__object_create__init(body);
     body->objects = records;
@@ -418,8 +415,7 @@ static enum km_flow report_missing(struct km_call *call, const struct item *item
     Kmw__KeyRestoreReply *out = km_call_alloc(call, 1, sizeof(*out));
     protobuf_c_boolean *is_missing = km_call_alloc(call, n, sizeof(*is_missing));
 
-    if (!out || !is_missing)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, out && is_missing);
 
     for (size_t i = 0; i < n; i++)
         is_missing[i] = items[i].is_missing;

@@ -41,8 +41,7 @@ static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinar
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
 
     char *text = km_call_alloc(call, 2 * KM_FINGERPRINT_LEN + 1, 1);
-    if (!text)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the fingerprint");
+    KM_CHECK_MEMORY(call, text);
 
     km_hex_encode(fingerprint->data, KM_FINGERPRINT_LEN, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
     km_call_audit_text(call, "fingerprint", text);
@@ -187,15 +186,13 @@ static void note_restriction(void *arg, Kml__KeyStatus status, struct km_fingerp
 static enum km_flow prepare_state(struct km_call *call)
 {
     struct km_state_plan *plan = call->prepared = km_call_alloc(call, 1, sizeof(*plan));
-    if (!plan)
-        return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
+    KM_CHECK_MEMORY(call, plan);
 
     KM_STEP(km_call_sync(call));
     KM_STEP(km_key_state_select_versions(call));
 
     plan->holders = km_call_alloc(call, call->n_listed + 1, sizeof(*plan->holders));
-    if (!plan->holders)
-        return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
+    KM_CHECK_MEMORY(call, plan->holders);
 
     if (call->n_listed == 0) {
         plan->fingerprint = km_fingerprint_from(call->in->key_state->fingerprint);
@@ -299,8 +296,7 @@ enum km_flow km_key_state_change_copies(struct km_call *call, Kml__Command comma
 static enum km_flow name_fingerprints(struct km_call *call, Kml__KeyState *body)
 {
     body->fingerprints = km_call_alloc(call, call->n_listed + 1, sizeof(*body->fingerprints));
-    if (!body->fingerprints)
-        return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
+    KM_CHECK_MEMORY(call, body->fingerprints);
 
     if (call->n_listed == 0)
         body->fingerprints[body->n_fingerprints++] = call->in->key_state->fingerprint;

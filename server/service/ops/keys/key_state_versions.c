@@ -89,8 +89,7 @@ static enum km_flow list_version(struct km_call *call, const Kml__SeriesVersion 
 {
     struct km_resolved_object *objects = km_call_alloc(call, version->n_ids, sizeof(*objects));
 
-    if (!objects)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the key's versions");
+    KM_CHECK_MEMORY(call, objects);
 
     for (size_t i = 0; i < version->n_ids; i++) {
         const struct km_object *key = km_store_object(call->service->store, version->ids[i].data);

@@ -72,8 +72,7 @@ static enum km_flow new_plan(struct km_call *call, struct plan **ret)
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "session keys have no versions");
 
     call->prepared = *ret = km_call_alloc(call, 1, sizeof(**ret));
-    if (!*ret)
-        return km_call_err(call, KM_ERR_NOMEM, "reading the key's versions");
+    KM_CHECK_MEMORY(call, *ret);
 
     return km_call_sync(call);
 }
@@ -119,8 +118,7 @@ static enum km_flow build_revocation(struct km_call *call, struct plan *plan)
 
     while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX &&
            (copy = km_store_next_copy(store, call->token.id, key->fingerprint, &cursor))) {
-        if (!km_call_own_object(call, copy))
-            return km_call_err(call, KM_ERR_NOMEM, "revoking the version");
+        KM_CHECK_MEMORY(call, km_call_own_object(call, copy));
 
         if (memcmp(copy->id, key->id, KM_ID_LEN) != 0)
             body->ids[body->n_ids++] = id_of(copy);
@@ -279,8 +277,7 @@ static enum km_flow build_first_version(struct km_call *call, struct plan *plan)
     Kml__SeriesVersion *first = &plan->first;
     struct km_identity *creator = km_call_alloc(call, 1, sizeof(*creator));
 
-    if (!creator)
-        return km_call_err(call, KM_ERR_NOMEM, "rotating the key");
+    KM_CHECK_MEMORY(call, creator);
 
     kml__series_version__init(first);
     first->ids = plan->first_ids;

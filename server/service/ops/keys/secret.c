@@ -155,8 +155,7 @@ static enum km_flow prepare_put(struct km_call *call)
 {
     struct put *put = km_call_alloc(call, 1, sizeof(*put));
 
-    if (!put)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, put);
 
     KM_STEP(find_previous(call, put));
     KM_STEP(choose_format(call, put));

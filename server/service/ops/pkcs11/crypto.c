@@ -155,8 +155,7 @@ static enum km_flow execute_random(struct km_call *call)
     Kmw__RandomReply *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t *data = km_call_alloc(call, len, 1);
 
-    if (!out || !data)
-        return km_call_err(call, KM_ERR_NOMEM, "generating random bytes");
+    KM_CHECK_MEMORY(call, out && data);
 
     KM_STEP(km_call_backend(call, backend->ops->random(backend, data, len), NULL));
 

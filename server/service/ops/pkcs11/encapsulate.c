@@ -45,8 +45,7 @@ static enum km_flow encapsulate(struct km_call *call)
     bool has_ciphertext = km_call_own(call, ciphertext.data, ciphertext.len);
 
     KM_STEP(km_call_take_records(call, result, &record, &error));
-    if (!has_ciphertext)
-        return km_call_err(call, KM_ERR_NOMEM, "encapsulating");
+    KM_CHECK_MEMORY(call, has_ciphertext);
 
     KM_STEP(km_reply_objects(call, 1));
     KM_STEP(km_reply_session_object(call, call->drafts[0], &record));

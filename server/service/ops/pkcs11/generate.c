@@ -81,7 +81,7 @@ static enum km_flow prepare_generate(struct km_call *call)
 
     Kml__Metadata *draft = call->drafts[0];
     if (km_transparent_limit(km_class_of(call->policy, &call->token, draft), draft) != KM_OK)
-        return km_call_err(call, KM_ERR_NOMEM, "generating the key");
+        return km_call_no_memory(call);
     return KM_FLOW_CONTINUE;
 }
 

@@ -207,8 +207,7 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
     Kmw__LoginReply *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t *data = km_call_alloc(call, KM_TICKET_MAX, 1);
 
-    if (!out || !data)
-        return km_call_err(call, KM_ERR_NOMEM, "issuing the ticket");
+    KM_CHECK_MEMORY(call, out && data);
 
     struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
     memcpy(ticket.token, pin_id.token, KM_ID_LEN);

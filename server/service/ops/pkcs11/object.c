@@ -212,8 +212,7 @@ static enum km_flow reply_local_use(struct km_call *call)
 {
     Kmw__LocalUse *use = km_call_alloc(call, 1, sizeof(*use));
 
-    if (!use)
-        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+    KM_CHECK_MEMORY(call, use);
 
     *use = local_use_of(call);
     call->out.objects->local_use = use;
@@ -265,8 +264,7 @@ static enum km_flow execute_get(struct km_call *call)
             call, backend->ops->reveal(backend, &object->record, &packed, &error), &error));
         secrets = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
         km_secret_free(&packed);
-        if (!secrets)
-            return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+        KM_CHECK_MEMORY(call, secrets);
     }
 
     KM_STEP(km_reply_objects(call, 1));

@@ -126,7 +126,7 @@ static enum km_flow put_identities(struct km_call *call, const struct km_token *
         km_store_each_pin_failures(call->service->store, token->id, add_failures, &list);
 
     if (!info->owner || !info->pin_failures || list.has_failed)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the tokens");
+        return km_call_no_memory(call);
     return KM_FLOW_CONTINUE;
 }
 
@@ -144,9 +144,8 @@ static enum km_flow read_tokens(struct km_call *call, struct km_token **ret, siz
     if (err)
         return km_call_err(call, err, "reading the tokens");
 
-    return km_call_own(call, *ret, *ret_n * sizeof(**ret))
-               ? KM_FLOW_CONTINUE
-               : km_call_err(call, KM_ERR_NOMEM, "reading the tokens");
+    KM_CHECK_MEMORY(call, km_call_own(call, *ret, *ret_n * sizeof(**ret)));
+    return KM_FLOW_CONTINUE;
 }
 
 typedef bool offers_fn(struct km_backend *backend, const struct km_mech *mech,
@@ -204,8 +203,7 @@ static enum km_flow execute_list(struct km_call *call)
     Kmw__TokenInfo **list = km_call_alloc(call, n + 1, sizeof(*list));
     Kmw__TokenInfo *infos = km_call_alloc(call, n + 1, sizeof(*infos));
 
-    if (!out || !list || !infos)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the tokens");
+    KM_CHECK_MEMORY(call, out && list && infos);
 
     kmw__token_list_reply__init(out);
     out->tokens = list;
@@ -236,10 +234,9 @@ static enum km_flow execute_list(struct km_call *call)
     bool hsm_mechanisms = call->in->token_list->hsm_mechanisms;
     if (hsm_mechanisms && !km_router_hsm(backend))
         return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
-    if (!put_mechanisms(
-            call, hsm_mechanisms ? km_router_hsm_mechanism_info : backend->ops->mechanism_info,
-            out))
-        return km_call_err(call, KM_ERR_NOMEM, "listing the mechanisms");
+    offers_fn *offers =
+        hsm_mechanisms ? km_router_hsm_mechanism_info : backend->ops->mechanism_info;
+    KM_CHECK_MEMORY(call, put_mechanisms(call, offers, out));
 
     /* The HSM has not been available since this server started. */
     if (out->n_mechanisms == 0)
@@ -259,8 +256,7 @@ static enum km_flow execute_register(struct km_call *call)
     const Kml__Result *result = NULL;
     Kmw__ClientRegisterReply *out = km_call_alloc(call, 1, sizeof(*out));
 
-    if (!out)
-        return km_call_err(call, KM_ERR_NOMEM, "registering the client session");
+    KM_CHECK_MEMORY(call, out);
 
     body.identity = (char *)call->identity->uri;
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
@@ -489,8 +485,7 @@ enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
     Kmw__TokenInitReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__TokenInfo *info = km_call_alloc(call, 1, sizeof(*info));
 
-    if (!out || !info)
-        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+    KM_CHECK_MEMORY(call, out && info);
 
     if (result->n_ids != 1 || result->ids[0].len != KM_ID_LEN)
         return km_call_err(call, KM_ERR_CORRUPT, "reading the new token");
