@@ -10,6 +10,7 @@
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -186,6 +187,7 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Request *request,
     km_loaded_key_release(base);
     result = km_p11_map_error(p11, rv, "deriving a key", KM_BE_ARG, error);
     if (result == KM_BE_OK) {
+        assert(rv == CKR_OK);
         error->rv = finish(mech, request->param, &derived, request->metadata, &value);
         result =
             error->rv == CKR_OK ? deliver_derived(p11, request, &value, ret, error) : KM_BE_ARG;
