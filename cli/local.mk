@@ -70,8 +70,6 @@ keymoot_SOURCES = \
 	cli/client/key_template.h \
 	cli/client/login.c \
 	cli/client/login.h \
-	cli/client/metrics.c \
-	cli/client/metrics.h \
 	cli/client/secret.c \
 	cli/client/secret.h \
 	cli/client/server_list.c \

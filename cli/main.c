@@ -18,8 +18,17 @@
 #include <string.h>
 #include <unistd.h>
 
+/* The words for shared options in commands.def. */
+enum {
+    CLUSTER = CLI_TAKES_CLUSTER,
+    TOKEN = CLUSTER | CLI_TAKES_TOKEN,
+    LOGIN = TOKEN | CLI_TAKES_PIN,
+    JSON = CLI_TAKES_JSON,
+    CONFIRM = CLI_TAKES_CONFIRM,
+};
+
 static const struct cli_command commands[] = {
-#define COMMAND(group, name, run, summary) {group, name, run, summary},
+#define COMMAND(group, name, run, takes, summary) {group, name, run, takes, summary},
 #include "cli/core/commands.def"
 #undef COMMAND
 };
@@ -79,14 +88,10 @@ static bool has_subcommands(const char *group)
     return false;
 }
 
-/* Turns a write error on standard output, such as a full disk, into a failure. */
-static enum cli_exit check_output(enum cli_exit code)
+static enum cli_exit run_command(const struct cli_command *command, int argc, char **argv)
 {
-    if (fflush(stdout) == 0 && !ferror(stdout))
-        return code;
-
-    km_log(KM_LOG_ERROR, "cannot write to standard output");
-    return code == CLI_OK ? CLI_FAILED : code;
+    cli_invocation = (struct cli_invocation){command, argc, argv, CLI_USAGE};
+    return command->run();
 }
 
 static enum cli_exit run(int argc, char **argv)
@@ -113,7 +118,7 @@ static enum cli_exit run(int argc, char **argv)
     /* A command of one word, such as `keymoot restore`. */
     const struct cli_command *command = find_command(group, "");
     if (command && (argc < 3 || argv[2][0] == '-' || !has_subcommands(group)))
-        return command->run(command, argc - 1, argv + 1);
+        return run_command(command, argc - 1, argv + 1);
 
     if (argc < 3) {
         print_help(stderr, group);
@@ -130,7 +135,7 @@ static enum cli_exit run(int argc, char **argv)
         return KM_LOG_FAILURE(CLI_USAGE, "unknown command '%s %s'; see `keymoot %s --help`", group,
                               argv[2], group);
 
-    return command->run(command, argc - 2, argv + 2);
+    return run_command(command, argc - 2, argv + 2);
 }
 
 int main(int argc, char **argv)
@@ -147,5 +152,5 @@ int main(int argc, char **argv)
         CRYPTO_secure_malloc_init(SECURE_HEAP, 32) == 0)
         return KM_LOG_FAILURE(
             CLI_FAILED, "cannot initialize OpenSSL; check the locked memory limit (ulimit -l)");
-    return check_output(run(argc, argv));
+    cli_exit(run(argc, argv));
 }

@@ -24,7 +24,6 @@
 #define RENEWAL_INTERVAL_MS (10 * 60 * 1000)
 
 struct settings {
-    struct login_options login;
     const char *address;
     const char *bearer_file;
     bool generates;
@@ -70,7 +69,7 @@ static void check_cluster(struct agent *agent, struct km_error *last)
     }
 }
 
-static void run_until(const sigset_t *signals, struct agent *agent, const struct settings *settings)
+static void run_until(const sigset_t *signals, struct agent *agent)
 {
     const struct timespec interval = {.tv_sec = CHECK_INTERVAL_S};
     struct km_error last_error = {0};
@@ -84,7 +83,7 @@ static void run_until(const sigset_t *signals, struct agent *agent, const struct
         /* A certificate expires by the time of day, so a step of that clock also causes a check. */
         int64_t now_ms = (int64_t)km_utc_ms();
         if (llabs(now_ms - checked_ms) >= RENEWAL_INTERVAL_MS) {
-            (void)identity_renew_if_due(settings->login.config, settings->login.timeout_s);
+            (void)identity_renew_if_due();
             checked_ms = now_ms;
         }
     }
@@ -109,25 +108,23 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
            agent->mount);
     sd_notify(0, "READY=1");
 
-    run_until(&signals, agent, settings);
+    run_until(&signals, agent);
 
     sd_notify(0, "STOPPING=1");
     agent_http_close(http);
     return CLI_OK;
 }
 
-enum cli_exit cli_agent(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_agent(void)
 {
-    struct settings settings = {.address = DEFAULT_ADDRESS, .login.timeout_s = DEFAULT_TIMEOUT_S};
+    struct settings settings = {.address = DEFAULT_ADDRESS};
     const struct km_option options[] = {
-        LOGIN_TOKEN_OPTION(&settings.login),
         {"bearer-file", KM_OPT_TEXT, &settings.bearer_file, "FILE",
          .help = "the bearer token that programs must send as X-Vault-Token", .is_required = true},
         {"generate", KM_OPT_FLAG, &settings.generates, NULL,
          .help = "if that file does not exist, create it with a random token and mode 0600"},
         {"listen", KM_OPT_TEXT, &settings.address, "HOST:PORT",
          .help = "a loopback address (default: " DEFAULT_ADDRESS ")"},
-        LOGIN_OPTIONS(&settings.login),
         {0},
     };
     const struct cli_usage usage = {
@@ -141,16 +138,15 @@ enum cli_exit cli_agent(const struct cli_command *self, int argc, char **argv)
     };
     struct agent agent = {0};
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_options.timeout_s = DEFAULT_TIMEOUT_S;
+    cli_parse(&usage);
 
     /* Secrets pass through JSON values and the HTTP library's buffers. */
     json_set_alloc_funcs(malloc, wipe_and_free);
     setvbuf(stdout, NULL, _IOLBF, 0);
 
-    agent.mount = settings.login.token;
-    code = login_open(&settings.login, &agent.login);
+    agent.mount = cli_options.token;
+    enum cli_exit code = login_open(cli_options.token, cli_options.pin_file, &agent.login);
     if (code == CLI_OK && !login_is_client(agent.login))
         code =
             KM_LOG_FAILURE(CLI_REFUSED, "the agent needs a client's certificate; check --config");

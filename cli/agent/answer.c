@@ -50,14 +50,13 @@ struct agent_response agent_refuse(const struct agent_input *input, enum km_err 
 
 enum km_err agent_check_cluster(struct agent *agent, struct km_error *error)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
 
     /* Any search will do, whatever it finds. */
     bool has_failed = login_try_find(agent->login, CKO_DATA, "1", &reply, &object, error) != CLI_OK;
     bool is_unavailable = has_failed && login_is_unavailable(error);
 
-    kmw__reply__free_unpacked(reply, NULL);
     agent->is_cluster_unavailable = is_unavailable;
     return is_unavailable ? KM_ERR_NET : KM_OK;
 }

@@ -63,7 +63,7 @@ enum km_err agent_kv_write(struct login *login, const struct agent_request *requ
 {
     const char *plain = json_string_value(json_object_get(request->fields, PLAIN_FIELD));
     bool is_plain = plain && plain[0] != '\0' && json_object_size(request->fields) == 1;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     const Kmw__Object *stored = NULL;
 
     char *text = is_plain ? strdup(plain) : json_dumps(request->fields, JSON_COMPACT);
@@ -89,7 +89,6 @@ enum km_err agent_kv_write(struct login *login, const struct agent_request *requ
         return err;
 
     *ret = json_pack("{s:{s:I}}", "data", "version", (json_int_t)stored->key_version);
-    kmw__reply__free_unpacked(reply, NULL);
     return KM_OK;
 }
 
@@ -102,7 +101,7 @@ enum km_err agent_kv_delete(struct login *login, const struct agent_request *req
         .has_fields = true,
     };
     struct secret_value value = {0};
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     const Kmw__Object *stored = NULL;
 
     enum km_err err = secret_get(login, request->name, SECRET_CURRENT, &value, error);
@@ -112,14 +111,13 @@ enum km_err agent_kv_delete(struct login *login, const struct agent_request *req
     km_secret_free(&value.bytes);
 
     err = secret_put(login, request->name, &update, &reply, &stored, error);
-    kmw__reply__free_unpacked(reply, NULL);
     return err;
 }
 
 enum km_err agent_kv_metadata(struct login *login, const struct agent_request *request,
                               json_t **ret, struct km_error *error)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum km_err err = secret_show(login, request->name, &reply, error);
     if (err)
@@ -135,7 +133,6 @@ enum km_err agent_kv_metadata(struct login *login, const struct agent_request *r
     *ret =
         json_pack("{s:{s:I, s:I, s:i}}", "data", "current_version", current, "oldest_version",
                   (json_int_t)show->versions[0]->key_version, "max_versions", AGENT_MAX_VERSIONS);
-    kmw__reply__free_unpacked(reply, NULL);
     return KM_OK;
 }
 

@@ -42,7 +42,7 @@ static enum cli_exit write_checkpoints(struct audit_cluster *cluster, FILE *file
     struct km_error error = {0};
     X509_STORE *trusted = NULL;
 
-    enum cli_exit code = cluster_read_conf(cluster->config, &conf);
+    enum cli_exit code = cluster_read_conf(cli_options.config, &conf);
     if (code != CLI_OK)
         return code;
     if (km_checkpoint_load_ca(conf.ca, &trusted, &error) != KM_OK)
@@ -86,7 +86,7 @@ static enum cli_exit append_checkpoints(struct audit_cluster *cluster, const cha
     return code;
 }
 
-enum cli_exit cli_audit_checkpoint(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_audit_checkpoint(void)
 {
     struct audit_cluster cluster = {.wants_checkpoints = true};
     const char *path = NULL;
@@ -94,7 +94,7 @@ enum cli_exit cli_audit_checkpoint(const struct cli_command *self, int argc, cha
         {"out", KM_OPT_TEXT, &path, "PATH",
          .help = "append to this file, or to a file for each day in this directory (default: "
                  "standard output)"},
-        AUDIT_CLUSTER_OPTIONS(&cluster),
+        AUDIT_TIMEOUT_OPTION,
         {0},
     };
     const struct cli_usage usage = {
@@ -106,12 +106,10 @@ enum cli_exit cli_audit_checkpoint(const struct cli_command *self, int argc, cha
         "3.",
         "--config auditor.conf --out checkpoints.jsonl",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = audit_cluster_open(&cluster);
+    enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK)
         code =
             path ? append_checkpoints(&cluster, path) : write_checkpoints(&cluster, stdout, NULL);

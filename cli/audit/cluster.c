@@ -69,16 +69,15 @@ void audit_source_fail(struct audit_source *source, const char *reason)
 }
 
 /* A server that is slow to fail is asked less often, so that it does not delay the others. */
-static Kmw__Reply *call(const struct audit_cluster *cluster, struct audit_source *source,
-                        Kmw__Request *request)
+static Kmw__Reply *call(struct audit_source *source, Kmw__Request *request)
 {
     int64_t start_ms = km_now_ms();
     Kmw__Reply *reply = NULL;
 
-    request->timeout_ms = 1000 * (cluster->timeout_s ? cluster->timeout_s : TIMEOUT_S);
+    request->timeout_ms = 1000 * (cli_options.timeout_s ? cli_options.timeout_s : TIMEOUT_S);
     if (!source->client)
-        source->client = cluster_open_server(cluster->config, &source->server, request->timeout_ms,
-                                             true /* is_pinned */);
+        source->client = cluster_open_server(cli_options.config, &source->server,
+                                             request->timeout_ms, true /* is_pinned */);
 
     source->code = CLI_CONF;
     source->error.rv = 0;
@@ -94,10 +93,9 @@ static Kmw__Reply *call(const struct audit_cluster *cluster, struct audit_source
     return reply;
 }
 
-Kmw__Reply *audit_source_call(const struct audit_cluster *cluster, struct audit_source *source,
-                              Kmw__Request *request)
+Kmw__Reply *audit_source_call(struct audit_source *source, Kmw__Request *request)
 {
-    Kmw__Reply *reply = call(cluster, source, request);
+    Kmw__Reply *reply = call(source, request);
 
     if (!reply)
         audit_source_fail(source, source->error.reason);
@@ -126,14 +124,12 @@ static bool has_valid_heads(const Kmw__Reply *reply)
 static void ask_heads(struct audit_cluster *cluster, struct audit_source *source)
 {
     Kmw__AuditHeads body = KMW__AUDIT_HEADS__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
 
     body.wants_checkpoint = cluster->wants_checkpoints;
-    request.op_case = KMW__REQUEST__OP_AUDIT_HEADS;
-    request.audit_heads = &body;
 
     kmw__reply__free_unpacked(source->reply, NULL);
-    source->reply = call(cluster, source, &request);
+    source->reply = call(source, &request);
     source->is_up = source->reply && has_valid_heads(source->reply);
 
     if (source->is_up) {
@@ -308,14 +304,12 @@ enum cli_exit audit_cluster_refresh(struct audit_cluster *cluster)
 
 enum cli_exit audit_cluster_open(struct audit_cluster *cluster)
 {
-    struct km_client *client = NULL;
     struct km_client_conf conf;
 
     /* An ordinary client learns which servers have been removed and must not be trusted. */
-    enum cli_exit code = cluster_open(cluster->config, cluster->timeout_s, &client);
-    km_client_free(client);
-    if (code == CLI_OK)
-        code = cluster_read_conf(cluster->config, &conf);
+    km_client_disconnect(cluster_connect());
+
+    enum cli_exit code = cluster_read_conf(cli_options.config, &conf);
     if (code != CLI_OK)
         return code;
 

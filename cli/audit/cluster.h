@@ -11,10 +11,7 @@
 #define AUDIT_SOURCES_MAX (2 * KM_SERVERS_MAX)
 
 /* clang-format off */
-#define AUDIT_CLUSTER_OPTIONS(cluster) \
-    CLUSTER_CONFIG_OPTION(&(cluster)->config), \
-    {"timeout", KM_OPT_NUMBER, &(cluster)->timeout_s, "SECONDS", \
-     .help = "time to wait for each server (default: 5)", .min = 1, .max = 86400}
+#define AUDIT_TIMEOUT_OPTION CLI_TIMEOUT_OPTION("time to wait for each server (default: 5)")
 /* clang-format on */
 
 struct audit_source {
@@ -31,8 +28,6 @@ struct audit_source {
 
 /* Starts zeroed, except for the options. */
 struct audit_cluster {
-    const char *config;
-    unsigned timeout_s;
     bool wants_checkpoints;
 
     struct audit_source *sources;
@@ -55,8 +50,7 @@ enum cli_exit audit_cluster_close(struct audit_cluster *cluster, enum cli_exit c
 
 /* Sends `request` to a source that is up. If that fails, warns, marks the source as down and
  * returns NULL. The caller frees the reply. */
-Kmw__Reply *audit_source_call(const struct audit_cluster *cluster, struct audit_source *source,
-                              Kmw__Request *request);
+Kmw__Reply *audit_source_call(struct audit_source *source, Kmw__Request *request);
 
 /* Warns that a source cannot be used because of `reason`, and marks it as down. */
 void audit_source_fail(struct audit_source *source, const char *reason);

@@ -129,7 +129,7 @@ static enum cli_exit export_records(struct export *export, struct audit_cluster 
     return save_cursor(export) && !export->is_broken ? CLI_OK : CLI_FAILED;
 }
 
-enum cli_exit cli_audit_export(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_audit_export(void)
 {
     struct audit_cluster cluster = {0};
     struct export export = {0};
@@ -138,7 +138,7 @@ enum cli_exit cli_audit_export(const struct cli_command *self, int argc, char **
          .help = "append to this file (default: standard output)"},
         {"cursor", KM_OPT_TEXT, &export.cursor_path, "FILE",
          .help = "continue after the records that this file names, and update it"},
-        AUDIT_CLUSTER_OPTIONS(&cluster),
+        AUDIT_TIMEOUT_OPTION,
         {0},
     };
     const struct cli_usage usage = {
@@ -150,12 +150,10 @@ enum cli_exit cli_audit_export(const struct cli_command *self, int argc, char **
         "by a later run.",
         "--config auditor.conf --out audit.jsonl --cursor audit.cursor",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = audit_cluster_open(&cluster);
+    enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK)
         code = begin(&export) ? export_records(&export, &cluster) : CLI_FAILED;
 

@@ -113,7 +113,7 @@ static bool is_request_id(const char *text)
     return strlen(text) == len && strspn(text, "0123456789abcdef") == len;
 }
 
-enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_audit_search(void)
 {
     struct audit_cluster cluster = {0};
     Kmw__AuditFilter filter = KMW__AUDIT_FILTER__INIT;
@@ -140,7 +140,7 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
         {"until", KM_OPT_TEXT, &until, "TIME", .help = "only records before this time"},
         {"summary", KM_OPT_FLAG, &is_summary, NULL, .help = "count the records instead"},
         {"json", KM_OPT_FLAG, &is_json, NULL, .help = "print JSON lines, or the summary as JSON"},
-        AUDIT_CLUSTER_OPTIONS(&cluster),
+        AUDIT_TIMEOUT_OPTION,
         {0},
     };
     const struct cli_usage usage = {
@@ -152,10 +152,8 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
         "is 3 if records are missing.",
         "--config auditor.conf --key card-1 --since 7d --summary",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (!audit_parse_time("since", since, &filter.since_ms) ||
         !audit_parse_time("until", until, &filter.until_ms))
         return CLI_USAGE;
@@ -173,7 +171,7 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
     if (key)
         audit_values_add(keys, &filter.n_keys, key);
 
-    code = audit_cluster_open(&cluster);
+    enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK && key)
         follow_key(&cluster, &filter);
 

@@ -64,7 +64,7 @@ static bool is_seamless(const struct audit_stream *stream)
 static void try_source(struct audit_stream *stream, struct audit_source *source)
 {
     Kmw__AuditRead body = KMW__AUDIT_READ__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
 
     if (!source || !audit_source_head(source, stream->log) || is_seamless(stream))
         return;
@@ -73,10 +73,8 @@ static void try_source(struct audit_stream *stream, struct audit_source *source)
     body.from = stream->next;
     body.to = stream->end;
     body.filter = stream->filter;
-    request.op_case = KMW__REQUEST__OP_AUDIT_READ;
-    request.audit_read = &body;
 
-    Kmw__Reply *reply = audit_source_call(stream->cluster, source, &request);
+    Kmw__Reply *reply = audit_source_call(source, &request);
     if (!reply)
         return;
 

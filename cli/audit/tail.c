@@ -81,7 +81,7 @@ static enum cli_exit follow(struct audit_cluster *cluster, struct audit_cursor *
     return CLI_FAILED;
 }
 
-enum cli_exit cli_audit_tail(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_audit_tail(void)
 {
     struct audit_cluster cluster = {0};
     struct audit_cursor cursor = {0};
@@ -93,7 +93,7 @@ enum cli_exit cli_audit_tail(const struct cli_command *self, int argc, char **ar
          .max = LINES_MAX},
         {"follow", KM_OPT_FLAG, &follows, NULL, .help = "keep printing new records"},
         {"json", KM_OPT_FLAG, &is_json, NULL, .help = "print whole records as JSON lines"},
-        AUDIT_CLUSTER_OPTIONS(&cluster),
+        AUDIT_TIMEOUT_OPTION,
         {0},
     };
     const struct cli_usage usage = {
@@ -103,12 +103,10 @@ enum cli_exit cli_audit_tail(const struct cli_command *self, int argc, char **ar
         "exit status is 3 if records are missing.",
         "--config auditor.conf --follow",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = audit_cluster_open(&cluster);
+    enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK)
         print_last(&cluster, &cursor, n_lines, is_json);
     if (code == CLI_OK && follows)

@@ -37,7 +37,6 @@ struct verification {
     const char *ca;
     uint64_t since_ms;
     uint64_t until_ms; /* 0: no limit */
-    bool is_json;
 
     X509_STORE *trusted;
     char cluster[KM_NAME_MAX + 1]; /* of the checkpoints */
@@ -92,7 +91,7 @@ static void print_result(const struct verification *run, bool is_complete)
     if (run->newest_checkpoint_ms != 0)
         newest = km_utc_format(run->newest_checkpoint_ms, time);
 
-    if (run->is_json) {
+    if (cli_options.is_json) {
         cli_json_print(json_pack("{s:b, s:b, s:I, s:I, s:s?, s:O}", "passed", !run->has_failed,
                                  "complete", is_complete, "uncovered_records",
                                  (json_int_t)run->n_uncovered, "shortened_logs",
@@ -163,11 +162,11 @@ static bool add_checkpoint(void *arg, const char *line, size_t len, const char *
     return true;
 }
 
-static enum cli_exit load_ca(struct verification *run, const char *config)
+static enum cli_exit load_ca(struct verification *run)
 {
     struct km_client_conf conf = {0};
     struct km_error error = {0};
-    enum cli_exit code = run->ca ? CLI_OK : cluster_read_conf(config, &conf);
+    enum cli_exit code = run->ca ? CLI_OK : cluster_read_conf(cli_options.config, &conf);
 
     if (code != CLI_OK)
         return code;
@@ -180,9 +179,9 @@ static enum cli_exit load_ca(struct verification *run, const char *config)
     return code;
 }
 
-static enum cli_exit load_checkpoints(struct verification *run, const char *config)
+static enum cli_exit load_checkpoints(struct verification *run)
 {
-    enum cli_exit code = load_ca(run, config);
+    enum cli_exit code = load_ca(run);
     if (code != CLI_OK)
         return code;
 
@@ -324,7 +323,7 @@ static void verify_cluster(struct verification *run, struct audit_cluster *clust
 
 static enum cli_exit verify(struct verification *run, struct audit_cluster *cluster)
 {
-    enum cli_exit code = run->checkpoints ? load_checkpoints(run, cluster->config) : CLI_OK;
+    enum cli_exit code = run->checkpoints ? load_checkpoints(run) : CLI_OK;
 
     if (code == CLI_OK)
         code = run->export ? verify_export(run) : audit_cluster_open(cluster);
@@ -338,7 +337,7 @@ static enum cli_exit verify(struct verification *run, struct audit_cluster *clus
     return run->has_failed ? CLI_FAILED : CLI_OK;
 }
 
-enum cli_exit cli_audit_verify(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_audit_verify(void)
 {
     struct audit_cluster cluster = {0};
     struct verification run = {0};
@@ -355,8 +354,7 @@ enum cli_exit cli_audit_verify(const struct cli_command *self, int argc, char **
          .help = "accept that the export leaves out records from before this time"},
         {"until", KM_OPT_TEXT, &until, "TIME",
          .help = "ignore later checkpoints, such as those taken after the export"},
-        AUDIT_CLUSTER_OPTIONS(&cluster),
-        CLI_JSON_OPTION(&run.is_json),
+        AUDIT_TIMEOUT_OPTION,
         {0},
     };
     const struct cli_usage usage = {
@@ -369,10 +367,8 @@ enum cli_exit cli_audit_verify(const struct cli_command *self, int argc, char **
         "The exit status is 1 if verification fails, and 3 if a server could not be checked.",
         "--export audit.jsonl --checkpoints checkpoints.jsonl --ca ca.crt",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (!run.checkpoints && (run.export || run.ca || until))
         return KM_LOG_FAILURE(CLI_USAGE, "--export, --ca and --until need --checkpoints");
     if (since && !run.export)
@@ -381,8 +377,8 @@ enum cli_exit cli_audit_verify(const struct cli_command *self, int argc, char **
         !audit_parse_time("until", until, &run.until_ms))
         return CLI_USAGE;
 
-    run.table = cli_table_new("findings", columns, run.is_json);
-    code = verify(&run, &cluster);
+    run.table = cli_table_new("findings", columns, cli_options.is_json);
+    enum cli_exit code = verify(&run, &cluster);
 
     cli_table_free(run.table);
     km_audit_anchors_fini(&run.anchors);

@@ -16,6 +16,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <sys/param.h>
 
 #define DEFAULT_CONFIG CLI_CONF_DIR "/client.conf"
 #define POLL_INTERVAL_NS (200 * 1000 * 1000)
@@ -34,8 +35,7 @@ static const struct {
     const char *name;
     const char *advice;
 } refusals[] = {
-    {CKR_FUNCTION_REJECTED, CLI_REFUSED, "CKR_FUNCTION_REJECTED",
-     "; use --config with a certificate of the required role"},
+    {CKR_FUNCTION_REJECTED, CLI_REFUSED, "CKR_FUNCTION_REJECTED", ""},
     {CKR_ACTION_PROHIBITED, CLI_REFUSED, "CKR_ACTION_PROHIBITED", ""},
     {CKR_PIN_INCORRECT, CLI_REFUSED, "CKR_PIN_INCORRECT", ""},
     {CKR_PIN_LOCKED, CLI_REFUSED, "CKR_PIN_LOCKED", ""},
@@ -54,6 +54,35 @@ static const struct {
     {CKR_DEVICE_ERROR, CLI_UNREACHABLE, "CKR_DEVICE_ERROR", "; see `keymoot cluster status`"},
     {CKR_KEYMOOT_VERSION_MISMATCH, CLI_REFUSED, "check-and-set", ""},
     {CKR_GENERAL_ERROR, CLI_REFUSED, "CKR_GENERAL_ERROR", ""},
+};
+
+/* The results that commands rely on. A server may be hostile, so each reply is checked. */
+static const struct {
+    Kmw__Request__OpCase op;
+    Kmw__Reply__ResultCase result;
+} results[] = {
+    {KMW__REQUEST__OP_ALERT_LIST, KMW__REPLY__RESULT_ALERT_LIST},
+    {KMW__REQUEST__OP_APPROVAL_APPROVE, KMW__REPLY__RESULT_APPROVALS},
+    {KMW__REQUEST__OP_APPROVAL_LIST, KMW__REPLY__RESULT_APPROVALS},
+    {KMW__REQUEST__OP_APPROVAL_REJECT, KMW__REPLY__RESULT_APPROVALS},
+    {KMW__REQUEST__OP_BACKUP, KMW__REPLY__RESULT_BACKUP},
+    {KMW__REQUEST__OP_CLIENT_REGISTER, KMW__REPLY__RESULT_CLIENT_REGISTER},
+    {KMW__REQUEST__OP_CLUSTER_STATUS, KMW__REPLY__RESULT_CLUSTER_STATUS},
+    {KMW__REQUEST__OP_HSM_ADOPT, KMW__REPLY__RESULT_HSM_ADOPT},
+    {KMW__REQUEST__OP_HSM_LIST, KMW__REPLY__RESULT_HSM_LIST},
+    {KMW__REQUEST__OP_HSM_SURVEY, KMW__REPLY__RESULT_HSM_SURVEY},
+    {KMW__REQUEST__OP_IDENTITY_LIST, KMW__REPLY__RESULT_IDENTITY_LIST},
+    {KMW__REQUEST__OP_KEY_LIST, KMW__REPLY__RESULT_KEY_LIST},
+    {KMW__REQUEST__OP_KEY_SHOW, KMW__REPLY__RESULT_KEY_SHOW},
+    {KMW__REQUEST__OP_LOGIN, KMW__REPLY__RESULT_LOGIN},
+    {KMW__REQUEST__OP_MASTER_KEY_STATUS, KMW__REPLY__RESULT_MASTER_KEY_STATUS},
+    {KMW__REQUEST__OP_METRICS, KMW__REPLY__RESULT_METRICS},
+    {KMW__REQUEST__OP_OBJECT_GET, KMW__REPLY__RESULT_OBJECTS},
+    {KMW__REQUEST__OP_POLICY_GET, KMW__REPLY__RESULT_POLICY},
+    {KMW__REQUEST__OP_SERVER_LIST, KMW__REPLY__RESULT_SERVER_LIST},
+    {KMW__REQUEST__OP_TOKEN_CREATE, KMW__REPLY__RESULT_TOKEN_INIT},
+    {KMW__REQUEST__OP_TOKEN_LIST, KMW__REPLY__RESULT_TOKEN_LIST},
+    {KMW__REQUEST__OP_USE, KMW__REPLY__RESULT_USE},
 };
 
 /* Failures to get a reply. */
@@ -76,6 +105,9 @@ static const struct {
 /* How authoritative a status is. The leader hears from all servers. A server without a valid lease
  * may have been removed long ago. */
 enum status_rank { RANK_NO_LEASE, RANK_FOLLOWER, RANK_LEADER };
+
+/* It lives as long as the process. */
+static struct km_client *command_client;
 
 /* The longest round trip between servers in the last status. */
 static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
@@ -133,10 +165,23 @@ enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_cli
     return code;
 }
 
-enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_s,
-                                           struct km_client **ret)
+struct km_client *cluster_connect(void)
 {
-    return cluster_open(config, timeout_s < CLUSTER_STEP_S ? timeout_s : CLUSTER_STEP_S, ret);
+    if (command_client)
+        return command_client;
+
+    enum cli_exit code = cluster_open(cli_options.config, cli_options.timeout_s, &command_client);
+    if (code != CLI_OK)
+        cli_exit(code);
+
+    return command_client;
+}
+
+struct km_client *cluster_connect_for_reconfigure(unsigned timeout_s)
+{
+    assert(!command_client);
+    cli_options.timeout_s = MIN(timeout_s, CLUSTER_STEP_S);
+    return cluster_connect();
 }
 
 bool cluster_has_role(struct km_client *client, enum km_role role)
@@ -178,9 +223,8 @@ static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *
         }
     }
 
-    /* This value also reports a revoked certificate, for which another role is no remedy. */
-    if (reply->rv == CKR_FUNCTION_REJECTED && !strstr(reply->reason, "role"))
-        advice = "";
+    if (reply->is_wrong_role)
+        advice = "; use --config with a certificate of the required role";
 
     km_error_set(error, "request %s: %.300s (%s)%s", code == CLI_REFUSED ? "refused" : "failed",
                  reply->reason[0] != '\0' ? reply->reason : "no reason given", name, advice);
@@ -189,23 +233,57 @@ static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *
     return code;
 }
 
+void cluster_free_reply(Kmw__Reply **reply)
+{
+    kmw__reply__free_unpacked(*reply, NULL);
+}
+
+Kmw__Request cluster_request(ProtobufCMessage *body)
+{
+    const ProtobufCFieldDescriptor *field = kmw__request__descriptor.fields;
+    Kmw__Request ret = KMW__REQUEST__INIT;
+
+    while (field->descriptor != body->descriptor) {
+        field++;
+        assert(field < kmw__request__descriptor.fields + kmw__request__descriptor.n_fields);
+    }
+
+    ret.op_case = field->id;
+    memcpy((char *)&ret + field->offset, &body, sizeof(void *));
+    return ret;
+}
+
+static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *reply,
+                                 struct km_error *error)
+{
+    if (reply->rv != CKR_OK)
+        return describe_refusal(reply, error);
+
+    for (size_t i = 0; i < KM_COUNT(results); i++) {
+        if (results[i].op == request->op_case && results[i].result != reply->result_case) {
+            km_error_set(error, CLUSTER_MALFORMED_REPLY);
+            return CLI_FAILED;
+        }
+    }
+
+    return CLI_OK;
+}
+
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error)
 {
     Kmw__Reply *reply = NULL;
     enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
+    enum cli_exit code = err ? describe_failure(err, error) : check_reply(request, reply, error);
 
-    if (err == KM_OK && reply->rv == CKR_OK) {
-        *ret = reply;
-        return CLI_OK;
-    }
-
-    enum cli_exit code = err ? describe_failure(err, error) : describe_refusal(reply, error);
-    assert(code != CLI_OK);
-    if (error)
+    assert(code != CLI_OK || reply);
+    if (code != CLI_OK && error)
         km_error_set(error, "%s" REQUEST_ID_PREFIX "%016" PRIx64 ")", error->reason, request->id);
 
-    kmw__reply__free_unpacked(reply, NULL);
+    if (code == CLI_OK && ret)
+        *ret = reply;
+    else
+        kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
@@ -230,21 +308,17 @@ enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
                                    struct km_error *error)
 {
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
-
-    request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
-    request.client_register = &body;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, error);
     if (code != CLI_OK)
         return code;
 
     kmw__change__init(ret);
-    ret->session = reply->client_register ? reply->client_register->session : 0;
+    ret->session = reply->client_register->session;
     ret->history = reply->history;
     ret->number = 1;
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
@@ -267,25 +341,10 @@ static enum cli_exit try_list_tokens(struct km_client *client, const char *wante
                                      Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&list.base);
 
     list.wanted_label = (char *)wanted_label;
-    request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
-    request.token_list = &list;
-
-    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
-    if (code != CLI_OK)
-        return code;
-
-    if (reply->result_case != KMW__REPLY__RESULT_TOKEN_LIST || !reply->token_list) {
-        kmw__reply__free_unpacked(reply, NULL);
-        km_error_set(error, "the server's reply is not a token list; check its version");
-        return CLI_FAILED;
-    }
-
-    *ret = reply;
-    return CLI_OK;
+    return cluster_try_call(client, &request, ret, error);
 }
 
 enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret)
@@ -337,21 +396,6 @@ enum cli_exit cluster_find_token(struct km_client *client, const char *label,
     return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
-enum cli_exit cluster_open_token(const char *config, unsigned timeout_s, const char *label,
-                                 struct cluster_token *ret)
-{
-    *ret = (struct cluster_token){0};
-
-    enum cli_exit code = cluster_open(config, timeout_s, &ret->client);
-    return code == CLI_OK ? cluster_find_token(ret->client, label, &ret->list, &ret->info) : code;
-}
-
-void cluster_close_token(struct cluster_token *token)
-{
-    kmw__reply__free_unpacked(token->list, NULL);
-    km_client_free(token->client);
-}
-
 static void remember_round_trips(const Kmw__ClusterStatusReply *status)
 {
     longest_round_trip_ms = 0;
@@ -374,25 +418,13 @@ static unsigned single_server_timeout_ms(void)
 
 enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, struct km_error *error)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ClusterStatus status = KMW__CLUSTER_STATUS__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&status.base);
 
-    request.op_case = KMW__REQUEST__OP_CLUSTER_STATUS;
-    request.cluster_status = &status;
-
-    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
-    if (code != CLI_OK)
-        return code;
-    if (reply->result_case != KMW__REPLY__RESULT_CLUSTER_STATUS || !reply->cluster_status) {
-        km_error_set(error, "the server's reply is not a cluster status; check its version");
-        kmw__reply__free_unpacked(reply, NULL);
-        return CLI_FAILED;
-    }
-
-    remember_round_trips(reply->cluster_status);
-    *ret = reply;
-    return CLI_OK;
+    enum cli_exit code = cluster_try_call(client, &request, ret, error);
+    if (code == CLI_OK)
+        remember_round_trips((*ret)->cluster_status);
+    return code;
 }
 
 static enum status_rank rank(const Kmw__ClusterStatusReply *status)
@@ -439,10 +471,10 @@ struct km_client *cluster_open_server(const char *config, const struct km_client
 }
 
 /* Fetches the status from `server` only. Returns NULL if it does not reply. */
-static Kmw__Reply *fetch_single_status(const char *config, const struct km_client_server *server)
+static Kmw__Reply *fetch_single_status(const struct km_client_server *server)
 {
-    struct km_client *client =
-        cluster_open_server(config, server, single_server_timeout_ms(), false /* is_pinned */);
+    struct km_client *client = cluster_open_server(
+        cli_options.config, server, single_server_timeout_ms(), false /* is_pinned */);
     Kmw__Reply *reply = NULL;
 
     if (!client || cluster_try_status(client, &reply, NULL) != CLI_OK)
@@ -452,10 +484,9 @@ static Kmw__Reply *fetch_single_status(const char *config, const struct km_clien
 }
 
 /* Replaces `*best` with the status from `server` if that ranks higher. */
-static void improve_status(const char *config, const struct km_client_server *server,
-                           Kmw__Reply **best)
+static void improve_status(const struct km_client_server *server, Kmw__Reply **best)
 {
-    Kmw__Reply *reply = fetch_single_status(config, server);
+    Kmw__Reply *reply = fetch_single_status(server);
     if (reply &&
         (!*best || cluster_status_outranks(reply->cluster_status, (*best)->cluster_status))) {
         Kmw__Reply *worse = *best;
@@ -485,21 +516,20 @@ struct km_client_server cluster_address_of(const Kmw__Server *server)
     return entry;
 }
 
-Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *server)
+Kmw__Reply *cluster_fetch_server_status(const Kmw__Server *server)
 {
     struct km_client_server entry = cluster_address_of(server);
 
-    return fetch_single_status(config, &entry);
+    return fetch_single_status(&entry);
 }
 
-enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *server,
-                                      Kmw__Request *request, Kmw__Reply **ret,
-                                      struct km_error *error)
+enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *request,
+                                      Kmw__Reply **ret, struct km_error *error)
 {
     struct km_client_server entry = cluster_address_of(server);
     unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : single_server_timeout_ms();
     struct km_client *client =
-        cluster_open_server(config, &entry, timeout_ms, false /* is_pinned */);
+        cluster_open_server(cli_options.config, &entry, timeout_ms, false /* is_pinned */);
 
     if (!client) {
         km_error_set(error, "cannot create a client for server %s", server->name);
@@ -512,7 +542,7 @@ enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *ser
     return code;
 }
 
-enum cli_exit cluster_fetch_status(struct km_client *client, const char *config, Kmw__Reply **ret)
+enum cli_exit cluster_fetch_status(struct km_client *client, Kmw__Reply **ret)
 {
     struct km_error error = {0};
     struct km_client_conf conf;
@@ -522,14 +552,15 @@ enum cli_exit cluster_fetch_status(struct km_client *client, const char *config,
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "%s", error.reason);
 
-    if (rank(best->cluster_status) != RANK_LEADER && cluster_read_conf(config, &conf) == CLI_OK) {
+    if (rank(best->cluster_status) != RANK_LEADER &&
+        cluster_read_conf(cli_options.config, &conf) == CLI_OK) {
         for (size_t i = 0; i < conf.n_servers && rank(best->cluster_status) != RANK_LEADER; i++) {
             const Kmw__Server *leader =
                 cluster_find(best->cluster_status, best->cluster_status->leader);
             bool is_leader = leader && strcmp(leader->name, conf.servers[i].name) == 0;
 
             if (is_leader || rank(best->cluster_status) == RANK_NO_LEASE)
-                improve_status(config, &conf.servers[i], &best);
+                improve_status(&conf.servers[i], &best);
         }
 
         km_client_conf_fini(&conf);
@@ -553,13 +584,12 @@ static bool serves_other_history(const Kmw__ClusterStatusReply *status, Protobuf
            memcmp(status->history.data, history.data, history.len) != 0;
 }
 
-bool cluster_find_other_history(const char *config, const Kmw__ClusterStatusReply *status,
-                                struct km_error *ret)
+bool cluster_find_other_history(const Kmw__ClusterStatusReply *status, struct km_error *ret)
 {
     struct km_client_conf conf;
     bool is_found = false;
 
-    if (cluster_read_conf(config, &conf) != CLI_OK)
+    if (cluster_read_conf(cli_options.config, &conf) != CLI_OK)
         return false;
 
     /* Skip the members, because their links compare histories, and the status shows a mismatch. */
@@ -567,53 +597,50 @@ bool cluster_find_other_history(const char *config, const Kmw__ClusterStatusRepl
         if (cluster_is_member(status, conf.servers[i].name))
             continue;
 
-        Kmw__Reply *reply = fetch_single_status(config, &conf.servers[i]);
+        CLUSTER_AUTO_FREE Kmw__Reply *reply = fetch_single_status(&conf.servers[i]);
         is_found = reply && serves_other_history(reply->cluster_status, status->history);
         if (is_found)
             km_error_set(ret, "there are two clusters named %s: server %s has another history",
                          conf.cluster, conf.servers[i].name);
-        kmw__reply__free_unpacked(reply, NULL);
     }
 
     km_client_conf_fini(&conf);
     return is_found;
 }
 
-Kmw__Reply *cluster_fetch_status_except(const char *config, const char *name)
+Kmw__Reply *cluster_fetch_status_except(const char *name)
 {
     struct km_client_conf conf;
     Kmw__Reply *best = NULL;
 
-    if (cluster_read_conf(config, &conf) != CLI_OK)
+    if (cluster_read_conf(cli_options.config, &conf) != CLI_OK)
         return NULL;
 
     for (size_t i = 0; i < conf.n_servers && !(best && best->cluster_status->lease_valid); i++)
         if (strcmp(conf.servers[i].name, name) != 0)
-            improve_status(config, &conf.servers[i], &best);
+            improve_status(&conf.servers[i], &best);
 
     km_client_conf_fini(&conf);
     return best;
 }
 
-static enum cli_exit fetch_progress(struct km_client *client, const char *config,
-                                    cluster_progress_fn progress_of, const void *arg,
-                                    enum cluster_progress *ret)
+static enum cli_exit fetch_progress(struct km_client *client, cluster_progress_fn progress_of,
+                                    const void *arg, enum cluster_progress *ret)
 {
-    Kmw__Reply *reply = NULL;
-    enum cli_exit code = cluster_fetch_status(client, config, &reply);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    enum cli_exit code = cluster_fetch_status(client, &reply);
 
     if (code != CLI_OK)
         return code;
 
     *ret = reply->cluster_status->lease_valid ? progress_of(reply->cluster_status, arg)
                                               : CLUSTER_UNKNOWN;
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
-enum cli_exit cluster_reconfigure(struct km_client *client, const char *config,
-                                  Kmw__Request *request, unsigned timeout_s,
-                                  cluster_progress_fn progress_of, const void *arg)
+enum cli_exit cluster_reconfigure(struct km_client *client, Kmw__Request *request,
+                                  unsigned timeout_s, cluster_progress_fn progress_of,
+                                  const void *arg)
 {
     const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
     const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
@@ -621,12 +648,9 @@ enum cli_exit cluster_reconfigure(struct km_client *client, const char *config,
 
     for (;;) {
         struct km_error error = {0};
-        Kmw__Reply *reply = NULL;
+        enum cli_exit result = cluster_try_call(client, request, NULL, &error);
 
-        enum cli_exit result = cluster_try_call(client, request, &reply, &error);
-        kmw__reply__free_unpacked(reply, NULL);
-
-        enum cli_exit code = fetch_progress(client, config, progress_of, arg, &progress);
+        enum cli_exit code = fetch_progress(client, progress_of, arg, &progress);
 
         /* The status may come from a server that has not applied the change yet. The number of
          * polls is bounded, because a removed server never applies it. */
@@ -637,7 +661,7 @@ enum cli_exit cluster_reconfigure(struct km_client *client, const char *config,
                 break;
 
             nanosleep(&pause, NULL);
-            code = fetch_progress(client, config, progress_of, arg, &progress);
+            code = fetch_progress(client, progress_of, arg, &progress);
         }
 
         if (code != CLI_OK)

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Requests to the cluster. Functions that return enum cli_exit return CLI_OK or the exit status.
- * They log the reason for a failure, unless they take a struct km_error. The caller frees replies
- * with kmw__reply__free_unpacked(reply, NULL). `config` is the path of client.conf; NULL stands for
- * $KEYMOOT_CONF or the default path. Main thread only, except for the cluster_try_ functions that
- * take a client and fetch no status.
+ * They log the reason for a failure, unless they take a struct km_error. The caller frees replies,
+ * usually through CLUSTER_AUTO_FREE. `config` is the path of client.conf; NULL stands for
+ * $KEYMOOT_CONF or the default path. Functions without it use the command's. Main thread only,
+ * except for the cluster_try_ functions that take a client and fetch no status.
  */
 #ifndef KM_CLI_CLIENT_CLUSTER_H
 #define KM_CLI_CLIENT_CLUSTER_H
@@ -18,15 +18,10 @@
 #define CLUSTER_RECONFIGURE_S 30 /* default timeout of a membership change */
 #define CLUSTER_STEP_S 8         /* timeout of one request within a longer procedure */
 
+#define CLUSTER_MALFORMED_REPLY "the server's reply is malformed; check its version"
+
 /* Rows for option tables. */
 /* clang-format off */
-#define CLUSTER_CONFIG_OPTION(target) \
-    {"config", KM_OPT_TEXT, target, "FILE", \
-     .help = "client configuration (default: $KEYMOOT_CONF, or /etc/keymoot/client.conf)"}
-#define CLUSTER_TIMEOUT_OPTION(target) \
-    {"timeout", KM_OPT_NUMBER, target, "SECONDS", \
-     .help = "time to wait for a reply (default: timeout_ms in client.conf)", \
-     .min = 1, .max = 86400}
 #define CLUSTER_MEMBER_OPTION(target) \
     {"id", KM_OPT_NUMBER, target, "ID", .help = "server id, as in `keymoot cluster status`", \
      .is_required = true, .min = 1, .max = UINT_MAX}
@@ -44,9 +39,12 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret);
  * 0. Free the client with km_client_free. */
 enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret);
 
-/* As cluster_open, for a membership change that may take `timeout_s` in total. */
-enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_s,
-                                           struct km_client **ret);
+/* Returns the command's client (borrowed), which the first call opens as cli_options says. Exits
+ * with CLI_CONF if that fails. */
+struct km_client *cluster_connect(void);
+
+/* As cluster_connect, for a membership change that may take `timeout_s` in total. */
+struct km_client *cluster_connect_for_reconfigure(unsigned timeout_s);
 
 /* Creates a client that connects only to `server`; see km_client_conf for `is_pinned`. Logs the
  * reason and returns NULL on failure. */
@@ -66,7 +64,17 @@ const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE]);
 
 /* --- requests --- */
 
-/* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK. */
+/* Frees `*reply`, which may be NULL. */
+void cluster_free_reply(Kmw__Reply **reply);
+
+/* Marks a local pointer whose reply is freed when it goes out of scope. */
+#define CLUSTER_AUTO_FREE __attribute__((cleanup(cluster_free_reply)))
+
+/* Returns a request for the operation whose message has the type of `body`, which it borrows. */
+Kmw__Request cluster_request(ProtobufCMessage *body);
+
+/* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK and has the
+ * result that cluster.c lists for the operation, if any. With a NULL `ret`, it drops the reply. */
 enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
 
 /* As cluster_call, but returns the reason instead of logging it. The reason ends with the
@@ -79,9 +87,8 @@ bool cluster_is_same_error(const struct km_error *a, const struct km_error *b);
 
 /* As cluster_try_call, but asks only `server`. The timeout is request->timeout_ms, or a second
  * plus a few round trips. */
-enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *server,
-                                      Kmw__Request *request, Kmw__Reply **ret,
-                                      struct km_error *error);
+enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *request,
+                                      Kmw__Reply **ret, struct km_error *error);
 
 /* As cluster_call, for a change that must be applied exactly once even if it is retried. Registers
  * a client session and gives the request a sequence number. */
@@ -104,25 +111,11 @@ enum cli_exit cluster_try_find_token(struct km_client *client, const char *label
                                      Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
                                      struct km_error *error);
 
-/* A client, and the token that a command names. */
-struct cluster_token {
-    struct km_client *client;
-    Kmw__TokenInfo *info; /* points into `list` */
-    Kmw__Reply *list;
-};
-
-/* Calls cluster_open and cluster_find_token. Close `ret` also after a failure. */
-enum cli_exit cluster_open_token(const char *config, unsigned timeout_s, const char *label,
-                                 struct cluster_token *ret);
-
-/* Frees the members of `token`. */
-void cluster_close_token(struct cluster_token *token);
-
 /* --- cluster status; `cluster_status` is never NULL in these replies --- */
 
 /* Fetches the status from the leader if possible, else from a server with a valid lease, else from
  * any server. */
-enum cli_exit cluster_fetch_status(struct km_client *client, const char *config, Kmw__Reply **ret);
+enum cli_exit cluster_fetch_status(struct km_client *client, Kmw__Reply **ret);
 
 /* Fetches the status from the first server that replies, which may be out of date. */
 enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret,
@@ -130,11 +123,11 @@ enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret,
 
 /* Fetches the status from `server` itself, for facts that only it knows, such as its HSM's state.
  * Returns NULL if the server does not reply within a second plus a few round trips. */
-Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *server);
+Kmw__Reply *cluster_fetch_server_status(const Kmw__Server *server);
 
-/* Fetches the status from a server in `config` that is not called `name`, if possible from one with
+/* Fetches the status from a configured server that is not called `name`, if possible from one with
  * a valid lease. Returns NULL if none replies. */
-Kmw__Reply *cluster_fetch_status_except(const char *config, const char *name);
+Kmw__Reply *cluster_fetch_status_except(const char *name);
 
 /* True if `status` is more authoritative than `other`: it is the leader's, or has a valid lease. */
 bool cluster_status_outranks(const Kmw__ClusterStatusReply *status,
@@ -167,9 +160,9 @@ typedef enum cluster_progress (*cluster_progress_fn)(const Kmw__ClusterStatusRep
 /* Repeats the membership change `request` until it is done or `timeout_s` has passed. The status
  * decides the outcome, because a server replies within a few seconds even if the change takes
  * longer, a lost reply may hide a success, and the leader may change. */
-enum cli_exit cluster_reconfigure(struct km_client *client, const char *config,
-                                  Kmw__Request *request, unsigned timeout_s,
-                                  cluster_progress_fn progress_of, const void *arg);
+enum cli_exit cluster_reconfigure(struct km_client *client, Kmw__Request *request,
+                                  unsigned timeout_s, cluster_progress_fn progress_of,
+                                  const void *arg);
 
 /* Prints what the removal of `server`, a current or removed member in `status`, would do. */
 void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
@@ -177,8 +170,8 @@ void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusRep
 
 /* Removes `server` or completes its removal, publishes the revocation of its keys and prints the
  * lines for client.conf. `successor` is the server that replaces it, or NULL. */
-enum cli_exit cluster_remove(struct km_client *client, const char *config,
-                             const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s);
+enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server,
+                             Kmw__Server *successor, unsigned timeout_s);
 
 /* A format, which takes the path of an encrypted master key file. */
 #define CLUSTER_BACKUP_ADVICE                                                       \
@@ -195,9 +188,8 @@ bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name);
     "stop the servers that were founded or restored by mistake, and keep their data; see \"Two " \
     "histories\" in docs/backup.md"
 
-/* Asks the servers in `config` that `status` does not list. Returns true, and describes it in
+/* Asks the configured servers that `status` does not list. Returns true, and describes it in
  * `ret`, if one of them serves another history. */
-bool cluster_find_other_history(const char *config, const Kmw__ClusterStatusReply *status,
-                                struct km_error *ret);
+bool cluster_find_other_history(const Kmw__ClusterStatusReply *status, struct km_error *ret);
 
 #endif

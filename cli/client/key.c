@@ -153,7 +153,7 @@ void key_list_free(struct key_list *list)
 
 enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_t ret[16])
 {
-    Kmw__Reply *tokens = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
     Kmw__TokenInfo *token = NULL;
 
     enum cli_exit code = cluster_find_token(client, label, &tokens, &token);
@@ -162,7 +162,6 @@ enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_
         return code;
 
     memcpy(ret, token->id.data, 16);
-    kmw__reply__free_unpacked(tokens, NULL);
     return CLI_OK;
 }
 
@@ -172,7 +171,7 @@ static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
                                  struct key_list *ret)
 {
     Kmw__KeyList list = KMW__KEY_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&list.base);
     struct key_template template;
     uint8_t id[KEY_ID_MAX];
 
@@ -181,20 +180,12 @@ static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
 
     list.template_ = &template.message;
     list.by_key = selector->is_by_key;
-    request.op_case = KMW__REQUEST__OP_KEY_LIST;
-    request.key_list = &list;
     request.token = token;
 
     do {
         Kmw__Reply *reply = NULL;
         enum cli_exit code = login ? login_call(login, &request, false /* is_change */, &reply)
                                    : cluster_call(client, &request, &reply);
-
-        if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_KEY_LIST) {
-            km_log(KM_LOG_ERROR, "the server's reply is not a key list; check its version");
-            kmw__reply__free_unpacked(reply, NULL);
-            code = CLI_FAILED;
-        }
 
         if (code != CLI_OK) {
             key_list_free(ret);
@@ -217,7 +208,7 @@ enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
 enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
                        uint8_t ret_token[16], struct key_list *ret)
 {
-    enum cli_exit code = key_find_token(client, selector->token, ret_token);
+    enum cli_exit code = key_find_token(client, cli_options.token, ret_token);
 
     if (code != CLI_OK)
         return code;

@@ -12,7 +12,6 @@
 
 /* The options that select keys. Each is NULL if it was not given. */
 struct key_selector {
-    const char *token;       /* label */
     const char *label;       /* CKA_LABEL */
     const char *id;          /* CKA_ID in hexadecimal */
     const char *object;      /* CKA_UNIQUE_ID */
@@ -30,10 +29,6 @@ struct key_selector {
     {"label", KM_OPT_TEXT, &(selector)->label, "LABEL", .help = "select by CKA_LABEL"}, \
     {"object", KM_OPT_TEXT, &(selector)->object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}
-#define KEY_SELECTOR_OPTIONS(selector) \
-    {"token", KM_OPT_TEXT, &(selector)->token, "LABEL", .help = "token label", \
-     .is_required = true}, \
-    KEY_NAME_OPTIONS(selector)
 #define KEY_OUT_OPTION(target) \
     {"out", KM_OPT_TEXT, target, "FILE", .help = "the file to write (default: standard output)"}
 /* clang-format on */
@@ -49,10 +44,9 @@ struct key_list {
     void *arg;
 };
 
-/* Fetches the keys that match `selector` to the end of the list `ret`, in the server's order, and
- * the token's id into `ret_token`. Free the list with key_list_free. Returns CLI_OK or the exit
- * status.
- */
+/* Appends the keys of the command's token that match `selector` to the list `ret`, in the server's
+ * order, and writes the token's id to `ret_token`. Free the list with key_list_free. Returns CLI_OK
+ * or the exit status. */
 enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
                        uint8_t ret_token[16], struct key_list *ret);
 

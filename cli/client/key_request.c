@@ -16,7 +16,7 @@
 static enum cli_exit reject_reply(Kmw__Reply *reply, struct km_error *error)
 {
     kmw__reply__free_unpacked(reply, NULL);
-    km_error_set(error, "the server's reply is malformed; check its version");
+    km_error_set(error, CLUSTER_MALFORMED_REPLY);
     return CLI_FAILED;
 }
 
@@ -33,19 +33,16 @@ enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **r
                                struct km_error *error)
 {
     Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.key = &key;
-    request.op_case = KMW__REQUEST__OP_KEY_SHOW;
-    request.key_show = &body;
 
     enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
     if (code != CLI_OK)
         return code;
 
-    if (reply->result_case != KMW__REPLY__RESULT_KEY_SHOW || !reply->key_show->key ||
-        reply->key_show->n_versions == 0)
+    if (!reply->key_show->key || reply->key_show->n_versions == 0)
         return reject_reply(reply, error);
 
     *ret = reply;
@@ -66,13 +63,11 @@ enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancel
                                   uint64_t *ret_erase_ms, struct km_error *error)
 {
     Kmw__KeyDestroy body = KMW__KEY_DESTROY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.key = &key;
     body.cancels = cancels;
-    request.op_case = KMW__REQUEST__OP_KEY_DESTROY;
-    request.key_destroy = &body;
 
     enum cli_exit code = login_try_call(login, &request, true /* is_change */, &reply, error);
     if (code != CLI_OK)
@@ -84,7 +79,6 @@ enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancel
             if (reply->key_list->keys[i]->erase_ms > *ret_erase_ms)
                 *ret_erase_ms = reply->key_list->keys[i]->erase_ms;
 
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
@@ -92,17 +86,15 @@ enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **re
                               struct km_error *error)
 {
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.key = &key;
-    request.op_case = KMW__REQUEST__OP_OBJECT_GET;
-    request.object_get = &body;
 
     enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
     if (code != CLI_OK)
         return code;
-    if (reply->result_case != KMW__REPLY__RESULT_OBJECTS || reply->objects->n_objects != 1)
+    if (reply->objects->n_objects != 1)
         return reject_reply(reply, error);
 
     *ret = reply;
@@ -112,21 +104,10 @@ enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **re
 static enum cli_exit request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
                                  Kmw__Reply **ret, struct km_error *error)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body->base);
 
-    request.op_case = KMW__REQUEST__OP_USE;
-    request.use = body;
     request.needs_hsm = needs_hsm;
-
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
-    if (code != CLI_OK)
-        return code;
-    if (reply->result_case != KMW__REPLY__RESULT_USE)
-        return reject_reply(reply, error);
-
-    *ret = reply;
-    return CLI_OK;
+    return login_try_call(login, &request, false /* is_change */, ret, error);
 }
 
 enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint64_t mechanism,

@@ -260,11 +260,11 @@ void new_key_print(const struct new_key *key, const char *verb, const char *algo
 
     km_hex_encode(key->id, key->id_len, id, sizeof(id));
 
-    if (options->is_json)
-        cli_json_print(json_pack("{s:s, s:s, s:s, s:s, s:s}", "token", options->login.token,
-                                 "label", options->label, "id", id, "algorithm", algorithm, "usage",
+    if (cli_options.is_json)
+        cli_json_print(json_pack("{s:s, s:s, s:s, s:s, s:s}", "token", cli_options.token, "label",
+                                 options->label, "id", id, "algorithm", algorithm, "usage",
                                  key->purpose->name));
     else
         printf("%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
-               options->login.token, algorithm, key->purpose->name, id);
+               cli_options.token, algorithm, key->purpose->name, id);
 }

@@ -46,19 +46,16 @@ const struct key_algorithm *key_algorithm_find(const char *name);
 
 /* The options of a new key. Each is NULL or false if it was not given. */
 struct new_key_options {
-    struct login_options login;
     const char *label;
     const char *algorithm;
     const char *id;
     const char *usage;
     const char *mechanisms;
     bool is_readable;
-    bool is_json;
 };
 
 /* clang-format off */
 #define NEW_KEY_NAME_OPTIONS(options) \
-    LOGIN_TOKEN_OPTION(&(options)->login), \
     {"label", KM_OPT_TEXT, &(options)->label, "LABEL", .help = "the key's CKA_LABEL", \
      .is_required = true}
 #define NEW_KEY_OPTIONS(options) \
@@ -69,9 +66,7 @@ struct new_key_options {
      .help = "the only mechanisms that may use the key, such as aes-cbc,aes-cbc-pad; or any"}, \
     {"readable", KM_OPT_FLAG, &(options)->is_readable, NULL, \
      .help = "let applications read the value of this secret key"}, \
-    {"id", KM_OPT_TEXT, &(options)->id, "HEX", .help = "the key's CKA_ID (default: random)"}, \
-    LOGIN_OPTIONS(&(options)->login), \
-    CLI_JSON_OPTION(&(options)->is_json)
+    {"id", KM_OPT_TEXT, &(options)->id, "HEX", .help = "the key's CKA_ID (default: random)"}
 /* clang-format on */
 
 /* What the options mean for a key of one type. */

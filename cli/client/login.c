@@ -20,6 +20,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <assert.h>
 
 #define TICKET_MAX 1024
 
@@ -47,12 +48,12 @@ struct login {
     struct km_error error;
 };
 
-const char *login_pin_file(const struct login_options *options)
+const char *login_pin_file(const char *pin_file)
 {
     const char *from_environment = getenv("KEYMOOT_PIN_FILE");
 
-    if (options->pin_file)
-        return options->pin_file;
+    if (pin_file)
+        return pin_file;
     return from_environment && from_environment[0] != '\0' ? from_environment : NULL;
 }
 
@@ -81,7 +82,7 @@ static enum km_err read_pin(struct login *login, struct km_error *error)
     return KM_OK;
 }
 
-enum cli_exit login_open(const struct login_options *options, struct login **ret)
+enum cli_exit login_open(const char *token, const char *pin_file, struct login **ret)
 {
     struct km_error error = {0};
 
@@ -94,10 +95,10 @@ enum cli_exit login_open(const struct login_options *options, struct login **ret
         return KM_LOG_FAILURE(CLI_FAILED, "out of memory");
 
     pthread_mutex_init(&login->lock, NULL);
-    login->label = options->token;
-    login->pin_file = login_pin_file(options);
+    login->label = token;
+    login->pin_file = login_pin_file(pin_file);
 
-    enum cli_exit code = cluster_open(options->config, options->timeout_s, &login->client);
+    enum cli_exit code = cluster_open(cli_options.config, cli_options.timeout_s, &login->client);
     login->is_client = code == CLI_OK && cluster_has_role(login->client, KM_ROLE_CLIENT);
 
     if (login->is_client && read_pin(login, &error) != KM_OK)
@@ -123,6 +124,25 @@ void login_close(struct login *login)
     free(login);
 }
 
+static struct login *command_login;
+
+static void close_command_login(void)
+{
+    login_close(command_login);
+}
+
+struct login *login_connect(void)
+{
+    assert(!command_login);
+
+    enum cli_exit code = login_open(cli_options.token, cli_options.pin_file, &command_login);
+    if (code != CLI_OK)
+        cli_exit(code);
+
+    atexit(close_command_login);
+    return command_login;
+}
+
 bool login_is_client(const struct login *login)
 {
     return login->is_client;
@@ -133,8 +153,8 @@ bool login_is_client(const struct login *login)
 static enum cli_exit send_pin(struct login *login, struct access *access, struct km_error *error)
 {
     Kmw__Login body = KMW__LOGIN__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     uint8_t attempt[16];
 
     if (RAND_bytes(attempt, sizeof(attempt)) != 1) {
@@ -146,8 +166,6 @@ static enum cli_exit send_pin(struct login *login, struct access *access, struct
     body.pin = km_bytes(login->pin.data, login->pin.len);
     body.attempt = km_bytes(attempt, sizeof(attempt));
     request.token = km_bytes(access->token, sizeof(access->token));
-    request.op_case = KMW__REQUEST__OP_LOGIN;
-    request.login = &body;
 
     enum cli_exit code = cluster_try_call(login->client, &request, &reply, error);
     if (code != CLI_OK) {
@@ -156,23 +174,21 @@ static enum cli_exit send_pin(struct login *login, struct access *access, struct
         return code;
     }
 
-    if (reply->result_case == KMW__REPLY__RESULT_LOGIN && reply->login->ticket.len > 0 &&
-        reply->login->ticket.len <= sizeof(access->ticket)) {
-        access->ticket_len = reply->login->ticket.len;
-        memcpy(access->ticket, reply->login->ticket.data, access->ticket_len);
-        km_wipe(reply->login->ticket.data, access->ticket_len);
-    } else {
-        km_error_set(error, "the server's reply is not a login; check its version");
-        code = CLI_FAILED;
+    const ProtobufCBinaryData ticket = reply->login->ticket;
+    if (ticket.len == 0 || ticket.len > sizeof(access->ticket)) {
+        km_error_set(error, CLUSTER_MALFORMED_REPLY);
+        return CLI_FAILED;
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
-    return code;
+    access->ticket_len = ticket.len;
+    memcpy(access->ticket, ticket.data, ticket.len);
+    km_wipe(ticket.data, ticket.len);
+    return CLI_OK;
 }
 
 static enum cli_exit log_in(struct login *login, struct access *ret, struct km_error *error)
 {
-    Kmw__Reply *list = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *list = NULL;
     Kmw__TokenInfo *token = NULL;
 
     if (login->is_client && login->pin_file && km_file_stamp(login->pin_file) != login->pin_stamp &&
@@ -190,7 +206,6 @@ static enum cli_exit log_in(struct login *login, struct access *ret, struct km_e
         return code;
 
     memcpy(ret->token, token->id.data, sizeof(ret->token));
-    kmw__reply__free_unpacked(list, NULL);
     return login->is_client ? send_pin(login, ret, error) : CLI_OK;
 }
 
@@ -324,7 +339,7 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
 {
     struct key_template template;
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     Kmw__Reply *reply = NULL;
 
     key_template_init(&template);
@@ -333,8 +348,6 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
 
     body.template_ = &template.message;
     body.max = 2;
-    request.op_case = KMW__REQUEST__OP_OBJECT_FIND;
-    request.object_find = &body;
 
     enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
     if (code != CLI_OK)

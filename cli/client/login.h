@@ -9,34 +9,18 @@
 
 #include "cli/client/cluster.h"
 
-/* Each member is NULL or 0 if it was not given. */
-struct login_options {
-    const char *config;
-    const char *token;    /* label */
-    const char *pin_file; /* default: $KEYMOOT_PIN_FILE, or a prompt on the terminal */
-    unsigned timeout_s;
-};
-
-/* Rows for option tables. The command adds its own row for --token. */
-/* clang-format off */
-#define LOGIN_OPTIONS(options) \
-    {"pin-file", KM_OPT_TEXT, &(options)->pin_file, "FILE", \
-     .help = "user PIN of the token, for clients (default: $KEYMOOT_PIN_FILE, or a prompt)"}, \
-    CLUSTER_CONFIG_OPTION(&(options)->config), \
-    CLUSTER_TIMEOUT_OPTION(&(options)->timeout_s)
-#define LOGIN_TOKEN_OPTION(options) \
-    {"token", KM_OPT_TEXT, &(options)->token, "LABEL", .help = "token label", .is_required = true}
-/* clang-format on */
-
 struct login;
 
-/* Returns the PIN file that `options` or the environment names (borrowed), or NULL. */
-const char *login_pin_file(const struct login_options *options);
+/* Returns `pin_file` or, if that is NULL, $KEYMOOT_PIN_FILE (borrowed), or NULL. */
+const char *login_pin_file(const char *pin_file);
 
-/* Reads the configuration and, for a client, the PIN. It does not contact the cluster: the first
- * request finds the token and logs in. Borrows the strings in `options`. Logs errors. Returns
- * CLI_OK or the exit status. */
-enum cli_exit login_open(const struct login_options *options, struct login **ret);
+/* Prepares requests in the token with the label `token`. A client's PIN is read now, from the
+ * login_pin_file of `pin_file` or from the terminal; the first request finds the token and logs in.
+ * Borrows the strings. Logs errors. Returns CLI_OK or the exit status. */
+enum cli_exit login_open(const char *token, const char *pin_file, struct login **ret);
+
+/* Opens the login that cli_options describes, or exits. It is closed when the process exits. */
+struct login *login_connect(void);
 
 /* Wipes the PIN and frees `login`. Accepts NULL. */
 void login_close(struct login *login);

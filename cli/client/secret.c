@@ -14,7 +14,7 @@
 
 static enum km_err fail_reply(struct km_error *error)
 {
-    return km_fail(error, KM_ERR_PROTO, "the server's reply is malformed; check its version");
+    return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 }
 
 static enum km_err fail_memory(struct km_error *error)
@@ -89,13 +89,11 @@ enum km_err secret_get(struct login *login, const char *name, uint32_t version,
 {
     Kmw__Key key;
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.key = &key;
     body.with_secrets = true;
-    request.op_case = KMW__REQUEST__OP_OBJECT_GET;
-    request.object_get = &body;
     arc4random_buf(&request.export_id, sizeof(request.export_id)); /* retries share an approval */
 
     enum km_err err = name_secret(name, version, &key, error);
@@ -104,7 +102,6 @@ enum km_err secret_get(struct login *login, const char *name, uint32_t version,
     if (!err)
         err = take_value(reply, ret, error);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return err;
 }
 
@@ -114,7 +111,7 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
                        Kmw__Reply **ret_reply, const Kmw__Object **ret, struct km_error *error)
 {
     Kmw__SecretPut body = KMW__SECRET_PUT__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.name = (char *)name;
@@ -124,8 +121,6 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
     body.rotates = update->rotates;
     body.has_expectation = update->checks_version;
     body.expect_newest = update->checks_version ? update->expected_version : 0;
-    request.op_case = KMW__REQUEST__OP_SECRET_PUT;
-    request.secret_put = &body;
 
     enum km_err err = send_request(login, &request, true /* is_change */, &reply, error);
     if (err)
@@ -157,9 +152,6 @@ void secret_list_fini(struct secret_list *list)
 static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, const char *prefix,
                             struct km_error *error)
 {
-    if (reply->result_case != KMW__REPLY__RESULT_KEY_LIST)
-        return fail_reply(error);
-
     const Kmw__KeyListReply *page = reply->key_list;
     struct secret_entry *entries =
         reallocarray(list->entries, list->n + page->n_keys + 1, sizeof(*entries));
@@ -235,7 +227,7 @@ static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTR
 {
     struct key_template template;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     Kmw__Reply *previous = NULL; /* holds body.after */
     struct secret_list list = {0};
     enum km_err err;
@@ -245,8 +237,6 @@ static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTR
     key_template_add_bool(&template, flag, true);
 
     body.template_ = &template.message;
-    request.op_case = KMW__REQUEST__OP_KEY_LIST;
-    request.key_list = &body;
 
     do {
         Kmw__Reply *reply = NULL;

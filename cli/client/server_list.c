@@ -209,12 +209,10 @@ static void read_notice(struct survey *survey, const struct km_tls *tls, Protobu
 static void ask(struct survey *survey, struct km_client *client, struct candidate *candidate)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     struct km_error error = {0};
     Kmw__Reply *reply = NULL;
 
-    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
-    request.server_list = &body;
     if (km_client_probe(client, &request, &reply, &candidate->identity, &error) != KM_OK)
         return;
 

@@ -53,14 +53,6 @@ __attribute__((format(printf, 2, 3))) static void print_progress(const struct jo
             line);
 }
 
-static bool has_same_first_key(const Kmw__Server *a, const Kmw__Server *b)
-{
-    size_t len = a->first_key.len;
-
-    return len == b->first_key.len &&
-           (len == 0 || memcmp(a->first_key.data, b->first_key.data, len) == 0);
-}
-
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
     const struct joining *joining = arg;
@@ -71,7 +63,8 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
         return CLUSTER_NOT_BEGUN;
     if (strcmp(s->name, wanted->name) != 0 || strcmp(s->zone, wanted->zone) != 0 ||
         strcmp(s->address, wanted->address) != 0 ||
-        strcmp(s->peer_address, wanted->peer_address) != 0 || !has_same_first_key(s, wanted)) {
+        strcmp(s->peer_address, wanted->peer_address) != 0 ||
+        !km_bytes_equal(s->first_key, wanted->first_key)) {
         print_progress(joining,
                        "this id belongs to a member with a different name, zone, address or "
                        "--certificate; remove that member first, and use a new id");
@@ -144,19 +137,17 @@ static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM
 }
 
 /* Adds `server` in the place of the server `replaces` (0: none), and prints the outcome. */
-static enum cli_exit add(struct km_client *client, const char *config, Kmw__Server *server,
-                         uint64_t replaces, unsigned timeout_s)
+static enum cli_exit add(struct km_client *client, Kmw__Server *server, uint64_t replaces,
+                         unsigned timeout_s)
 {
     Kmw__ClusterAdd add = KMW__CLUSTER_ADD__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&add.base);
 
     add.server = server;
     add.replaces = replaces;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_ADD;
-    request.cluster_add = &add;
 
     char last_message[MESSAGE_SIZE] = "";
-    enum cli_exit code = cluster_reconfigure(client, config, &request, timeout_s, progress_of,
+    enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of,
                                              &(struct joining){server, last_message});
     if (code == CLI_OK)
         printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, server->role);
@@ -168,9 +159,8 @@ static enum cli_exit add(struct km_client *client, const char *config, Kmw__Serv
     return code;
 }
 
-enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_add(void)
 {
-    const char *config = NULL;
     const char *name = NULL;
     const char *zone = NULL;
     const char *address = NULL;
@@ -195,7 +185,6 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
          .help = "add a standby, which serves clients but does not vote"},
         {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
          .help = "time to wait for the server to catch up (default: 60)", .min = 1, .max = 86400},
-        CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {
@@ -204,10 +193,8 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
         "The command is safe to repeat. It requires an operator certificate.",
         "--id 4 --name d --zone d --address 10.0.4.1:7000 --peer 10.0.4.1:7001 --certificate d.crt",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (!are_values_valid(name, zone, address, peer))
         return CLI_USAGE;
 
@@ -223,12 +210,8 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
     if (!read_first_key(certificate, &server, key))
         return CLI_USAGE;
 
-    struct km_client *client = NULL;
-    code = cluster_open_for_reconfigure(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = add(client, config, &server, 0 /* replaces */, timeout_s);
-    km_client_free(client);
-    return code;
+    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
+    return add(client, &server, 0 /* replaces */, timeout_s);
 }
 
 /* An address that is NULL stays as it is. */
@@ -236,37 +219,29 @@ static enum cli_exit move(struct km_client *client, const Kmw__Server *server, c
                           const char *peer)
 {
     Kmw__ClusterMove body = KMW__CLUSTER_MOVE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
 
     body.id = server->id;
     body.address = address ? (char *)address : server->address;
     body.peer_address = peer ? (char *)peer : server->peer_address;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_MOVE;
-    request.cluster_move = &body;
 
-    enum cli_exit code = cluster_call(client, &request, &reply);
+    enum cli_exit code = cluster_call(client, &request, NULL);
     if (code == CLI_OK)
         printf("server %s (%" PRIu64 ") is advertised at %s, peer address %s\n", server->name,
                server->id, body.address, body.peer_address);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
-enum cli_exit cli_cluster_move(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_move(void)
 {
-    const char *config = NULL;
     const char *address = NULL;
     const char *peer = NULL;
     unsigned id = 0;
-    unsigned timeout_s = 0;
     const struct km_option options[] = {
         CLUSTER_MEMBER_OPTION(&id),
         {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "new address for clients"},
         {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "new address for the other servers"},
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {
@@ -275,23 +250,19 @@ enum cli_exit cli_cluster_move(const struct cli_command *self, int argc, char **
         "addresses in its server.conf and restart it. The command is safe to repeat.",
         "--id 3 --address 10.0.5.1:7000 --peer 10.0.5.1:7001",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (!address && !peer)
         return KM_LOG_FAILURE(CLI_USAGE, "--address or --peer is required");
     if ((address && !is_address_valid(address)) || (peer && !is_address_valid(peer)))
         return CLI_USAGE;
 
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(client, config, &reply);
+    struct km_client *client = cluster_connect();
+    enum cli_exit code = cluster_fetch_status(client, &reply);
     if (code != CLI_OK)
-        goto out;
+        return code;
 
     const Kmw__Server *server = cluster_find(reply->cluster_status, id);
     if (server)
@@ -300,20 +271,16 @@ enum cli_exit cli_cluster_move(const struct cli_command *self, int argc, char **
         code = KM_LOG_FAILURE(CLI_REFUSED,
                               "the cluster has no server %u; see `keymoot cluster status`", id);
 
-out:
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 
 /* Polls the status until server `id` is down, or DOWN_POLLS_MAX times. Returns the last status. */
-static enum cli_exit wait_until_down(struct km_client *client, const char *config, unsigned id,
-                                     Kmw__Reply **ret)
+static enum cli_exit wait_until_down(struct km_client *client, unsigned id, Kmw__Reply **ret)
 {
     const struct timespec pause = {.tv_nsec = 200 * 1000 * 1000};
 
     for (int polls = 1;; polls++) {
-        enum cli_exit code = cluster_fetch_status(client, config, ret);
+        enum cli_exit code = cluster_fetch_status(client, ret);
         const Kmw__Server *server =
             code == CLI_OK ? cluster_find((*ret)->cluster_status, id) : NULL;
         if (!server || !server->is_up || polls == DOWN_POLLS_MAX)
@@ -327,24 +294,23 @@ static enum cli_exit wait_until_down(struct km_client *client, const char *confi
 
 /* Names are unique among the members, so if the name stays the same, the old server is removed
  * first. */
-static enum cli_exit replace(struct km_client *client, const char *config, const Kmw__Server *old,
-                             Kmw__Server *new, unsigned timeout_s)
+static enum cli_exit replace(struct km_client *client, const Kmw__Server *old, Kmw__Server *new,
+                             unsigned timeout_s)
 {
     bool is_same = strcmp(old->name, new->name) == 0;
-    enum cli_exit code = is_same ? cluster_remove(client, config, old, new, timeout_s) : CLI_OK;
+    enum cli_exit code = is_same ? cluster_remove(client, old, new, timeout_s) : CLI_OK;
 
     if (code == CLI_OK)
-        code = add(client, config, new, old->id, timeout_s);
+        code = add(client, new, old->id, timeout_s);
     if (code == CLI_OK && !is_same)
-        code = cluster_remove(client, config, old, new, timeout_s);
+        code = cluster_remove(client, old, new, timeout_s);
     if (code != CLI_OK)
         fprintf(stderr, "the replacement is not complete; repeat this command to continue\n");
     return code;
 }
 
-enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_replace(void)
 {
-    const char *config = NULL;
     const char *name = NULL;
     const char *zone = NULL;
     const char *address = NULL;
@@ -354,7 +320,6 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
     unsigned id = 0;
     unsigned by = 0;
     unsigned timeout_s = TIMEOUT_S;
-    struct km_confirm_options confirm = {0};
     const struct km_option options[] = {
         {"id", KM_OPT_NUMBER, &id, "ID", .help = "id of the server to remove", .is_required = true,
          .min = 1, .max = UINT_MAX},
@@ -365,10 +330,8 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "its address for clients"},
         {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "its address for the other servers"},
         CERTIFICATE_OPTION(&certificate),
-        CLI_CONFIRM_OPTIONS(&confirm),
         {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
          .help = "time to wait for each step (default: 60)", .min = 1, .max = 86400},
-        CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {
@@ -382,37 +345,26 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         "directory, and start keymootd.",
         "--id 3 --by 4 --certificate c.crt",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    if (code != CLI_PROCEED)
+    cli_parse(&usage);
+    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
+    enum cli_exit code =
+        name ? cluster_fetch_status(client, &reply) : wait_until_down(client, id, &reply);
+    if (code != CLI_OK)
         return code;
 
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
-
-    code = cluster_open_for_reconfigure(config, timeout_s, &client);
-    if (code == CLI_OK && name)
-        code = cluster_fetch_status(client, config, &reply);
-    else if (code == CLI_OK)
-        code = wait_until_down(client, config, id, &reply);
-    if (code != CLI_OK)
-        goto out;
-
     const Kmw__Server *old = cluster_find_any(reply->cluster_status, id);
-    code = CLI_REFUSED;
-    if (!old) {
-        km_log(KM_LOG_ERROR, "the cluster has no server %u; see `keymoot cluster status`", id);
-        goto out;
-    }
+    if (!old)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the cluster has no server %u; see `keymoot cluster status`", id);
 
     /* A member with the new id and name is left from an interrupted run. */
     const Kmw__Server *taken = cluster_find_any(reply->cluster_status, by);
     if (taken &&
-        (taken == old || taken->is_revoked || strcmp(taken->name, name ? name : old->name) != 0)) {
-        km_log(KM_LOG_ERROR, "server %u is or was a member already; a new server needs a new id",
-               by);
-        goto out;
-    }
+        (taken == old || taken->is_revoked || strcmp(taken->name, name ? name : old->name) != 0))
+        return KM_LOG_FAILURE(
+            CLI_REFUSED, "server %u is or was a member already; a new server needs a new id", by);
 
     Kmw__Server new = KMW__SERVER__INIT;
     new.role = old->role;
@@ -424,27 +376,20 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
     if (strcmp(new.role, "spare") == 0)
         new.role = "standby";
     if (!are_values_valid(new.name, new.zone, new.address, new.peer_address) ||
-        !read_first_key(certificate, &new, key)) {
-        code = CLI_USAGE;
-        goto out;
-    }
+        !read_first_key(certificate, &new, key))
+        return CLI_USAGE;
 
-    if (old->is_up && strcmp(old->name, new.name) == 0) {
-        km_log(KM_LOG_ERROR,
-               "server %s (%u) is up: stop it first, or give the new one another --name", old->name,
-               id);
-        goto out;
-    }
+    if (old->is_up && strcmp(old->name, new.name) == 0)
+        return KM_LOG_FAILURE(
+            CLI_REFUSED, "server %s (%u) is up: stop it first, or give the new one another --name",
+            old->name, id);
 
     cluster_print_removal(client, reply->cluster_status, old);
     printf("To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
            new.address, new.peer_address);
-    code = cli_confirm(&confirm, "Replace this server?");
+    code = cli_confirm("Replace this server?");
     if (code == CLI_PROCEED)
-        code = replace(client, config, old, &new, timeout_s);
+        code = replace(client, old, &new, timeout_s);
 
-out:
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

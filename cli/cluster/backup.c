@@ -27,18 +27,15 @@
 
 struct job {
     /* Options. */
-    const char *config;
     const char *out;
     const char *custodian_paths;
     const char *master_key_path;
     const char *server_config;
     unsigned n_shares;
     unsigned quorum;
-    unsigned timeout_s;
 
     struct km_client_conf conf;
     struct km_tls *signer;
-    struct km_client *client;
     struct custodian custodians[KM_SHARES_MAX];
 
     struct km_backup_payload payload; /* owns the snapshot */
@@ -82,7 +79,6 @@ static void job_fini(struct job *job)
     kmw__backup_header__free_unpacked(job->summary, NULL);
     kmw__reply__free_unpacked(job->first, NULL);
     kmw__reply__free_unpacked(job->status, NULL);
-    km_client_free(job->client);
     if (job->signer)
         km_tls_unref(job->signer);
     km_client_conf_fini(&job->conf);
@@ -95,7 +91,7 @@ static enum cli_exit read_identities(struct job *job)
     const struct km_client_conf *conf = &job->conf;
     struct km_error error = {0};
 
-    enum cli_exit code = cluster_read_conf(job->config, &job->conf);
+    enum cli_exit code = cluster_read_conf(cli_options.config, &job->conf);
 
     if (code != CLI_OK)
         return code;
@@ -118,9 +114,6 @@ static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position,
                                 ProtobufCBinaryData *snapshot)
 {
     const Kmw__BackupReply *piece = reply->backup;
-
-    if (reply->result_case != KMW__REPLY__RESULT_BACKUP)
-        return KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a piece of the backup");
 
     if (!snapshot->data) {
         *snapshot = (ProtobufCBinaryData){piece->len, malloc(piece->len)};
@@ -184,17 +177,14 @@ static enum cli_exit fetch_snapshot(struct job *job)
     }
 
     do {
-        Kmw__Request request = KMW__REQUEST__INIT;
+        Kmw__Request request = cluster_request(&position.base);
         Kmw__Reply *reply = NULL;
-
-        request.op_case = KMW__REQUEST__OP_BACKUP;
-        request.backup = &position;
 
         /* The first request copies the whole state, and a retry would only begin that again. */
         if (position.offset == 0)
             request.timeout_ms = UINT32_MAX; /* as long as the client allows */
 
-        code = cluster_call(job->client, &request, &reply);
+        code = cluster_call(cluster_connect(), &request, &reply);
         if (code == CLI_OK)
             code = take_piece(reply, &position, &job->payload.snapshot);
 
@@ -252,7 +242,7 @@ static enum km_err read_summary(struct job *job)
     }
 
     if (!job->summary)
-        return KM_LOG_FAILURE(KM_ERR_PROTO, "the server's reply is malformed; check its version");
+        return KM_LOG_FAILURE(KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
     return KM_OK;
 }
 
@@ -453,23 +443,18 @@ static enum cli_exit record_backup(const struct job *job, uint64_t index)
 {
     uint32_t key_sets[KM_KEYSETS_MAX];
     Kmw__BackupDone done = KMW__BACKUP_DONE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&done.base);
 
     done.index = index;
     done.key_sets = key_sets;
     done.n_key_sets = km_contents_needed_sets(&job->header, key_sets);
 
-    request.op_case = KMW__REQUEST__OP_BACKUP_DONE;
-    request.backup_done = &done;
-
-    enum cli_exit code = cluster_call(job->client, &request, &reply);
+    enum cli_exit code = cluster_call(cluster_connect(), &request, NULL);
     if (code != CLI_OK)
         km_log(KM_LOG_ERROR,
                "%s is a complete backup, so keep it; but the cluster has not recorded it",
                job->out);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
@@ -491,8 +476,8 @@ static enum cli_exit check_history(struct job *job)
 {
     struct km_error conflict = {0};
 
-    if (cluster_try_status(job->client, &job->status, NULL) != CLI_OK ||
-        !cluster_find_other_history(job->config, job->status->cluster_status, &conflict))
+    if (cluster_try_status(cluster_connect(), &job->status, NULL) != CLI_OK ||
+        !cluster_find_other_history(job->status->cluster_status, &conflict))
         return CLI_OK;
 
     return KM_LOG_FAILURE(CLI_FAILED, "no backup was written, because %s; %s", conflict.reason,
@@ -524,7 +509,7 @@ static enum cli_exit save_snapshot(struct job *job)
     return code;
 }
 
-enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_backup(void)
 {
     struct job job = {.header = KMW__BACKUP_HEADER__INIT};
     const struct km_option options[] = {
@@ -539,8 +524,6 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
         {"master-key", KM_OPT_TEXT, &job.master_key_path, "FILE",
          .help = "include the servers' master key; otherwise keep a copy of it elsewhere"},
         CLI_KEY_CONFIG_OPTION(&job.server_config),
-        CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
-        CLUSTER_CONFIG_OPTION(&job.config),
         {0},
     };
     const struct cli_usage usage = {
@@ -555,16 +538,11 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
         "--master-key /etc/keymoot/server/master.key",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if ((job.custodian_paths == NULL) == (job.n_shares == 0))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --custodians or --shares");
 
-    code = read_identities(&job);
-    if (code == CLI_OK)
-        code = cluster_open(job.config, job.timeout_s, &job.client);
+    enum cli_exit code = read_identities(&job);
     if (code == CLI_OK)
         code = fetch_snapshot(&job);
     if (code == CLI_OK)

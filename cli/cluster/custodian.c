@@ -166,7 +166,7 @@ static enum cli_exit print_own_share(const struct km_backup *backup, const char 
     return CLI_OK;
 }
 
-enum cli_exit cli_backup_share(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_backup_share(void)
 {
     const char *from = NULL;
     const char *key = NULL;
@@ -188,12 +188,9 @@ enum cli_exit cli_backup_share(const struct cli_command *self, int argc, char **
     struct km_backup backup = {0};
     struct km_identity signer;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    cli_parse(&usage);
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    code = CLI_FAILED;
+    enum cli_exit code = CLI_FAILED;
     if (km_backup_read(from, &backup) == KM_OK &&
         (!ca || km_backup_check_signer(&backup, ca, &signer) == KM_OK))
         code = print_own_share(&backup, key);

@@ -126,7 +126,7 @@ static void list_options(const struct hsm_command *command, struct hsm_options *
         memcpy(ret, confirm_options, sizeof(confirm_options));
 }
 
-enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_hsm(void)
 {
     struct hsm_options opt = {
         .config = KM_SERVICE_CONFIG,
@@ -140,14 +140,12 @@ enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
     struct km_option options[KM_OPTIONS_MAX] = {0};
     const struct hsm_command *command = commands;
 
-    while (strcmp(command->name, self->name) != 0)
+    while (strcmp(command->name, cli_invocation.command->name) != 0)
         command++;
     list_options(command, &opt, options);
 
     const struct cli_usage usage = {options, command->text, command->example};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     char *arguments[] = {"keymootd",
                          "--hsm",

@@ -20,7 +20,6 @@ struct adoption {
     uint8_t id[ID_MAX];
     size_t id_len;
     bool is_all;
-    bool is_json;
     uint8_t token[16];
     Kmw__HsmAdopt body;
 };
@@ -105,18 +104,12 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
 {
     static const Kmw__HsmAdoptReply nothing = KMW__HSM_ADOPT_REPLY__INIT;
     struct km_error error = {0};
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&adoption->body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     request.token = km_bytes(adoption->token, sizeof(adoption->token));
-    request.op_case = KMW__REQUEST__OP_HSM_ADOPT;
-    request.hsm_adopt = &adoption->body;
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
-    if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_HSM_ADOPT) {
-        km_error_set(&error, "the server's reply is not the result of an adoption");
-        code = CLI_FAILED;
-    }
 
     if (code == CLI_OK) {
         report(table, &adoption->body, reply->hsm_adopt);
@@ -125,13 +118,12 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
         hsm_object_log(KM_LOG_ERROR, adoption->body.object, error.reason);
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
 static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct adoption *adoption)
 {
-    struct cli_table *table = cli_table_new("objects", columns, adoption->is_json);
+    struct cli_table *table = cli_table_new("objects", columns, cli_options.is_json);
     enum cli_exit result = CLI_OK;
 
     for (size_t i = 0; i < objects->n && result != CLI_UNREACHABLE; i++) {
@@ -190,7 +182,7 @@ static bool parse_selection(struct adoption *adoption)
     return true;
 }
 
-enum cli_exit cli_hsm_adopt(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_hsm_adopt(void)
 {
     struct adoption adoption = {.body = KMW__HSM_ADOPT__INIT};
     const char *config = KM_SERVICE_CONFIG;
@@ -209,7 +201,6 @@ enum cli_exit cli_hsm_adopt(const struct cli_command *self, int argc, char **arg
         {"public-key", KM_OPT_TEXT, &public_key, "FILE",
          .help = "PEM public key, for an EdDSA key without one in the HSM"},
         CLI_DRY_RUN_OPTION(&dry_run),
-        CLI_JSON_OPTION(&adoption.is_json),
         {0},
     };
     const struct cli_usage usage = {
@@ -221,10 +212,7 @@ enum cli_exit cli_hsm_adopt(const struct cli_command *self, int argc, char **arg
     };
     struct hsm_objects objects;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (!parse_selection(&adoption))
         return CLI_USAGE;
     if (public_key && !read_public_key(public_key, &adoption.body.public_key))
@@ -232,7 +220,7 @@ enum cli_exit cli_hsm_adopt(const struct cli_command *self, int argc, char **arg
 
     adoption.body.dry_run = dry_run;
 
-    code = hsm_objects_open(config, 0, &objects);
+    enum cli_exit code = hsm_objects_open(config, 0, &objects);
     if (code == CLI_OK)
         code = key_find_token(objects.client, token, adoption.token);
     if (code == CLI_OK)

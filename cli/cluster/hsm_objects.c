@@ -43,11 +43,10 @@ static enum cli_exit open_client(const char *config, struct km_client **ret)
     struct km_client_server *server = &self.client.servers[0];
     struct km_error error = {0};
 
-    if (km_conf_read_subset(config, settings, &self, &error) != KM_OK) {
-        km_log(KM_LOG_ERROR, "%s; this command needs the server.conf of a server with an HSM",
-               error.reason);
-        return CLI_CONF;
-    }
+    if (km_conf_read_subset(config, settings, &self, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s; this command needs the server.conf of a server with an HSM",
+                              error.reason);
 
     snprintf(server->name, sizeof(server->name), "%s", self.name);
     snprintf(server->address, sizeof(server->address), "%s", self.address);
@@ -66,10 +65,8 @@ static enum cli_exit take_page(Kmw__HsmListReply *page, struct hsm_objects *obje
     Kmw__HsmObject **list =
         realloc(objects->list, (objects->n + page->n_objects + 1) * sizeof(*list));
 
-    if (!list) {
-        km_log(KM_LOG_ERROR, "out of memory");
-        return CLI_FAILED;
-    }
+    if (!list)
+        return KM_LOG_FAILURE(CLI_FAILED, "out of memory");
 
     objects->list = list;
     for (size_t i = 0; i < page->n_objects; i++)
@@ -80,30 +77,23 @@ static enum cli_exit take_page(Kmw__HsmListReply *page, struct hsm_objects *obje
 
 enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hsm_objects *ret)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__HsmList list = KMW__HSM_LIST__INIT;
+    Kmw__Request request = cluster_request(&list.base);
 
     list.min_age_s = min_age_s;
-    request.op_case = KMW__REQUEST__OP_HSM_LIST;
-    request.hsm_list = &list;
 
     *ret = (struct hsm_objects){0};
     enum cli_exit code = open_client(config, &ret->client);
     while (code == CLI_OK) {
-        Kmw__Reply *reply = NULL;
+        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
         code = cluster_call(ret->client, &request, &reply);
-        if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_HSM_LIST) {
-            km_log(KM_LOG_ERROR, "the server's reply is not a list of HSM objects");
-            code = CLI_FAILED;
-        }
 
         if (code == CLI_OK) {
             list.after = reply->hsm_list->next;
             code = take_page(reply->hsm_list, ret);
         }
 
-        kmw__reply__free_unpacked(reply, NULL);
         if (list.after == 0)
             break;
     }

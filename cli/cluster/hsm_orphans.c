@@ -74,25 +74,21 @@ static size_t print_objects(const struct hsm_objects *objects)
 
 static enum cli_exit remove_orphans(const struct hsm_objects *objects, unsigned min_age_s)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__HsmRemove body = KMW__HSM_REMOVE__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     enum cli_exit result = CLI_OK;
     size_t n_removed = 0;
 
     body.min_age_s = min_age_s;
-    request.op_case = KMW__REQUEST__OP_HSM_REMOVE;
-    request.hsm_remove = &body;
 
     for (size_t i = 0; i < objects->n && result != CLI_UNREACHABLE; i++) {
         const struct category *category = category_of(objects->list[i]);
-        Kmw__Reply *reply = NULL;
         struct km_error error = {0};
         if (!category || category->why_kept)
             continue;
 
         body.object = objects->list[i];
-        enum cli_exit code = cluster_try_call(objects->client, &request, &reply, &error);
-        kmw__reply__free_unpacked(reply, NULL);
+        enum cli_exit code = cluster_try_call(objects->client, &request, NULL, &error);
         if (code == CLI_OK) {
             n_removed++;
         } else {
@@ -105,9 +101,8 @@ static enum cli_exit remove_orphans(const struct hsm_objects *objects, unsigned 
     return result;
 }
 
-enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_hsm_orphans(void)
 {
-    struct km_confirm_options confirm = {0};
     const char *config = KM_SERVICE_CONFIG;
     unsigned min_age_s = MIN_AGE_S;
     bool removes = false;
@@ -116,7 +111,6 @@ enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **a
         {"remove", KM_OPT_FLAG, &removes, NULL, .help = "destroy the orphans"},
         {"min-age", KM_OPT_NUMBER, &min_age_s, "SECONDS",
          .help = "keep keys younger than this (default: 3600)", .max = UINT_MAX},
-        CLI_CONFIRM_OPTIONS(&confirm),
         {0},
     };
     const struct cli_usage usage = {
@@ -128,12 +122,9 @@ enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **a
     };
     struct hsm_objects objects;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    cli_parse(&usage);
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    code = hsm_objects_open(config, min_age_s, &objects);
+    enum cli_exit code = hsm_objects_open(config, min_age_s, &objects);
     if (code != CLI_OK)
         goto out;
 
@@ -143,7 +134,7 @@ enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **a
     if (n_orphans == 0 || !removes)
         goto out;
 
-    code = cli_confirm(&confirm, "Destroy these orphans in the HSM?");
+    code = cli_confirm("Destroy these orphans in the HSM?");
     if (code == CLI_PROCEED)
         code = remove_orphans(&objects, min_age_s);
 

@@ -13,64 +13,30 @@
 
 #define TIMEOUT_S 30 /* a server waits for peers that are down before it replies */
 
-struct command {
-    const char *config;
-    struct km_confirm_options confirm;
-    struct km_client *client;
-    const Kmw__HsmSurveyReply *survey;
-};
-
 /* Parses the options, surveys the HSMs and calls `action` if the log has key sets. */
-static enum cli_exit run(const struct cli_command *self, int argc, char **argv, const char *help,
-                         enum cli_exit (*action)(const struct command *command))
+static enum cli_exit run(const char *help,
+                         enum cli_exit (*action)(const Kmw__HsmSurveyReply *survey))
 {
-    struct command command = {0};
     const struct km_option options[] = {
-        CLUSTER_CONFIG_OPTION(&command.config),
-        CLI_CONFIRM_OPTIONS(&command.confirm),
-        {0},
-    };
+        CLI_TIMEOUT_OPTION("time to wait for a reply (default: 30)"), {0}};
     const struct cli_usage usage = {options, help, "--config operator.conf --dry-run"};
-    Kmw__HsmSurvey survey = KMW__HSM_SURVEY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    cli_options.timeout_s = TIMEOUT_S;
+    cli_parse(&usage);
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
-    request.hsm_survey = &survey;
-    code = cluster_open(command.config, TIMEOUT_S, &command.client);
-    if (code == CLI_OK)
-        code = cluster_call(command.client, &request, &reply);
+    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
     if (code != CLI_OK)
-        goto out;
+        return code;
+    if (!reply->hsm_survey->listed)
+        return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
+    if (reply->hsm_survey->listed->n_sets > 0)
+        return action(reply->hsm_survey);
 
-    if (reply->result_case != KMW__REPLY__RESULT_HSM_SURVEY || !reply->hsm_survey->listed) {
-        km_log(KM_LOG_ERROR, "the server's reply is not a list of key sets");
-        code = CLI_FAILED;
-    } else if (reply->hsm_survey->listed->n_sets == 0) {
-        printf("The cluster has no HSM key sets.\n");
-    } else {
-        command.survey = reply->hsm_survey;
-        code = action(&command);
-    }
-
-out:
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(command.client);
-    return code;
-}
-
-static enum cli_exit send_request(const struct command *command, Kmw__Request *request)
-{
-    Kmw__Reply *reply = NULL;
-    enum cli_exit code = cluster_call(command->client, request, &reply);
-
-    kmw__reply__free_unpacked(reply, NULL);
-    return code;
+    puts("The cluster has no HSM key sets.");
+    return CLI_OK;
 }
 
 /* --- retire --- */
@@ -117,13 +83,12 @@ static bool print_old_sets(const Kmw__HsmSurveyReply *survey)
 static enum cli_exit report_nothing_to_retire(const Kmw__HsmSurveyReply *survey, unsigned current)
 {
     for (size_t i = 0; i < survey->n_hsms; i++) {
-        if (!is_state_known(survey->hsms[i])) {
-            km_log(KM_LOG_ERROR,
-                   "key set %u is the current one, but the key sets of server %s are unknown; "
-                   "start that server and see keymoot hsm status there, or remove it if it is lost",
-                   current, survey->hsms[i]->server);
-            return CLI_FAILED;
-        }
+        if (!is_state_known(survey->hsms[i]))
+            return KM_LOG_FAILURE(
+                CLI_FAILED,
+                "key set %u is the current one, but the key sets of server %s are unknown; "
+                "start that server and see keymoot hsm status there, or remove it if it is lost",
+                current, survey->hsms[i]->server);
 
         if (!has_set(survey->hsms[i], current + 1))
             continue;
@@ -147,21 +112,20 @@ static bool has_hsm(const Kmw__HsmSurveyReply *survey, const Kmw__Server *server
     return false;
 }
 
-static enum cli_exit destroy_everywhere(const struct command *command, Kmw__Request *request)
+static enum cli_exit destroy_everywhere(const Kmw__HsmSurveyReply *survey, Kmw__Request *request)
 {
-    Kmw__Reply *status = NULL;
-    enum cli_exit code = cluster_fetch_status(command->client, command->config, &status);
+    CLUSTER_AUTO_FREE Kmw__Reply *status = NULL;
+    enum cli_exit code = cluster_fetch_status(cluster_connect(), &status);
 
     for (size_t i = 0; status && i < status->cluster_status->n_servers; i++) {
         const Kmw__Server *server = status->cluster_status->servers[i];
         struct km_error error = {0};
-        Kmw__Reply *reply = NULL;
 
-        if (!has_hsm(command->survey, server))
+        if (!has_hsm(survey, server))
             continue;
 
-        request->timeout_ms = TIMEOUT_S * 1000;
-        if (cluster_try_call_server(command->config, server, request, &reply, &error) == CLI_OK) {
+        request->timeout_ms = cli_options.timeout_s * 1000;
+        if (cluster_try_call_server(server, request, NULL, &error) == CLI_OK) {
             printf("server %s: the retired key sets are destroyed\n", server->name);
         } else {
             km_log(KM_LOG_ERROR,
@@ -170,55 +134,49 @@ static enum cli_exit destroy_everywhere(const struct command *command, Kmw__Requ
                    server->name, error.reason);
             code = CLI_FAILED;
         }
-
-        kmw__reply__free_unpacked(reply, NULL);
     }
 
-    kmw__reply__free_unpacked(status, NULL);
     return code;
 }
 
-static enum cli_exit retire(const struct command *command)
+static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
 {
-    const Kmw__HsmKeySets *listed = command->survey->listed;
+    const Kmw__HsmKeySets *listed = survey->listed;
     bool needs_commit = listed->n_sets > 1 && !listed->sets[listed->n_sets - 2]->is_retired;
     Kmw__HsmRetire body = KMW__HSM_RETIRE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
 
     body.step = KMW__HSM_RETIRE__STEP__CHECK;
     body.current = listed->sets[listed->n_sets - 1]->number;
-    request.op_case = KMW__REQUEST__OP_HSM_RETIRE;
-    request.hsm_retire = &body;
 
-    enum cli_exit code = needs_commit ? send_request(command, &request) : CLI_OK;
+    enum cli_exit code = needs_commit ? cluster_call(cluster_connect(), &request, NULL) : CLI_OK;
     if (code != CLI_OK)
         return code;
 
-    if (!print_old_sets(command->survey))
-        return report_nothing_to_retire(command->survey, body.current);
+    if (!print_old_sets(survey))
+        return report_nothing_to_retire(survey, body.current);
 
     printf("All backups and applications' session keys that need these sets become unusable.\n"
            "After a restore, that can include backups newer than the restored one.\n"
            "Spare HSMs must have key set %u: check each with keymoot backup verify first.\n",
            body.current);
 
-    code = cli_confirm(&command->confirm, "Destroy these key sets?");
+    code = cli_confirm("Destroy these key sets?");
     if (code != CLI_PROCEED)
         return code;
 
     body.step = KMW__HSM_RETIRE__STEP__COMMIT;
-    code = needs_commit ? send_request(command, &request) : CLI_OK;
+    code = needs_commit ? cluster_call(cluster_connect(), &request, NULL) : CLI_OK;
     if (code != CLI_OK)
         return code;
 
     body.step = KMW__HSM_RETIRE__STEP__DESTROY;
-    return destroy_everywhere(command, &request);
+    return destroy_everywhere(survey, &request);
 }
 
-enum cli_exit cli_hsm_retire(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_hsm_retire(void)
 {
-    return run(self, argc, argv,
-               "This is the last step of `keymoot hsm rotate`. Every key must have been rewrapped "
+    return run("This is the last step of `keymoot hsm rotate`. Every key must have been rewrapped "
                "under the new key set, every HSM must have that set, and a backup must have been "
                "taken since. Repeat the command if it is interrupted. It requires an operator "
                "certificate.",
@@ -227,20 +185,18 @@ enum cli_exit cli_hsm_retire(const struct cli_command *self, int argc, char **ar
 
 /* --- reset --- */
 
-static enum cli_exit reset(const struct command *command)
+static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
 {
-    const Kmw__HsmKeySets *listed = command->survey->listed;
+    const Kmw__HsmKeySets *listed = survey->listed;
     Kmw__HsmReset body = KMW__HSM_RESET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
 
     for (size_t i = 0; i < listed->n_sets; i++) {
-        if (listed->sets[i]->records > 0) {
-            km_log(KM_LOG_ERROR,
-                   "%" PRIu64
-                   " keys need key set %u; join an HSM that has it, or destroy them first",
-                   listed->sets[i]->records, listed->sets[i]->number);
-            return CLI_FAILED;
-        }
+        if (listed->sets[i]->records > 0)
+            return KM_LOG_FAILURE(
+                CLI_FAILED,
+                "%" PRIu64 " keys need key set %u; join an HSM that has it, or destroy them first",
+                listed->sets[i]->records, listed->sets[i]->number);
     }
 
     for (size_t i = 0; i < listed->n_sets; i++)
@@ -248,19 +204,16 @@ static enum cli_exit reset(const struct command *command)
     printf(
         "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
 
-    enum cli_exit code = cli_confirm(&command->confirm, "Forget these key sets?");
+    enum cli_exit code = cli_confirm("Forget these key sets?");
     if (code != CLI_PROCEED)
         return code;
 
-    request.op_case = KMW__REQUEST__OP_HSM_RESET;
-    request.hsm_reset = &body;
-    return send_request(command, &request);
+    return cluster_call(cluster_connect(), &request, NULL);
 }
 
-enum cli_exit cli_hsm_reset(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_hsm_reset(void)
 {
-    return run(self, argc, argv,
-               "Use this to start again with new HSMs or another HSM mode (wrap or native). It "
+    return run("Use this to start again with new HSMs or another HSM mode (wrap or native). It "
                "changes no HSM, and is refused while any stored key needs a key set. It "
                "requires an operator certificate.",
                reset);

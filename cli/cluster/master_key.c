@@ -34,8 +34,6 @@ struct member {
 
 /* The members' reports about the master key and their key files. */
 struct survey {
-    const char *config;
-    struct km_client *client;
     Kmw__Reply *cluster;
     struct member members[SERVERS_MAX];
     size_t n_members;
@@ -69,50 +67,45 @@ static bool has_key(const struct member *member, ProtobufCBinaryData check)
 /* --- requests --- */
 
 /* Sends `request` to `server`, or to any server if it is NULL. Otherwise as cluster_try_call. */
-static enum cli_exit call_server(const struct survey *survey, const Kmw__Server *server,
-                                 Kmw__Request *request, Kmw__Reply **ret, struct km_error *error)
+static enum cli_exit call_server(const Kmw__Server *server, Kmw__Request *request, Kmw__Reply **ret,
+                                 struct km_error *error)
 {
     if (!server)
-        return cluster_try_call(survey->client, request, ret, error);
+        return cluster_try_call(cluster_connect(), request, ret, error);
 
     if (server->is_up && request->timeout_ms == 0)
         request->timeout_ms = CLUSTER_STEP_S * 1000;
-    return cluster_try_call_server(survey->config, server, request, ret, error);
+    return cluster_try_call_server(server, request, ret, error);
 }
 
 /* Fetches the status from `server`, which rereads its key files, or from any server if it is NULL.
  * The caller frees the result's `reply`. */
-static struct member fetch_key_status(const struct survey *survey, const Kmw__Server *server)
+static struct member fetch_key_status(const Kmw__Server *server)
 {
     Kmw__MasterKeyStatus body = KMW__MASTER_KEY_STATUS__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     struct member ret = {.server = server};
 
     body.reads_files = server != NULL;
-    request.op_case = KMW__REQUEST__OP_MASTER_KEY_STATUS;
-    request.master_key_status = &body;
-    if (call_server(survey, server, &request, &ret.reply, NULL) != CLI_OK)
+    if (call_server(server, &request, &ret.reply, NULL) != CLI_OK)
         return ret;
 
-    if (ret.reply->result_case == KMW__REPLY__RESULT_MASTER_KEY_STATUS &&
-        ret.reply->master_key_status->file && ret.reply->master_key_status->next_file)
+    if (ret.reply->master_key_status->file && ret.reply->master_key_status->next_file)
         ret.keys = ret.reply->master_key_status;
     return ret;
 }
 
 /* Logs a failure. The caller frees `*ret`. */
-static enum cli_exit send_change(const struct survey *survey, const Kmw__Server *server,
-                                 Kmw__MasterKeyChange *body, Kmw__Reply **ret)
+static enum cli_exit send_change(const Kmw__Server *server, Kmw__MasterKeyChange *body,
+                                 Kmw__Reply **ret)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body->base);
     struct km_error error = {0};
 
-    request.op_case = KMW__REQUEST__OP_MASTER_KEY_CHANGE;
-    request.master_key_change = body;
     if (body->seed.len > 0)
         request.timeout_ms = GENERATE_MS;
 
-    enum cli_exit code = call_server(survey, server, &request, ret, &error);
+    enum cli_exit code = call_server(server, &request, ret, &error);
     if (code != CLI_OK && server)
         km_log(KM_LOG_ERROR, "server %s: %s", server->name, error.reason);
     else if (code != CLI_OK)
@@ -122,32 +115,27 @@ static enum cli_exit send_change(const struct survey *survey, const Kmw__Server 
     return code;
 }
 
-static enum cli_exit run_step(const struct survey *survey, const Kmw__Server *server,
-                              Kmw__MasterKeyChange__Step step, ProtobufCBinaryData check)
+static enum cli_exit run_step(const Kmw__Server *server, Kmw__MasterKeyChange__Step step,
+                              ProtobufCBinaryData check)
 {
     Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
-    Kmw__Reply *reply = NULL;
 
     body.step = step;
     body.check = check;
 
-    enum cli_exit code = send_change(survey, server, &body, &reply);
-    kmw__reply__free_unpacked(reply, NULL);
-    return code;
+    return send_change(server, &body, NULL);
 }
 
-/* Fills a survey that has only its `config`. The caller calls survey_close, also on failure. */
+/* Fills a zeroed survey. The caller calls survey_close, also on failure. */
 static enum cli_exit survey_open(struct survey *survey, bool needs_lease)
 {
-    enum cli_exit code = cluster_open(survey->config, 0, &survey->client);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(survey->client, survey->config, &survey->cluster);
+    enum cli_exit code = cluster_fetch_status(cluster_connect(), &survey->cluster);
     if (code != CLI_OK)
         return code;
 
     const Kmw__ClusterStatusReply *cluster = survey->cluster->cluster_status;
     for (size_t i = 0; i < cluster->n_servers && i < SERVERS_MAX; i++) {
-        struct member member = fetch_key_status(survey, cluster->servers[i]);
+        struct member member = fetch_key_status(cluster->servers[i]);
 
         survey->members[survey->n_members++] = member;
         if (member.keys && (member.keys->lease_valid || (!survey->state && !needs_lease)))
@@ -167,7 +155,6 @@ static void survey_close(struct survey *survey)
     for (size_t i = 0; i < survey->n_members; i++)
         kmw__reply__free_unpacked(survey->members[i].reply, NULL);
     kmw__reply__free_unpacked(survey->cluster, NULL);
-    km_client_free(survey->client);
 }
 
 /* --- status --- */
@@ -252,27 +239,21 @@ static void print_status(const struct survey *survey, bool is_json)
     cli_table_free(table);
 }
 
-enum cli_exit cli_master_key_status(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_master_key_status(void)
 {
     struct survey survey = {0};
-    bool is_json = false;
-    const struct km_option options[] = {
-        CLUSTER_CONFIG_OPTION(&survey.config), CLI_JSON_OPTION(&is_json), {0}};
     const struct cli_usage usage = {
-        options,
+        NULL /* options */,
         "Each server rereads its key files. Keys are identified by check values, which reveal "
         "nothing about them.",
         "--config operator.conf",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    cli_parse(&usage);
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    code = survey_open(&survey, false /* needs_lease */);
+    enum cli_exit code = survey_open(&survey, false /* needs_lease */);
     if (code == CLI_OK)
-        print_status(&survey, is_json);
+        print_status(&survey, cli_options.is_json);
     survey_close(&survey);
     return code;
 }
@@ -357,8 +338,7 @@ static enum cli_exit prepare_members(const struct survey *survey, ProtobufCBinar
             code = CLI_REFUSED;
 
     for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++)
-        code = run_step(survey, survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE,
-                        target);
+        code = run_step(survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE, target);
     return code;
 }
 
@@ -397,14 +377,13 @@ static enum cli_exit generate_key(const struct survey *survey,
     body.seed = km_bytes(seed.data, seed.len);
 
     for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++) {
-        Kmw__Reply *reply = NULL;
+        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-        code = send_change(survey, survey->members[i].server, &body, &reply);
+        code = send_change(survey->members[i].server, &body, &reply);
         if (code == CLI_OK && !take_check(survey, reply, i == 0, ret_check))
             code = KM_LOG_FAILURE(
                 CLI_FAILED, "server %s reports an unexpected key; check its version and its log",
                 survey->members[i].server->name);
-        kmw__reply__free_unpacked(reply, NULL);
     }
 
     km_secret_free(&seed);
@@ -418,7 +397,7 @@ static enum cli_exit wait_for_files(const struct survey *survey, ProtobufCBinary
     int64_t deadline_ms = km_now_ms() + (int64_t)timeout_s * 1000;
 
     for (size_t i = 0; i < survey->n_members;) {
-        struct member member = fetch_key_status(survey, survey->members[i].server);
+        struct member member = fetch_key_status(survey->members[i].server);
         bool is_moved = member.keys && is_same_key(member.keys->file->check, target);
 
         kmw__reply__free_unpacked(member.reply, NULL);
@@ -436,14 +415,14 @@ static enum cli_exit wait_for_files(const struct survey *survey, ProtobufCBinary
     return CLI_OK;
 }
 
-static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned stall_s)
+static enum cli_exit wait_for_resealing(unsigned stall_s)
 {
     uint64_t fewest = UINT64_MAX;
     int64_t progress_ms = km_now_ms();
     int64_t next_print_ms = 0;
 
     while (km_now_ms() - progress_ms < (int64_t)stall_s * 1000) {
-        struct member any = fetch_key_status(survey, NULL);
+        struct member any = fetch_key_status(NULL);
         bool is_done = any.keys && !any.keys->is_resealing;
         uint64_t left = any.keys ? any.keys->records_left : fewest;
 
@@ -486,7 +465,7 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "the master key was not changed");
 
-    code = run_step(survey, NULL, KMW__MASTER_KEY_CHANGE__STEP__SWITCH, target);
+    code = run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__SWITCH, target);
     if (code != CLI_OK) {
         km_log(KM_LOG_ERROR, "keep both key files until this command has succeeded");
         return code;
@@ -495,7 +474,7 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
     printf("The master key is %s %s.\n", is_repeated ? "already" : "now",
            format_check(target).text);
 
-    code = wait_for_resealing(survey, stall_s);
+    code = wait_for_resealing(stall_s);
     if (code != CLI_OK)
         return code;
 
@@ -513,13 +492,12 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
     return generates ? wait_for_files(survey, target, stall_s) : CLI_OK;
 }
 
-enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_master_key_rotate(void)
 {
     struct survey survey = {0};
     unsigned stall_s = STALL_S;
     bool generates = false;
     const struct km_option options[] = {
-        CLUSTER_CONFIG_OPTION(&survey.config),
         {"generate", KM_OPT_FLAG, &generates, NULL,
          .help = "have the servers generate the new key"},
         {"timeout", KM_OPT_NUMBER, &stall_s, "SECONDS",
@@ -534,13 +512,10 @@ enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, ch
         "--generate --config operator.conf",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     setvbuf(stdout, NULL, _IOLBF, 0);
-    code = survey_open(&survey, true /* needs_lease */);
+    enum cli_exit code = survey_open(&survey, true /* needs_lease */);
     if (code == CLI_OK)
         code = rotate(&survey, generates, stall_s);
 
@@ -550,7 +525,7 @@ enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, ch
 
 /* --- retire --- */
 
-static enum cli_exit retire(const struct survey *survey, const struct km_confirm_options *confirm)
+static enum cli_exit retire(const struct survey *survey)
 {
     enum cli_exit code;
 
@@ -560,11 +535,11 @@ static enum cli_exit retire(const struct survey *survey, const struct km_confirm
              "Logins, token objects and PINs are not affected.\n"
              "If an old key was disclosed, also change the PINs, which ends all logins.");
 
-        code = cli_confirm(confirm, "Retire the old master keys now?");
+        code = cli_confirm("Retire the old master keys now?");
         if (code != CLI_PROCEED)
             return code;
 
-        code = run_step(survey, NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
+        code = run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
         if (code != CLI_OK)
             return code;
     }
@@ -573,27 +548,21 @@ static enum cli_exit retire(const struct survey *survey, const struct km_confirm
     return CLI_OK;
 }
 
-enum cli_exit cli_master_key_retire(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_master_key_retire(void)
 {
     struct survey survey = {0};
-    struct km_confirm_options confirm = {0};
-    const struct km_option options[] = {
-        CLUSTER_CONFIG_OPTION(&survey.config), CLI_CONFIRM_OPTIONS(&confirm), {0}};
     const struct cli_usage usage = {
-        options,
+        NULL /* options */,
         "This destroys the session keys that were made under old master keys; logins stay valid. "
         "Use it if an old key was disclosed. The servers never retire a key by themselves.",
         "--config operator.conf --dry-run",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    cli_parse(&usage);
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    code = survey_open(&survey, true /* needs_lease */);
+    enum cli_exit code = survey_open(&survey, true /* needs_lease */);
     if (code == CLI_OK)
-        code = retire(&survey, &confirm);
+        code = retire(&survey);
     survey_close(&survey);
     return code;
 }

@@ -45,7 +45,7 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
     return CLI_OK;
 }
 
-enum cli_exit cli_master_key_protect(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_master_key_protect(void)
 {
     const char *config = KM_SERVICE_CONFIG;
     const char *protection = NULL;
@@ -61,13 +61,11 @@ enum cli_exit cli_master_key_protect(const struct cli_command *self, int argc, c
     struct km_server_conf conf;
     struct km_error error = {0};
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (km_server_conf_read(config, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s (--config takes a server.conf)", error.reason);
 
-    code = cli_disable_core_dumps();
+    enum cli_exit code = cli_disable_core_dumps();
     if (code == CLI_OK)
         code = protect(&conf, protection);
 

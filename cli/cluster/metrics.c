@@ -3,7 +3,7 @@
  * keymoot cluster metrics: prints the samples of every server's /metrics page, without needing
  * http_address. Main thread.
  */
-#include "cli/client/metrics.h"
+#include "cli/client/cluster.h"
 
 #include "common/util/log.h"
 
@@ -15,10 +15,7 @@ static const struct cli_column columns[] = {
 };
 
 struct metrics_listing {
-    const char *config;
-    unsigned timeout_s;
     struct km_option_list names;
-    bool is_json;
 
     struct cli_table *table; /* for text */
     json_t *servers;         /* for JSON */
@@ -41,7 +38,7 @@ static void add_sample(const struct metrics_listing *listing, const char *server
         json_object_set_new(labels, sample->labels[i]->name, json_string(sample->labels[i]->value));
 
     /* JSON has no infinity, which becomes null. */
-    if (listing->is_json) {
+    if (cli_options.is_json) {
         json_array_append_new(samples, json_pack("{s:s, s:o, s:o?}", "name", sample->name, "labels",
                                                  labels, "value", json_real(sample->value)));
         return;
@@ -61,10 +58,12 @@ static void add_sample(const struct metrics_listing *listing, const char *server
 static enum cli_exit add_server(const struct metrics_listing *listing, const Kmw__Server *server)
 {
     struct km_error error = {.reason = "it is down; see `keymoot cluster status`"};
-    Kmw__Reply *reply = NULL;
+    Kmw__Metrics body = KMW__METRICS__INIT;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code =
-        server->is_up ? metrics_fetch(listing->config, server, &reply, &error) : CLI_UNREACHABLE;
+        server->is_up ? cluster_try_call_server(server, &request, &reply, &error) : CLI_UNREACHABLE;
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "no metrics from server %s: %s", server->name, error.reason);
 
@@ -79,7 +78,6 @@ static enum cli_exit add_server(const struct metrics_listing *listing, const Kmw
 
     json_t *entry = json_pack("{s:s, s:o}", "name", server->name, "samples", samples);
     cli_check_allocation(json_array_append_new(listing->servers, entry) == 0);
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
@@ -99,7 +97,7 @@ static enum cli_exit print_all(struct metrics_listing *listing,
             result = code;
     }
 
-    if (listing->is_json)
+    if (cli_options.is_json)
         cli_json_print(json_pack("{s:O}", "servers", listing->servers));
     else
         cli_table_print(listing->table);
@@ -109,15 +107,12 @@ static enum cli_exit print_all(struct metrics_listing *listing,
     return result;
 }
 
-enum cli_exit cli_cluster_metrics(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_metrics(void)
 {
     struct metrics_listing listing = {0};
     const struct km_option options[] = {
         {"name", KM_OPT_LIST, &listing.names, "METRIC",
          .help = "print only this metric; may be repeated"},
-        CLUSTER_CONFIG_OPTION(&listing.config),
-        CLUSTER_TIMEOUT_OPTION(&listing.timeout_s),
-        CLI_JSON_OPTION(&listing.is_json),
         {0},
     };
     const struct cli_usage usage = {
@@ -126,22 +121,14 @@ enum cli_exit cli_cluster_metrics(const struct cli_command *self, int argc, char
         "officer or auditor certificate. The exit status is 3 if a server does not answer.",
         "--name keymoot_decryptions_total --config operator.conf",
     };
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        goto out;
+    cli_parse(&usage);
 
-    code = cluster_open(listing.config, listing.timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(client, listing.config, &reply);
+    enum cli_exit code = cluster_fetch_status(cluster_connect(), &reply);
     if (code == CLI_OK)
         code = print_all(&listing, reply->cluster_status);
 
-out:
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     free(listing.names.items);
     return code;
 }

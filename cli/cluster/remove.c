@@ -31,20 +31,17 @@ static void print_keys(const Kmw__Server *server)
 static void print_hsms(struct km_client *client, const Kmw__Server *server)
 {
     Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     bool has_hsm = false;
     size_t n_working = 0;
 
-    request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
-    request.hsm_survey = &body;
     if (cluster_try_call(client, &request, &reply, NULL) != CLI_OK)
         return;
 
-    const Kmw__HsmSurveyReply *survey =
-        reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY ? reply->hsm_survey : NULL;
+    const Kmw__HsmSurveyReply *survey = reply->hsm_survey;
 
-    for (size_t i = 0; survey && i < survey->n_hsms; i++) {
+    for (size_t i = 0; i < survey->n_hsms; i++) {
         const Kmw__HsmStatus *hsm = survey->hsms[i];
 
         if (strcmp(hsm->server, server->name) == 0)
@@ -59,8 +56,6 @@ static void print_hsms(struct km_client *client, const Kmw__Server *server)
         printf("Adopted and native keys that only this server's HSM holds become unusable too; "
                "keep that HSM.\n");
     }
-
-    kmw__reply__free_unpacked(reply, NULL);
 }
 
 void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
@@ -98,28 +93,26 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
 }
 
 /* Sends `request` to the server that reported `status`. The next status shows the outcome. */
-static void resend(const char *config, const Kmw__ClusterStatusReply *status, Kmw__Request *request)
+static void resend(const Kmw__ClusterStatusReply *status, Kmw__Request *request)
 {
     const Kmw__Server *reporter = cluster_find(status, status->answered_by);
-    Kmw__Reply *reply = NULL;
 
-    if (reporter && cluster_try_call_server(config, reporter, request, &reply, NULL) == CLI_OK)
-        kmw__reply__free_unpacked(reply, NULL);
+    if (reporter)
+        cluster_try_call_server(reporter, request, NULL, NULL);
 }
 
 /* Waits for a status in which the list of keys of the server `name` is final. That server may be
  * compromised and may only have pretended to execute `request`, so the others are asked. */
-static enum cli_exit wait_for_revocation(struct km_client *client, const char *config,
-                                         Kmw__Request *request, const char *name,
-                                         unsigned timeout_s, Kmw__Reply **ret)
+static enum cli_exit wait_for_revocation(struct km_client *client, Kmw__Request *request,
+                                         const char *name, unsigned timeout_s, Kmw__Reply **ret)
 {
     const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
     const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
     const uint64_t id = request->cluster_remove->id;
 
     for (unsigned polls = 1; km_boot_ms() < end_ms; polls++) {
-        Kmw__Reply *reply = cluster_fetch_status_except(config, name);
-        enum cli_exit code = reply ? CLI_OK : cluster_fetch_status(client, config, &reply);
+        Kmw__Reply *reply = cluster_fetch_status_except(name);
+        enum cli_exit code = reply ? CLI_OK : cluster_fetch_status(client, &reply);
         if (code != CLI_OK)
             return code;
 
@@ -130,7 +123,7 @@ static enum cli_exit wait_for_revocation(struct km_client *client, const char *c
         }
 
         if (polls % POLLS_PER_RESEND == 0 && cluster_find(reply->cluster_status, id))
-            resend(config, reply->cluster_status, request);
+            resend(reply->cluster_status, request);
         kmw__reply__free_unpacked(reply, NULL);
         nanosleep(&pause, NULL);
     }
@@ -138,19 +131,18 @@ static enum cli_exit wait_for_revocation(struct km_client *client, const char *c
     return CLI_UNREACHABLE;
 }
 
-static enum cli_exit publish_notice(const char *config, unsigned timeout_s, Kmw__Request *request,
-                                    const char *name, ProtobufCBinaryData tls_keys)
+static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, const char *name,
+                                    ProtobufCBinaryData tls_keys)
 {
     /* This step may have to wait for the lease of another server that is down. */
     struct km_client *client = NULL;
-    enum cli_exit code = cluster_open(config, timeout_s, &client);
+    enum cli_exit code = cluster_open(cli_options.config, timeout_s, &client);
 
     if (code != CLI_OK)
         return code;
 
     ProtobufCBinaryData *notice = &request->cluster_remove->notice;
     struct km_tls *tls = km_client_tls(client);
-    Kmw__Reply *reply = NULL;
 
     /* Accepting the notice here tests it, and keeps the request away from the removed server. */
     enum km_err err = tls ? km_revocation_sign(tls, name, tls_keys, notice) : KM_ERR_NOMEM;
@@ -160,39 +152,35 @@ static enum cli_exit publish_notice(const char *config, unsigned timeout_s, Kmw_
     if (err)
         km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s",
                km_err_text(err));
-    code = err ? CLI_FAILED : cluster_call(client, request, &reply);
+    code = err ? CLI_FAILED : cluster_call(client, request, NULL);
 
-    kmw__reply__free_unpacked(reply, NULL);
     free(notice->data);
     km_tls_unref(tls);
     km_client_free(client);
     return code;
 }
 
-enum cli_exit cluster_remove(struct km_client *client, const char *config,
-                             const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s)
+enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server,
+                             Kmw__Server *successor, unsigned timeout_s)
 {
     Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.id = server->id;
     body.successor = successor;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_REMOVE;
-    request.cluster_remove = &body;
 
-    enum cli_exit code =
-        cluster_reconfigure(client, config, &request, timeout_s, progress_of, server);
+    enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of, server);
     if (code != CLI_OK)
         return code;
 
-    code = wait_for_revocation(client, config, &request, server->name, timeout_s, &reply);
+    code = wait_for_revocation(client, &request, server->name, timeout_s, &reply);
     if (code == CLI_OK)
         printf("server %" PRIu64 " was removed\n", server->id);
 
     const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
     if (removed && removed->tls_keys.len > 0) {
-        code = publish_notice(config, timeout_s, &request, server->name, removed->tls_keys);
+        code = publish_notice(timeout_s, &request, server->name, removed->tls_keys);
         printf("The renewal timer and the agent add these lines to client.conf. Elsewhere, run\n"
                "`keymoot renew --if-enrolled` or add them by hand:\n"
                "[revoked]\n");
@@ -202,21 +190,16 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config,
     if (code != CLI_OK)
         km_log(KM_LOG_ERROR, "applications still accept server %s; repeat this command",
                server->name);
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
-enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_remove(void)
 {
-    const char *config = NULL;
     unsigned id = 0;
     unsigned timeout_s = CLUSTER_RECONFIGURE_S;
-    struct km_confirm_options confirm = {0};
     const struct km_option options[] = {
         CLUSTER_MEMBER_OPTION(&id),
-        CLI_CONFIRM_OPTIONS(&confirm),
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
-        CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {
@@ -225,34 +208,24 @@ enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char 
         "Repeat the command if it is interrupted. It requires an operator certificate.",
         "--id 4",
     };
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    cli_parse(&usage);
 
-    if (code != CLI_PROCEED)
+    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
+    enum cli_exit code = cluster_fetch_status(client, &reply);
+    if (code != CLI_OK)
         return code;
 
-    code = cluster_open_for_reconfigure(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(client, config, &reply);
-    if (code != CLI_OK)
-        goto out;
-
     const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
-    if (!server) {
-        km_log(KM_LOG_ERROR, "the cluster has no server %u; see `keymoot cluster status`", id);
-        code = CLI_REFUSED;
-        goto out;
-    }
+    if (!server)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the cluster has no server %u; see `keymoot cluster status`", id);
 
     cluster_print_removal(client, reply->cluster_status, server);
-    code = cli_confirm(&confirm, "Remove this server?");
+    code = cli_confirm("Remove this server?");
     if (code == CLI_PROCEED)
-        code = cluster_remove(client, config, server, NULL /* successor */, timeout_s);
+        code = cluster_remove(client, server, NULL /* successor */, timeout_s);
 
-out:
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

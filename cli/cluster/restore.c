@@ -27,12 +27,12 @@ struct backup_source {
      .help = "trust the backup with this fingerprint, regardless of its signer"}
 /* clang-format on */
 
-static enum cli_exit run_in_daemon(const struct cli_command *self, const struct cli_usage *usage,
-                                   char *mode, int argc, char **argv)
+static enum cli_exit run_in_daemon(const struct cli_usage *usage, char *mode)
 {
-    enum cli_exit code = cli_parse(self, usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    int argc = cli_invocation.argc;
+    char **argv = cli_invocation.argv;
+
+    cli_parse(usage);
 
     char **arguments = calloc((size_t)argc + 2, sizeof(*arguments));
     if (!arguments)
@@ -47,7 +47,7 @@ static enum cli_exit run_in_daemon(const struct cli_command *self, const struct 
     return CLI_FAILED;
 }
 
-enum cli_exit cli_restore(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_restore(void)
 {
     struct backup_source source = {0};
     const char *config = NULL;
@@ -81,10 +81,10 @@ enum cli_exit cli_restore(const struct cli_command *self, int argc, char **argv)
         "--alone --from monday.kmb --config /etc/keymoot/server.conf "
         "--master-key /etc/keymoot/server/master.key"};
 
-    return run_in_daemon(self, &usage, "--restore", argc, argv);
+    return run_in_daemon(&usage, "--restore");
 }
 
-enum cli_exit cli_backup_verify(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_backup_verify(void)
 {
     struct backup_source source = {0};
     const char *config = NULL;
@@ -108,10 +108,10 @@ enum cli_exit cli_backup_verify(const struct cli_command *self, int argc, char *
         "--from monday.kmb --config /etc/keymoot/spare.conf",
     };
 
-    return run_in_daemon(self, &usage, "--verify", argc, argv);
+    return run_in_daemon(&usage, "--verify");
 }
 
-enum cli_exit cli_recover(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_recover(void)
 {
     struct km_confirm_options confirm = {0};
     const char *config = NULL;
@@ -137,5 +137,5 @@ enum cli_exit cli_recover(const struct cli_command *self, int argc, char **argv)
         "--config /etc/keymoot/server.conf",
     };
 
-    return run_in_daemon(self, &usage, "--recover", argc, argv);
+    return run_in_daemon(&usage, "--recover");
 }

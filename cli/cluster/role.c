@@ -19,60 +19,46 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
     return strcmp(server->role, wanted->role) == 0 ? CLUSTER_DONE : CLUSTER_NOT_BEGUN;
 }
 
-static enum cli_exit assign(const struct cli_command *self, int argc, char **argv, const char *role,
-                            const char *text)
+static enum cli_exit assign(const char *role, const char *text)
 {
-    const char *config = NULL;
     unsigned id = 0;
     unsigned timeout_s = CLUSTER_RECONFIGURE_S;
     const struct km_option options[] = {
         CLUSTER_MEMBER_OPTION(&id),
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
-        CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {options, text, "--id 4"};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (code != CLI_PROCEED)
-        return code;
-
     Kmw__ClusterAssign assign = KMW__CLUSTER_ASSIGN__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&assign.base);
+
+    cli_parse(&usage);
     assign.id = id;
     assign.role = (char *)role;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_ASSIGN;
-    request.cluster_assign = &assign;
 
-    struct km_client *client = NULL;
-    code = cluster_open_for_reconfigure(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_reconfigure(client, config, &request, timeout_s, progress_of, &assign);
+    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
+    enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of, &assign);
     if (code == CLI_OK)
         printf("server %u is a %s\n", id, role);
-    km_client_free(client);
     return code;
 }
 
-enum cli_exit cli_cluster_promote(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_promote(void)
 {
-    return assign(self, argc, argv, "voter",
-                  "Prefer an odd number of voters: the cluster needs a majority of them.");
+    return assign("voter", "Prefer an odd number of voters: the cluster needs a majority of them.");
 }
 
-enum cli_exit cli_cluster_demote(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_demote(void)
 {
-    return assign(self, argc, argv, "standby",
+    return assign("standby",
                   "A standby serves clients but does not vote. A leader transfers its leadership "
                   "first. Prefer an odd number of voters.");
 }
 
-enum cli_exit cli_cluster_auto_promote(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_auto_promote(void)
 {
-    const char *config = NULL;
     unsigned voters = 0;
     unsigned after_s = 300;
-    unsigned timeout_s = 0;
     const struct km_option options[] = {
         {"voters", KM_OPT_NUMBER, &voters, "N",
          .help = "target number of voters; 0 turns automatic promotion off", .is_required = true,
@@ -80,8 +66,6 @@ enum cli_exit cli_cluster_auto_promote(const struct cli_command *self, int argc,
         {"after", KM_OPT_NUMBER, &after_s, "SECONDS",
          .help = "how long a voter may be down before it is replaced (default: 300)", .min = 1,
          .max = 30 * 86400},
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {
@@ -90,24 +74,14 @@ enum cli_exit cli_cluster_auto_promote(const struct cli_command *self, int argc,
         "preferably one in a zone without a voter. The failed voter becomes a standby.",
         "--voters 3 --after 600",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (code != CLI_PROCEED)
-        return code;
-
     Kmw__ClusterAutoPromote keep = KMW__CLUSTER_AUTO_PROMOTE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&keep.base);
+
+    cli_parse(&usage);
     keep.voters = voters;
     keep.after_s = voters > 0 ? after_s : 0;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_AUTO_PROMOTE;
-    request.cluster_auto_promote = &keep;
 
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
-
-    code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_call(client, &request, &reply);
+    enum cli_exit code = cluster_call(cluster_connect(), &request, NULL);
 
     if (code == CLI_OK && voters > 0)
         printf("automatic promotion is on: target of %u voters, each replaced if down for %u s\n",
@@ -115,7 +89,5 @@ enum cli_exit cli_cluster_auto_promote(const struct cli_command *self, int argc,
     else if (code == CLI_OK)
         printf("automatic promotion is off\n");
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

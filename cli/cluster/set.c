@@ -29,13 +29,11 @@ static void warn_about_lease(const Kmw__ClusterSettings *settings)
                km_duration_text(wait_ms - wait_ms % 1000, text));
 }
 
-enum cli_exit cli_cluster_set(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_set(void)
 {
-    const char *config = NULL;
     const char *zone = NULL;
     unsigned election_ms = 0;
     unsigned lease_ms = 0;
-    unsigned timeout_s = 0;
     const struct km_option options[] = {
         {"election-timeout", KM_OPT_DURATION, &election_ms, "TIME",
          .help = "how long the leader may be silent before an election starts, such as 1500ms",
@@ -45,8 +43,6 @@ enum cli_exit cli_cluster_set(const struct cli_command *self, int argc, char **a
          .min = KM_ELECTION_MIN_MS, .max = KM_LEASE_MAX_MS},
         {"leader-zone", KM_OPT_TEXT, &zone, "ZONE|none",
          .help = "the zone in which the leader should be"},
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {
@@ -57,40 +53,29 @@ enum cli_exit cli_cluster_set(const struct cli_command *self, int argc, char **a
         "still be using the key.",
         "--election-timeout 600ms --lease 2s",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
-    if (election_ms == 0 && lease_ms == 0 && !zone) {
-        km_log(KM_LOG_ERROR,
-               "nothing to change; give --election-timeout, --lease or --leader-zone, "
-               "or run `keymoot cluster status` to see the settings");
-        return CLI_USAGE;
-    }
+    cli_parse(&usage);
+    if (election_ms == 0 && lease_ms == 0 && !zone)
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "nothing to change; give --election-timeout, --lease or --leader-zone, "
+                       "or run `keymoot cluster status` to see the settings");
 
     Kmw__ClusterSet set = KMW__CLUSTER_SET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&set.base);
     set.election_ms = election_ms;
     set.lease_ms = lease_ms;
     set.sets_leader_zone = zone != NULL;
     if (zone && strcmp(zone, "none") != 0)
         set.leader_zone = (char *)zone;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_SET;
-    request.cluster_set = &set;
 
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_call(client, &request, &reply);
+    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
     if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_CLUSTER_SETTINGS) {
         cluster_print_settings(reply->cluster_settings);
         if (election_ms != 0 || lease_ms != 0)
             warn_about_lease(reply->cluster_settings);
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

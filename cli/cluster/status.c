@@ -510,7 +510,7 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
 }
 
 /* Asks each server about itself, and prints the result. */
-static void print_report(const char *config, const Kmw__ClusterStatusReply *status, bool is_json)
+static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
 {
     struct cluster_report report = {status, calloc(status->n_servers + 1, sizeof(*report.replies))};
     struct cli_table *table = cli_table_new("servers", columns, is_json);
@@ -518,14 +518,14 @@ static void print_report(const char *config, const Kmw__ClusterStatusReply *stat
     cli_check_allocation(report.replies != NULL);
     for (size_t i = 0; i < status->n_servers; i++) {
         if (status->servers[i]->is_up)
-            report.replies[i] = cluster_fetch_server_status(config, status->servers[i]);
+            report.replies[i] = cluster_fetch_server_status(status->servers[i]);
         add_row(table, &report, i, is_json);
     }
 
     json_t *warnings = cluster_warnings(&report);
     struct km_error conflict = {0};
 
-    if (cluster_find_other_history(config, status, &conflict))
+    if (cluster_find_other_history(status, &conflict))
         add_warning(warnings, "history", conflict.reason, CLUSTER_TWO_HISTORIES_ADVICE);
 
     if (is_json) {
@@ -542,19 +542,10 @@ static void print_report(const char *config, const Kmw__ClusterStatusReply *stat
     cli_table_free(table);
 }
 
-enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_status(void)
 {
-    const char *config = NULL;
-    unsigned timeout_s = 0;
-    bool is_json = false;
-    const struct km_option options[] = {
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLI_JSON_OPTION(&is_json),
-        {0},
-    };
     const struct cli_usage usage = {
-        options,
+        NULL /* options */,
         "The report comes from the leader if it is reachable. The command requires an operator "
         "certificate.\n"
         "UP: the reporting server is in contact with this one. SERVING: it accepts key "
@@ -562,22 +553,13 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
         "feature level that it supports. ROUND TRIP: the shortest of the last few seconds.",
         "--config operator.conf",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
-
-    code = cluster_open(config, timeout_s, &client);
+    cli_parse(&usage);
+    enum cli_exit code = cluster_fetch_status(cluster_connect(), &reply);
     if (code == CLI_OK)
-        code = cluster_fetch_status(client, config, &reply);
-    if (code == CLI_OK)
-        print_report(config, reply->cluster_status, is_json);
+        print_report(reply->cluster_status, cli_options.is_json);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 

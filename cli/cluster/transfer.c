@@ -22,19 +22,19 @@ static bool matches(const struct target *target, const Kmw__Server *server)
 }
 
 /* Returns true if `server` is a voter that serves. Otherwise `error` gets the reason. */
-static bool can_lead(const char *config, const Kmw__Server *server, struct km_error *error)
+static bool can_lead(const Kmw__Server *server, struct km_error *error)
 {
     if (strcmp(server->role, "voter") != 0) {
         km_error_set(error, "it is a %s; see `keymoot cluster promote`", server->role);
         return false;
     }
 
-    Kmw__Reply *reply = server->is_up ? cluster_fetch_server_status(config, server) : NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply =
+        server->is_up ? cluster_fetch_server_status(server) : NULL;
     const char *problem = reply ? reply->cluster_status->problem : "it is not reachable";
     bool is_serving = problem[0] == '\0';
 
     km_error_set(error, "%s", problem);
-    kmw__reply__free_unpacked(reply, NULL);
     return is_serving;
 }
 
@@ -52,8 +52,7 @@ static void log_unknown_target(const Kmw__ClusterStatusReply *status, const stru
 }
 
 /* Returns the next leader, or logs why there is none and returns NULL. */
-static const Kmw__Server *choose(const char *config, const Kmw__ClusterStatusReply *status,
-                                 const struct target *target)
+static const Kmw__Server *choose(const Kmw__ClusterStatusReply *status, const struct target *target)
 {
     const Kmw__Server *leader = cluster_find(status, status->leader);
     const Kmw__Server *refused = NULL;
@@ -67,7 +66,7 @@ static const Kmw__Server *choose(const char *config, const Kmw__ClusterStatusRep
 
         if (!matches(target, server))
             continue;
-        if (can_lead(config, server, &error))
+        if (can_lead(server, &error))
             return server;
         refused = server;
     }
@@ -88,18 +87,15 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
     return status->leader == transfer->id ? CLUSTER_DONE : CLUSTER_NOT_BEGUN;
 }
 
-static enum cli_exit transfer_to(struct km_client *client, const char *config,
-                                 const Kmw__Server *server, unsigned timeout_s)
+static enum cli_exit transfer_to(struct km_client *client, const Kmw__Server *server,
+                                 unsigned timeout_s)
 {
     Kmw__ClusterTransfer transfer = KMW__CLUSTER_TRANSFER__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&transfer.base);
 
     transfer.id = server->id;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_TRANSFER;
-    request.cluster_transfer = &transfer;
 
-    enum cli_exit code =
-        cluster_reconfigure(client, config, &request, timeout_s, progress_of, &transfer);
+    enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of, &transfer);
     if (code == CLI_OK)
         printf("server %s in zone %s is the leader\n", server->name, server->zone);
     return code;
@@ -116,16 +112,14 @@ static void warn_about_preferred_zone(const Kmw__ClusterSettings *settings,
                settings->leader_zone);
 }
 
-enum cli_exit cli_cluster_transfer(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_transfer(void)
 {
-    const char *config = NULL;
     struct target target = {0};
     unsigned timeout_s = CLUSTER_RECONFIGURE_S;
     const struct km_option options[] = {
         {"server", KM_OPT_TEXT, &target.name, "NAME", .help = "the next leader"},
         {"zone", KM_OPT_TEXT, &target.zone, "ZONE", .help = "the zone of the next leader"},
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
-        CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {
@@ -134,29 +128,23 @@ enum cli_exit cli_cluster_transfer(const struct cli_command *self, int argc, cha
         "wait while it catches up and is elected.",
         "--zone eu-west",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (!target.name == !target.zone)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --server NAME or --zone ZONE");
 
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    code = cluster_open_for_reconfigure(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(client, config, &reply);
+    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
+    enum cli_exit code = cluster_fetch_status(client, &reply);
 
     if (code == CLI_OK) {
-        const Kmw__Server *server = choose(config, reply->cluster_status, &target);
+        const Kmw__Server *server = choose(reply->cluster_status, &target);
 
-        code = server ? transfer_to(client, config, server, timeout_s) : CLI_REFUSED;
+        code = server ? transfer_to(client, server, timeout_s) : CLI_REFUSED;
         if (code == CLI_OK)
             warn_about_preferred_zone(reply->cluster_status->settings, server);
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

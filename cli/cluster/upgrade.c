@@ -7,38 +7,22 @@
 
 #include "common/util/log.h"
 
-enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_upgrade(void)
 {
-    const char *config = NULL;
-    unsigned timeout_s = 0;
-    struct km_confirm_options confirm = {0};
-    const struct km_option options[] = {
-        CLI_CONFIRM_OPTIONS(&confirm),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLUSTER_CONFIG_OPTION(&config),
-        {0},
-    };
     const struct cli_usage usage = {
-        options,
+        NULL /* options */,
         "Raises the feature level, which enables the data formats of the new release. All servers "
         "must run that release, and none can be downgraded afterwards. The command requires an "
         "operator certificate.",
         "--config operator.conf",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
-    Kmw__Reply *done = NULL;
-
-    code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(client, config, &reply);
+    cli_parse(&usage);
+    struct km_client *client = cluster_connect();
+    enum cli_exit code = cluster_fetch_status(client, &reply);
     if (code != CLI_OK)
-        goto out;
+        return code;
 
     const Kmw__ClusterStatusReply *status = reply->cluster_status;
     unsigned level = cluster_common_level(status);
@@ -53,29 +37,23 @@ enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char
     }
     if (level <= status->feature_level) {
         printf("the cluster stays at feature level %u\n", status->feature_level);
-        goto out;
+        return code;
     }
 
     printf("This raises the feature level of cluster %s from %u to %u.\n"
            "No server can return to the previous release afterwards.\n",
            status->cluster, status->feature_level, level);
-    code = cli_confirm(&confirm, "Raise the feature level?");
+    code = cli_confirm("Raise the feature level?");
     if (code != CLI_PROCEED)
-        goto out;
+        return code;
 
     Kmw__ClusterUpgrade upgrade = KMW__CLUSTER_UPGRADE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&upgrade.base);
     upgrade.level = level;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_UPGRADE;
-    request.cluster_upgrade = &upgrade;
 
-    code = cluster_call(client, &request, &done);
+    code = cluster_call(client, &request, NULL);
     if (code == CLI_OK)
         printf("the cluster is at feature level %u\n", level);
 
-out:
-    kmw__reply__free_unpacked(done, NULL);
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

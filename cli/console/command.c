@@ -153,9 +153,9 @@ static int spawn(const struct console *console, const char *const *arguments, in
 
     snprintf(timeout, sizeof(timeout), "--timeout=%u", console->timeout_s);
     argv[n++] = timeout;
-    if (console->config) {
+    if (cli_options.config) {
         argv[n++] = "--config";
-        argv[n++] = console->config;
+        argv[n++] = cli_options.config;
     }
 
     posix_spawn_file_actions_t files;

@@ -30,7 +30,7 @@ static enum cli_exit read_identity(struct console *console)
     struct km_client *client = NULL;
     struct km_error error = {0};
 
-    enum cli_exit code = cluster_read_conf(console->config, &conf);
+    enum cli_exit code = cluster_read_conf(cli_options.config, &conf);
     if (code != CLI_OK)
         return code;
 
@@ -124,7 +124,7 @@ static enum cli_exit serve(struct console *console, const char *address)
     return err ? KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s", error.reason) : CLI_OK;
 }
 
-enum cli_exit cli_console(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_console(void)
 {
     struct console console = {.timeout_s = DEFAULT_TIMEOUT_S, .chart_path = KM_CHART_JS};
     const char *address = DEFAULT_ADDRESS;
@@ -133,7 +133,6 @@ enum cli_exit cli_console(const struct cli_command *self, int argc, char **argv)
          .help = "a loopback address (default: 127.0.0.1 and a free port)"},
         {"chart-js", KM_OPT_TEXT, &console.chart_path, "FILE",
          .help = "the Chart.js library (default: that of the package libjs-chart.js)"},
-        CLUSTER_CONFIG_OPTION(&console.config),
         {"timeout", KM_OPT_NUMBER, &console.timeout_s, "SECONDS",
          .help = "time to wait for a reply (default: 5)", .min = 1, .max = 30},
         {0},
@@ -148,11 +147,9 @@ enum cli_exit cli_console(const struct cli_command *self, int argc, char **argv)
         "--config auditor.conf",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = read_identity(&console);
+    enum cli_exit code = read_identity(&console);
     if (code == CLI_OK)
         code = generate_token(&console.bearer_token);
     if (code == CLI_OK) {

@@ -13,7 +13,6 @@
 #include "common/util/identity.h"
 
 struct console {
-    const char *config; /* NULL: the default */
     unsigned timeout_s; /* of each request to the cluster */
     struct km_identity identity;
     struct km_secret bearer_token;

@@ -39,25 +39,52 @@ enum cli_exit {
 #undef CLI_EXIT_ROW
 };
 
-/* A row of commands.def: `keymoot GROUP NAME`. `run` gets the last word of the command in argv[0],
- * followed by the options. */
+/* The groups of options that many commands share. They set cli_options. */
+enum cli_takes {
+    CLI_TAKES_CLUSTER = 1 << 0, /* --config and --timeout */
+    CLI_TAKES_TOKEN = 1 << 1,   /* --token */
+    CLI_TAKES_PIN = 1 << 2,     /* --pin-file */
+    CLI_TAKES_JSON = 1 << 3,    /* --json */
+    CLI_TAKES_CONFIRM = 1 << 4, /* --yes and --dry-run */
+};
+
+/* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */
 struct cli_command {
     const char *group;
     const char *name; /* empty for a command of one word */
-    enum cli_exit (*run)(const struct cli_command *self, int argc, char **argv);
+    enum cli_exit (*run)(void);
+    unsigned takes; /* enum cli_takes */
     const char *summary;
 };
 
-#define COMMAND(group, name, run, summary) \
-    enum cli_exit run(const struct cli_command *self, int argc, char **argv);
+#define COMMAND(group, name, run, takes, summary) enum cli_exit run(void);
 #include "cli/core/commands.def"
 #undef COMMAND
 
 /* --- options --- */
 
+/* The one command that this process runs. main sets it. */
+extern struct cli_invocation {
+    const struct cli_command *command;
+    int argc;
+    char **argv;      /* the last word of the command, followed by the options */
+    int usage_status; /* the exit status for an invalid command line */
+} cli_invocation;
+
+/* The values of the shared options, or NULL or 0. Any thread may read them after cli_parse. */
+extern struct cli_options {
+    const char *config;
+    unsigned timeout_s;
+    const char *token; /* label */
+    const char *pin_file;
+    bool is_json;
+    struct km_confirm_options confirm;
+} cli_options;
+
 /* clang-format off */
-#define CLI_JSON_OPTION(target) \
-    {"json", KM_OPT_FLAG, target, NULL, .help = "print the result as JSON"}
+#define CLI_TIMEOUT_OPTION(text) \
+    {"timeout", KM_OPT_NUMBER, &cli_options.timeout_s, "SECONDS", .help = text, .min = 1, \
+     .max = 86400}
 #define CLI_DRY_RUN_OPTION(target) \
     {"dry-run", KM_OPT_FLAG, target, NULL, .help = "show what would be done and change nothing"}
 #define CLI_SERVER_CONFIG_OPTION(target) \
@@ -82,7 +109,7 @@ struct cli_command {
 
 /* A command's options and help text. */
 struct cli_usage {
-    const struct km_option *options;
+    const struct km_option *options; /* its own, or NULL; each replaces a shared one of its name */
     const char *text;    /* printed after the summary, with \n between paragraphs; may be NULL */
     const char *example; /* the arguments of an example */
 };
@@ -91,13 +118,16 @@ struct cli_usage {
  * spaces with `line_break`, a newline and its indentation. A newline in it starts a paragraph. */
 void cli_print_wrapped(int column, const char *line_break, const char *text);
 
-/* Parses the options into their targets, or prints the help for --help. Logs usage errors. Returns
- * CLI_PROCEED, or the exit status. */
-enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *usage, int argc,
-                        char **argv);
+/* Parses the command's own and shared options into their targets. Exits after printing the help for
+ * --help, and after logging a usage error. */
+void cli_parse(const struct cli_usage *usage);
 
 /* Calls km_confirm. Returns CLI_PROCEED if the command may proceed, or the exit status. */
-enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *question);
+enum cli_exit cli_confirm(const char *question);
+
+/* Exits with `code`. A write error on standard output, such as a full disk, makes that a failure.
+ */
+_Noreturn void cli_exit(enum cli_exit code);
 
 /* Keeps the secrets in this process's memory out of core dumps, until it executes a program. */
 enum cli_exit cli_disable_core_dumps(void);

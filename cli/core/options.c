@@ -4,14 +4,42 @@
  */
 #include "cli/core/cli.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 
 #include <errno.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <assert.h>
+#include <stdlib.h>
 
 #define HELP_WIDTH 78 /* leaves two columns for the backslash of a continued example */
 #define NAME_SIZE 64
+
+struct cli_invocation cli_invocation;
+struct cli_options cli_options;
+
+static const struct {
+    enum cli_takes group;
+    struct km_option option;
+} shared_options[] = {
+    {CLI_TAKES_TOKEN,
+     {"token", KM_OPT_TEXT, &cli_options.token, "LABEL", .help = "token label",
+      .is_required = true}},
+    {CLI_TAKES_PIN,
+     {"pin-file", KM_OPT_TEXT, &cli_options.pin_file, "FILE",
+      .help = "user PIN of the token, for clients (default: $KEYMOOT_PIN_FILE, or a prompt)"}},
+    {CLI_TAKES_CONFIRM,
+     {"yes", KM_OPT_FLAG, &cli_options.confirm.yes, NULL, .help = "do not ask for confirmation"}},
+    {CLI_TAKES_CONFIRM, CLI_DRY_RUN_OPTION(&cli_options.confirm.dry_run)},
+    {CLI_TAKES_CLUSTER,
+     {"config", KM_OPT_TEXT, &cli_options.config, "FILE",
+      .help = "client configuration (default: $KEYMOOT_CONF, or /etc/keymoot/client.conf)"}},
+    {CLI_TAKES_CLUSTER,
+     CLI_TIMEOUT_OPTION("time to wait for a reply (default: timeout_ms in client.conf)")},
+    {CLI_TAKES_JSON,
+     {"json", KM_OPT_FLAG, &cli_options.is_json, NULL, .help = "print the result as JSON"}},
+};
 
 /* Writes "keymoot GROUP NAME" and returns `ret`. */
 static const char *format_command(const struct cli_command *self, char ret[NAME_SIZE])
@@ -121,27 +149,69 @@ static void print_help(const struct cli_command *self, const struct cli_usage *u
     print_example(command, usage->example);
 }
 
-enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *usage, int argc,
-                        char **argv)
+static bool has_option(const struct km_option *options, const char *name)
 {
+    for (; options->target; options++)
+        if (options->name && strcmp(options->name, name) == 0)
+            return true;
+    return false;
+}
+
+/* Fills the zeroed `ret` with the command's `own` options and the shared ones that it takes. */
+static void list_options(const struct km_option *own, struct km_option ret[KM_OPTIONS_MAX + 1])
+{
+    size_t n = 0;
+
+    for (; own && own->target; own++) {
+        assert(n < KM_OPTIONS_MAX);
+        ret[n++] = *own;
+    }
+
+    for (size_t i = 0; i < KM_COUNT(shared_options); i++) {
+        if (!(cli_invocation.command->takes & shared_options[i].group) ||
+            has_option(ret, shared_options[i].option.name))
+            continue;
+
+        assert(n < KM_OPTIONS_MAX);
+        ret[n++] = shared_options[i].option;
+    }
+}
+
+void cli_parse(const struct cli_usage *usage)
+{
+    struct km_option options[KM_OPTIONS_MAX + 1] = {0};
     struct km_error error = {0};
+    char **argv = cli_invocation.argv;
     char command[NAME_SIZE];
 
+    list_options(usage->options, options);
+
     /* Help takes precedence over mistakes in the other arguments. */
-    for (int i = 1; i < argc && strcmp(argv[i], "--") != 0; i++) {
+    for (int i = 1; i < cli_invocation.argc && strcmp(argv[i], "--") != 0; i++) {
         if (strcmp(argv[i], "--help") == 0 || strcmp(argv[i], "-h") == 0) {
-            print_help(self, usage);
-            return CLI_OK;
+            print_help(cli_invocation.command,
+                       &(struct cli_usage){options, usage->text, usage->example});
+            cli_exit(CLI_OK);
         }
     }
 
-    if (km_options_parse(usage->options, argc, argv, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_USAGE, "%s; see `%s --help`", error.reason,
-                              format_command(self, command));
-    return CLI_PROCEED;
+    if (km_options_parse(options, cli_invocation.argc, argv, &error) != KM_OK) {
+        km_log(KM_LOG_ERROR, "%s; see `%s --help`", error.reason,
+               format_command(cli_invocation.command, command));
+        exit(cli_invocation.usage_status);
+    }
 }
 
-enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *question)
+void cli_exit(enum cli_exit code)
+{
+    if (fflush(stdout) == 0 && !ferror(stdout))
+        exit(code);
+
+    km_log(KM_LOG_ERROR, "cannot write to standard output");
+    exit(code == CLI_OK ? CLI_FAILED : code);
+}
+
+enum cli_exit cli_confirm(const char *question)
 {
     static const enum cli_exit codes[] = {
         [KM_CONFIRMED] = CLI_PROCEED,
@@ -149,7 +219,7 @@ enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *
         [KM_DECLINED] = CLI_FAILED,
     };
 
-    return codes[km_confirm(options, question)];
+    return codes[km_confirm(&cli_options.confirm, question)];
 }
 
 enum cli_exit cli_disable_core_dumps(void)

@@ -247,13 +247,12 @@ static enum cli_exit examine(struct doctor *doctor, const char *user, unsigned t
     return worst == DOCTOR_ERROR ? CLI_ERRORS_FOUND : CLI_WARNINGS_FOUND;
 }
 
-enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_doctor(void)
 {
     static struct doctor doctor = {.dir = CLI_CONF_DIR};
     const char *config = getenv("KEYMOOT_CONF");
     const char *user = NULL;
     unsigned timeout_s = DEFAULT_TIMEOUT_S;
-    bool is_json = false;
     const struct km_option options[] = {
         {"config", KM_OPT_TEXT, &config, "FILE",
          .help = "an administrator's or application's configuration (default: $KEYMOOT_CONF)"},
@@ -263,7 +262,6 @@ enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
          .help = "the user that the server runs as (default: as for `keymootd --check`)"},
         {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
          .help = "time to wait for a server (default: 3)", .min = 1, .max = 600},
-        CLI_JSON_OPTION(&is_json),
         {0},
     };
     const struct cli_usage usage = {
@@ -275,9 +273,7 @@ enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
         "--config operator.conf",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     /* The libraries' warnings would repeat the results. */
     km_log_set_level(KM_LOG_ERROR);
@@ -289,7 +285,7 @@ enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
             doctor.dir);
 
     doctor.results = json_array();
-    code = examine(&doctor, user, timeout_s, is_json);
+    enum cli_exit code = examine(&doctor, user, timeout_s, cli_options.is_json);
 
     for (size_t i = 0; i < DOCTOR_ROLES; i++)
         doctor_view_fini(&doctor.views[i]);

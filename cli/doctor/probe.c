@@ -175,12 +175,10 @@ static enum km_err fetch_list(struct km_client *client, const struct task *task)
 {
     struct doctor_probe *probe = task->probe;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     uint64_t sent_ms = km_utc_ms();
     int64_t start_ms = km_now_ms();
 
-    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
-    request.server_list = &body;
     request.timeout_ms = task->timeout_ms;
 
     enum km_err err =
@@ -201,31 +199,24 @@ static enum km_err fetch_list(struct km_client *client, const struct task *task)
 static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
 {
     Kmw__PolicyGet body = KMW__POLICY_GET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     struct km_error error = {0};
 
-    request.op_case = KMW__REQUEST__OP_POLICY_GET;
-    request.policy_get = &body;
     if (cluster_try_call(client, &request, &reply, &error) == CLI_OK)
-        probe->has_starter_policy =
-            reply->result_case == KMW__REPLY__RESULT_POLICY && reply->policy->version == 0;
-    kmw__reply__free_unpacked(reply, NULL);
+        probe->has_starter_policy = reply->policy->version == 0;
 }
 
 static void fetch_status(struct km_client *client, struct doctor_probe *probe)
 {
     Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     Kmw__Reply *reply = NULL;
 
-    request.op_case = KMW__REQUEST__OP_CLUSTER_STATUS;
-    request.cluster_status = &body;
     if (cluster_try_call(client, &request, &reply, &probe->status_error) != CLI_OK)
         return;
 
-    if (reply->result_case == KMW__REPLY__RESULT_CLUSTER_STATUS &&
-        reply->cluster_status->n_servers <= KM_SERVERS_MAX)
+    if (reply->cluster_status->n_servers <= KM_SERVERS_MAX)
         probe->status_reply = reply;
     else
         kmw__reply__free_unpacked(reply, NULL);

@@ -65,9 +65,9 @@ static enum cli_exit refresh_status(struct session *session)
     session->status = NULL;
 
     if (!session->client)
-        code = cluster_open(session->options.config, 0, &session->client);
+        code = cluster_open(cli_options.config, 0, &session->client);
     if (code == CLI_OK)
-        code = cluster_fetch_status(session->client, session->options.config, &session->status);
+        code = cluster_fetch_status(session->client, &session->status);
     return code == CLI_OK ? drill_check_status(session->status->cluster_status) : code;
 }
 
@@ -92,14 +92,14 @@ static enum km_err prepare_fault(const struct session *session, const struct dri
     return err;
 }
 
-static enum cli_exit confirm(struct drill_options *options, const char *question)
+static enum cli_exit confirm(const struct drill_options *options, const char *question)
 {
-    if (!options->go && !options->confirm.yes) {
+    if (!options->go && !cli_options.confirm.yes) {
         fputs("Add --go to run this.\n", stderr);
-        options->confirm.dry_run = true;
+        cli_options.confirm.dry_run = true;
     }
 
-    return cli_confirm(&options->confirm, question);
+    return cli_confirm(question);
 }
 
 static struct drill_report new_report(size_t n, bool is_all)
@@ -119,7 +119,7 @@ static void free_report(struct drill_report *report)
 
 static enum cli_exit publish(const struct drill_report *report, const struct drill_options *options)
 {
-    drill_print(report, options->is_json);
+    drill_print(report, cli_options.is_json);
     if (options->html && !drill_write_page(report, options->html))
         return CLI_FAILED;
     return drill_report_is_met(report) ? CLI_OK : CLI_FAILED;
@@ -159,33 +159,30 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
     return code;
 }
 
-enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_drill(void)
 {
-    const struct drill *drill = find_drill(self->name);
+    const struct drill *drill = find_drill(cli_invocation.command->name);
     struct session session = {0};
 
-    enum cli_exit code = drill_parse_fault(self, drill, argc, argv, &session.options);
-    if (code == CLI_PROCEED)
-        code = run_one(&session, drill);
+    drill_parse_fault(drill, &session.options);
+    enum cli_exit code = run_one(&session, drill);
 
     session_fini(&session);
     return code;
 }
 
-enum cli_exit cli_drill_restore(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_drill_restore(void)
 {
     struct drill_options options = {0};
 
-    enum cli_exit code = drill_parse_restore(self, argc, argv, &options);
-    if (code != CLI_PROCEED)
-        return code;
+    drill_parse_restore(&options);
 
     struct drill_report report = new_report(1, false /* is_all */);
     drill_result_init(report.results, RESTORE, RESTORE_DESCRIPTION);
     catch_signals();
     drill_run_restore(&options, report.results);
 
-    code = publish(&report, &options);
+    enum cli_exit code = publish(&report, &options);
     free_report(&report);
     return code;
 }
@@ -374,13 +371,12 @@ static enum cli_exit run_all(struct session *session)
     return code;
 }
 
-enum cli_exit cli_drill_all(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_drill_all(void)
 {
     struct session session = {0};
 
-    enum cli_exit code = drill_parse_all(self, argc, argv, &session.options);
-    if (code == CLI_PROCEED)
-        code = run_all(&session);
+    drill_parse_all(&session.options);
+    enum cli_exit code = run_all(&session);
 
     session_fini(&session);
     return code;

@@ -36,9 +36,7 @@ struct drill {
 
 /* The command-line options. Strings are borrowed, and NULL if they have no value. */
 struct drill_options {
-    const char *config;
     const char *html;
-    bool is_json;
 
     /* For faults. */
     const char *target; /* --server or --zone */
@@ -55,7 +53,6 @@ struct drill_options {
     unsigned seconds;
     unsigned timeout_s;
     struct km_option_list skip;
-    struct km_confirm_options confirm;
     bool go;
 
     /* For the restore rehearsal. */
@@ -83,19 +80,16 @@ struct drill_fault {
     char expired_key[512];
 };
 
-/* --- options (options.c). These fill the zeroed `ret`, and return as cli_parse. --- */
+/* --- options (options.c). These fill the zeroed `ret`, or exit like cli_parse. --- */
 
 /* Parses the options of the command that runs `drill`. */
-enum cli_exit drill_parse_fault(const struct cli_command *self, const struct drill *drill, int argc,
-                                char **argv, struct drill_options *ret);
+void drill_parse_fault(const struct drill *drill, struct drill_options *ret);
 
 /* Parses the options of `keymoot drill restore`. */
-enum cli_exit drill_parse_restore(const struct cli_command *self, int argc, char **argv,
-                                  struct drill_options *ret);
+void drill_parse_restore(struct drill_options *ret);
 
 /* Parses the options of `keymoot drill all`. The caller frees ret->skip.items. */
-enum cli_exit drill_parse_all(const struct cli_command *self, int argc, char **argv,
-                              struct drill_options *ret);
+void drill_parse_all(struct drill_options *ret);
 
 /* --- targets and health (targets.c) --- */
 
@@ -117,15 +111,14 @@ enum km_err drill_check_hsms(const struct drill_fault *fault, struct km_error *e
 bool drill_is_target(const struct drill_fault *fault, const Kmw__Server *server);
 
 /* True if `server` replies, has an HSM, and that HSM works. */
-bool drill_hsm_works(const char *config, const Kmw__Server *server);
+bool drill_hsm_works(const Kmw__Server *server);
 
 /* True if `server` replies that it cannot serve applications. */
-bool drill_reports_problem(const char *config, const Kmw__Server *server);
+bool drill_reports_problem(const Kmw__Server *server);
 
 /* Checks that there is a leader, and that every server is up, serves, has caught up, has its
  * master key in a file, and has a working HSM if it has one. Errors: KM_ERR_BUSY. */
-enum km_err drill_check_health(struct km_client *client, const char *config,
-                               struct km_error *error) KM_CHECKED;
+enum km_err drill_check_health(struct km_client *client, struct km_error *error) KM_CHECKED;
 
 /* --- commands on the targets (command.c) --- */
 

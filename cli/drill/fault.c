@@ -76,16 +76,12 @@ static void *run_watcher(void *arg)
 
     while (!watcher->stop) {
         Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
-        Kmw__Request request = KMW__REQUEST__INIT;
-        Kmw__Reply *reply = NULL;
+        Kmw__Request request = cluster_request(&body.base);
+        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-        request.op_case = KMW__REQUEST__OP_CLUSTER_STATUS;
-        request.cluster_status = &body;
-        if (cluster_try_call(watcher->client, &request, &reply, NULL) == CLI_OK &&
-            reply->result_case == KMW__REPLY__RESULT_CLUSTER_STATUS)
+        if (cluster_try_call(watcher->client, &request, &reply, NULL) == CLI_OK)
             note_status(watcher, reply->cluster_status);
 
-        kmw__reply__free_unpacked(reply, NULL);
         usleep(WATCH_US);
     }
 
@@ -120,8 +116,8 @@ static bool start_watcher(struct run *run)
     const struct km_client_server address = cluster_address_of(witness);
     watcher->result = run->result;
     watcher->term = run->fault->status->term;
-    watcher->client = cluster_open_server(run->fault->options->config, &address, WATCH_TIMEOUT_MS,
-                                          true /* is_pinned */);
+    watcher->client =
+        cluster_open_server(cli_options.config, &address, WATCH_TIMEOUT_MS, true /* is_pinned */);
     return watcher->client && pthread_create(&watcher->thread, NULL, run_watcher, watcher) == 0;
 }
 
@@ -133,7 +129,7 @@ static bool wait_for_health(const struct run *run, int interrupts_max, struct km
     const struct drill_options *options = run->fault->options;
     const int64_t deadline_ms = km_now_ms() + (int64_t)options->timeout_s * 1000;
 
-    while (drill_check_health(run->client, options->config, error) != KM_OK) {
+    while (drill_check_health(run->client, error) != KM_OK) {
         if (km_now_ms() >= deadline_ms || drill_interrupts > interrupts_max)
             return false;
         usleep(POLL_US);
@@ -185,9 +181,9 @@ static bool prepare(struct run *run, struct km_error *error)
 static bool has_target_noticed(const struct drill_fault *fault)
 {
     if (fault->drill->target == TARGET_HSM)
-        return !drill_hsm_works(fault->options->config, fault->targets[0]);
+        return !drill_hsm_works(fault->targets[0]);
     if (fault->drill->target == TARGET_DISK)
-        return drill_reports_problem(fault->options->config, fault->targets[0]);
+        return drill_reports_problem(fault->targets[0]);
     return false;
 }
 

@@ -35,8 +35,6 @@ static void add_rows(struct table *table, const struct km_option *rows)
 static void add_report_options(struct table *table, struct drill_options *opt)
 {
     const struct km_option rows[] = {
-        CLUSTER_CONFIG_OPTION(&opt->config),
-        CLI_JSON_OPTION(&opt->is_json),
         {"html", KM_OPT_TEXT, &opt->html, "FILE", .help = "also write an HTML report"},
         {0},
     };
@@ -130,7 +128,6 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
          .max = 86400},
         {"go", KM_OPT_FLAG, &opt->go, NULL,
          .help = "run after confirmation; without --go or --yes, this is a dry run"},
-        CLI_CONFIRM_OPTIONS(&opt->confirm),
         {0},
     };
     const char *module = getenv("KEYMOOT_MODULE");
@@ -146,26 +143,22 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
     opt->limits.errors = is_outage ? DRILL_ERRORS_ANY : 0;
 }
 
-static enum cli_exit parse(const struct cli_command *self, struct table *table,
-                           struct cli_usage usage, int argc, char **argv, struct drill_options *opt)
+static void parse(struct table *table, struct cli_usage usage, struct drill_options *opt)
 {
     add_report_options(table, opt);
     usage.options = table->rows;
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
+    cli_parse(&usage);
     /* A server that is started in another way must not make the drill stop the machine's unit. */
     if (!opt->start) {
         opt->start = SYSTEMD_START;
         opt->stop = opt->stop ? opt->stop : SYSTEMD_STOP;
     }
 
-    if (code == CLI_PROCEED && opt->html && !drill_may_write_page(opt->html))
-        return CLI_FAILED;
-    return code;
+    if (opt->html && !drill_may_write_page(opt->html))
+        cli_exit(CLI_FAILED);
 }
 
-enum cli_exit drill_parse_fault(const struct cli_command *self, const struct drill *drill, int argc,
-                                char **argv, struct drill_options *ret)
+void drill_parse_fault(const struct drill *drill, struct drill_options *ret)
 {
     static const char *const examples[] = {
         [TARGET_LEADER] = LOAD_EXAMPLE,
@@ -201,11 +194,10 @@ enum cli_exit drill_parse_fault(const struct cli_command *self, const struct dri
         add_certificate_options(&table, ret, true /* is_required */);
 
     add_fault_options(&table, ret, drill->target == TARGET_MAJORITY);
-    return parse(self, &table, usage, argc, argv, ret);
+    parse(&table, usage, ret);
 }
 
-enum cli_exit drill_parse_restore(const struct cli_command *self, int argc, char **argv,
-                                  struct drill_options *ret)
+void drill_parse_restore(struct drill_options *ret)
 {
     const struct km_option offline[] = {
         {"offline", KM_OPT_FLAG, &ret->is_offline, NULL,
@@ -223,11 +215,10 @@ enum cli_exit drill_parse_restore(const struct cli_command *self, int argc, char
 
     add_restore_options(&table, ret, true /* is_required */);
     add_rows(&table, offline);
-    return parse(self, &table, usage, argc, argv, ret);
+    parse(&table, usage, ret);
 }
 
-enum cli_exit drill_parse_all(const struct cli_command *self, int argc, char **argv,
-                              struct drill_options *ret)
+void drill_parse_all(struct drill_options *ret)
 {
     const struct km_option skip[] = {
         {"skip", KM_OPT_LIST, &ret->skip, "DRILL", .help = "leave this drill out; may be repeated"},
@@ -246,5 +237,5 @@ enum cli_exit drill_parse_all(const struct cli_command *self, int argc, char **a
     add_rows(&table, skip);
     add_certificate_options(&table, ret, false /* is_required */);
     add_restore_options(&table, ret, false /* is_required */);
-    return parse(self, &table, usage, argc, argv, ret);
+    parse(&table, usage, ret);
 }

@@ -216,7 +216,7 @@ static bool compare_token(struct comparison *comparison, struct km_client *clien
 
 static bool compare_tokens(struct comparison *comparison, struct km_client *client)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     bool is_complete = cluster_list_tokens(client, &reply) == CLI_OK;
 
     for (size_t i = 0; is_complete && i < reply->token_list->n_tokens; i++)
@@ -224,7 +224,6 @@ static bool compare_tokens(struct comparison *comparison, struct km_client *clie
             is_complete = !drill_interrupts &&
                           compare_token(comparison, client, reply->token_list->tokens[i]);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return is_complete;
 }
 
@@ -243,20 +242,19 @@ static uint64_t count_by_status(const Kmw__ClusterStatusReply *status,
 }
 
 /* Returns the number of newer keys, or -1 if that is not known. */
-static json_int_t count_newer_keys(const char *config, const struct rehearsal *rehearsal,
-                                   struct drill_result *result)
+static json_int_t count_newer_keys(const struct rehearsal *rehearsal, struct drill_result *result)
 {
     struct comparison comparison = {result, .n_ids = strlen(rehearsal->ids_hex) / 2 / ID_LEN};
     struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     json_int_t n = -1;
 
     comparison.ids = calloc(comparison.n_ids + 1, ID_LEN);
     cli_check_allocation(comparison.ids != NULL);
 
     bool is_ready = km_hex_decode(rehearsal->ids_hex, comparison.ids, comparison.n_ids * ID_LEN) &&
-                    cluster_open(config, 0, &client) == CLI_OK &&
-                    cluster_fetch_status(client, config, &reply) == CLI_OK;
+                    cluster_open(cli_options.config, cli_options.timeout_s, &client) == CLI_OK &&
+                    cluster_fetch_status(client, &reply) == CLI_OK;
     if (is_ready && strcmp(reply->cluster_status->cluster, rehearsal->cluster) != 0)
         is_ready = KM_LOG_FAILURE(false, "drill: this is a backup of cluster %s, not of %s",
                                   rehearsal->cluster, reply->cluster_status->cluster);
@@ -265,7 +263,6 @@ static json_int_t count_newer_keys(const char *config, const struct rehearsal *r
     if (is_ready && compare_tokens(&comparison, client))
         n = (json_int_t)MAX(comparison.n_newer, count_by_status(reply->cluster_status, rehearsal));
 
-    kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     free(comparison.ids);
     return n;
@@ -305,7 +302,7 @@ static void report_loss(const struct drill_options *options, const struct rehear
 
     json_int_t n_newer = -1;
     if (!options->is_offline)
-        n_newer = count_newer_keys(options->config, rehearsal, result);
+        n_newer = count_newer_keys(rehearsal, result);
 
     if (n_newer >= 0)
         drill_add_fact(result, "Would lose",
@@ -360,7 +357,7 @@ void drill_run_restore(const struct drill_options *options, struct drill_result 
     const char *ca = options->ca;
 
     if (!ca && !options->fingerprint && !options->server_config &&
-        cluster_read_conf(options->config, &conf) == CLI_OK)
+        cluster_read_conf(cli_options.config, &conf) == CLI_OK)
         ca = conf.ca;
 
     drill_add_fact(ret, "Backup", "%s", options->from);

@@ -49,19 +49,18 @@ enum cli_exit drill_check_status(const Kmw__ClusterStatusReply *status)
 /* --- HSMs --- */
 
 /* Returns the number of HSMs that `server` needs for a new key, or 0 if it has no working HSM. */
-static unsigned hsms_needed_by(const char *config, const Kmw__Server *server)
+static unsigned hsms_needed_by(const Kmw__Server *server)
 {
-    Kmw__Reply *reply = cluster_fetch_server_status(config, server);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
     const Kmw__HsmStatus *hsm = reply ? reply->cluster_status->hsm : NULL;
     unsigned n = is_working(hsm) ? MAX(hsm->min_hsms, 1) : 0;
 
-    kmw__reply__free_unpacked(reply, NULL);
     return n;
 }
 
-bool drill_hsm_works(const char *config, const Kmw__Server *server)
+bool drill_hsm_works(const Kmw__Server *server)
 {
-    return hsms_needed_by(config, server) > 0;
+    return hsms_needed_by(server) > 0;
 }
 
 /* Returns the number of working HSMs that the fault leaves. `*ret_needed` is the number that a new
@@ -73,7 +72,7 @@ static unsigned count_hsms_left(const struct drill_fault *fault, unsigned *ret_n
     *ret_needed = 0;
     for (size_t i = 0; i < fault->status->n_servers; i++) {
         const Kmw__Server *server = fault->status->servers[i];
-        unsigned n_needed = hsms_needed_by(fault->options->config, server);
+        unsigned n_needed = hsms_needed_by(server);
 
         *ret_needed = MAX(*ret_needed, n_needed);
         n_left += n_needed > 0 && !drill_is_target(fault, server);
@@ -98,8 +97,7 @@ static enum km_err check_hsm_target(const struct drill_fault *fault, struct km_e
 {
     unsigned n_needed;
 
-    if (drill_hsm_works(fault->options->config, fault->targets[0]) &&
-        count_hsms_left(fault, &n_needed) > 0)
+    if (drill_hsm_works(fault->targets[0]) && count_hsms_left(fault, &n_needed) > 0)
         return KM_OK;
 
     return km_fail(error, KM_ERR_DENIED,
@@ -227,12 +225,11 @@ enum km_err drill_choose_targets(struct drill_fault *fault, const char *name,
 
 /* --- health --- */
 
-bool drill_reports_problem(const char *config, const Kmw__Server *server)
+bool drill_reports_problem(const Kmw__Server *server)
 {
-    Kmw__Reply *reply = cluster_fetch_server_status(config, server);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
     bool has_problem = reply && reply->cluster_status->problem[0] != '\0';
 
-    kmw__reply__free_unpacked(reply, NULL);
     return has_problem;
 }
 
@@ -257,25 +254,24 @@ static enum km_err check_own_status(const Kmw__Server *server, const Kmw__Cluste
     return KM_OK;
 }
 
-static enum km_err check_server(const char *config, const Kmw__Server *server,
-                                uint64_t commit_index, struct km_error *error)
+static enum km_err check_server(const Kmw__Server *server, uint64_t commit_index,
+                                struct km_error *error)
 {
     if (!server->is_up)
         return km_fail(error, KM_ERR_BUSY, "server %s is down", server->name);
     if (strcmp(server->role, "spare") == 0) /* it has no copy of the log */
         return KM_OK;
 
-    Kmw__Reply *reply = cluster_fetch_server_status(config, server);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
     enum km_err err =
         check_own_status(server, reply ? reply->cluster_status : NULL, commit_index, error);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return err;
 }
 
-enum km_err drill_check_health(struct km_client *client, const char *config, struct km_error *error)
+enum km_err drill_check_health(struct km_client *client, struct km_error *error)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     enum km_err err = KM_OK;
 
     if (cluster_try_status(client, &reply, error) != CLI_OK)
@@ -285,8 +281,7 @@ enum km_err drill_check_health(struct km_client *client, const char *config, str
     if (status->leader == 0)
         err = km_fail(error, KM_ERR_BUSY, "there is no leader");
     for (size_t i = 0; i < status->n_servers && !err; i++)
-        err = check_server(config, status->servers[i], status->commit_index, error);
+        err = check_server(status->servers[i], status->commit_index, error);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return err;
 }

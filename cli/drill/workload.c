@@ -101,10 +101,8 @@ static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
     struct km_secret pin = KM_SECRET_EMPTY;
     FILE *in = fopen(pin_file, "r");
 
-    if (!in) {
-        km_log(KM_LOG_ERROR, "drill: cannot read %s: %s", pin_file, strerror(errno));
-        return CLI_FAILED;
-    }
+    if (!in)
+        return KM_LOG_FAILURE(CLI_FAILED, "drill: cannot read %s: %s", pin_file, strerror(errno));
 
     setvbuf(in, NULL, _IONBF, 0);
     size_t len = km_secret_new(&pin, PIN_MAX) == KM_OK ? fread(pin.data, 1, PIN_MAX, in) : 0;

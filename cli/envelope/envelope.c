@@ -11,7 +11,6 @@
 #include <stdlib.h>
 
 struct arguments {
-    struct login_options login;
     struct envelope_io_options io;
     const char *key;
     const char *context;
@@ -48,7 +47,7 @@ static enum cli_exit create_header(const struct arguments *arguments, struct env
     struct km_secret data_key = KM_SECRET_EMPTY;
     struct envelope_token token;
     struct envelope_key key;
-    enum cli_exit code = envelope_open_token(&arguments->login, &token);
+    enum cli_exit code = envelope_open_token(cli_options.token, cli_options.pin_file, &token);
 
     if (code == CLI_OK)
         code = envelope_find_key(&token, arguments->key, &key, error);
@@ -81,17 +80,15 @@ static enum cli_exit encrypt_file(const struct arguments *arguments, struct enve
     return code;
 }
 
-enum cli_exit cli_encrypt(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_encrypt(void)
 {
     struct arguments arguments = {.io.writes_ciphertext = true};
     const struct km_option options[] = {
-        LOGIN_TOKEN_OPTION(&arguments.login),
         {"key", KM_OPT_TEXT, &arguments.key, "LABEL", .help = "label of an AES key",
          .is_required = true},
         {"context", KM_OPT_TEXT, &arguments.context, "TEXT",
          .help = "text that `keymoot decrypt` must be given too; it is not stored"},
         ENVELOPE_IO_OPTIONS(&arguments.io),
-        LOGIN_OPTIONS(&arguments.login),
         {NULL, KM_OPT_TEXT, &arguments.io.input, "FILE",
          .help = "file to encrypt (default: standard input)"},
         {0},
@@ -102,22 +99,18 @@ enum cli_exit cli_encrypt(const struct cli_command *self, int argc, char **argv)
         "with the current version of --key, and the result is stored in the file's header.",
         "--token files --key backups --out db.sql.enc db.sql",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    return code == CLI_PROCEED ? run("encrypt", encrypt_file, &arguments) : code;
+    cli_parse(&usage);
+    return run("encrypt", encrypt_file, &arguments);
 }
 
 /* --- decrypt --- */
 
 /* A file must not choose where a stored PIN is sent: wrong PINs lock the caller out of a token. A
  * prompt names the token, so there the user decides. */
-static enum cli_exit choose_token(struct login_options *login, const struct envelope_key *named,
-                                  struct km_error *error)
+static enum cli_exit check_token(const struct envelope_key *named, struct km_error *error)
 {
-    if (login->token)
-        return CLI_OK;
-
-    if (login_pin_file(login)) {
+    if (!cli_options.token && login_pin_file(cli_options.pin_file)) {
         km_error_set(error,
                      "it needs a key of token '%s'; add --token to say which token the PIN file "
                      "is for",
@@ -125,7 +118,6 @@ static enum cli_exit choose_token(struct login_options *login, const struct enve
         return CLI_USAGE;
     }
 
-    login->token = named->token;
     return CLI_OK;
 }
 
@@ -133,14 +125,14 @@ static enum cli_exit unwrap(const struct arguments *arguments, const struct enve
                             struct km_secret *ret_data_key, struct km_error *error)
 {
     const struct envelope_key named = envelope_get_key(header);
-    struct login_options login = arguments->login;
     struct envelope_token token = {0};
     struct envelope_key required;
     struct envelope_key key;
-    enum cli_exit code = choose_token(&login, &named, error);
+    enum cli_exit code = check_token(&named, error);
 
     if (code == CLI_OK)
-        code = envelope_open_token(&login, &token);
+        code = envelope_open_token(cli_options.token ? cli_options.token : named.token,
+                                   cli_options.pin_file, &token);
     if (code == CLI_OK && arguments->key)
         code = envelope_find_key(&token, arguments->key, &required, error);
     if (code == CLI_OK)
@@ -173,16 +165,15 @@ static enum cli_exit decrypt_file(const struct arguments *arguments, struct enve
     return err ? CLI_FAILED : CLI_OK;
 }
 
-enum cli_exit cli_decrypt(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_decrypt(void)
 {
     struct arguments arguments = {.io.reads_ciphertext = true};
     const struct km_option options[] = {
-        {"token", KM_OPT_TEXT, &arguments.login.token, "LABEL",
+        {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
          .help = "token label; required with a PIN file, and with --key"},
         {"key", KM_OPT_TEXT, &arguments.key, "LABEL", .help = "refuse a file of any other key"},
         ENVELOPE_CONTEXT_OPTION(&arguments.context),
         ENVELOPE_IO_OPTIONS(&arguments.io),
-        LOGIN_OPTIONS(&arguments.login),
         {NULL, KM_OPT_TEXT, &arguments.io.input, "FILE",
          .help = "file to decrypt (default: standard input)"},
         {0},
@@ -194,11 +185,9 @@ enum cli_exit cli_decrypt(const struct cli_command *self, int argc, char **argv)
         "A reader of standard output must check the exit status before it uses the data.",
         "--token files --out db.sql db.sql.enc",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
-    if (arguments.key && !arguments.login.token)
+    cli_parse(&usage);
+    if (arguments.key && !cli_options.token)
         return KM_LOG_FAILURE(CLI_USAGE, "--key needs --token; see `keymoot decrypt --help`");
 
     return run("decrypt", decrypt_file, &arguments);

@@ -67,12 +67,10 @@ static enum cli_exit inspect_files(const struct km_option_list *paths, bool is_j
     return n_rows == paths->n ? CLI_OK : CLI_FAILED;
 }
 
-enum cli_exit cli_inspect(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_inspect(void)
 {
     struct km_option_list paths = {0};
-    bool is_json = false;
     const struct km_option options[] = {
-        CLI_JSON_OPTION(&is_json),
         {NULL, KM_OPT_LIST, &paths, "FILE...",
          .help = "files from `keymoot encrypt`; - is standard input", .is_required = true},
         {0},
@@ -84,10 +82,9 @@ enum cli_exit cli_inspect(const struct cli_command *self, int argc, char **argv)
         "so a forged file can show anything.",
         "/srv/backups/*.enc",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code == CLI_PROCEED)
-        code = inspect_files(&paths, is_json);
+    cli_parse(&usage);
+    enum cli_exit code = inspect_files(&paths, cli_options.is_json);
 
     free(paths.items);
     return code;

@@ -16,18 +16,19 @@
 
 static enum cli_exit fail_reply(struct km_error *error)
 {
-    km_error_set(error, "the server's reply is malformed; check its version");
+    km_error_set(error, CLUSTER_MALFORMED_REPLY);
     return CLI_FAILED;
 }
 
-enum cli_exit envelope_open_token(const struct login_options *options, struct envelope_token *ret)
+enum cli_exit envelope_open_token(const char *label, const char *pin_file,
+                                  struct envelope_token *ret)
 {
-    *ret = (struct envelope_token){.label = options->token};
+    *ret = (struct envelope_token){.label = label};
 
     if (sodium_init() < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize libsodium");
 
-    enum cli_exit code = login_open(options, &ret->login);
+    enum cli_exit code = login_open(label, pin_file, &ret->login);
     if (code == CLI_OK && !login_is_client(ret->login))
         return KM_LOG_FAILURE(CLI_REFUSED, "only clients can use keys; use --config with a "
                                            "certificate of the role client");
@@ -57,7 +58,7 @@ static Kmw__Key reference_to(const struct envelope_key *key)
 bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key)
 {
     struct km_error error = {0};
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     if (key_request_show(token->login, reference_to(key), &reply, &error) != CLI_OK)
         return false;
@@ -65,7 +66,6 @@ bool envelope_is_compromised(const struct envelope_token *token, const struct en
     const Kmw__KeyInfo *version = key_find_version(reply->key_show, key->version);
     bool is_compromised = version && version->state == KMW__KEY_STATE__KEY_COMPROMISED;
 
-    kmw__reply__free_unpacked(reply, NULL);
     return is_compromised;
 }
 
@@ -74,7 +74,7 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
                                     struct km_error *error)
 {
     struct envelope_key found = *key;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code = key_request_show(token->login, reference_to(key), &reply, error);
     if (code != CLI_OK) {
@@ -92,14 +92,13 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
     found.is_current = current->is_current;
     *ret = found;
 
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
 enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,
                                 struct envelope_key *ret, struct km_error *error)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
 
     enum cli_exit code =
@@ -128,7 +127,6 @@ enum cli_exit envelope_find_key(const struct envelope_token *token, const char *
         code = fail_reply(error);
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 

@@ -23,7 +23,8 @@ struct envelope_token {
 
 /* Initializes libsodium and calls login_open, for a client only. Logs errors. Close ret->login with
  * login_close, also after a failure. */
-enum cli_exit envelope_open_token(const struct login_options *options, struct envelope_token *ret);
+enum cli_exit envelope_open_token(const char *label, const char *pin_file,
+                                  struct envelope_token *ret);
 
 /* Finds the current version of the secret key with `label`, which must be able to decrypt. */
 enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,

@@ -21,13 +21,14 @@
 
 /* One token, and the key in it that the command line names. */
 struct side {
-    struct login_options options;
     const char *key_label; /* NULL: none */
     struct envelope_token token;
     struct envelope_key key; /* its current version */
 };
 
 struct rewrap {
+    const char *to_token;
+    const char *to_pin_file;
     struct side from;
     struct side to;
     const char *context;
@@ -296,9 +297,9 @@ static enum cli_exit rewrap_files(const struct rewrap *rewrap, const struct km_o
 
 static bool has_two_tokens(const struct rewrap *rewrap)
 {
-    const char *to = rewrap->to.options.token;
+    const char *to = rewrap->to_token;
 
-    return to && strcmp(to, rewrap->from.options.token) != 0;
+    return to && strcmp(to, cli_options.token) != 0;
 }
 
 static enum cli_exit fail_usage(const char *problem)
@@ -308,13 +309,11 @@ static enum cli_exit fail_usage(const char *problem)
 
 static enum cli_exit check_usage(const struct rewrap *rewrap, const struct km_option_list *paths)
 {
-    const struct login_options *to = &rewrap->to.options;
-
-    if (to->token && !rewrap->to.key_label)
+    if (rewrap->to_token && !rewrap->to.key_label)
         return fail_usage("--to-token needs --to-key");
-    if (to->pin_file && !to->token)
+    if (rewrap->to_pin_file && !rewrap->to_token)
         return fail_usage("--to-pin-file needs --to-token");
-    if (has_two_tokens(rewrap) && !to->pin_file && login_pin_file(to))
+    if (has_two_tokens(rewrap) && !rewrap->to_pin_file && login_pin_file(NULL))
         return fail_usage("--to-token needs --to-pin-file; $KEYMOOT_PIN_FILE is for --token");
     if (rewrap->is_header_only && paths->n == 0)
         return fail_usage("--header-only needs a FILE");
@@ -336,15 +335,12 @@ static enum cli_exit open_tokens(struct rewrap *rewrap)
 {
     struct side *from = &rewrap->from;
     struct side *to = &rewrap->to;
-    enum cli_exit code = envelope_open_token(&from->options, &from->token);
-
-    to->options.config = from->options.config;
-    to->options.timeout_s = from->options.timeout_s;
+    enum cli_exit code = envelope_open_token(cli_options.token, cli_options.pin_file, &from->token);
 
     if (!has_two_tokens(rewrap))
         to->token = from->token;
     else if (code == CLI_OK)
-        code = envelope_open_token(&to->options, &to->token);
+        code = envelope_open_token(rewrap->to_token, rewrap->to_pin_file, &to->token);
 
     if (code == CLI_OK)
         code = find_key(from);
@@ -373,27 +369,25 @@ static enum cli_exit run(struct rewrap *rewrap, const struct km_option_list *pat
     return code;
 }
 
-enum cli_exit cli_rewrap(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_rewrap(void)
 {
     struct rewrap rewrap = {0};
     struct km_option_list paths = {0};
     const struct km_option options[] = {
-        LOGIN_TOKEN_OPTION(&rewrap.from.options),
         {"key", KM_OPT_TEXT, &rewrap.from.key_label, "LABEL",
          .help = "refuse files of any other key"},
         ENVELOPE_CONTEXT_OPTION(&rewrap.context),
         {"to-key", KM_OPT_TEXT, &rewrap.to.key_label, "LABEL",
          .help = "the new key (default: each file keeps its key)"},
-        {"to-token", KM_OPT_TEXT, &rewrap.to.options.token, "LABEL",
+        {"to-token", KM_OPT_TEXT, &rewrap.to_token, "LABEL",
          .help = "the token of the new key (default: --token)"},
-        {"to-pin-file", KM_OPT_TEXT, &rewrap.to.options.pin_file, "FILE",
+        {"to-pin-file", KM_OPT_TEXT, &rewrap.to_pin_file, "FILE",
          .help = "user PIN of that token (default: a prompt)"},
         {"header-only", KM_OPT_FLAG, &rewrap.is_header_only, NULL,
          .help = "do not read the data to check that it is intact"},
         {"force", KM_OPT_FLAG, &rewrap.is_forced, NULL,
          .help = "use a version that no backup contains; a restore then loses the data"},
         {"quiet", KM_OPT_FLAG, &rewrap.is_quiet, NULL, .help = "print only errors"},
-        LOGIN_OPTIONS(&rewrap.from.options),
         {NULL, KM_OPT_LIST, &paths, "FILE...",
          .help = "files to change (default: copy standard input to standard output)"},
         {0},
@@ -405,13 +399,12 @@ enum cli_exit cli_rewrap(const struct cli_command *self, int argc, char **argv)
         "up to date are only checked, so an interrupted command can be repeated.",
         "--token files /srv/backups/*.enc",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
+    cli_parse(&usage);
     if (paths.n == 1 && strcmp(paths.items[0], "-") == 0)
         paths.n = 0;
 
-    if (code == CLI_PROCEED)
-        code = check_usage(&rewrap, &paths);
+    enum cli_exit code = check_usage(&rewrap, &paths);
     if (code == CLI_PROCEED)
         code = run(&rewrap, &paths);
 

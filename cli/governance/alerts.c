@@ -66,61 +66,33 @@ static void print_alerts(Kmw__AlertListReply *list, bool is_json)
     cli_table_free(table);
 }
 
-enum cli_exit cli_alerts(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_alerts(void)
 {
-    const char *config = NULL;
-    unsigned timeout_s = 0;
-    bool is_json = false;
-    const struct km_option options[] = {
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLI_JSON_OPTION(&is_json),
-        {0},
-    };
     const struct cli_usage usage = {
-        options,
+        NULL /* options */,
         "The rules are in the `alerts` section of the policy. There is one alert for each rule and "
         "identity; SOURCE, TOKEN and KEY describe its last event. It stays open until an officer "
         "runs `keymoot alerts clear ID`.",
         "--config auditor.conf",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (code != CLI_PROCEED)
-        return code;
-
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     Kmw__AlertList list = KMW__ALERT_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&list.base);
 
-    request.op_case = KMW__REQUEST__OP_ALERT_LIST;
-    request.alert_list = &list;
-
-    code = cluster_open(config, timeout_s, &client);
+    cli_parse(&usage);
+    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
     if (code == CLI_OK)
-        code = cluster_call(client, &request, &reply);
-    if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_ALERT_LIST)
-        code = KM_LOG_FAILURE(CLI_FAILED,
-                              "the server's reply is not a list of alerts; check its version");
-    if (code == CLI_OK)
-        print_alerts(reply->alert_list, is_json);
+        print_alerts(reply->alert_list, cli_options.is_json);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 
-enum cli_exit cli_alerts_clear(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_alerts_clear(void)
 {
-    const char *config = NULL;
-    unsigned timeout_s = 0;
     unsigned id = 0;
     const struct km_option options[] = {
         {NULL, KM_OPT_NUMBER, &id, "ID", .help = "the alert's id, as in `keymoot alerts`",
          .is_required = true, .min = 1, .max = UINT_MAX},
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -129,27 +101,15 @@ enum cli_exit cli_alerts_clear(const struct cli_command *self, int argc, char **
         "ends. If the certificate may be stolen, run `keymoot identity revoke` first.",
         "3 --config officer.conf",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (code != CLI_PROCEED)
-        return code;
-
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
     Kmw__AlertClear clear = KMW__ALERT_CLEAR__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&clear.base);
 
+    cli_parse(&usage);
     clear.id = id;
-    request.op_case = KMW__REQUEST__OP_ALERT_CLEAR;
-    request.alert_clear = &clear;
 
-    code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_call_once(client, &request, &reply);
+    enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
     if (code == CLI_OK)
         printf("alert %u was cleared\n", id);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

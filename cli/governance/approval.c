@@ -18,84 +18,41 @@
 #define ID_FORMAT "%016" PRIx64
 
 /* clang-format off */
-#define COMMON_OPTIONS(opt) \
-    CLUSTER_CONFIG_OPTION(&(opt)->config), \
-    CLUSTER_TIMEOUT_OPTION(&(opt)->timeout_s)
-#define ID_OPERAND(opt) \
-    {NULL, KM_OPT_TEXT, &(opt)->id, "ID", .help = "the approval, from `keymoot approval list`", \
+#define ID_OPERAND(target) \
+    {NULL, KM_OPT_TEXT, target, "ID", .help = "the approval, from `keymoot approval list`", \
      .is_required = true}
 /* clang-format on */
 
-struct options {
-    const char *id;
-    const char *config;
-    unsigned timeout_s;
-    bool is_json;
-    bool shows_all;
-    struct km_confirm_options confirm;
-};
-
-typedef enum cli_exit action_fn(struct km_client *client, const struct options *opt, uint64_t id);
-
 /* --- requests --- */
 
-/* Sends a request about the approval `id` (0: all). Ownership and errors are as for cluster_call.
- */
-static enum cli_exit call(struct km_client *client, Kmw__Request__OpCase op, uint64_t id,
-                          Kmw__Reply **ret)
+/* Sends a request about the approval `id` (0: all). The caller frees `*ret` in any case. */
+static enum cli_exit call(Kmw__Request__OpCase op, uint64_t id, Kmw__Reply **ret)
 {
     Kmw__ApprovalList list = KMW__APPROVAL_LIST__INIT;
     Kmw__ApprovalVote vote = KMW__APPROVAL_VOTE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request =
+        cluster_request(op == KMW__REQUEST__OP_APPROVAL_LIST ? &list.base : &vote.base);
 
     list.id = vote.id = id;
-    request.op_case = op;
-    if (op == KMW__REQUEST__OP_APPROVAL_LIST)
-        request.approval_list = &list;
-    else if (op == KMW__REQUEST__OP_APPROVAL_APPROVE)
-        request.approval_approve = &vote;
-    else
-        request.approval_reject = &vote;
+    request.op_case = op; /* both votes have the same message */
 
-    enum cli_exit code = cluster_call(client, &request, &reply);
-    if (code != CLI_OK)
-        return code;
-
-    if (reply->result_case != KMW__REPLY__RESULT_APPROVALS ||
-        (id != 0 && reply->approvals->n_approvals != 1)) {
-        kmw__reply__free_unpacked(reply, NULL);
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "the server's reply is not an approval; check its version");
-    }
-
-    *ret = reply;
-    return CLI_OK;
+    enum cli_exit code = cluster_call(cluster_connect(), &request, ret);
+    if (code == CLI_OK && id != 0 && (*ret)->approvals->n_approvals != 1)
+        return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
+    return code;
 }
 
-static enum cli_exit run(const struct cli_command *self, const struct cli_usage *usage, int argc,
-                         char **argv, const struct options *opt, action_fn *action)
+static enum cli_exit run(const char *text, enum cli_exit (*action)(uint64_t id))
 {
-    struct km_client *client = NULL;
     uint64_t id = 0;
 
-    enum cli_exit code = cli_parse(self, usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
-
-    if (opt->id && (strlen(opt->id) != ID_DIGITS ||
-                    !km_hex_decode(opt->id, (uint8_t *)&id, sizeof(id)) || id == 0))
+    if (strlen(text) != ID_DIGITS || !km_hex_decode(text, (uint8_t *)&id, sizeof(id)) || id == 0)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "'%s' is not an approval's id, which has 16 hexadecimal digits; see "
                               "`keymoot approval list`",
-                              opt->id);
+                              text);
 
-    code = cluster_open(opt->config, opt->timeout_s, &client);
-    if (code == CLI_OK)
-        code = action(client, opt, be64toh(id));
-
-    km_client_free(client);
-    return code;
+    return action(be64toh(id));
 }
 
 /* --- output --- */
@@ -246,12 +203,12 @@ static int compare_age(const void *a, const void *b)
     return (left->created_ms > right->created_ms) - (left->created_ms < right->created_ms);
 }
 
-static enum cli_exit list(struct km_client *client, const struct options *opt, uint64_t id)
+static enum cli_exit list(bool shows_all)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     size_t n = 0;
 
-    enum cli_exit code = call(client, KMW__REQUEST__OP_APPROVAL_LIST, id, &reply);
+    enum cli_exit code = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */, &reply);
     if (code != CLI_OK)
         return code;
 
@@ -260,30 +217,27 @@ static enum cli_exit list(struct km_client *client, const struct options *opt, u
     cli_check_allocation(shown != NULL);
 
     for (size_t i = 0; i < all->n_approvals; i++)
-        if (opt->shows_all || is_open(all->approvals[i]))
+        if (shows_all || is_open(all->approvals[i]))
             shown[n++] = all->approvals[i];
     qsort(shown, n, sizeof(*shown), compare_age);
 
-    struct cli_table *table = table_of(shown, n, opt->is_json);
-    if (n > 0 || opt->is_json)
+    struct cli_table *table = table_of(shown, n, cli_options.is_json);
+    if (n > 0 || cli_options.is_json)
         cli_table_print(table);
     else
-        puts(opt->shows_all ? "there are no approvals" : "no approval is pending");
+        puts(shows_all ? "there are no approvals" : "no approval is pending");
 
     cli_table_free(table);
     free(shown);
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
-enum cli_exit cli_approval_list(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_approval_list(void)
 {
-    struct options opt = {0};
+    bool shows_all = false;
     const struct km_option options[] = {
-        {"all", KM_OPT_FLAG, &opt.shows_all, NULL,
+        {"all", KM_OPT_FLAG, &shows_all, NULL,
          .help = "also list recent approvals that are used, rejected, expired or void"},
-        COMMON_OPTIONS(&opt),
-        CLI_JSON_OPTION(&opt.is_json),
         {0},
     };
     const struct cli_usage usage = {
@@ -294,33 +248,32 @@ enum cli_exit cli_approval_list(const struct cli_command *self, int argc, char *
         "--config officer.conf",
     };
 
-    return run(self, &usage, argc, argv, &opt, list);
+    cli_parse(&usage);
+    return list(shows_all);
 }
 
 /* --- show --- */
 
-static enum cli_exit show(struct km_client *client, const struct options *opt, uint64_t id)
+static enum cli_exit show(uint64_t id)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = call(client, KMW__REQUEST__OP_APPROVAL_LIST, id, &reply);
+    enum cli_exit code = call(KMW__REQUEST__OP_APPROVAL_LIST, id, &reply);
     if (code != CLI_OK)
         return code;
 
-    if (opt->is_json)
+    if (cli_options.is_json)
         print_json(reply->approvals->approvals[0]);
     else
         code = print_text(reply->approvals->approvals[0]);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
-enum cli_exit cli_approval_show(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_approval_show(void)
 {
-    struct options opt = {0};
-    const struct km_option options[] = {
-        ID_OPERAND(&opt), COMMON_OPTIONS(&opt), CLI_JSON_OPTION(&opt.is_json), {0}};
+    const char *id = NULL;
+    const struct km_option options[] = {ID_OPERAND(&id), {0}};
     const struct cli_usage usage = {
         options,
         "The server writes the description; a policy change is shown as a diff. Labels and lines "
@@ -328,24 +281,25 @@ enum cli_exit cli_approval_show(const struct cli_command *self, int argc, char *
         "5f0c2a91d3e8b746",
     };
 
-    return run(self, &usage, argc, argv, &opt, show);
+    cli_parse(&usage);
+    return run(id, show);
 }
 
 /* --- approve and reject --- */
 
-static enum cli_exit approve(struct km_client *client, const struct options *opt, uint64_t id)
+static enum cli_exit approve(uint64_t id)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = show(client, opt, id);
+    enum cli_exit code = show(id);
     if (code != CLI_OK)
         return code;
 
-    code = cli_confirm(&opt->confirm, "Approve this change?");
+    code = cli_confirm("Approve this change?");
     if (code != CLI_PROCEED)
         return code;
 
-    code = call(client, KMW__REQUEST__OP_APPROVAL_APPROVE, id, &reply);
+    code = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id, &reply);
     if (code != CLI_OK)
         return code;
 
@@ -359,15 +313,13 @@ static enum cli_exit approve(struct km_client *client, const struct options *opt
         printf("; %s can now repeat the change", approval->requester);
     putchar('\n');
 
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
-enum cli_exit cli_approval_approve(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_approval_approve(void)
 {
-    struct options opt = {0};
-    const struct km_option options[] = {
-        ID_OPERAND(&opt), CLI_CONFIRM_OPTIONS(&opt.confirm), COMMON_OPTIONS(&opt), {0}};
+    const char *id = NULL;
+    const struct km_option options[] = {ID_OPERAND(&id), {0}};
     const struct cli_usage usage = {
         options,
         "The command shows the change and asks for confirmation. It requires the certificate key "
@@ -376,15 +328,15 @@ enum cli_exit cli_approval_approve(const struct cli_command *self, int argc, cha
         "5f0c2a91d3e8b746 --config officer.conf",
     };
 
-    return run(self, &usage, argc, argv, &opt, approve);
+    cli_parse(&usage);
+    return run(id, approve);
 }
 
-static enum cli_exit reject(struct km_client *client, const struct options *opt, uint64_t id)
+static enum cli_exit reject(uint64_t id)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    (void)opt;
-    enum cli_exit code = call(client, KMW__REQUEST__OP_APPROVAL_REJECT, id, &reply);
+    enum cli_exit code = call(KMW__REQUEST__OP_APPROVAL_REJECT, id, &reply);
     if (code != CLI_OK)
         return code;
 
@@ -396,14 +348,13 @@ static enum cli_exit reject(struct km_client *client, const struct options *opt,
     else
         printf("approval " ID_FORMAT " is rejected\n", id);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
-enum cli_exit cli_approval_reject(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_approval_reject(void)
 {
-    struct options opt = {0};
-    const struct km_option options[] = {ID_OPERAND(&opt), COMMON_OPTIONS(&opt), {0}};
+    const char *id = NULL;
+    const struct km_option options[] = {ID_OPERAND(&id), {0}};
     const struct cli_usage usage = {
         options,
         "One rejection, by an approver or by the requester, ends the approval whatever votes it "
@@ -411,5 +362,6 @@ enum cli_exit cli_approval_reject(const struct cli_command *self, int argc, char
         "5f0c2a91d3e8b746 --config officer.conf",
     };
 
-    return run(self, &usage, argc, argv, &opt, reject);
+    cli_parse(&usage);
+    return run(id, reject);
 }

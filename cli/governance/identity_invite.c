@@ -11,10 +11,8 @@
 struct invite_options {
     const char *who;
     const char *out;
-    const char *config;
     unsigned valid_ms;
     unsigned days;
-    unsigned timeout_s;
     bool may_replace;
     bool is_forced;
 };
@@ -23,22 +21,19 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
                                  EVP_PKEY *key, X509 **ret)
 {
     Kmw__IdentityInvite body = KMW__IDENTITY_INVITE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.who = (char *)opt->who;
     body.public_key = identity_public_key(key);
     body.valid_s = opt->valid_ms / 1000;
     body.days = opt->days;
     body.may_replace = opt->may_replace;
-    request.op_case = KMW__REQUEST__OP_IDENTITY_INVITE;
-    request.identity_invite = &body;
 
     enum cli_exit code = cluster_call_once(client, &request, &reply);
     if (code == CLI_OK)
         code = identity_take_certificate(reply, opt->who, key, ret);
 
-    kmw__reply__free_unpacked(reply, NULL);
     OPENSSL_free(body.public_key.data);
     return code;
 }
@@ -50,8 +45,7 @@ static enum cli_exit run(const struct invite_options *opt, const char *name)
     EVP_PKEY *key = NULL;
     X509 *cert = NULL;
 
-    enum cli_exit code =
-        invitation_draft_open(&draft, name, opt->out, opt->is_forced, opt->config, opt->timeout_s);
+    enum cli_exit code = invitation_draft_open(&draft, name, opt->out, opt->is_forced);
     if (code == CLI_OK)
         code = invitation_draft_pending_key(&draft, &key);
     if (code == CLI_OK)
@@ -73,7 +67,7 @@ static enum cli_exit run(const struct invite_options *opt, const char *name)
     return code;
 }
 
-enum cli_exit cli_identity_invite(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_identity_invite(void)
 {
     struct invite_options opt = {.valid_ms = INVITATION_VALID_DEFAULT_MS, .days = 30};
     const struct km_option options[] = {
@@ -86,8 +80,6 @@ enum cli_exit cli_identity_invite(const struct cli_command *self, int argc, char
         {"replace", KM_OPT_FLAG, &opt.may_replace, NULL,
          .help = "the name may have a key already; enrolling then revokes it"},
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace an existing file"},
-        CLUSTER_CONFIG_OPTION(&opt.config),
-        CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -99,11 +91,9 @@ enum cli_exit cli_identity_invite(const struct cli_command *self, int argc, char
     };
     struct km_identity identity;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = identity_parse(opt.who, &identity);
+    enum cli_exit code = identity_parse(opt.who, &identity);
     if (code != CLI_OK)
         return code;
     if (identity.role != KM_ROLE_CLIENT)

@@ -48,11 +48,9 @@ static void listing_fini(struct listing *listing)
 static enum cli_exit fetch(struct km_client *client, const char *only, struct listing *listing)
 {
     Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
 
     body.only = (char *)(only ? only : "");
-    request.op_case = KMW__REQUEST__OP_IDENTITY_LIST;
-    request.identity_list = &body;
 
     for (;;) {
         Kmw__Reply *reply = NULL;
@@ -65,10 +63,8 @@ static enum cli_exit fetch(struct km_client *client, const char *only, struct li
         listing->pages[listing->n_pages++] = reply;
 
         const Kmw__IdentityListReply *page = reply->identity_list;
-        if (reply->result_case != KMW__REPLY__RESULT_IDENTITY_LIST || !page ||
-            listing->n > ENTRIES_MAX)
-            return KM_LOG_FAILURE(CLI_FAILED,
-                                  "the server's reply is not an identity list; check its version");
+        if (listing->n > ENTRIES_MAX)
+            return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
         listing->entries =
             reallocarray(listing->entries, listing->n + page->n_entries + 1, sizeof(void *));
@@ -160,17 +156,11 @@ enum cli_exit identity_print_active_keys(struct km_client *client, const char *w
     return code;
 }
 
-enum cli_exit cli_identity_list(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_identity_list(void)
 {
     const char *only = NULL;
-    const char *config = NULL;
-    unsigned timeout_s = 0;
-    bool is_json = false;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &only, "ROLE/NAME", .help = "list only this identity"},
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLI_JSON_OPTION(&is_json),
         {0},
     };
     const struct cli_usage usage = {
@@ -182,21 +172,17 @@ enum cli_exit cli_identity_list(const struct cli_command *self, int argc, char *
         "--config officer.conf",
     };
     struct km_identity identity;
-    struct km_client *client = NULL;
     size_t n = 0;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
+    cli_parse(&usage);
+
+    enum cli_exit code = only ? identity_parse(only, &identity) : CLI_OK;
+    if (code != CLI_OK)
         return code;
 
-    code = only ? identity_parse(only, &identity) : CLI_OK;
-    if (code == CLI_OK)
-        code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = identity_print(client, only, is_json, &n);
-    if (code == CLI_OK && n == 0 && !is_json)
+    code = identity_print(cluster_connect(), only, cli_options.is_json, &n);
+    if (code == CLI_OK && n == 0 && !cli_options.is_json)
         printf("the cluster has not seen %s\n", only ? only : "any identity");
 
-    km_client_free(client);
     return code;
 }

@@ -15,10 +15,7 @@ struct revoke_options {
     const char *who;
     const char *key;
     const char *reason;
-    const char *config;
-    unsigned timeout_s;
     bool allows_lockout;
-    struct km_confirm_options confirm;
 };
 
 /* Returns the member with this name or, to complete its removal, the last former one; or NULL. */
@@ -35,53 +32,37 @@ static const Kmw__Server *find_server(const Kmw__ClusterStatusReply *status, con
     return NULL;
 }
 
-static bool is_operator(struct km_client *client)
-{
-    struct km_tls *tls = km_client_tls(client);
-
-    cli_check_allocation(tls != NULL);
-    bool result = km_tls_self(tls)->role == KM_ROLE_OPERATOR;
-    km_tls_unref(tls);
-    return result;
-}
-
 static enum cli_exit revoke_server(const struct revoke_options *opt, const char *name)
 {
-    unsigned timeout_s = opt->timeout_s != 0 ? opt->timeout_s : CLUSTER_RECONFIGURE_S;
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    unsigned timeout_s = cli_options.timeout_s != 0 ? cli_options.timeout_s : CLUSTER_RECONFIGURE_S;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     if (opt->key)
         return KM_LOG_FAILURE(CLI_USAGE, "a server is revoked with all its keys; omit --key");
 
-    enum cli_exit code = cluster_open_for_reconfigure(opt->config, timeout_s, &client);
-    if (code == CLI_OK && !is_operator(client))
-        code = KM_LOG_FAILURE(CLI_REFUSED,
+    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
+    if (!cluster_has_role(client, KM_ROLE_OPERATOR))
+        return KM_LOG_FAILURE(CLI_REFUSED,
                               "revoking %s removes it from the cluster, which an operator does; "
                               "repeat this command with an operator's --config",
                               opt->who);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(client, opt->config, &reply);
+
+    enum cli_exit code = cluster_fetch_status(client, &reply);
     if (code != CLI_OK)
-        goto out;
+        return code;
 
     const Kmw__Server *server = find_server(reply->cluster_status, name);
-    if (!server) {
-        code = KM_LOG_FAILURE(CLI_REFUSED,
+    if (!server)
+        return KM_LOG_FAILURE(CLI_REFUSED,
                               "the cluster has no server %s, so it refuses that certificate "
                               "already; see `keymoot cluster status`",
                               name);
-        goto out;
-    }
 
     cluster_print_removal(client, reply->cluster_status, server);
-    code = cli_confirm(&opt->confirm, "Remove this server?");
+    code = cli_confirm("Remove this server?");
     if (code == CLI_PROCEED)
-        code = cluster_remove(client, opt->config, server, NULL /* successor */, timeout_s);
+        code = cluster_remove(client, server, NULL /* successor */, timeout_s);
 
-out:
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 
@@ -105,15 +86,13 @@ static enum cli_exit show_and_confirm(struct km_client *client, const struct rev
         printf("This permanently revokes all certificates of %s, including those that the offline "
                "CA issues later.\n",
                opt->who);
-    return cli_confirm(&opt->confirm, "Revoke?");
+    return cli_confirm("Revoke?");
 }
 
 static enum cli_exit revoke_identity(const struct revoke_options *opt)
 {
     Kmw__IdentityRevoke body = KMW__IDENTITY_REVOKE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
     uint8_t key[KM_TLS_KEY_LEN];
     bool is_listed = false;
 
@@ -129,16 +108,13 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     body.key = km_bytes(key, opt->key ? sizeof(key) : 0);
     body.reason = (char *)opt->reason;
     body.allows_lockout = opt->allows_lockout;
-    request.op_case = KMW__REQUEST__OP_IDENTITY_REVOKE;
-    request.identity_revoke = &body;
 
-    enum cli_exit code = cluster_open(opt->config, opt->timeout_s, &client);
-    if (code == CLI_OK)
-        code = show_and_confirm(client, opt, &is_listed);
+    struct km_client *client = cluster_connect();
+    enum cli_exit code = show_and_confirm(client, opt, &is_listed);
     if (code != CLI_PROCEED)
-        goto out;
+        return code;
 
-    code = cluster_call_once(client, &request, &reply);
+    code = cluster_call_once(client, &request, NULL);
     if (code == CLI_OK)
         printf("%s%s is revoked on all servers\n", opt->key ? "this key of " : "", opt->who);
     if (code == CLI_OK && opt->key && is_listed)
@@ -146,13 +122,10 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     if (code == CLI_UNREACHABLE)
         km_log(KM_LOG_ERROR, "some servers may still serve %s; repeat this command", opt->who);
 
-out:
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 
-enum cli_exit cli_identity_revoke(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_identity_revoke(void)
 {
     struct revoke_options opt = {.reason = ""};
     const struct km_option options[] = {
@@ -163,9 +136,6 @@ enum cli_exit cli_identity_revoke(const struct cli_command *self, int argc, char
         {"reason", KM_OPT_TEXT, &opt.reason, "TEXT", .help = "for the list and the audit log"},
         {"allow-lockout", KM_OPT_FLAG, &opt.allows_lockout, NULL,
          .help = "revoke an officer even if nobody can change the policy afterwards"},
-        CLI_CONFIRM_OPTIONS(&opt.confirm),
-        CLUSTER_CONFIG_OPTION(&opt.config),
-        CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -179,11 +149,9 @@ enum cli_exit cli_identity_revoke(const struct cli_command *self, int argc, char
     };
     struct km_identity identity;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = identity_parse(opt.who, &identity);
+    enum cli_exit code = identity_parse(opt.who, &identity);
     if (code != CLI_OK)
         return code;
 

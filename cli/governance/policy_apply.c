@@ -15,37 +15,20 @@
 
 /* The state of one command. */
 struct change {
-    const char *config;
-    unsigned timeout_s;
     const char *comment;
     bool is_report_only;
-    struct km_confirm_options confirm;
 
-    struct km_client *client;
     Kmw__Reply *in_force;
 };
 
 /* clang-format off */
-#define CHANGE_OPTIONS(change) \
-    {"comment", KM_OPT_TEXT, &(change)->comment, "TEXT", .help = "a note for the history"}, \
-    CLI_CONFIRM_OPTIONS(&(change)->confirm), \
-    CLUSTER_CONFIG_OPTION(&(change)->config), \
-    CLUSTER_TIMEOUT_OPTION(&(change)->timeout_s)
+#define COMMENT_OPTION(change) \
+    {"comment", KM_OPT_TEXT, &(change)->comment, "TEXT", .help = "a note for the history"}
 /* clang-format on */
 
 static enum cli_exit begin(struct change *change)
 {
-    enum cli_exit code = cluster_open(change->config, change->timeout_s, &change->client);
-
-    if (code != CLI_OK)
-        return code;
-    return policy_fetch(change->client, POLICY_IN_FORCE, &change->in_force);
-}
-
-static void end(struct change *change)
-{
-    kmw__reply__free_unpacked(change->in_force, NULL);
-    km_client_free(change->client);
+    return policy_fetch(cluster_connect(), POLICY_IN_FORCE, &change->in_force);
 }
 
 static enum cli_exit check_text(struct cli_text text)
@@ -92,20 +75,15 @@ static enum cli_exit print_diff(const struct change *change, struct cli_text tex
 static enum cli_exit send_change(const struct change *change, ProtobufCBinaryData text)
 {
     Kmw__PolicyApply apply = KMW__POLICY_APPLY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&apply.base);
 
     apply.text = text;
     apply.expect_version = change->in_force->policy->version;
     apply.is_report_only = change->is_report_only;
     if (change->comment)
         apply.comment = (char *)change->comment;
-    request.op_case = KMW__REQUEST__OP_POLICY_APPLY;
-    request.policy_apply = &apply;
 
-    enum cli_exit code = cluster_call_once(change->client, &request, &reply);
-    kmw__reply__free_unpacked(reply, NULL);
-    return code;
+    return cluster_call_once(cluster_connect(), &request, NULL);
 }
 
 static enum cli_exit apply_text(const struct change *change, struct cli_text text)
@@ -123,9 +101,8 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     if (code != CLI_OK)
         return code;
 
-    struct km_confirm_options confirm = change->confirm;
-    confirm.yes |= change->is_report_only;
-    code = cli_confirm(&confirm, "Apply this policy?");
+    cli_options.confirm.yes |= change->is_report_only;
+    code = cli_confirm("Apply this policy?");
     if (code != CLI_PROCEED)
         return code;
 
@@ -142,14 +119,12 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     return CLI_OK;
 }
 
-enum cli_exit cli_policy_diff(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_policy_diff(void)
 {
     struct change change = {0};
     struct cli_text text = {0};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &text.name, "FILE", .help = "policy file", .is_required = true},
-        CLUSTER_CONFIG_OPTION(&change.config),
-        CLUSTER_TIMEOUT_OPTION(&change.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -159,11 +134,9 @@ enum cli_exit cli_policy_diff(const struct cli_command *self, int argc, char **a
         "policy.yaml",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = policy_file_read(text.name, &text.data.data, &text.data.len);
+    enum cli_exit code = policy_file_read(text.name, &text.data.data, &text.data.len);
     if (code == CLI_OK)
         code = begin(&change);
     if (code == CLI_OK)
@@ -172,11 +145,11 @@ enum cli_exit cli_policy_diff(const struct cli_command *self, int argc, char **a
         code = CLI_FAILED;
 
     free(text.data.data);
-    end(&change);
+    cluster_free_reply(&change.in_force);
     return code;
 }
 
-enum cli_exit cli_policy_apply(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_policy_apply(void)
 {
     struct change change = {0};
     struct cli_text text = {0};
@@ -184,7 +157,7 @@ enum cli_exit cli_policy_apply(const struct cli_command *self, int argc, char **
         {NULL, KM_OPT_TEXT, &text.name, "FILE", .help = "policy file", .is_required = true},
         {"report-only", KM_OPT_FLAG, &change.is_report_only, NULL,
          .help = "keep the policy in force, and audit what this one would deny"},
-        CHANGE_OPTIONS(&change),
+        COMMENT_OPTION(&change),
         {0},
     };
     const struct cli_usage usage = {
@@ -195,11 +168,9 @@ enum cli_exit cli_policy_apply(const struct cli_command *self, int argc, char **
         "policy.yaml --comment 'add the payments team'",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = policy_file_read(text.name, &text.data.data, &text.data.len);
+    enum cli_exit code = policy_file_read(text.name, &text.data.data, &text.data.len);
     if (code == CLI_OK)
         code = check_text(text);
     if (code == CLI_OK)
@@ -208,7 +179,7 @@ enum cli_exit cli_policy_apply(const struct cli_command *self, int argc, char **
         code = apply_text(&change, text);
 
     free(text.data.data);
-    end(&change);
+    cluster_free_reply(&change.in_force);
     return code;
 }
 
@@ -219,8 +190,8 @@ static enum cli_exit end_report_only(const struct change *change)
         return CLI_OK;
     }
 
-    const struct km_confirm_options confirm = {.yes = true, .dry_run = change->confirm.dry_run};
-    enum cli_exit code = cli_confirm(&confirm, "End report-only mode?");
+    cli_options.confirm.yes = true;
+    enum cli_exit code = cli_confirm("End report-only mode?");
     if (code != CLI_PROCEED)
         return code;
 
@@ -232,11 +203,11 @@ static enum cli_exit end_report_only(const struct change *change)
 
 static enum cli_exit roll_back(struct change change, unsigned version)
 {
-    Kmw__Reply *old = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *old = NULL;
     char name[32];
     char comment[48];
 
-    enum cli_exit code = policy_fetch(change.client, version, &old);
+    enum cli_exit code = policy_fetch(cluster_connect(), version, &old);
     if (code != CLI_OK)
         return code;
 
@@ -245,12 +216,10 @@ static enum cli_exit roll_back(struct change change, unsigned version)
     if (!change.comment)
         change.comment = comment;
 
-    code = apply_text(&change, (struct cli_text){name, old->policy->text});
-    kmw__reply__free_unpacked(old, NULL);
-    return code;
+    return apply_text(&change, (struct cli_text){name, old->policy->text});
 }
 
-enum cli_exit cli_policy_rollback(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_policy_rollback(void)
 {
     struct change change = {0};
     unsigned version = POLICY_IN_FORCE;
@@ -259,7 +228,7 @@ enum cli_exit cli_policy_rollback(const struct cli_command *self, int argc, char
          .max = POLICY_VERSION_MAX},
         {"report-only", KM_OPT_FLAG, &change.is_report_only, NULL,
          .help = "instead, remove the policy that is in report-only mode"},
-        CHANGE_OPTIONS(&change),
+        COMMENT_OPTION(&change),
         {0},
     };
     const struct cli_usage usage = {
@@ -269,17 +238,15 @@ enum cli_exit cli_policy_rollback(const struct cli_command *self, int argc, char
         "3",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (change.is_report_only == (version != POLICY_IN_FORCE))
         return KM_LOG_FAILURE(CLI_USAGE, "give either a version from `keymoot policy history` or "
                                          "--report-only");
 
-    code = begin(&change);
+    enum cli_exit code = begin(&change);
     if (code == CLI_OK)
         code = change.is_report_only ? end_report_only(&change) : roll_back(change, version);
 
-    end(&change);
+    cluster_free_reply(&change.in_force);
     return code;
 }

@@ -89,7 +89,7 @@ static enum cli_exit check(const char *path, const struct km_policy *policy)
     return CLI_OK;
 }
 
-enum cli_exit cli_policy_check(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_policy_check(void)
 {
     const char *path = NULL;
     const struct km_option options[] = {
@@ -107,11 +107,9 @@ enum cli_exit cli_policy_check(const struct cli_command *self, int argc, char **
     };
     struct km_policy *policy = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = policy_file_load(path, &policy);
+    enum cli_exit code = policy_file_load(path, &policy);
     if (code == CLI_OK)
         code = check(path, policy);
 

@@ -25,9 +25,6 @@ struct arguments {
     const char *from;
     const char *at;
     const char *file;
-    const char *config;
-    unsigned timeout_s;
-    bool is_json;
 
     struct km_query query;
     uint8_t address[KM_ADDRESS_LEN];
@@ -77,15 +74,11 @@ static enum cli_exit complete_query(struct arguments *arguments)
     return CLI_OK;
 }
 
-static enum cli_exit load_from_cluster(const struct arguments *arguments,
-                                       struct explanation *explanation, struct km_policy **ret)
+static enum cli_exit load_from_cluster(struct explanation *explanation, struct km_policy **ret)
 {
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = cluster_open(arguments->config, arguments->timeout_s, &client);
-    if (code == CLI_OK)
-        code = policy_fetch(client, POLICY_IN_FORCE, &reply);
+    enum cli_exit code = policy_fetch(cluster_connect(), POLICY_IN_FORCE, &reply);
     if (code == CLI_OK) {
         const Kmw__PolicyReply *policy = reply->policy;
 
@@ -94,8 +87,6 @@ static enum cli_exit load_from_cluster(const struct arguments *arguments,
         code = policy_parse(explanation->source, policy->text.data, policy->text.len, ret);
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 
@@ -303,14 +294,14 @@ static enum cli_exit run(const struct arguments *arguments)
     struct km_policy *policy = NULL;
 
     enum cli_exit code = arguments->file ? policy_file_load(arguments->file, &policy)
-                                         : load_from_cluster(arguments, &explanation, &policy);
+                                         : load_from_cluster(&explanation, &policy);
     if (code != CLI_OK)
         return code;
 
     warn_of_unknown_class(policy, arguments->query.class);
     explain(policy, &arguments->query, &explanation);
 
-    if (arguments->is_json)
+    if (cli_options.is_json)
         print_json(&explanation);
     else
         print_text(policy, arguments->file ? arguments->file : explanation.source, &explanation);
@@ -320,7 +311,7 @@ static enum cli_exit run(const struct arguments *arguments)
     return CLI_OK;
 }
 
-enum cli_exit cli_policy_explain(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_policy_explain(void)
 {
     struct arguments arguments = {0};
     struct km_query *query = &arguments.query;
@@ -337,9 +328,6 @@ enum cli_exit cli_policy_explain(const struct cli_command *self, int argc, char 
          .help = "a UTC time such as 2027-01-15T18:00:00Z (default: now)"},
         {"file", KM_OPT_TEXT, &arguments.file, "FILE",
          .help = "use this policy file instead of the cluster's policy"},
-        CLI_JSON_OPTION(&arguments.is_json),
-        CLUSTER_CONFIG_OPTION(&arguments.config),
-        CLUSTER_TIMEOUT_OPTION(&arguments.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -352,10 +340,8 @@ enum cli_exit cli_policy_explain(const struct cli_command *self, int argc, char 
         "--who client/web-1 --action sign --token web --from 192.0.2.7",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = complete_query(&arguments);
+    enum cli_exit code = complete_query(&arguments);
     return code == CLI_OK ? run(&arguments) : code;
 }

@@ -13,40 +13,23 @@
 enum cli_exit policy_fetch(struct km_client *client, unsigned version, Kmw__Reply **ret)
 {
     Kmw__PolicyGet get = KMW__POLICY_GET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&get.base);
 
     get.has_version = version <= POLICY_VERSION_MAX;
     get.version = get.has_version ? version : 0;
     get.is_report_only = version == POLICY_REPORT_ONLY;
-    request.op_case = KMW__REQUEST__OP_POLICY_GET;
-    request.policy_get = &get;
-
-    enum cli_exit code = cluster_call(client, &request, &reply);
-    if (code != CLI_OK)
-        return code;
-    if (reply->result_case != KMW__REPLY__RESULT_POLICY) {
-        kmw__reply__free_unpacked(reply, NULL);
-        return KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a policy; check its version");
-    }
-
-    *ret = reply;
-    return CLI_OK;
+    return cluster_call(client, &request, ret);
 }
 
-enum cli_exit cli_policy_show(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_policy_show(void)
 {
-    const char *config = NULL;
     unsigned version = POLICY_IN_FORCE;
-    unsigned timeout_s = 0;
     bool is_report_only = false;
     const struct km_option options[] = {
         {"version", KM_OPT_NUMBER, &version, "N",
          .help = "an earlier version; 0 is the starter policy", .max = POLICY_VERSION_MAX},
         {"report-only", KM_OPT_FLAG, &is_report_only, NULL,
          .help = "the policy in report-only mode"},
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -54,23 +37,17 @@ enum cli_exit cli_policy_show(const struct cli_command *self, int argc, char **a
         "The output is the file that was applied, with its comments.",
         ">policy.yaml",
     };
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (is_report_only && version != POLICY_IN_FORCE)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --version or --report-only");
 
-    code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = policy_fetch(client, is_report_only ? POLICY_REPORT_ONLY : version, &reply);
+    enum cli_exit code =
+        policy_fetch(cluster_connect(), is_report_only ? POLICY_REPORT_ONLY : version, &reply);
     if (code == CLI_OK)
         cli_print_text(stdout, reply->policy->text);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 
@@ -121,36 +98,20 @@ static void print_history(const Kmw__PolicyReply *policy, bool is_json)
     cli_table_free(table);
 }
 
-enum cli_exit cli_policy_history(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_policy_history(void)
 {
-    const char *config = NULL;
-    unsigned timeout_s = 0;
-    bool is_json = false;
-    const struct km_option options[] = {
-        CLI_JSON_OPTION(&is_json),
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        {0},
-    };
     const struct cli_usage usage = {
-        options,
+        NULL /* options */,
         "The cluster keeps the last 64 versions. The audit log has the SHA-256 of each one.",
         "--json",
     };
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = cluster_open(config, timeout_s, &client);
+    enum cli_exit code = policy_fetch(cluster_connect(), POLICY_IN_FORCE, &reply);
     if (code == CLI_OK)
-        code = policy_fetch(client, POLICY_IN_FORCE, &reply);
-    if (code == CLI_OK)
-        print_history(reply->policy, is_json);
+        print_history(reply->policy, cli_options.is_json);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

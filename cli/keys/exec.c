@@ -129,13 +129,13 @@ static enum km_err provide(struct login *login, struct binding *binding, struct 
 
 /* Continues after a refusal, so that one run reports all missing secrets and requests all
  * approvals. */
-static bool provide_all(const struct login_options *options, struct bindings *bindings)
+static bool provide_all(struct bindings *bindings)
 {
     struct login *login = NULL;
     enum km_err err = KM_OK;
     bool has_all = true;
 
-    if (login_open(options, &login) != CLI_OK)
+    if (login_open(cli_options.token, cli_options.pin_file, &login) != CLI_OK)
         return false;
 
     for (size_t i = 0; i < bindings->n && err != KM_ERR_NET; i++) {
@@ -198,16 +198,13 @@ static int run_program(const struct bindings *bindings, struct km_option_list *c
     return status;
 }
 
-enum cli_exit cli_exec(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_exec(void)
 {
-    struct login_options login = {0};
     struct km_option_list secrets = {0};
     struct km_option_list command = {0};
     const struct km_option options[] = {
-        LOGIN_TOKEN_OPTION(&login),
         {"secret", KM_OPT_LIST, &secrets, "VARIABLE=NAME", .is_required = true,
          .help = "set VARIABLE to the path of a file with the secret NAME; may be repeated"},
-        LOGIN_OPTIONS(&login),
         {NULL, KM_OPT_LIST, &command, "-- PROGRAM [ARGUMENT]...", .is_required = true,
          .help = "in an argument, {VARIABLE} is replaced by that path"},
         {0},
@@ -220,11 +217,11 @@ enum cli_exit cli_exec(const struct cli_command *self, int argc, char **argv)
         "--token web --secret PASSWORD=db/password -- shop --password-file {PASSWORD}",
     };
     struct bindings bindings = {0};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    int status = code == CLI_OK ? CLI_OK : EXIT_NOT_STARTED;
+    int status = EXIT_NOT_STARTED;
 
-    if (code == CLI_PROCEED && parse_bindings(&secrets, &bindings) &&
-        provide_all(&login, &bindings))
+    cli_invocation.usage_status = EXIT_NOT_STARTED;
+    cli_parse(&usage);
+    if (parse_bindings(&secrets, &bindings) && provide_all(&bindings))
         status = run_program(&bindings, &command);
 
     free_bindings(&bindings);

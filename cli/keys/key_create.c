@@ -58,8 +58,7 @@ static void request_pair(const struct new_key *key, const struct key_algorithm *
     ret->pair.private_template = &ret->template.message;
     ret->pair.needs_unused_label = true;
 
-    ret->request.op_case = KMW__REQUEST__OP_KEY_PAIR_GENERATE;
-    ret->request.key_pair_generate = &ret->pair;
+    ret->request = cluster_request(&ret->pair.base);
 }
 
 static void request_secret(const struct new_key *key, const struct key_algorithm *algorithm,
@@ -74,17 +73,13 @@ static void request_secret(const struct new_key *key, const struct key_algorithm
     ret->secret.template_ = &ret->template.message;
     ret->secret.needs_unused_label = true;
 
-    ret->request.op_case = KMW__REQUEST__OP_KEY_GENERATE;
-    ret->request.key_generate = &ret->secret;
+    ret->request = cluster_request(&ret->secret.base);
 }
 
 static enum cli_exit generate(const struct new_key *key, const struct key_algorithm *algorithm)
 {
     const struct km_mech *generator = km_mech_generator(key->type);
-    struct generation generation = {.request = KMW__REQUEST__INIT,
-                                    .mechanism = KMW__MECHANISM__INIT};
-    struct login *login = NULL;
-    Kmw__Reply *reply = NULL;
+    struct generation generation = {.mechanism = KMW__MECHANISM__INIT};
 
     if (!generator)
         return KM_LOG_FAILURE(CLI_FAILED, "this build lacks %s, which needs OpenSSL 3.5 or later",
@@ -96,18 +91,15 @@ static enum cli_exit generate(const struct new_key *key, const struct key_algori
     else
         request_secret(key, algorithm, &generation);
 
-    enum cli_exit code = login_open(&key->options->login, &login);
-    if (code == CLI_OK)
-        code = login_call(login, &generation.request, true /* is_change */, &reply);
+    enum cli_exit code =
+        login_call(login_connect(), &generation.request, true /* is_change */, NULL);
     if (code == CLI_OK)
         new_key_print(key, "Created", algorithm->name);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    login_close(login);
     return code;
 }
 
-enum cli_exit cli_key_create(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_create(void)
 {
     struct new_key_options opt = {.algorithm = DEFAULT_ALGORITHM};
     const struct km_option options[] = {
@@ -129,14 +121,12 @@ enum cli_exit cli_key_create(const struct cli_command *self, int argc, char **ar
     };
     struct new_key key;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     const struct key_algorithm *algorithm = key_algorithm_find(opt.algorithm);
     if (!algorithm)
         return CLI_USAGE;
 
-    code = new_key_init(&opt, algorithm->key_type, &key);
+    enum cli_exit code = new_key_init(&opt, algorithm->key_type, &key);
     return code == CLI_OK ? generate(&key, algorithm) : code;
 }

@@ -22,7 +22,6 @@
 #include <strings.h>
 
 struct csr_options {
-    struct login_options login;
     struct key_selector selector;
     unsigned version;
     const char *subject;
@@ -248,7 +247,7 @@ static enum cli_exit sign(struct login *login, const Kmw__Object *object, EVP_PK
                           const struct scheme *scheme, X509_REQ *csr)
 {
     struct km_error error = {0};
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     uint8_t *body = NULL;
 
     /* Set the version, because a new request has none and OpenSSL 3.5 refuses to verify that. */
@@ -264,7 +263,6 @@ static enum cli_exit sign(struct login *login, const Kmw__Object *object, EVP_PK
         return KM_LOG_FAILURE(code, "%s", error.reason);
 
     set_signature(csr, scheme, reply->use->data);
-    kmw__reply__free_unpacked(reply, NULL);
 
     int verified = X509_REQ_verify(csr, public_key);
     if (verified < 0)
@@ -281,7 +279,7 @@ static enum cli_exit sign(struct login *login, const Kmw__Object *object, EVP_PK
 static enum cli_exit sign_with(struct login *login, const Kmw__KeyInfo *key, X509_REQ *csr)
 {
     struct km_error error = {0};
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code =
         key_request_get(login, key_reference(key->id, 0 /* version */), &reply, &error);
@@ -301,7 +299,6 @@ static enum cli_exit sign_with(struct login *login, const Kmw__KeyInfo *key, X50
                               object_class_name(key->class_), key->algorithm);
 
     EVP_PKEY_free(public_key);
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
@@ -333,7 +330,7 @@ static enum cli_exit write_csr(const char *path, const X509_REQ *csr)
 static enum cli_exit run(const struct csr_options *opt)
 {
     struct login *login = NULL;
-    Kmw__Reply *versions = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *versions = NULL;
     const Kmw__KeyInfo *key = NULL;
     X509_REQ *csr = X509_REQ_new();
 
@@ -341,7 +338,7 @@ static enum cli_exit run(const struct csr_options *opt)
 
     enum cli_exit code = set_names(opt, csr);
     if (code == CLI_OK)
-        code = login_open(&opt->login, &login);
+        login = login_connect();
     if (code == CLI_OK && !login_is_client(login))
         code = KM_LOG_FAILURE(CLI_REFUSED, "only a client can sign a certificate request; give "
                                            "the application's client.conf with --config");
@@ -355,16 +352,13 @@ static enum cli_exit run(const struct csr_options *opt)
         warn_of_prepared_version(versions->key_show, key);
 
     X509_REQ_free(csr);
-    kmw__reply__free_unpacked(versions, NULL);
-    login_close(login);
     return code;
 }
 
-enum cli_exit cli_key_csr(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_csr(void)
 {
     struct csr_options opt = {0};
     const struct km_option options[] = {
-        LOGIN_TOKEN_OPTION(&opt.login),
         KEY_NAME_OPTIONS(&opt.selector),
         {"version", KM_OPT_NUMBER, &opt.version, "N",
          .help = "use this version, such as a prepared one (default: the current one)", .min = 1,
@@ -374,7 +368,6 @@ enum cli_exit cli_key_csr(const struct cli_command *self, int argc, char **argv)
         {"san", KM_OPT_LIST, &opt.alt_names, "TYPE:VALUE",
          .help = "a subject alternative name of type DNS, IP, email or URI; may be repeated"},
         KEY_OUT_OPTION(&opt.out),
-        LOGIN_OPTIONS(&opt.login),
         {0},
     };
     const struct cli_usage usage = {
@@ -385,9 +378,8 @@ enum cli_exit cli_key_csr(const struct cli_command *self, int argc, char **argv)
         "--token web --label tls --san DNS:www.example.com --out tls.csr",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code == CLI_PROCEED)
-        code = run(&opt);
+    cli_parse(&usage);
+    enum cli_exit code = run(&opt);
 
     free(opt.alt_names.items);
     return code;

@@ -19,11 +19,9 @@
 #define NAME_SIZE 160
 
 struct options {
-    struct login_options login;
     struct key_selector selector;
     unsigned version; /* 0: all */
     bool cancels;
-    struct km_confirm_options confirm;
 };
 
 /* The key that the options select. */
@@ -212,7 +210,7 @@ static void explain(const struct options *opt, const struct target *target)
     const Kmw__KeyShowReply *show = target->show;
     char wait[KM_DURATION_TEXT_MAX];
 
-    printf("This destroys %s in token '%s'%s:\n\n", target->name, opt->login.token,
+    printf("This destroys %s in token '%s'%s:\n\n", target->name, cli_options.token,
            target->listed->class_ == CKO_PRIVATE_KEY ? ", with its public key" : "");
     print_selected(opt, show);
     puts("\nThe last use is a hint: a recent use may not be recorded yet.");
@@ -252,7 +250,7 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     if (code != CLI_OK)
         return code;
 
-    code = cli_confirm(&opt->confirm, "Destroy it?");
+    code = cli_confirm("Destroy it?");
     if (code != CLI_PROCEED)
         return code;
 
@@ -272,8 +270,7 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
 
 /* The servers do not refuse a label that is in use, because any application could then keep a key
  * from being saved. Returns CLI_PROCEED or the exit status. */
-static enum cli_exit confirm_label(struct login *login, const struct options *opt,
-                                   const struct target *target)
+static enum cli_exit confirm_label(struct login *login, const struct target *target)
 {
     const Kmw__KeyInfo *key = target->listed;
     struct key_list list = {0};
@@ -303,7 +300,7 @@ static enum cli_exit confirm_label(struct login *login, const struct options *op
     }
 
     key_list_free(&list);
-    return n > 0 || opt->confirm.dry_run ? cli_confirm(&opt->confirm, "Restore it?") : CLI_PROCEED;
+    return n > 0 || cli_options.confirm.dry_run ? cli_confirm("Restore it?") : CLI_PROCEED;
 }
 
 static enum cli_exit cancel(struct login *login, const struct options *opt,
@@ -316,10 +313,10 @@ static enum cli_exit cancel(struct login *login, const struct options *opt,
         return CLI_OK;
     }
 
-    printf("This restores %s in token '%s':\n\n", target->name, opt->login.token);
+    printf("This restores %s in token '%s':\n\n", target->name, cli_options.token);
     print_selected(opt, target->show);
 
-    enum cli_exit code = confirm_label(login, opt, target);
+    enum cli_exit code = confirm_label(login, target);
     if (code != CLI_PROCEED)
         return code;
 
@@ -335,7 +332,7 @@ static enum cli_exit run(struct login *login, const struct options *opt)
 {
     struct key_list list = {0};
     struct target target = {0};
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code = key_find_one(login, &opt->selector, &list);
     if (code == CLI_OK)
@@ -356,23 +353,19 @@ static enum cli_exit run(struct login *login, const struct options *opt)
         code = destroy(login, opt, &target);
 
 out:
-    kmw__reply__free_unpacked(reply, NULL);
     key_list_free(&list);
     return code;
 }
 
-enum cli_exit cli_key_destroy(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_destroy(void)
 {
     struct options opt = {0};
     const struct km_option options[] = {
-        LOGIN_TOKEN_OPTION(&opt.login),
         KEY_NAME_OPTIONS(&opt.selector),
         {"version", KM_OPT_NUMBER, &opt.version, "N", .help = "only this version (default: all)",
          .min = 1, .max = INT_MAX},
         {"cancel", KM_OPT_FLAG, &opt.cancels, NULL,
          .help = "restore a key during its waiting period"},
-        CLI_CONFIRM_OPTIONS(&opt.confirm),
-        LOGIN_OPTIONS(&opt.login),
         {0},
     };
     const struct cli_usage usage = {
@@ -384,17 +377,9 @@ enum cli_exit cli_key_destroy(const struct cli_command *self, int argc, char **a
         "A client needs the token's user PIN. An officer needs none.",
         "--token pay --label card-2019 --dry-run",
     };
-    struct login *login = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     opt.selector.prefers_waiting = opt.cancels;
-    code = login_open(&opt.login, &login);
-    if (code == CLI_OK)
-        code = run(login, &opt);
-
-    login_close(login);
-    return code;
+    return run(login_connect(), &opt);
 }

@@ -45,31 +45,24 @@ struct pair {
 static enum cli_exit create_object(struct login *login, struct key_template *template)
 {
     Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
 
     body.template_ = &template->message;
     body.needs_unused_label = km_attr_bool(template->pointers, template->message.n_attrs,
                                            CKA_PRIVATE, false /* absent */);
-    request.op_case = KMW__REQUEST__OP_OBJECT_CREATE;
-    request.object_create = &body;
 
-    enum cli_exit code = login_call(login, &request, true /* is_change */, &reply);
-
-    kmw__reply__free_unpacked(reply, NULL);
-    return code;
+    return login_call(login, &request, true /* is_change */, NULL);
 }
 
 /* The servers refuse other roles too, but only after the key has been sent. */
-static enum cli_exit open_as_client(const struct options *opt, struct login **ret)
+static enum cli_exit open_as_client(struct login **ret)
 {
-    enum cli_exit code = login_open(&opt->key.login, ret);
-
-    if (code == CLI_OK && !login_is_client(*ret))
+    *ret = login_connect();
+    if (!login_is_client(*ret))
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "only a client can import a key; use --config with a client "
                               "certificate, or `keymoot key create`");
-    return code;
+    return CLI_OK;
 }
 
 /* --- secret keys --- */
@@ -105,7 +98,7 @@ static enum cli_exit import_secret(const struct options *opt)
 
     enum cli_exit code = new_key_init(&opt->key, algorithm->key_type, &key);
     if (code == CLI_OK)
-        code = open_as_client(opt, &login);
+        code = open_as_client(&login);
     if (code == CLI_OK)
         code = key_file_read(opt->file, &value);
     if (code == CLI_OK)
@@ -121,7 +114,6 @@ static enum cli_exit import_secret(const struct options *opt)
         new_key_print(&key, "Imported", algorithm->name);
 
     km_secret_free(&value);
-    login_close(login);
     return code;
 }
 
@@ -332,7 +324,7 @@ static enum cli_exit import_pair(const struct options *opt)
     struct login *login = NULL;
     struct pair pair = {0};
 
-    enum cli_exit code = open_as_client(opt, &login);
+    enum cli_exit code = open_as_client(&login);
     if (code == CLI_OK)
         code = read_pair(opt, &pair);
     if (code == CLI_OK)
@@ -344,11 +336,10 @@ static enum cli_exit import_pair(const struct options *opt)
                       km_algorithm_name_of(pair.public_part));
 
     free_pair(&pair);
-    login_close(login);
     return code;
 }
 
-enum cli_exit cli_key_import(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_import(void)
 {
     struct options opt = {.file = "-"};
     const struct km_option options[] = {
@@ -372,9 +363,7 @@ enum cli_exit cli_key_import(const struct cli_command *self, int argc, char **ar
         "certificate and the user PIN.",
         "tls.key --token web --label tls --certificate tls.crt",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     return opt.key.algorithm ? import_secret(&opt) : import_pair(&opt);
 }

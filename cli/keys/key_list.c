@@ -21,11 +21,9 @@ static const struct cli_column violation_columns[] = {
 };
 
 struct listing {
-    struct login_options login;
     struct key_selector selector;
     bool has_all_versions;
     bool is_noncompliant;
-    bool is_json;
     bool is_json_lines;
 
     const char *token; /* the label of the one that is being listed */
@@ -34,9 +32,9 @@ struct listing {
     size_t n_rows;
 };
 
-static bool shows_tokens(const struct listing *listing)
+static bool shows_tokens(void)
 {
-    return listing->is_json || !listing->login.token;
+    return cli_options.is_json || !cli_options.token;
 }
 
 static void add_violations(struct cli_table *table, const char *token, const Kmw__KeyInfo *key)
@@ -55,8 +53,8 @@ static void add_violations(struct cli_table *table, const char *token, const Kmw
 static struct cli_table *new_table(const struct listing *listing)
 {
     if (listing->is_noncompliant)
-        return cli_table_new("keys", violation_columns, listing->is_json);
-    return key_table_new(shows_tokens(listing), listing->is_json);
+        return cli_table_new("keys", violation_columns, cli_options.is_json);
+    return key_table_new(shows_tokens(), cli_options.is_json);
 }
 
 static void add_rows(struct listing *listing, struct cli_table *table, Kmw__KeyInfo *const *keys,
@@ -66,8 +64,8 @@ static void add_rows(struct listing *listing, struct cli_table *table, Kmw__KeyI
 
     for (size_t i = 0; i < n; i++) {
         if (!listing->is_noncompliant)
-            key_table_add(table, shows_tokens(listing) ? listing->token : NULL, keys[i],
-                          listing->is_json);
+            key_table_add(table, shows_tokens() ? listing->token : NULL, keys[i],
+                          cli_options.is_json);
         else if (keys[i]->n_violations > 0)
             add_violations(table, listing->token, keys[i]);
         else
@@ -110,14 +108,11 @@ static struct key_selector select_secrets(const struct listing *listing)
 
 static enum cli_exit list_with_login(struct listing *listing, const char *token)
 {
-    struct login_options options = listing->login;
     const struct key_selector secrets = select_secrets(listing);
     struct login *login = NULL;
     struct key_list list = begin_token(listing, token);
 
-    options.token = token;
-
-    enum cli_exit code = login_open(&options, &login);
+    enum cli_exit code = login_open(token, cli_options.pin_file, &login);
     if (code == CLI_OK)
         code = key_find_with_login(login, &listing->selector, &list);
     if (code == CLI_OK && listing->is_noncompliant)
@@ -155,7 +150,7 @@ static enum cli_exit list_tokens(struct listing *listing, struct km_client *clie
 
     /* Trying one PIN on every token would lock this identity out of the others. */
     if (tokens->n_tokens > 1 && cluster_has_role(client, KM_ROLE_CLIENT) &&
-        login_pin_file(&listing->login))
+        login_pin_file(cli_options.pin_file))
         return KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens; use --token to name "
                                          "the one that the PIN file is for");
 
@@ -176,23 +171,19 @@ static enum cli_exit list_tokens(struct listing *listing, struct km_client *clie
 
 static enum cli_exit list_all_tokens(struct listing *listing)
 {
-    Kmw__Reply *reply = NULL;
-    struct km_client *client = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = cluster_open(listing->login.config, listing->login.timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_list_tokens(client, &reply);
+    struct km_client *client = cluster_connect();
+    enum cli_exit code = cluster_list_tokens(client, &reply);
     if (code == CLI_OK)
         code = list_tokens(listing, client, reply->token_list);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 
 static void print_table(const struct listing *listing, enum cli_exit code)
 {
-    if (listing->n_rows > 0 || (code == CLI_OK && listing->is_json))
+    if (listing->n_rows > 0 || (code == CLI_OK && cli_options.is_json))
         cli_table_print(listing->table);
     else if (code == CLI_OK)
         puts(listing->is_noncompliant
@@ -203,11 +194,11 @@ static void print_table(const struct listing *listing, enum cli_exit code)
 static enum cli_exit run(struct listing *listing)
 {
     listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object;
-    listing->is_json |= listing->is_json_lines;
+    cli_options.is_json |= listing->is_json_lines;
     listing->table = new_table(listing);
 
-    enum cli_exit code = listing->login.token ? list_with_login(listing, listing->login.token)
-                                              : list_all_tokens(listing);
+    enum cli_exit code =
+        cli_options.token ? list_with_login(listing, cli_options.token) : list_all_tokens(listing);
 
     /* A mistyped name must not pass the check. */
     const struct key_selector *selector = &listing->selector;
@@ -225,19 +216,17 @@ static enum cli_exit run(struct listing *listing)
     return code;
 }
 
-enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_list(void)
 {
     struct listing listing = {0};
     const struct km_option options[] = {
-        {"token", KM_OPT_TEXT, &listing.login.token, "LABEL",
+        {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
          .help = "token label (default: all visible tokens)"},
         KEY_NAME_OPTIONS(&listing.selector),
         {"versions", KM_OPT_FLAG, &listing.has_all_versions, NULL,
          .help = "list every version, not only the current one"},
         {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,
          .help = "list only keys and secrets that violate the policy"},
-        LOGIN_OPTIONS(&listing.login),
-        CLI_JSON_OPTION(&listing.is_json),
         {"json-lines", KM_OPT_FLAG, &listing.is_json_lines, NULL,
          .help = "print a line of JSON for each key as it arrives, unsorted"},
         {0},
@@ -250,7 +239,7 @@ enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv
         "A client needs the user PIN of each token. Operators, officers and auditors need none.",
         "--noncompliant --config auditor.conf",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    return code == CLI_PROCEED ? run(&listing) : code;
+    cli_parse(&usage);
+    return run(&listing);
 }

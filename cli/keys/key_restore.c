@@ -47,15 +47,13 @@ struct job {
     const char *reseal;
     const char *master_key;
     const char *server_config;
-    const char *config;
     unsigned version;
-    unsigned timeout_s;
     bool takes_all;
-    struct km_confirm_options confirm;
 
     uint8_t id[KEY_ID_MAX]; /* from --id */
     size_t id_len;
-    struct cluster_token token;
+    Kmw__Reply *tokens;
+    Kmw__TokenInfo *token; /* within `tokens` */
     struct km_backup backup;
     struct km_secret old_key;       /* the backup's master key, for --reseal */
     struct km_backend *old_backend; /* likewise */
@@ -177,7 +175,7 @@ static enum km_err select_object(void *arg, const Kml__BackupObject *found)
     ProtobufCBinaryData seal = {0};
     enum km_err err = KM_OK;
 
-    if (strcmp(source.token, job->selector.token) != 0)
+    if (strcmp(source.token, cli_options.token) != 0)
         return KM_OK;
 
     Kml__Metadata *metadata =
@@ -235,7 +233,7 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
                               "%s has no such object in token '%s'; --all --dry-run lists what it "
                               "can restore",
-                              job->from, job->selector.token);
+                              job->from, cli_options.token);
 
     qsort(job->objects, job->n, sizeof(*job->objects), compare_objects);
     return KM_OK;
@@ -304,8 +302,8 @@ static enum cli_exit send_request(const struct job *job, struct object *objects,
 {
     ProtobufCBinaryData packed[KM_OBJECTS_PER_COMMAND];
     Kmw__KeyRestore body = KMW__KEY_RESTORE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     for (size_t i = 0; i < n; i++)
         if (!objects[i].is_refused)
@@ -315,18 +313,15 @@ static enum cli_exit send_request(const struct job *job, struct object *objects,
     body.new_label = (char *)job->new_label;
     body.dry_run = is_dry_run;
     body.is_continuation = continues_key(job, objects);
-    request.token = job->token.info->id;
-    request.op_case = KMW__REQUEST__OP_KEY_RESTORE;
-    request.key_restore = &body;
+    request.token = job->token->id;
 
-    enum cli_exit code = is_dry_run ? cluster_call(job->token.client, &request, &reply)
-                                    : cluster_call_once(job->token.client, &request, &reply);
+    enum cli_exit code = is_dry_run ? cluster_call(cluster_connect(), &request, &reply)
+                                    : cluster_call_once(cluster_connect(), &request, &reply);
     for (size_t i = 0; code == CLI_OK && i < n; i++)
         objects[i].is_missing = reply->result_case == KMW__REPLY__RESULT_KEY_RESTORE &&
                                 i < reply->key_restore->n_is_missing &&
                                 reply->key_restore->is_missing[i];
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
@@ -392,7 +387,7 @@ static void print_missing(const struct job *job)
         key_hex_cell(table, &each->metadata->id);
     }
 
-    printf("This restores to token '%s':\n\n", job->selector.token);
+    printf("This restores to token '%s':\n\n", cli_options.token);
     cli_table_print(table);
     puts("\nThey get the attributes that they had in the backup, without later restrictions.");
     if (job->new_label[0] != '\0')
@@ -442,7 +437,7 @@ static void print_all_obstacles(const struct job *job)
     struct key_list list = {0};
 
     for (size_t i = 0; i < KM_COUNT(kinds); i++)
-        if (key_find_in(job->token.client, job->token.info->id, &kinds[i], &list) != CLI_OK)
+        if (key_find_in(cluster_connect(), job->token->id, &kinds[i], &list) != CLI_OK)
             break;
 
     for (size_t i = 0; i < list.n; i++)
@@ -461,12 +456,12 @@ static enum cli_exit restore_missing(struct job *job)
     size_t n = count_missing(job->objects, job->n);
 
     if (check == CLI_OK && n == 0)
-        printf("Token '%s' has these objects already.\n", job->selector.token);
+        printf("Token '%s' has these objects already.\n", cli_options.token);
     if (n == 0 || (check != CLI_OK && check != CLI_REFUSED))
         return check;
 
     print_missing(job);
-    enum cli_exit code = cli_confirm(&job->confirm, "Restore these objects?");
+    enum cli_exit code = cli_confirm("Restore these objects?");
     if (code == CLI_PROCEED)
         code = send_all(job, false /* is_dry_run */);
 
@@ -496,10 +491,10 @@ static enum cli_exit run(struct job *job)
     /* Check the token and the role before the custodians are asked for their shares. */
     enum cli_exit code = cli_disable_core_dumps();
     if (code == CLI_OK)
-        code = cluster_open_token(job->config, job->timeout_s, selector->token, &job->token);
+        code = cluster_find_token(cluster_connect(), cli_options.token, &job->tokens, &job->token);
     if (code != CLI_OK)
         return code;
-    if (!cluster_has_role(job->token.client, KM_ROLE_OFFICER))
+    if (!cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "restoring a key needs the role officer; check --config");
     if (read_backup(job) != KM_OK)
@@ -511,12 +506,12 @@ static enum cli_exit run(struct job *job)
     return code;
 }
 
-enum cli_exit cli_key_restore(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_restore(void)
 {
     struct job job = {.new_label = ""};
     const struct km_option options[] = {
         {"from", KM_OPT_TEXT, &job.from, "FILE", .help = "backup file", .is_required = true},
-        KEY_SELECTOR_OPTIONS(&job.selector),
+        KEY_NAME_OPTIONS(&job.selector),
         {"secret", KM_OPT_TEXT, &job.secret, "NAME", .help = "select a secret"},
         {"all", KM_OPT_FLAG, &job.takes_all, NULL, .help = "select every object of the token"},
         {"version", KM_OPT_NUMBER, &job.version, "N", .help = "only this version (default: all)",
@@ -528,9 +523,6 @@ enum cli_exit cli_key_restore(const struct cli_command *self, int argc, char **a
         CLI_KEY_CONFIG_OPTION(&job.server_config),
         {"master-key", KM_OPT_TEXT, &job.master_key, "FILE",
          .help = "with --reseal: the backup's master key, unless it includes that"},
-        CLI_CONFIRM_OPTIONS(&job.confirm),
-        CLUSTER_CONFIG_OPTION(&job.config),
-        CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -543,11 +535,9 @@ enum cli_exit cli_key_restore(const struct cli_command *self, int argc, char **a
         "--from monday.kmb --token pay --label card-2019",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = run(&job);
+    enum cli_exit code = run(&job);
 
     for (size_t i = 0; i < job.n; i++) {
         free(job.objects[i].packed.data);
@@ -560,6 +550,6 @@ enum cli_exit cli_key_restore(const struct cli_command *self, int argc, char **a
         job.new_backend->ops->close(job.new_backend);
     free(job.objects);
     km_secret_free(&job.old_key);
-    cluster_close_token(&job.token);
+    kmw__reply__free_unpacked(job.tokens, NULL);
     return code;
 }

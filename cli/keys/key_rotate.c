@@ -15,11 +15,8 @@
 #define ROLE_TEXT "A client needs the token's user PIN. An officer needs none."
 
 struct command {
-    struct login_options login_options;
     struct key_selector selector;
     unsigned version; /* 0: none is selected */
-    bool is_json;
-    struct km_confirm_options confirm;
 
     /* For `rotate`: */
     Kmw__RotationMode mode;
@@ -53,16 +50,14 @@ static enum cli_exit fetch_key(struct command *command)
 
 static enum cli_exit run(struct command *command, enum cli_exit (*step)(struct command *command))
 {
-    enum cli_exit code = login_open(&command->login_options, &command->login);
+    command->login = login_connect();
 
-    if (code == CLI_OK)
-        code = fetch_key(command);
+    enum cli_exit code = fetch_key(command);
     if (code == CLI_OK)
         code = step(command);
 
     kmw__reply__free_unpacked(command->before, NULL);
     kmw__reply__free_unpacked(command->after, NULL);
-    login_close(command->login);
     return code;
 }
 
@@ -76,7 +71,7 @@ static enum cli_exit change(struct command *command, Kmw__Request *request,
                             const Kmw__KeyInfo **ret)
 {
     uint32_t number = command->version;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code = login_call(command->login, request, true /* is_change */, &reply);
     if (code != CLI_OK)
@@ -84,7 +79,6 @@ static enum cli_exit change(struct command *command, Kmw__Request *request,
 
     if (reply->result_case == KMW__REPLY__RESULT_OBJECTS && reply->objects->n_objects > 0)
         number = reply->objects->objects[0]->key_version;
-    kmw__reply__free_unpacked(reply, NULL);
 
     code = key_fetch_versions(command->login, command->before->key_show->key->id, &command->after);
     *ret = code == CLI_OK ? key_find_version(command->after->key_show, number) : NULL;
@@ -139,7 +133,7 @@ static void warn_of_derivation(const struct command *command)
 
 static enum cli_exit confirm_replacement(const struct command *command)
 {
-    if (command->confirm.yes && !command->confirm.dry_run)
+    if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
         return CLI_PROCEED;
 
     fprintf(stderr,
@@ -147,7 +141,7 @@ static enum cli_exit confirm_replacement(const struct command *command)
             "new version. This cannot be undone.\n",
             command->version);
     warn_of_derivation(command);
-    return cli_confirm(&command->confirm, "Revoke and replace this version?");
+    return cli_confirm("Revoke and replace this version?");
 }
 
 static void print_new_version(const struct command *command, const Kmw__KeyInfo *version)
@@ -215,7 +209,7 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
                                       ? key_find_version(command->after->key_show, command->version)
                                       : NULL;
 
-    if (!command->is_json) {
+    if (!cli_options.is_json) {
         print_new_version(command, version);
         if (revoked)
             print_revoked_version(revoked);
@@ -237,7 +231,7 @@ static enum cli_exit rotate(struct command *command)
     uint32_t current = command->before->key_show->key->key_version;
     Kmw__Key key = reference_to(command, current);
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     const Kmw__KeyInfo *version = NULL;
 
     if (command->is_compromised) {
@@ -253,8 +247,6 @@ static enum cli_exit rotate(struct command *command)
 
     body.key = &key;
     body.mode = command->mode;
-    request.op_case = KMW__REQUEST__OP_KEY_ROTATE;
-    request.key_rotate = &body;
 
     enum cli_exit code = change(command, &request, &version);
     if (code == CLI_OK)
@@ -276,15 +268,12 @@ static bool read_mode(const char *text, Kmw__RotationMode *ret)
 
 /* clang-format off */
 #define COMMON_OPTIONS(command, version_help) \
-    LOGIN_TOKEN_OPTION(&(command)->login_options), \
     KEY_NAME_OPTIONS(&(command)->selector), \
     {"version", KM_OPT_NUMBER, &(command)->version, "N", .help = version_help, .min = 1, \
-     .max = INT32_MAX}, \
-    LOGIN_OPTIONS(&(command)->login_options), \
-    CLI_JSON_OPTION(&(command)->is_json)
+     .max = INT32_MAX}
 /* clang-format on */
 
-enum cli_exit cli_key_rotate(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_rotate(void)
 {
     struct command command = {0};
     const char *mode = NULL;
@@ -294,7 +283,6 @@ enum cli_exit cli_key_rotate(const struct cli_command *self, int argc, char **ar
          .help = "transparent, versioned or staged, for a key that has no mode yet"},
         {"compromised", KM_OPT_FLAG, &command.is_compromised, NULL,
          .help = "revoke a version in the same step (officers only)"},
-        CLI_CONFIRM_OPTIONS(&command.confirm),
         {0},
     };
     const struct cli_usage usage = {
@@ -306,14 +294,12 @@ enum cli_exit cli_key_rotate(const struct cli_command *self, int argc, char **ar
         "--token web --label tls",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     if (mode && !read_mode(mode, &command.mode))
         return KM_LOG_FAILURE(CLI_USAGE, "--mode takes transparent, versioned or staged, not '%s'",
                               mode);
-    if (!command.is_compromised && (command.version > 0 || command.confirm.dry_run))
+    if (!command.is_compromised && (command.version > 0 || cli_options.confirm.dry_run))
         return KM_LOG_FAILURE(CLI_USAGE, "--version and --dry-run need --compromised");
 
     return run(&command, rotate);
@@ -333,7 +319,7 @@ static uint32_t version_to_promote(const Kmw__KeyShowReply *show)
 static enum cli_exit promote(struct command *command)
 {
     Kmw__KeyPromote body = KMW__KEY_PROMOTE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     const Kmw__KeyInfo *version = NULL;
 
     if (command->version == 0)
@@ -345,8 +331,6 @@ static enum cli_exit promote(struct command *command)
     Kmw__Key key = reference_to(command, command->version);
 
     body.key = &key;
-    request.op_case = KMW__REQUEST__OP_KEY_PROMOTE;
-    request.key_promote = &body;
 
     enum cli_exit code = change(command, &request, &version);
     if (code != CLI_OK)
@@ -354,7 +338,7 @@ static enum cli_exit promote(struct command *command)
 
     uint32_t previous = command->before->key_show->key->key_version;
 
-    if (command->is_json)
+    if (cli_options.is_json)
         cli_json_print(version_json(command, version));
     else if (previous == command->version)
         printf("Version %u is already the current version.\n", previous);
@@ -365,7 +349,7 @@ static enum cli_exit promote(struct command *command)
     return CLI_OK;
 }
 
-enum cli_exit cli_key_promote(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_promote(void)
 {
     struct command command = {0};
     const struct km_option options[] = {
@@ -378,9 +362,9 @@ enum cli_exit cli_key_promote(const struct cli_command *self, int argc, char **a
         "version that is still active.\n" ROLE_TEXT,
         "--token web --label tls",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    return code != CLI_PROCEED ? code : run(&command, promote);
+    cli_parse(&usage);
+    return run(&command, promote);
 }
 
 /* --- retire --- */
@@ -390,7 +374,7 @@ static enum cli_exit confirm_retirement(const struct command *command)
     const Kmw__KeyInfo *version = key_find_version(command->before->key_show, command->version);
     char time[CLI_TIME_SIZE];
 
-    if (command->confirm.yes && !command->confirm.dry_run)
+    if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
         return CLI_PROCEED;
 
     fprintf(stderr,
@@ -399,14 +383,14 @@ static enum cli_exit confirm_retirement(const struct command *command)
             command->version,
             version->last_use_ms > 0 ? cli_format_time(version->last_use_ms, time) : "none");
     warn_of_derivation(command);
-    return cli_confirm(&command->confirm, "Retire this version?");
+    return cli_confirm("Retire this version?");
 }
 
 static enum cli_exit retire(struct command *command)
 {
     Kmw__Key key = reference_to(command, command->version);
     Kmw__KeyRetire body = KMW__KEY_RETIRE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     const Kmw__KeyInfo *version = NULL;
 
     if (command->version == 0)
@@ -422,14 +406,12 @@ static enum cli_exit retire(struct command *command)
         return answer;
 
     body.key = &key;
-    request.op_case = KMW__REQUEST__OP_KEY_RETIRE;
-    request.key_retire = &body;
 
     enum cli_exit code = change(command, &request, &version);
     if (code != CLI_OK)
         return code;
 
-    if (command->is_json)
+    if (cli_options.is_json)
         cli_json_print(version_json(command, version));
     else
         printf("Version %u is deactivated.%s\n", command->version,
@@ -437,12 +419,11 @@ static enum cli_exit retire(struct command *command)
     return CLI_OK;
 }
 
-enum cli_exit cli_key_retire(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_retire(void)
 {
     struct command command = {0};
     const struct km_option options[] = {
         COMMON_OPTIONS(&command, "the version, which must not be the current one"),
-        CLI_CONFIRM_OPTIONS(&command.confirm),
         {0},
     };
     const struct cli_usage usage = {
@@ -451,7 +432,7 @@ enum cli_exit cli_key_retire(const struct cli_command *self, int argc, char **ar
         "verifies. This cannot be undone.\n" ROLE_TEXT,
         "--token web --label tls --version 1",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    return code != CLI_PROCEED ? code : run(&command, retire);
+    cli_parse(&usage);
+    return run(&command, retire);
 }

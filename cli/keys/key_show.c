@@ -216,16 +216,11 @@ static void print_key(const char *token, const Kmw__KeyShowReply *show, bool is_
     cli_table_free(versions);
 }
 
-enum cli_exit cli_key_show(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_show(void)
 {
-    struct login_options opt = {0};
     struct key_selector selector = {0};
-    bool is_json = false;
     const struct km_option options[] = {
-        LOGIN_TOKEN_OPTION(&opt),
         KEY_NAME_OPTIONS(&selector),
-        LOGIN_OPTIONS(&opt),
-        CLI_JSON_OPTION(&is_json),
         {0},
     };
     const struct cli_usage usage = {
@@ -235,24 +230,18 @@ enum cli_exit cli_key_show(const struct cli_command *self, int argc, char **argv
         "A client needs the token's user PIN. Operators, officers and auditors need none.",
         "--token web --label tls",
     };
-    struct login *login = NULL;
     struct key_list list = {0};
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = login_open(&opt, &login);
-    if (code == CLI_OK)
-        code = key_find_one(login, &selector, &list);
+    struct login *login = login_connect();
+    enum cli_exit code = key_find_one(login, &selector, &list);
     if (code == CLI_OK)
         code = key_fetch_versions(login, list.keys[0]->id, &reply);
     if (code == CLI_OK)
-        print_key(opt.token, reply->key_show, is_json);
+        print_key(cli_options.token, reply->key_show, cli_options.is_json);
 
-    kmw__reply__free_unpacked(reply, NULL);
     key_list_free(&list);
-    login_close(login);
     return code;
 }

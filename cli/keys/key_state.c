@@ -25,12 +25,8 @@
 struct options {
     struct key_selector selector;
     const char *secret; /* a name, instead of the options that select a key */
-    const char *config;
-    unsigned timeout_s;
-    unsigned version; /* 0: all */
+    unsigned version;   /* 0: all */
     bool may_process;
-    bool is_json;
-    struct km_confirm_options confirm;
 };
 
 static void swap_keys(struct key_list *list, size_t i, size_t j)
@@ -105,12 +101,12 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
     if (list->n == 0 && selector->wants_secrets)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "token '%s' has no such secret; see `keymoot secret list`",
-                              selector->token);
+                              cli_options.token);
     if (list->n == 0) {
         km_log(KM_LOG_ERROR,
                "token '%s' has no such key; see `keymoot key list`, or use --fingerprint if the "
                "key's objects may have been renamed or destroyed",
-               selector->token);
+               cli_options.token);
         return CLI_REFUSED;
     }
 
@@ -164,13 +160,12 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
 static enum cli_exit confirm_revocation(struct km_client *client, const struct options *opt,
                                         const Kmw__KeySetState *body)
 {
-    const struct key_selector all = {.token = opt->selector.token,
-                                     .wants_secrets = opt->selector.wants_secrets};
+    const struct key_selector all = {.wants_secrets = opt->selector.wants_secrets};
     struct key_list list = {0};
     uint8_t token[16];
     size_t n = 0;
 
-    if (opt->confirm.yes && !opt->confirm.dry_run)
+    if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
         return CLI_PROCEED;
 
     enum cli_exit code = key_find(client, &all, token, &list);
@@ -184,17 +179,17 @@ static enum cli_exit confirm_revocation(struct km_client *client, const struct o
     fprintf(stderr,
             "These objects on token '%s' would be revoked. This cannot be undone; "
             "to disable a key temporarily, use `keymoot key suspend`.\n",
-            opt->selector.token);
-    key_print(list.keys, n, opt->is_json);
+            cli_options.token);
+    key_print(list.keys, n, cli_options.is_json);
     key_list_free(&list);
-    return cli_confirm(&opt->confirm, "Revoke this key?");
+    return cli_confirm("Revoke this key?");
 }
 
 static enum cli_exit change(struct km_client *client, const struct options *opt, uint8_t token[16],
                             Kmw__KeySetState body)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     if (body.state == KMW__KEY_STATE__KEY_DEACTIVATED ||
         body.state == KMW__KEY_STATE__KEY_COMPROMISED) {
@@ -203,17 +198,15 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
             return answer;
     }
 
-    request.op_case = KMW__REQUEST__OP_KEY_STATE;
-    request.key_state = &body;
     request.token = km_bytes(token, 16);
 
     enum cli_exit code = cluster_call_once(client, &request, &reply);
     if (code != CLI_OK)
         return code;
-    if (reply->key_list) {
+    if (reply->result_case == KMW__REPLY__RESULT_KEY_LIST) {
         const Kmw__KeyListReply *done = reply->key_list;
-        key_print(done->keys, done->n_keys, opt->is_json);
-        if (!opt->is_json && done->n_keys > 0)
+        key_print(done->keys, done->n_keys, cli_options.is_json);
+        if (!cli_options.is_json && done->n_keys > 0)
             printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "",
                    done->n_keys, done->n_keys == 1 ? "" : "s");
 
@@ -226,7 +219,6 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
         }
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
@@ -241,7 +233,7 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
     enum cli_exit code = key_find(client, selector, token, &list);
 
     if (code == CLI_OK)
-        code = check_selection(selector, &list, opt->is_json);
+        code = check_selection(selector, &list, cli_options.is_json);
 
     if (code == CLI_OK) {
         const Kmw__KeyInfo *key = newest_version(&list);
@@ -266,15 +258,13 @@ static enum cli_exit change_by_fingerprint(struct km_client *client, const struc
     size_t len = 0;
 
     if (!key_read_hex(selector->fingerprint, fingerprint, sizeof(fingerprint), &len) ||
-        len != sizeof(fingerprint)) {
-        km_log(KM_LOG_ERROR, "--fingerprint takes 32 hexadecimal digits, not '%s'",
-               selector->fingerprint);
-        return CLI_USAGE;
-    }
+        len != sizeof(fingerprint))
+        return KM_LOG_FAILURE(CLI_USAGE, "--fingerprint takes 32 hexadecimal digits, not '%s'",
+                              selector->fingerprint);
 
     body.fingerprint = km_bytes(fingerprint, len);
 
-    enum cli_exit code = key_find_token(client, selector->token, token);
+    enum cli_exit code = key_find_token(client, cli_options.token, token);
     return code == CLI_OK ? change(client, opt, token, body) : code;
 }
 
@@ -282,61 +272,48 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
 {
     struct key_selector *selector = &opt->selector;
     Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
-    struct km_client *client = NULL;
     bool has_attributes = selector->id || selector->label || selector->object;
 
-    if (has_attributes + (selector->fingerprint != NULL) + (opt->secret != NULL) != 1) {
-        km_log(KM_LOG_ERROR,
-               "select a key either with --id, --label or --object, or with --fingerprint alone, "
-               "or a secret with --secret alone; see `keymoot key list`");
-        return CLI_USAGE;
-    }
+    if (has_attributes + (selector->fingerprint != NULL) + (opt->secret != NULL) != 1)
+        return KM_LOG_FAILURE(
+            CLI_USAGE,
+            "select a key either with --id, --label or --object, or with --fingerprint alone, "
+            "or a secret with --secret alone; see `keymoot key list`");
 
     if (opt->secret) {
         selector->label = opt->secret;
         selector->wants_secrets = true;
     }
 
-    enum cli_exit code = cluster_open(opt->config, opt->timeout_s, &client);
-    if (code != CLI_OK)
-        return code;
+    struct km_client *client = cluster_connect();
 
-    if (cluster_has_role(client, KM_ROLE_CLIENT)) {
-        km_client_free(client);
+    if (cluster_has_role(client, KM_ROLE_CLIENT))
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "the role client may not change a key's state; use "
                               "--config with an officer's certificate, or `keymoot key retire`");
-    }
 
     body.state = state;
     body.may_process = opt->may_process;
     body.version = opt->version;
     if (!selector->fingerprint)
-        code = change_by_attributes(client, opt, body);
-    else
-        code = change_by_fingerprint(client, opt, body);
-
-    km_client_free(client);
-    return code;
+        return change_by_attributes(client, opt, body);
+    return change_by_fingerprint(client, opt, body);
 }
 
 /* clang-format off */
 #define STATE_OPTIONS \
-    KEY_SELECTOR_OPTIONS(&opt.selector), \
+    KEY_NAME_OPTIONS(&opt.selector), \
     {"fingerprint", KM_OPT_TEXT, &opt.selector.fingerprint, "HEX", \
      .help = "select by fingerprint, from `keymoot key list`"}, \
     {"secret", KM_OPT_TEXT, &opt.secret, "NAME", .help = "select a secret instead of a key"}, \
     {"version", KM_OPT_NUMBER, &opt.version, "N", .min = 1, .max = INT32_MAX, \
-     .help = "change only this version of a rotated key"}, \
-    CLUSTER_CONFIG_OPTION(&opt.config), \
-    CLUSTER_TIMEOUT_OPTION(&opt.timeout_s), \
-    CLI_JSON_OPTION(&opt.is_json)
+     .help = "change only this version of a rotated key"}
 #define PROCESS_OPTION \
     {"process", KM_OPT_FLAG, &opt.may_process, NULL, \
      .help = "still allow old data to be verified, decrypted and unwrapped"}
 /* clang-format on */
 
-enum cli_exit cli_key_suspend(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_suspend(void)
 {
     struct options opt = {0};
     const struct km_option options[] = {STATE_OPTIONS, PROCESS_OPTION, {0}};
@@ -344,23 +321,21 @@ enum cli_exit cli_key_suspend(const struct cli_command *self, int argc, char **a
                                     "Undo this with `keymoot key resume`.\n" STATE_TEXT
                                     "The command requires an operator or officer certificate.",
                                     "--token web --label tls"};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    return code != CLI_PROCEED ? code : run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
+    cli_parse(&usage);
+    return run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
 }
 
-enum cli_exit cli_key_resume(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_resume(void)
 {
     struct options opt = {0};
     const struct km_option options[] = {STATE_OPTIONS, {0}};
     const struct cli_usage usage = {options, "A revoked key cannot be resumed. " ROLE_TEXT,
                                     "--token web --label tls"};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    return code != CLI_PROCEED ? code : run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
+    cli_parse(&usage);
+    return run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
 }
 
-enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_revoke(void)
 {
     struct options opt = {0};
     bool is_deactivated = false;
@@ -369,14 +344,13 @@ enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **ar
         PROCESS_OPTION,
         {"deactivated", KM_OPT_FLAG, &is_deactivated, NULL,
          .help = "mark the key as deactivated instead of compromised"},
-        CLI_CONFIRM_OPTIONS(&opt.confirm),
         {0},
     };
     const struct cli_usage usage = {options, "This cannot be undone.\n" STATE_TEXT ROLE_TEXT,
                                     "--token web --label tls"};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    cli_parse(&usage);
     Kmw__KeyState state =
         is_deactivated ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
 
-    return code != CLI_PROCEED ? code : run(&opt, state);
+    return run(&opt, state);
 }

@@ -25,7 +25,6 @@
 #define UNRESERVED "-._~"
 
 struct uri_options {
-    struct login_options login;
     struct key_selector selector;
     unsigned version;
     const char *pin_source;
@@ -129,7 +128,7 @@ static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo
         return KM_LOG_FAILURE(CLI_REFUSED, "--pem is for private keys, but this is a %s key",
                               object_class_name(key->class_));
 
-    char *uri = format_uri(opt->login.token, key, has_id, pin_path);
+    char *uri = format_uri(cli_options.token, key, has_id, pin_path);
     if (opt->is_pem)
         code = write_pem(opt->out, uri);
     else
@@ -160,8 +159,7 @@ static enum cli_exit run(struct uri_options *opt)
 {
     char pin_path[PATH_MAX] = "";
     struct stat status;
-    struct login *login = NULL;
-    Kmw__Reply *versions = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *versions = NULL;
     const Kmw__KeyInfo *key = NULL;
 
     if (opt->out && !opt->is_pem)
@@ -173,25 +171,21 @@ static enum cli_exit run(struct uri_options *opt)
         return KM_LOG_FAILURE(CLI_USAGE, "--pin-source takes the path of an existing PIN file");
     if (opt->pin_source)
         warn_of_long_pin(pin_path);
-    if (!login_pin_file(&opt->login))
-        opt->login.pin_file = opt->pin_source;
+    if (!login_pin_file(cli_options.pin_file))
+        cli_options.pin_file = opt->pin_source;
 
-    enum cli_exit code = login_open(&opt->login, &login);
-    if (code == CLI_OK)
-        code = key_select_version(login, &opt->selector, opt->version, &versions, &key);
+    enum cli_exit code =
+        key_select_version(login_connect(), &opt->selector, opt->version, &versions, &key);
     if (code == CLI_OK)
         code = print_uri(opt, key, pin_path);
 
-    kmw__reply__free_unpacked(versions, NULL);
-    login_close(login);
     return code;
 }
 
-enum cli_exit cli_key_uri(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_key_uri(void)
 {
     struct uri_options opt = {0};
     const struct km_option options[] = {
-        LOGIN_TOKEN_OPTION(&opt.login),
         KEY_NAME_OPTIONS(&opt.selector),
         {"version", KM_OPT_NUMBER, &opt.version, "N",
          .help = "name this version (default: whichever is current when the URI is used)", .min = 1,
@@ -201,7 +195,6 @@ enum cli_exit cli_key_uri(const struct cli_command *self, int argc, char **argv)
         {"pem", KM_OPT_FLAG, &opt.is_pem, NULL,
          .help = "wrap the URI as a key file for OpenSSL's pkcs11-provider"},
         KEY_OUT_OPTION(&opt.out),
-        LOGIN_OPTIONS(&opt.login),
         {0},
     };
     const struct cli_usage usage = {
@@ -213,6 +206,6 @@ enum cli_exit cli_key_uri(const struct cli_command *self, int argc, char **argv)
         "--token web --label tls --pin-source /etc/keymoot/web.pin --pem --out tls.pem",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    return code == CLI_PROCEED ? run(&opt) : code;
+    cli_parse(&usage);
+    return run(&opt);
 }

@@ -15,7 +15,6 @@
 #include <unistd.h>
 
 struct get_options {
-    struct login_options login;
     const char *name;
     const char *field;
     const char *out;
@@ -124,18 +123,16 @@ static enum cli_exit get(struct login *login, const struct get_options *options)
     return code;
 }
 
-enum cli_exit cli_secret_get(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_secret_get(void)
 {
     struct get_options wanted = {.version = SECRET_CURRENT};
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&wanted.name),
-        LOGIN_TOKEN_OPTION(&wanted.login),
         SECRET_VERSION_OPTION(&wanted.version, "version to read (default: the current one)"),
         {"field", KM_OPT_TEXT, &wanted.field, "FIELD",
          .help = "read only this field of a secret that has fields"},
         {"out", KM_OPT_TEXT, &wanted.out, "FILE",
          .help = "create or replace this file, with mode 0600 (default: standard output)"},
-        LOGIN_OPTIONS(&wanted.login),
         {0},
     };
     const struct cli_usage usage = {
@@ -143,17 +140,8 @@ enum cli_exit cli_secret_get(const struct cli_command *self, int argc, char **ar
         "The command requires a client certificate and the action `export`. Each read is audited.",
         "db/password --token web --pin-file web.pin",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    struct login *login = NULL;
-
-    code = login_open(&wanted.login, &login);
-    if (code == CLI_OK)
-        code = get(login, &wanted);
-
-    login_close(login);
-    return code;
+    return get(login_connect(), &wanted);
 }

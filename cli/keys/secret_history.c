@@ -19,8 +19,6 @@ static const struct cli_column columns[] = {
 };
 
 struct delete_options {
-    struct login_options login;
-    struct km_confirm_options confirm;
     const char *name;
     unsigned version; /* 0: all */
     bool cancels;
@@ -63,35 +61,21 @@ static void print_versions(const Kmw__KeyShowReply *shown, uint32_t number, bool
 
 /* --- history --- */
 
-enum cli_exit cli_secret_history(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_secret_history(void)
 {
-    struct login_options login_options = {0};
     const char *name = NULL;
-    bool is_json = false;
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&name),
-        LOGIN_TOKEN_OPTION(&login_options),
-        LOGIN_OPTIONS(&login_options),
-        CLI_JSON_OPTION(&is_json),
         {0},
     };
     const struct cli_usage usage = {options, NULL, "db/password --token web"};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    struct login *login = NULL;
-    Kmw__Reply *reply = NULL;
-
-    code = login_open(&login_options, &login);
+    cli_parse(&usage);
+    enum cli_exit code = fetch_versions(login_connect(), name, &reply);
     if (code == CLI_OK)
-        code = fetch_versions(login, name, &reply);
-    if (code == CLI_OK)
-        print_versions(reply->key_show, 0 /* number */, is_json);
+        print_versions(reply->key_show, 0 /* number */, cli_options.is_json);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    login_close(login);
     return code;
 }
 
@@ -100,7 +84,7 @@ enum cli_exit cli_secret_history(const struct cli_command *self, int argc, char 
 /* Returns CLI_PROCEED or the exit status. */
 static enum cli_exit confirm_deletion(struct login *login, const struct delete_options *options)
 {
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code = fetch_versions(login, options->name, &reply);
     if (code != CLI_OK)
@@ -113,10 +97,9 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
                               options->name, options->version);
     } else {
         print_versions(reply->key_show, options->version, false /* is_json */);
-        code = cli_confirm(&options->confirm, "Delete the versions shown?");
+        code = cli_confirm("Delete the versions shown?");
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
@@ -145,17 +128,14 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
     return CLI_OK;
 }
 
-enum cli_exit cli_secret_delete(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_secret_delete(void)
 {
     struct delete_options wanted = {0};
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&wanted.name),
-        LOGIN_TOKEN_OPTION(&wanted.login),
         SECRET_VERSION_OPTION(&wanted.version, "delete only this version (default: all)"),
         {"cancel", KM_OPT_FLAG, &wanted.cancels, NULL,
          .help = "undo a deletion during its waiting period"},
-        CLI_CONFIRM_OPTIONS(&wanted.confirm),
-        LOGIN_OPTIONS(&wanted.login),
         {0},
     };
     const struct cli_usage usage = {
@@ -164,21 +144,15 @@ enum cli_exit cli_secret_delete(const struct cli_command *self, int argc, char *
         "it ends. The command requires a client or officer certificate.",
         "db/password --token web --version 1",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
-    if (wanted.cancels && wanted.confirm.dry_run)
+    cli_parse(&usage);
+    if (wanted.cancels && cli_options.confirm.dry_run)
         return KM_LOG_FAILURE(CLI_USAGE, "--cancel cannot be combined with --dry-run");
 
-    struct login *login = NULL;
-
-    code = login_open(&wanted.login, &login);
-    if (code == CLI_OK)
-        code = wanted.cancels ? CLI_PROCEED : confirm_deletion(login, &wanted);
+    struct login *login = login_connect();
+    enum cli_exit code = wanted.cancels ? CLI_PROCEED : confirm_deletion(login, &wanted);
     if (code == CLI_PROCEED)
         code = delete_versions(login, &wanted);
 
-    login_close(login);
     return code;
 }

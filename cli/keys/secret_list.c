@@ -72,30 +72,15 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
     return CLI_OK;
 }
 
-enum cli_exit cli_secret_list(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_secret_list(void)
 {
-    struct login_options login_options = {0};
     const char *prefix = "";
-    bool is_json = false;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &prefix, "PREFIX", .help = "list only names that begin with this"},
-        LOGIN_TOKEN_OPTION(&login_options),
-        LOGIN_OPTIONS(&login_options),
-        CLI_JSON_OPTION(&is_json),
         {0},
     };
     const struct cli_usage usage = {options, NULL, "db/ --token web"};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    cli_parse(&usage);
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    struct login *login = NULL;
-
-    code = login_open(&login_options, &login);
-    if (code == CLI_OK)
-        code = print_list(login, prefix, is_json);
-
-    login_close(login);
-    return code;
+    return print_list(login_connect(), prefix, cli_options.is_json);
 }

@@ -30,14 +30,12 @@ static const char *const alphabets[] = {
 };
 
 struct put_options {
-    struct login_options login;
     const char *name;
     const char *file;
     const char *alphabet;
     unsigned len;
     unsigned expected_version;
     bool has_fields;
-    bool is_json;
 };
 
 /* --- reading the value; the caller frees `ret`, also after a failure --- */
@@ -105,7 +103,7 @@ static enum cli_exit store(struct login *login, const struct put_options *option
                            struct secret_update update)
 {
     struct km_error error = {0};
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     const Kmw__Object *object = NULL;
 
     update.checks_version = options->expected_version != NO_EXPECTATION;
@@ -116,23 +114,21 @@ static enum cli_exit store(struct login *login, const struct put_options *option
         return secret_log_failure(options->name, err, &error);
 
     bool awaits_backup = object->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION;
-    if (options->is_json)
+    if (cli_options.is_json)
         cli_json_print(json_pack("{ss sI sb}", "name", options->name, "version",
                                  (json_int_t)object->key_version, "awaits_backup", awaits_backup));
     else
         printf("Stored version %u of secret '%s'.%s\n", object->key_version, options->name,
                awaits_backup ? " It becomes current after the next `keymoot backup`." : "");
 
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
-enum cli_exit cli_secret_put(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_secret_put(void)
 {
     struct put_options put = {.expected_version = NO_EXPECTATION};
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&put.name),
-        LOGIN_TOKEN_OPTION(&put.login),
         {"in", KM_OPT_TEXT, &put.file, "FILE",
          .help = "file with the value (default: standard input, or a prompt)"},
         {"fields", KM_OPT_FLAG, &put.has_fields, NULL, .help = "the value is a JSON object"},
@@ -142,8 +138,6 @@ enum cli_exit cli_secret_put(const struct cli_command *self, int argc, char **ar
          .max = KM_SECRET_RANDOM_MAX,
          .help = "random bytes to encode, or alphanumeric characters (default: 32)"},
         EXPECTATION_OPTION(&put.expected_version),
-        LOGIN_OPTIONS(&put.login),
-        CLI_JSON_OPTION(&put.is_json),
         {0},
     };
     const struct cli_usage usage = {
@@ -153,19 +147,17 @@ enum cli_exit cli_secret_put(const struct cli_command *self, int argc, char **ar
         "officer certificate.",
         "db/password --token web --generate alphanumeric",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    Kmw__SecretFormat format = KMW__SECRET_FORMAT__INIT;
 
-    if (code != CLI_PROCEED)
+    cli_parse(&usage);
+    struct km_secret value = KM_SECRET_EMPTY;
+
+    enum cli_exit code = read_format(&put, &format);
+    if (code != CLI_OK)
         return code;
 
-    Kmw__SecretFormat format = KMW__SECRET_FORMAT__INIT;
-    struct km_secret value = KM_SECRET_EMPTY;
-    struct login *login = NULL;
-
-    code = read_format(&put, &format);
-    if (code == CLI_OK)
-        code = login_open(&put.login, &login);
-    if (code == CLI_OK && !put.alphabet)
+    struct login *login = login_connect();
+    if (!put.alphabet)
         code = read_value(&put, &value);
 
     const struct secret_update update = {
@@ -178,19 +170,15 @@ enum cli_exit cli_secret_put(const struct cli_command *self, int argc, char **ar
         code = store(login, &put, update);
 
     km_secret_free(&value);
-    login_close(login);
     return code;
 }
 
-enum cli_exit cli_secret_rotate(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_secret_rotate(void)
 {
     struct put_options put = {.expected_version = NO_EXPECTATION};
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&put.name),
-        LOGIN_TOKEN_OPTION(&put.login),
         EXPECTATION_OPTION(&put.expected_version),
-        LOGIN_OPTIONS(&put.login),
-        CLI_JSON_OPTION(&put.is_json),
         {0},
     };
     const struct cli_usage usage = {
@@ -199,17 +187,8 @@ enum cli_exit cli_secret_rotate(const struct cli_command *self, int argc, char *
         "with `keymoot secret put --generate`. Older versions remain readable.",
         "db/password --token web",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    struct login *login = NULL;
-
-    code = login_open(&put.login, &login);
-    if (code == CLI_OK)
-        code = store(login, &put, (struct secret_update){.rotates = true});
-
-    login_close(login);
-    return code;
+    return store(login_connect(), &put, (struct secret_update){.rotates = true});
 }

@@ -16,33 +16,29 @@ struct options {
     const char *so_pin_file;
     const char *user_pin_file;
     bool generates;
-    const char *config;
-    unsigned timeout_s;
 };
 
 static enum cli_exit send_request(struct km_client *client, const struct options *opt,
                                   const struct km_secret *so_pin, const struct km_secret *user_pin)
 {
     Kmw__TokenCreate body = KMW__TOKEN_CREATE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.label = (char *)opt->label;
     body.owner = (char *)opt->owner;
     body.so_pin = km_bytes(so_pin->data, so_pin->len);
     body.user_pin = km_bytes(user_pin->data, user_pin->len);
-    request.op_case = KMW__REQUEST__OP_TOKEN_CREATE;
-    request.token_create = &body;
 
     enum cli_exit code = cluster_call_once(client, &request, &reply);
     if (code != CLI_OK)
         return code;
 
-    if (reply->result_case == KMW__REPLY__RESULT_TOKEN_INIT && reply->token_init->token)
+    if (reply->token_init->token)
         printf("Created token '%s' for %s in slot %" PRIu64 ".\n", opt->label, opt->owner,
                reply->token_init->token->slot);
     else
-        code = KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a token; check its version");
+        code = KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
     if (code == CLI_OK && reply->token_init->is_owner_revoked)
         km_log(KM_LOG_WARN,
@@ -50,19 +46,16 @@ static enum cli_exit send_request(struct km_client *client, const struct options
                "identity invite`",
                opt->owner);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
 static enum cli_exit create(const struct options *opt)
 {
-    struct km_client *client = NULL;
     struct km_secret so_pin = KM_SECRET_EMPTY;
     struct km_secret user_pin = KM_SECRET_EMPTY;
 
-    enum cli_exit code = cluster_open(opt->config, opt->timeout_s, &client);
-    if (code == CLI_OK)
-        code = pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin);
+    struct km_client *client = cluster_connect();
+    enum cli_exit code = pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin);
     if (code == CLI_OK)
         code = pin_obtain("user PIN", opt->user_pin_file, opt->generates, &user_pin);
 
@@ -74,11 +67,10 @@ static enum cli_exit create(const struct options *opt)
 
     km_secret_free(&so_pin);
     km_secret_free(&user_pin);
-    km_client_free(client);
     return code;
 }
 
-enum cli_exit cli_token_create(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_token_create(void)
 {
     struct options opt = {0};
     const struct km_option options[] = {
@@ -91,8 +83,6 @@ enum cli_exit cli_token_create(const struct cli_command *self, int argc, char **
         {"user-pin-file", KM_OPT_TEXT, &opt.user_pin_file, "FILE",
          .help = "file with the user PIN (default: ask on the terminal)"},
         PIN_GENERATE_OPTION(&opt.generates),
-        CLUSTER_CONFIG_OPTION(&opt.config),
-        CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -102,6 +92,6 @@ enum cli_exit cli_token_create(const struct cli_command *self, int argc, char **
         "web --owner client/web-1 --generate --so-pin-file web.so-pin --user-pin-file web.pin",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    return code == CLI_PROCEED ? create(&opt) : code;
+    cli_parse(&usage);
+    return create(&opt);
 }

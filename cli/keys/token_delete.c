@@ -9,19 +9,11 @@
 
 #define KEYS_SHOWN_MAX 50
 
-struct options {
-    const char *label;
-    const char *config;
-    unsigned timeout_s;
-    struct km_confirm_options confirm;
-};
-
 static enum cli_exit show(struct km_client *client, const char *label, const Kmw__TokenInfo *token)
 {
     struct key_list list = {0};
-    uint8_t id[16];
 
-    enum cli_exit code = key_find(client, &(struct key_selector){.token = label}, id, &list);
+    enum cli_exit code = key_find_in(client, token->id, &(struct key_selector){0}, &list);
     if (code != CLI_OK)
         return code;
 
@@ -29,8 +21,7 @@ static enum cli_exit show(struct km_client *client, const char *label, const Kmw
            token->slot, token->objects, token->objects == 1 ? "" : "s", list.n,
            list.n == 1 ? "is a key" : "are keys");
 
-    code =
-        key_find(client, &(struct key_selector){.token = label, .wants_secrets = true}, id, &list);
+    code = key_find_in(client, token->id, &(struct key_selector){.wants_secrets = true}, &list);
     if (code != CLI_OK) {
         key_list_free(&list);
         return code;
@@ -50,43 +41,35 @@ static enum cli_exit show(struct km_client *client, const char *label, const Kmw
     return CLI_OK;
 }
 
-static enum cli_exit delete_token(struct km_client *client, const struct options *opt,
-                                  const Kmw__TokenInfo *token)
+static enum cli_exit delete_token(struct km_client *client, const Kmw__TokenInfo *token)
 {
     Kmw__TokenDelete body = KMW__TOKEN_DELETE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
 
-    enum cli_exit code = show(client, opt->label, token);
+    enum cli_exit code = show(client, cli_options.token, token);
     if (code != CLI_OK)
         return code;
 
-    code = cli_confirm(&opt->confirm, "Delete this token?");
+    code = cli_confirm("Delete this token?");
     if (code != CLI_PROCEED)
         return code;
 
     body.token = token->id;
     body.instance = token->instance;
     body.version = token->version;
-    request.op_case = KMW__REQUEST__OP_TOKEN_DELETE;
-    request.token_delete = &body;
 
-    code = cluster_call_once(client, &request, &reply);
+    code = cluster_call_once(client, &request, NULL);
     if (code == CLI_OK)
-        printf("Deleted token '%s'.\n", opt->label);
+        printf("Deleted token '%s'.\n", cli_options.token);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
-enum cli_exit cli_token_delete(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_token_delete(void)
 {
-    struct options opt = {0};
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &opt.label, "LABEL", .help = "token label", .is_required = true},
-        CLI_CONFIRM_OPTIONS(&opt.confirm),
-        CLUSTER_CONFIG_OPTION(&opt.config),
-        CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),
+        {NULL, KM_OPT_TEXT, &cli_options.token, "LABEL", .help = "token label",
+         .is_required = true},
         {0},
     };
     const struct cli_usage usage = {
@@ -96,16 +79,14 @@ enum cli_exit cli_token_delete(const struct cli_command *self, int argc, char **
         "token with the same label.",
         "web --dry-run",
     };
-    struct cluster_token token;
+    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
+    Kmw__TokenInfo *token = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = cluster_open_token(opt.config, opt.timeout_s, opt.label, &token);
+    enum cli_exit code = cluster_find_token(cluster_connect(), cli_options.token, &tokens, &token);
     if (code == CLI_OK)
-        code = delete_token(token.client, &opt, token.info);
+        code = delete_token(cluster_connect(), token);
 
-    cluster_close_token(&token);
     return code;
 }

@@ -116,47 +116,32 @@ static void print_text(const Kmw__TokenListReply *list, struct cli_table *tokens
                list->free_slot, list->free_slot);
 }
 
-enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_token_list(void)
 {
-    const char *config = NULL;
-    unsigned timeout_s = 0;
-    bool is_json = false;
-    const struct km_option options[] = {
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLI_JSON_OPTION(&is_json),
-        {0},
-    };
     const struct cli_usage usage = {
-        options,
+        NULL /* options */,
         "INSTANCE increases each time the token is initialized (C_InitToken). `keymoot token set` "
         "changes CONSISTENCY. Administrators also see each token's owner, and the identities "
         "that have entered wrong PINs or are locked out.",
         "--config client.conf",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    if (code != CLI_PROCEED)
+    cli_parse(&usage);
+    enum cli_exit code = cluster_list_tokens(cluster_connect(), &reply);
+    if (code != CLI_OK)
         return code;
 
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
-
-    code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_list_tokens(client, &reply);
-    if (code != CLI_OK)
-        goto out;
-
-    struct cli_table *tokens = cli_table_new("tokens", columns, is_json);
-    struct cli_table *failures = cli_table_new("pin_failures", failure_columns, is_json);
+    struct cli_table *tokens = cli_table_new("tokens", columns, cli_options.is_json);
+    struct cli_table *failures =
+        cli_table_new("pin_failures", failure_columns, cli_options.is_json);
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
         add_row(tokens, reply->token_list->tokens[i]);
         add_failure_rows(failures, reply->token_list->tokens[i]);
     }
 
-    if (is_json)
+    if (cli_options.is_json)
         print_json(reply->token_list, tokens, failures);
     else
         print_text(reply->token_list, tokens, failures);
@@ -164,8 +149,5 @@ enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **ar
     cli_table_free(tokens);
     cli_table_free(failures);
 
-out:
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }

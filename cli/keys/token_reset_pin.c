@@ -13,9 +13,6 @@ struct options {
     bool is_so;
     const char *pin_file;
     bool generates;
-    const char *config;
-    unsigned timeout_s;
-    struct km_confirm_options confirm;
 };
 
 static enum cli_exit reset(struct km_client *client, const struct options *opt,
@@ -23,14 +20,13 @@ static enum cli_exit reset(struct km_client *client, const struct options *opt,
 {
     const char *name = opt->is_so ? "SO PIN" : "user PIN";
     Kmw__PinReset body = KMW__PIN_RESET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
     struct km_secret pin = KM_SECRET_EMPTY;
 
     printf("This logs out every application that uses the %s of token '%s'. The keys are kept.\n",
            name, opt->label);
 
-    enum cli_exit code = cli_confirm(&opt->confirm, "Reset the PIN?");
+    enum cli_exit code = cli_confirm("Reset the PIN?");
     if (code != CLI_PROCEED)
         return code;
 
@@ -39,21 +35,18 @@ static enum cli_exit reset(struct km_client *client, const struct options *opt,
     body.user_type = opt->is_so ? CKU_SO : CKU_USER;
     body.pin = km_bytes(pin.data, pin.len);
     body.instance = token->instance;
-    request.op_case = KMW__REQUEST__OP_PIN_RESET;
-    request.pin_reset = &body;
     request.token = token->id;
 
     if (code == CLI_OK)
-        code = cluster_call_once(client, &request, &reply);
+        code = cluster_call_once(client, &request, NULL);
     if (code == CLI_OK)
         printf("Reset the %s of token '%s'.\n", name, opt->label);
 
-    kmw__reply__free_unpacked(reply, NULL);
     km_secret_free(&pin);
     return code;
 }
 
-enum cli_exit cli_token_reset_pin(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_token_reset_pin(void)
 {
     struct options opt = {0};
     const struct km_option options[] = {
@@ -62,9 +55,6 @@ enum cli_exit cli_token_reset_pin(const struct cli_command *self, int argc, char
         {"pin-file", KM_OPT_TEXT, &opt.pin_file, "FILE",
          .help = "file with the new PIN (default: ask on the terminal)"},
         PIN_GENERATE_OPTION(&opt.generates),
-        CLI_CONFIRM_OPTIONS(&opt.confirm),
-        CLUSTER_CONFIG_OPTION(&opt.config),
-        CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -74,16 +64,14 @@ enum cli_exit cli_token_reset_pin(const struct cli_command *self, int argc, char
         "is only locked out, use `keymoot token unlock`.",
         "web --so --generate --pin-file web.new-so-pin",
     };
-    struct cluster_token token;
+    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
+    Kmw__TokenInfo *token = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    code = cluster_open_token(opt.config, opt.timeout_s, opt.label, &token);
+    enum cli_exit code = cluster_find_token(cluster_connect(), opt.label, &tokens, &token);
     if (code == CLI_OK)
-        code = reset(token.client, &opt, token.info);
+        code = reset(cluster_connect(), &opt, token);
 
-    cluster_close_token(&token);
     return code;
 }

@@ -21,16 +21,13 @@ static enum cli_exit unlock(struct km_client *client, const char *label,
                             const Kmw__TokenInfo *token, const char *identity)
 {
     Kmw__TokenUnlock body = KMW__TOKEN_UNLOCK__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
     const char *whose = identity[0] != '\0' ? identity : "all identities";
 
     body.identity = (char *)identity;
-    request.op_case = KMW__REQUEST__OP_TOKEN_UNLOCK;
-    request.token_unlock = &body;
     request.token = token->id;
 
-    enum cli_exit code = cluster_call_once(client, &request, &reply);
+    enum cli_exit code = cluster_call_once(client, &request, NULL);
     if (code != CLI_OK)
         return code;
 
@@ -39,24 +36,19 @@ static enum cli_exit unlock(struct km_client *client, const char *label,
     else
         printf("Token '%s' had no such failed attempts; see `keymoot token list`.\n", label);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
-enum cli_exit cli_token_unlock(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_token_unlock(void)
 {
     const char *label = NULL;
     const char *identity = NULL;
     bool is_for_all = false;
-    const char *config = NULL;
-    unsigned timeout_s = 0;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &label, "LABEL", .help = "token label", .is_required = true},
         {"identity", KM_OPT_TEXT, &identity, "IDENTITY",
          .help = "the application to unlock, as client/NAME"},
         {"all", KM_OPT_FLAG, &is_for_all, NULL, .help = "unlock all identities"},
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -66,19 +58,17 @@ enum cli_exit cli_token_unlock(const struct cli_command *self, int argc, char **
         "shows who is locked out.",
         "web --identity client/web-1",
     };
-    struct cluster_token token;
+    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
+    Kmw__TokenInfo *token = NULL;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     if (is_for_all == (identity != NULL))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --identity or --all");
 
-    code = cluster_open_token(config, timeout_s, label, &token);
+    enum cli_exit code = cluster_find_token(cluster_connect(), label, &tokens, &token);
     if (code == CLI_OK)
-        code = unlock(token.client, label, token.info, is_for_all ? "" : identity);
+        code = unlock(cluster_connect(), label, token, is_for_all ? "" : identity);
 
-    cluster_close_token(&token);
     return code;
 }

@@ -23,7 +23,7 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
 
 /* Does what `keymoot renew` does, but leaves a certificate from the offline CA alone. The arguments
  * are those of cluster_open. */
-enum cli_exit identity_renew_if_due(const char *config, unsigned timeout_s);
+enum cli_exit identity_renew_if_due(void);
 
 /* Return a memory BIO with the PEM text of their argument. Free it with BIO_free. */
 BIO *identity_certificate_pem(X509 *cert);

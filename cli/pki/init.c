@@ -23,12 +23,11 @@ static enum km_err create_ca(const char *dir, const char *cluster, const struct 
     return err;
 }
 
-enum cli_exit cli_pki_init(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_pki_init(void)
 {
     const char *dir = NULL;
     const char *cluster = NULL;
     bool is_forced = false;
-    struct km_confirm_options confirm = {0};
     const struct km_option options[] = {
         {"dir", KM_OPT_TEXT, &dir, "DIR",
          .help = "directory for ca.crt and ca.key; created if necessary", .is_required = true},
@@ -36,7 +35,6 @@ enum cli_exit cli_pki_init(const struct cli_command *self, int argc, char **argv
          .is_required = true},
         {"force", KM_OPT_FLAG, &is_forced, NULL,
          .help = "replace an existing CA; all certificates must then be reissued"},
-        CLI_CONFIRM_OPTIONS(&confirm),
         {0},
     };
     const struct cli_usage usage = {
@@ -48,9 +46,7 @@ enum cli_exit cli_pki_init(const struct cli_command *self, int argc, char **argv
     struct km_error error = {0};
     struct pki_paths paths;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     if (!km_is_name(cluster))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
@@ -62,10 +58,11 @@ enum cli_exit cli_pki_init(const struct cli_command *self, int argc, char **argv
     if (replaces_key)
         printf("This destroys the CA key %s. The new CA accepts none of its certificates.\n",
                paths.key);
-    if (replaces_key || confirm.dry_run)
-        code = cli_confirm(&confirm, "Replace the CA?");
-    if (code != CLI_PROCEED)
-        return code;
+    if (replaces_key || cli_options.confirm.dry_run) {
+        enum cli_exit answer = cli_confirm("Replace the CA?");
+        if (answer != CLI_PROCEED)
+            return answer;
+    }
 
     if (create_ca(dir, cluster, &paths, is_forced, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);

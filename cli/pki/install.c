@@ -173,7 +173,7 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
                                  const char *pending, Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     Kmw__Server server = KMW__SERVER__INIT;
     struct km_client *client = NULL;
     const char *sign = job->server ? strchr(job->server, '=') : NULL;
@@ -187,14 +187,11 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
 
     server.name = server.zone = name;
     server.address = (char *)(sign + 1);
-    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
-    request.server_list = &body;
 
     enum km_err err = write_conf(pending, id, (Kmw__Server *[]){&server}, 1, error);
-    if (!err && (cluster_open(pending, 0 /* timeout_s */, &client) != CLI_OK ||
-                 cluster_call(client, &request, ret) != CLI_OK ||
-                 (*ret)->result_case != KMW__REPLY__RESULT_SERVER_LIST ||
-                 (*ret)->server_list->n_servers == 0))
+    if (!err &&
+        (cluster_open(pending, 0 /* timeout_s */, &client) != CLI_OK ||
+         cluster_call(client, &request, ret) != CLI_OK || (*ret)->server_list->n_servers == 0))
         err = km_fail(error, KM_ERR_NET,
                       "server %s did not list the members; repeat this with a --server that works",
                       name);
@@ -208,7 +205,7 @@ static enum km_err configure(const struct job *job, const struct km_identity *id
 {
     char path[PKI_PATH_MAX];
     char pending[PKI_PATH_MAX + 16];
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     snprintf(path, sizeof(path), "%s/%s.conf", job->list.dir, id->name);
     snprintf(pending, sizeof(pending), "%s.pending", path);
@@ -217,7 +214,6 @@ static enum km_err configure(const struct job *job, const struct km_identity *id
     if (!err)
         err = write_conf(pending, id, reply->server_list->servers, reply->server_list->n_servers,
                          error);
-    kmw__reply__free_unpacked(reply, NULL);
 
     /* This adds the keys of removed servers. It comes before `path` exists, because a repeated
      * command leaves that file alone. */
@@ -345,7 +341,7 @@ static enum cli_exit install_all(const struct job *job)
     return code;
 }
 
-enum cli_exit cli_pki_install(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_pki_install(void)
 {
     struct job job = {0};
     const struct km_option options[] = {
@@ -370,12 +366,10 @@ enum cli_exit cli_pki_install(const struct cli_command *self, int argc, char **a
         "dora.crt --dir ~/keymoot --ca ca.crt --server a=192.0.2.1:7000",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     read_answers(&job);
-    code = credentials_read(&job.list);
+    enum cli_exit code = credentials_read(&job.list);
     if (code == CLI_OK)
         code = install_all(&job);
 

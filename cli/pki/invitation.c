@@ -73,19 +73,17 @@ static enum cli_exit read_ca(struct invitation_draft *draft)
 }
 
 enum cli_exit invitation_draft_open(struct invitation_draft *draft, const char *name,
-                                    const char *out, bool is_forced, const char *config,
-                                    unsigned timeout_s)
+                                    const char *out, bool is_forced)
 {
     *draft = (struct invitation_draft){.file = KMW__INVITATION_FILE__INIT};
 
     enum cli_exit code = choose_paths(draft, name, out, is_forced);
     if (code == CLI_OK)
-        code = cluster_read_conf(config, &draft->conf);
-    if (code == CLI_OK)
-        code = cluster_open(config, timeout_s, &draft->client);
+        code = cluster_read_conf(cli_options.config, &draft->conf);
     if (code != CLI_OK)
         return code;
 
+    draft->client = cluster_connect();
     draft->file.cluster = draft->conf.cluster;
     return read_ca(draft);
 }
@@ -110,18 +108,14 @@ enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft,
 static enum cli_exit fetch_servers(struct invitation_draft *draft)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-
-    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
-    request.server_list = &body;
+    Kmw__Request request = cluster_request(&body.base);
 
     enum cli_exit code = cluster_call(draft->client, &request, &draft->servers);
     if (code != CLI_OK)
         return code;
 
     const Kmw__ServerListReply *list = draft->servers->server_list;
-    if (draft->servers->result_case != KMW__REPLY__RESULT_SERVER_LIST || !list ||
-        list->n_servers == 0)
+    if (list->n_servers == 0)
         return KM_LOG_FAILURE(CLI_UNREACHABLE,
                               "the server has lost contact with the others; repeat this command");
 
@@ -177,7 +171,6 @@ void invitation_draft_close(struct invitation_draft *draft)
     BIO_free(draft->certificate);
     BIO_free(draft->ca);
     kmw__reply__free_unpacked(draft->servers, NULL);
-    km_client_free(draft->client);
     km_client_conf_fini(&draft->conf);
 }
 

@@ -44,8 +44,7 @@ struct invitation_draft {
  * or NULL; an existing file is an error unless `is_forced`. Call invitation_draft_close afterwards,
  * also after a failure. */
 enum cli_exit invitation_draft_open(struct invitation_draft *draft, const char *name,
-                                    const char *out, bool is_forced, const char *config,
-                                    unsigned timeout_s);
+                                    const char *out, bool is_forced);
 
 /* Returns a new private key, or the same one as in an earlier run that wrote no invitation. Free it
  * with EVP_PKEY_free. */

@@ -212,7 +212,7 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
     return err;
 }
 
-enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_pki_issue(void)
 {
     struct issue_options opt = {0};
     const struct km_option options[] = {
@@ -242,9 +242,7 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
     struct km_issuer ca = {0};
     enum km_role role;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     if (km_role_parse(opt.role, &role) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "unknown role '%s': expected one of" ROLES_TEXT, opt.role);
@@ -362,7 +360,7 @@ static enum km_err renew(const char *path, unsigned wanted_days, const struct km
     return err;
 }
 
-enum cli_exit cli_pki_renew(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_pki_renew(void)
 {
     const char *path = NULL;
     const char *dir = NULL;
@@ -384,9 +382,7 @@ enum cli_exit cli_pki_renew(const struct cli_command *self, int argc, char **arg
     struct km_error error = {0};
     struct km_issuer ca = {0};
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     enum km_err err = pki_ca_read(dir, &ca, &error);
     if (!err)

@@ -8,7 +8,7 @@
 #include "common/util/log.h"
 #include "server/backend/master_key_file.h"
 
-enum cli_exit cli_pki_master_key(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_pki_master_key(void)
 {
     const char *out = NULL;
     const struct km_option options[] = {
@@ -25,10 +25,7 @@ enum cli_exit cli_pki_master_key(const struct cli_command *self, int argc, char 
         "--out /etc/keymoot/server/master.key",
     };
     struct km_error error = {0};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     /* There is no --force: replacing a master key in use would lose every key that it sealed. */
     if (km_master_key_write(out, NULL, &(struct km_storage_key){0}, KM_FILE_CREATE, &error) !=

@@ -329,7 +329,7 @@ static enum cli_exit request_existing(const struct credentials *list, const char
     return is_complete ? CLI_OK : CLI_FAILED;
 }
 
-enum cli_exit cli_pki_request(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_pki_request(void)
 {
     struct credentials list = {0};
     const char *who = NULL;
@@ -353,9 +353,7 @@ enum cli_exit cli_pki_request(const struct cli_command *self, int argc, char **a
         "officer/dora --cluster prod --dir ~/keymoot",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if ((who || cluster) && (!who || !cluster || !list.dir || list.run || out))
         return KM_LOG_FAILURE(CLI_USAGE,
                               "for a new identity, give only ROLE/NAME, --cluster and --dir");
@@ -366,7 +364,7 @@ enum cli_exit cli_pki_request(const struct cli_command *self, int argc, char **a
 
     /* A server that was just removed must not be asked, and one that has just joined must. */
     list.updates_servers = list.run != NULL;
-    code = credentials_read(&list);
+    enum cli_exit code = credentials_read(&list);
     if (code == CLI_OK)
         code = request_existing(&list, out ? out : "requests");
 

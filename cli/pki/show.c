@@ -160,27 +160,23 @@ static enum cli_exit show_file(FILE *file, const char *path, bool is_json)
     return is_complete ? CLI_OK : CLI_FAILED;
 }
 
-enum cli_exit cli_pki_show(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_pki_show(void)
 {
     const char *path = NULL;
-    bool is_json = false;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &path, "FILE", .help = "PEM file with one or more certificates",
          .is_required = true},
-        CLI_JSON_OPTION(&is_json),
         {0},
     };
     const struct cli_usage usage = {options, NULL, "pki/web-1.crt"};
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     FILE *file = fopen(path, "re");
     if (!file)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", path, strerror(errno));
 
-    code = show_file(file, path, is_json);
+    enum cli_exit code = show_file(file, path, cli_options.is_json);
     fclose(file);
     return code;
 }

@@ -233,7 +233,7 @@ static enum cli_exit create(struct setup *setup)
     return CLI_OK;
 }
 
-enum cli_exit cli_cluster_create(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_create(void)
 {
     struct setup setup = {0};
     struct member_options member = {0};
@@ -255,11 +255,9 @@ enum cli_exit cli_cluster_create(const struct cli_command *self, int argc, char 
     };
     Kmw__Server server;
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        goto out;
+    cli_parse(&usage);
 
-    code = member_options_read(&member, &server);
+    enum cli_exit code = member_options_read(&member, &server);
     if (code == CLI_OK && !km_is_name(cluster))
         code = KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
                               cluster);
@@ -268,7 +266,6 @@ enum cli_exit cli_cluster_create(const struct cli_command *self, int argc, char 
     if (code == CLI_OK)
         code = create(&setup);
 
-out:
     setup_close(&setup);
     return code;
 }

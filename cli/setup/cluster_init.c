@@ -6,7 +6,7 @@
 #include "cli/core/cli.h"
 #include "cli/core/daemon.h"
 
-enum cli_exit cli_cluster_init(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_init(void)
 {
     const char *config = NULL;
     bool is_join = false;
@@ -24,10 +24,8 @@ enum cli_exit cli_cluster_init(const struct cli_command *self, int argc, char **
         "keymoot, and in PATH.",
         "--config /etc/keymoot/server.conf",
     };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
     char *arguments[] = {
         "keymootd", "--init", "--config", (char *)config, is_join ? "--join" : NULL, NULL};

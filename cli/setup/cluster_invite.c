@@ -22,14 +22,12 @@
 struct invite {
     /* The options: */
     struct member_options member;
-    const char *config;
     const char *pki;
     const char *pair; /* PREFIX of --certified */
     const char *master_key_source;
     const char *server_config;
     const char *out;
     unsigned valid_ms;
-    unsigned timeout_s;
     bool is_standby;
     bool is_forced;
     bool withdraws;
@@ -43,13 +41,13 @@ struct invite {
 };
 
 /* Returns the path of `name`, relative to the directory of the operator's configuration. */
-static struct setup_path beside_config(const struct invite *job, const char *name)
+static struct setup_path beside_config(const char *name)
 {
-    const char *slash = strrchr(job->config, '/');
+    const char *slash = strrchr(cli_options.config, '/');
     struct setup_path path;
 
-    snprintf(path.text, sizeof(path.text), "%.*s%s", slash ? (int)(slash - job->config) + 1 : 0,
-             job->config, name);
+    snprintf(path.text, sizeof(path.text), "%.*s%s",
+             slash ? (int)(slash - cli_options.config) + 1 : 0, cli_options.config, name);
     return path;
 }
 
@@ -57,7 +55,7 @@ static struct setup_path beside_config(const struct invite *job, const char *nam
 
 static enum cli_exit read_master_key(struct invite *job)
 {
-    struct setup_path usual = beside_config(job, "../server/master.key");
+    struct setup_path usual = beside_config("../server/master.key");
     const char *given = job->master_key_source ? job->master_key_source : usual.text;
     struct km_error error = {0};
     char source[PATH_MAX + 8];
@@ -146,7 +144,7 @@ static enum cli_exit take_certificate(struct invite *job, const char *source,
 
 static enum cli_exit obtain_certificate(struct invite *job)
 {
-    struct setup_path usual = beside_config(job, "pki");
+    struct setup_path usual = beside_config("pki");
     const char *dir = job->pki ? job->pki : usual.text;
     STACK_OF(X509) *chain = NULL;
 
@@ -167,13 +165,13 @@ static void edit_confs(const struct invite *job, const char *cluster,
 {
     static const char *const others[] = {"operator.conf", "officer.conf", "auditor.conf"};
 
-    server_list_set(job->config, job->server.name, server);
+    server_list_set(cli_options.config, job->server.name, server);
 
     for (size_t i = 0; i < KM_COUNT(others); i++) {
-        struct setup_path path = beside_config(job, others[i]);
+        struct setup_path path = beside_config(others[i]);
         struct km_client_conf conf;
 
-        if (strcmp(path.text, job->config) == 0 ||
+        if (strcmp(path.text, cli_options.config) == 0 ||
             km_client_conf_read(path.text, &conf, NULL) != KM_OK)
             continue;
 
@@ -189,8 +187,8 @@ static void edit_confs(const struct invite *job, const char *cluster,
 static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509 **ret)
 {
     Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     uint8_t check[KM_MASTER_CHECK_LEN];
 
     cli_check_allocation(km_master_key_check(&job->master_key, check) == KM_OK);
@@ -198,8 +196,6 @@ static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509
     body.public_key = identity_public_key(key);
     body.valid_s = job->valid_ms / 1000;
     body.master_key_check = km_bytes(check, sizeof(check));
-    request.op_case = KMW__REQUEST__OP_CLUSTER_INVITE;
-    request.cluster_invite = &body;
 
     enum cli_exit code = cluster_call_once(job->draft.client, &request, &reply);
     if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_CLUSTER_INVITE) {
@@ -209,12 +205,11 @@ static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509
     }
 
     if (code == CLI_OK && (!*ret || reply->cluster_invite->nonce.len == 0))
-        code = KM_LOG_FAILURE(CLI_FAILED, "the server's reply is incomplete; check its version");
+        code = KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
     if (code == CLI_OK)
         code = invitation_seal(&job->draft.file, reply->cluster_invite->nonce, &job->master_key,
                                job->tls_key);
 
-    kmw__reply__free_unpacked(reply, NULL);
     OPENSSL_free(body.public_key.data);
     return code;
 }
@@ -257,8 +252,7 @@ static enum cli_exit invite(struct invite *job)
         return code;
 
     job->server.role = job->is_standby ? "standby" : "voter";
-    code = invitation_draft_open(draft, job->server.name, job->out, job->is_forced, job->config,
-                                 job->timeout_s);
+    code = invitation_draft_open(draft, job->server.name, job->out, job->is_forced);
     if (code == CLI_OK)
         code = cli_disable_core_dumps();
     if (code == CLI_OK)
@@ -288,23 +282,18 @@ static enum cli_exit invite(struct invite *job)
 static enum cli_exit withdraw(struct invite *job)
 {
     Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
-    Kmw__Reply *status = NULL;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *status = NULL;
 
     kmw__server__init(&job->server);
     job->server.name = (char *)job->member.name;
     body.server = &job->server;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_INVITE;
-    request.cluster_invite = &body;
 
-    enum cli_exit code = cluster_open(job->config, job->timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_call_once(client, &request, &reply);
+    struct km_client *client = cluster_connect();
+    enum cli_exit code = cluster_call_once(client, &request, NULL);
     if (code == CLI_OK) {
         printf("Withdrew the invitation of server %s.\n", job->server.name);
-        code = cluster_fetch_status(client, job->config, &status);
+        code = cluster_fetch_status(client, &status);
     }
 
     if (code == CLI_OK && cluster_is_member(status->cluster_status, job->server.name))
@@ -313,13 +302,10 @@ static enum cli_exit withdraw(struct invite *job)
     else if (code == CLI_OK)
         edit_confs(job, status->cluster_status->cluster, NULL);
 
-    kmw__reply__free_unpacked(status, NULL);
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
     return code;
 }
 
-enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_invite(void)
 {
     struct invite job = {.valid_ms = INVITATION_VALID_DEFAULT_MS};
     const struct km_option options[] = {
@@ -338,9 +324,8 @@ enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char 
         {"master-key", KM_OPT_TEXT, &job.master_key_source, "FILE",
          .help = "the master key (default: ../server/master.key, from the configuration)"},
         CLI_KEY_CONFIG_OPTION(&job.server_config),
-        {"config", KM_OPT_TEXT, &job.config, "FILE",
+        {"config", KM_OPT_TEXT, &cli_options.config, "FILE",
          .help = "client configuration (default: $KEYMOOT_CONF, or " CLI_OPERATOR_CONF ")"},
-        CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -352,14 +337,12 @@ enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char 
         "--name b --zone b --host 192.0.2.2",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
 
-    if (!job.config)
-        job.config = getenv("KEYMOOT_CONF");
-    if (!job.config || job.config[0] == '\0')
-        job.config = CLI_OPERATOR_CONF;
+    if (!cli_options.config)
+        cli_options.config = getenv("KEYMOOT_CONF");
+    if (!cli_options.config || cli_options.config[0] == '\0')
+        cli_options.config = CLI_OPERATOR_CONF;
 
     return job.withdraws ? withdraw(&job) : invite(&job);
 }

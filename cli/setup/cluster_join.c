@@ -70,12 +70,10 @@ static enum cli_exit send_claim(struct join *job, bool is_ready, Kmw__Reply **re
                                 struct km_error *error)
 {
     Kmw__ClusterJoin body = KMW__CLUSTER_JOIN__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
 
     body.claim = km_bytes(job->claim, CLAIM_LEN);
     body.is_ready = is_ready;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_JOIN;
-    request.cluster_join = &body;
     return cluster_try_call(job->client, &request, ret, error);
 }
 
@@ -177,7 +175,7 @@ static enum cli_exit write_credentials(struct join *job, ProtobufCBinaryData sea
 static enum cli_exit create_files(struct join *job)
 {
     struct km_error error = {0};
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code = send_claim(job, false /* is_ready */, &reply, &error);
     if (code != CLI_OK)
@@ -185,16 +183,12 @@ static enum cli_exit create_files(struct join *job)
 
     const Kmw__ClusterJoinReply *answer =
         reply->result_case == KMW__REPLY__RESULT_CLUSTER_JOIN ? reply->cluster_join : NULL;
-    if (!answer || answer->seal_key.len != KM_MASTER_KEY_LEN || answer->n_members == 0) {
-        code = KM_LOG_FAILURE(CLI_FAILED, "the server's reply is incomplete; check its version");
-        goto out;
-    }
+    if (!answer || answer->seal_key.len != KM_MASTER_KEY_LEN || answer->n_members == 0)
+        return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
     /* No server has been a member under the id that the cluster assigns. */
-    if (job->setup.is_done && job->setup.self->id != answer->id) {
-        code = refuse_earlier_server(&job->setup);
-        goto out;
-    }
+    if (job->setup.is_done && job->setup.self->id != answer->id)
+        return refuse_earlier_server(&job->setup);
 
     job->setup.self->id = answer->id;
     code = write_credentials(job, answer->seal_key);
@@ -204,8 +198,6 @@ static enum cli_exit create_files(struct join *job)
     else if (code == CLI_OK)
         code = setup_finish(&job->setup, answer->members, answer->n_members);
 
-out:
-    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
@@ -231,10 +223,7 @@ static enum cli_exit await_role(struct join *job)
     enum cli_exit code;
 
     do {
-        Kmw__Reply *reply = NULL;
-
-        code = send_claim(job, true /* is_ready */, &reply, &error);
-        kmw__reply__free_unpacked(reply, NULL);
+        code = send_claim(job, true /* is_ready */, NULL, &error);
     } while (code == CLI_UNREACHABLE && setup_pause(&job->setup));
 
     if (code == CLI_OK)
@@ -306,7 +295,7 @@ static enum cli_exit join(struct join *job)
     return CLI_OK;
 }
 
-enum cli_exit cli_cluster_join(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_join(void)
 {
     struct join job = {0};
     struct km_identity holder;
@@ -327,17 +316,15 @@ enum cli_exit cli_cluster_join(const struct cli_command *self, int argc, char **
         "b.invitation",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        goto out;
+    cli_parse(&usage);
 
-    code = invitation_read(source, true /* is_for_server */, &job.invitation, &holder);
+    enum cli_exit code =
+        invitation_read(source, true /* is_for_server */, &job.invitation, &holder);
     if (code == CLI_OK)
         code = setup_open(&job.setup, job.invitation->cluster, job.invitation->invited);
     if (code == CLI_OK)
         code = join(&job);
 
-out:
     km_wipe(job.claim, CLAIM_LEN);
     km_client_free(job.client);
     invitation_files_close(&job.files);

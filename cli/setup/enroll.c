@@ -211,15 +211,13 @@ static enum cli_exit request_certificate(struct enrollment *job)
 {
     struct invitation_files files = {0};
     Kmw__IdentityEnroll body = KMW__IDENTITY_ENROLL__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     struct km_error error = {0};
     struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.public_key = identity_public_key(job->key);
     body.is_retry = job->is_retry;
-    request.op_case = KMW__REQUEST__OP_IDENTITY_ENROLL;
-    request.identity_enroll = &body;
 
     enum cli_exit code = invitation_files_open(job->invitation, &files);
     if (code == CLI_OK)
@@ -243,7 +241,6 @@ static enum cli_exit request_certificate(struct enrollment *job)
         unlink(job->pending);
 
 out:
-    kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     OPENSSL_free(body.public_key.data);
     invitation_files_close(&files);
@@ -391,7 +388,7 @@ static enum cli_exit find_user(struct enrollment *job)
     return CLI_OK;
 }
 
-enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_enroll(void)
 {
     struct enrollment job = {.source = "-", .dir = CLI_CONF_DIR};
     const struct km_option options[] = {
@@ -416,13 +413,11 @@ enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
         "web-1.invitation --zone a",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
     if (job.zone && !km_is_name(job.zone))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid zone '%s': expected " KM_NAME_SYNTAX, job.zone);
 
-    code = job.user ? find_user(&job) : CLI_OK;
+    enum cli_exit code = job.user ? find_user(&job) : CLI_OK;
     if (code == CLI_OK)
         code =
             invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity);

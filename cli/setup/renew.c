@@ -19,7 +19,6 @@
 
 struct renewal {
     const char *config;
-    unsigned timeout_s;
     bool is_forced;
     bool ignores_offline; /* a certificate from the offline CA is no error */
     const char *path;
@@ -84,9 +83,9 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
 {
     const struct km_identity *identity = &renewal->identity;
     Kmw__IdentityRenew body = KMW__IDENTITY_RENEW__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
     struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     X509 *cert = NULL;
     long long now_s = (long long)time(NULL);
 
@@ -98,14 +97,12 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
                               "`keymoot enroll --force`",
                               renewal->path);
 
-    enum cli_exit code = cluster_open(renewal->config, renewal->timeout_s, &client);
+    enum cli_exit code = cluster_open(renewal->config, cli_options.timeout_s, &client);
     if (code != CLI_OK)
         return code;
 
     EVP_PKEY *key = X509_get0_pubkey(renewal->cert);
     body.public_key = identity_public_key(key);
-    request.op_case = KMW__REQUEST__OP_IDENTITY_RENEW;
-    request.identity_renew = &body;
 
     code = cluster_call(client, &request, &reply);
     if (code == CLI_OK)
@@ -114,7 +111,6 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
         code = install(renewal, cert);
 
     X509_free(cert);
-    kmw__reply__free_unpacked(reply, NULL);
     OPENSSL_free(body.public_key.data);
     km_client_free(client);
     return code;
@@ -166,14 +162,14 @@ static enum cli_exit renew_directory(const struct renewal *options, const char *
     return result;
 }
 
-enum cli_exit identity_renew_if_due(const char *config, unsigned timeout_s)
+enum cli_exit identity_renew_if_due(void)
 {
-    struct renewal renewal = {.config = config, .timeout_s = timeout_s, .ignores_offline = true};
+    struct renewal renewal = {.config = cli_options.config, .ignores_offline = true};
 
     return renew(&renewal);
 }
 
-enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_renew(void)
 {
     struct renewal renewal = {0};
     const char *dir = NULL;
@@ -183,8 +179,6 @@ enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
          .help = "leave a certificate from the offline CA alone"},
         {"dir", KM_OPT_TEXT, &dir, "DIR",
          .help = "use DIR/client.conf and DIR/admin/*.conf instead of --config"},
-        CLUSTER_CONFIG_OPTION(&renewal.config),
-        CLUSTER_TIMEOUT_OPTION(&renewal.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
@@ -196,9 +190,8 @@ enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
         "--config /etc/keymoot/client.conf",
     };
 
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
+    cli_parse(&usage);
+    renewal.config = cli_options.config;
     if (dir && renewal.config)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --config or --dir");
 

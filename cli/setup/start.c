@@ -232,25 +232,21 @@ enum cli_exit setup_await_serving(const struct setup *setup, const char *config,
 {
     struct km_client_server server = cluster_address_of(setup->self);
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
 
     snprintf(server.address, sizeof(server.address), "%s", setup->listen_address);
-    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
-    request.server_list = &body;
     *ret_n = 0;
 
     /* A server without a lease lists no members. */
     do {
         struct km_client *client = cluster_open_server(config, &server, ATTEMPT_MS, true);
-        Kmw__Reply *reply = NULL;
+        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
         if (!client)
             return CLI_CONF;
-        if (cluster_try_call(client, &request, &reply, NULL) == CLI_OK &&
-            reply->result_case == KMW__REPLY__RESULT_SERVER_LIST)
+        if (cluster_try_call(client, &request, &reply, NULL) == CLI_OK)
             *ret_n = reply->server_list->n_servers;
 
-        kmw__reply__free_unpacked(reply, NULL);
         km_client_free(client);
     } while (*ret_n == 0 && setup_pause(setup));
 
