@@ -49,11 +49,13 @@ static const char *format_command(const struct cli_command *self, char ret[NAME_
     return ret;
 }
 
-/* Writes "--name VALUE", "--name" or "OPERAND" and returns `ret`. */
+/* Writes "--name VALUE", "[--name] VALUE", "--name" or "OPERAND" and returns `ret`. */
 static const char *format_option(const struct km_option *option, char ret[NAME_SIZE])
 {
     if (!option->name)
         snprintf(ret, NAME_SIZE, "%s", option->placeholder);
+    else if (option->is_operand)
+        snprintf(ret, NAME_SIZE, "[--%s] %s", option->name, option->placeholder);
     else if (!option->placeholder)
         snprintf(ret, NAME_SIZE, "--%s", option->name);
     else

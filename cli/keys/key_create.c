@@ -103,7 +103,7 @@ enum cli_exit cli_key_create(void)
 {
     struct new_key_options opt = {.algorithm = DEFAULT_ALGORITHM};
     const struct km_option options[] = {
-        NEW_KEY_NAME_OPTIONS(&opt),
+        NEW_KEY_LABEL_OPTION(&opt, true),
         {"algorithm", KM_OPT_TEXT, &opt.algorithm, "NAME",
          .help = "as in the policy, such as ec-p256 or rsa-3072 (default: " DEFAULT_ALGORITHM ")"},
         NEW_KEY_OPTIONS(&opt),
@@ -117,7 +117,7 @@ enum cli_exit cli_key_create(void)
         "so that it can be rotated transparently.\n"
         "The command refuses a label that a key in the token already has. It requires a client "
         "certificate and the user PIN, or an officer certificate.",
-        "--token web --label tls --algorithm ec-p256",
+        "tls --token web --algorithm ec-p256",
     };
     struct new_key key;
 

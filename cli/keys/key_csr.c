@@ -375,7 +375,7 @@ enum cli_exit cli_key_csr(void)
         "The request is in PEM form, and the key signs it in the cluster. The key must be an RSA, "
         "ECDSA or EdDSA key that may sign. The command requires a client certificate and the "
         "user PIN.",
-        "--token web --label tls --san DNS:www.example.com --out tls.csr",
+        "tls --token web --san DNS:www.example.com --out tls.csr",
     };
 
     cli_parse(&usage);

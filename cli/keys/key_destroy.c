@@ -375,7 +375,7 @@ enum cli_exit cli_key_destroy(void)
         "key, unless it is an adopted or native HSM key. If the key's class has a waiting "
         "period, the key is disabled at once and erased when that ends.\n"
         "A client needs the token's user PIN. An officer needs none.",
-        "--token pay --label card-2019 --dry-run",
+        "card-2019 --token pay --dry-run",
     };
 
     cli_parse(&usage);

@@ -344,7 +344,7 @@ enum cli_exit cli_key_import(void)
     struct options opt = {.file = "-"};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.file, "FILE", .help = "the key (default: standard input)"},
-        NEW_KEY_NAME_OPTIONS(&opt.key),
+        NEW_KEY_LABEL_OPTION(&opt.key, false),
         {"algorithm", KM_OPT_TEXT, &opt.key.algorithm, "NAME",
          .help = "the input is the raw bytes of a secret key, such as aes-256"},
         {"passphrase-file", KM_OPT_TEXT, &opt.passphrase_file, "FILE",

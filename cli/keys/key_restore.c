@@ -532,7 +532,7 @@ enum cli_exit cli_key_restore(void)
         "was deleted, first create one with the same label.\n"
         "It requires an officer, the action resume, and any approval for that. Repeat it if it is "
         "interrupted.",
-        "--from monday.kmb --token pay --label card-2019",
+        "card-2019 --from monday.kmb --token pay",
     };
 
     cli_parse(&usage);

@@ -291,7 +291,7 @@ enum cli_exit cli_key_rotate(void)
         "is that of the key's earlier versions or of its class. Otherwise it is transparent if "
         "that is safe, and else staged. A staged version becomes current with `keymoot key "
         "promote`.\n" ROLE_TEXT,
-        "--token web --label tls",
+        "tls --token web",
     };
 
     cli_parse(&usage);
@@ -360,7 +360,7 @@ enum cli_exit cli_key_promote(void)
         options,
         "Applications that search by label then find this version. To go back, promote a previous "
         "version that is still active.\n" ROLE_TEXT,
-        "--token web --label tls",
+        "tls --token web",
     };
 
     cli_parse(&usage);
@@ -430,7 +430,7 @@ enum cli_exit cli_key_retire(void)
         options,
         "The version no longer signs, encrypts, wraps or derives. It still decrypts, unwraps and "
         "verifies. This cannot be undone.\n" ROLE_TEXT,
-        "--token web --label tls --version 1",
+        "tls --token web --version 1",
     };
 
     cli_parse(&usage);

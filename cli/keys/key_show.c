@@ -228,7 +228,7 @@ enum cli_exit cli_key_show(void)
         "The owner, purpose and classification are those of the key's class in the policy. For a "
         "key pair, the command shows the private key.\n"
         "A client needs the token's user PIN. Operators, officers and auditors need none.",
-        "--token web --label tls",
+        "tls --token web",
     };
     struct key_list list = {0};
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;

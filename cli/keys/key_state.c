@@ -320,7 +320,7 @@ enum cli_exit cli_key_suspend(void)
     const struct cli_usage usage = {options,
                                     "Undo this with `keymoot key resume`.\n" STATE_TEXT
                                     "The command requires an operator or officer certificate.",
-                                    "--token web --label tls"};
+                                    "tls --token web"};
     cli_parse(&usage);
     return run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
 }
@@ -330,7 +330,7 @@ enum cli_exit cli_key_resume(void)
     struct options opt = {0};
     const struct km_option options[] = {STATE_OPTIONS, {0}};
     const struct cli_usage usage = {options, "A revoked key cannot be resumed. " ROLE_TEXT,
-                                    "--token web --label tls"};
+                                    "tls --token web"};
     cli_parse(&usage);
     return run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
 }
@@ -347,7 +347,7 @@ enum cli_exit cli_key_revoke(void)
         {0},
     };
     const struct cli_usage usage = {options, "This cannot be undone.\n" STATE_TEXT ROLE_TEXT,
-                                    "--token web --label tls"};
+                                    "tls --token web"};
     cli_parse(&usage);
     Kmw__KeyState state =
         is_deactivated ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;

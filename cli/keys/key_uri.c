@@ -203,7 +203,7 @@ enum cli_exit cli_key_uri(void)
         "--pem. Neither form contains the key or the PIN.\n"
         "The command checks that the key exists. For that, a client needs the user PIN, which it "
         "can also read from the file of --pin-source.",
-        "--token web --label tls --pin-source /etc/keymoot/web.pin --pem --out tls.pem",
+        "tls --token web --pin-source /etc/keymoot/web.pin --pem --out tls.pem",
     };
 
     cli_parse(&usage);

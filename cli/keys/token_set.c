@@ -23,6 +23,8 @@ enum cli_exit cli_token_set(void)
 {
     const char *consistency = NULL;
     const struct km_option options[] = {
+        {"token", KM_OPT_TEXT, &cli_options.token, "LABEL", .help = "token label",
+         .is_required = true, .is_operand = true},
         {"consistency", KM_OPT_TEXT, &consistency, "MODE",
          .help = "lease: a server uses keys while its lease is valid; strict: a quorum confirms "
                  "each use",
@@ -33,7 +35,7 @@ enum cli_exit cli_token_set(void)
         options,
         "The command requires an officer certificate. A strict token does not rely on "
         "clocks, but each use takes a round trip, and its keys are unusable during an election.",
-        "--token web --consistency strict",
+        "web --consistency strict",
     };
 
     cli_parse(&usage);

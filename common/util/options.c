@@ -14,7 +14,7 @@
 #include <string.h>
 
 /* '-' returns operands in order, as OPERAND; ':' reports a missing value as MISSING_VALUE. */
-#define GETOPT_MODE "-:"
+#define GETOPT_MODE "-:o:"
 
 enum { OPERAND = 1, MISSING_VALUE = ':', INVALID_OPTION = '?' };
 
@@ -23,17 +23,27 @@ struct parser {
     bool is_given[KM_OPTIONS_MAX];
 };
 
+/* The prefix of an option's name in messages. */
+static const char *dashes_of(const struct km_option *option)
+{
+    return option->name ? "--" : "";
+}
+
+static const char *name_of(const struct km_option *option)
+{
+    return option->name ? option->name : option->placeholder;
+}
+
 static enum km_err fail_option(const struct km_option *option, const char *problem,
                                struct km_error *error)
 {
-    if (option->name)
-        return km_fail(error, KM_ERR_ARG, "--%s %s", option->name, problem);
-    return km_fail(error, KM_ERR_ARG, "%s %s", option->placeholder, problem);
+    return km_fail(error, KM_ERR_ARG, "%s%s %s", dashes_of(option), name_of(option), problem);
 }
 
-/* Returns the row that `argument` ("--name" or "--name=value") names in full, or NULL. */
-static const struct km_option *find_exact(const struct km_option *options, const char *argument)
+const struct km_option *km_options_find(const struct km_option *options, const char *argument)
 {
+    if (strcmp(argument, "-o") == 0)
+        argument = "--out";
     if (strncmp(argument, "--", 2) != 0)
         return NULL;
 
@@ -46,6 +56,49 @@ static const struct km_option *find_exact(const struct km_option *options, const
     return NULL;
 }
 
+const struct km_option *km_options_operand(const struct km_option *options)
+{
+    for (const struct km_option *option = options; option->target; option++)
+        if (!option->name || option->is_operand)
+            return option;
+    return NULL;
+}
+
+bool km_is_typo_of(const char *typed, size_t len, const char *word)
+{
+    size_t word_len = strlen(word);
+
+    if (len >= 3 && strncmp(typed, word, len) == 0)
+        return true;
+
+    /* Remove the common beginning and end, which leaves the mistake. */
+    for (; len > 0 && *typed == *word; len--, word_len--) {
+        typed++;
+        word++;
+    }
+    while (len > 0 && word_len > 0 && typed[len - 1] == word[word_len - 1]) {
+        len--;
+        word_len--;
+    }
+
+    if (len == 2 && word_len == 2)
+        return typed[0] == word[1] && typed[1] == word[0];
+    return len <= 1 && word_len <= 1;
+}
+
+static enum km_err fail_unknown(const struct km_option *options, const char *argument,
+                                struct km_error *error)
+{
+    const char *name = argument + strspn(argument, "-");
+
+    for (const struct km_option *option = options; option->target; option++)
+        if (option->name && km_is_typo_of(name, strcspn(name, "="), option->name))
+            return km_fail(error, KM_ERR_ARG, "unknown option '%s' (did you mean --%s?)", argument,
+                           option->name);
+
+    return km_fail(error, KM_ERR_ARG, "unknown option '%s'", argument);
+}
+
 static enum km_err set_number(const struct km_option *option, const char *value,
                               struct km_error *error)
 {
@@ -53,8 +106,8 @@ static enum km_err set_number(const struct km_option *option, const char *value,
     unsigned long long number = strtoull(value, NULL, 10);
 
     if (digits == 0 || value[digits] != '\0' || number < option->min || number > option->max)
-        return km_fail(error, KM_ERR_ARG, "--%s takes a number from %u to %u, not '%s'",
-                       option->name, option->min, option->max, value);
+        return km_fail(error, KM_ERR_ARG, "%s%s takes a number from %u to %u, not '%s'",
+                       dashes_of(option), name_of(option), option->min, option->max, value);
 
     *(unsigned *)option->target = (unsigned)number;
     return KM_OK;
@@ -122,11 +175,11 @@ static enum km_err set_value(struct parser *parser, const struct km_option *opti
 
 static enum km_err take_operand(struct parser *parser, const char *argument, struct km_error *error)
 {
-    for (const struct km_option *option = parser->options; option->target; option++)
-        if (!option->name)
-            return set_value(parser, option, argument, error);
+    const struct km_option *option = km_options_operand(parser->options);
 
-    return km_fail(error, KM_ERR_ARG, "unexpected argument '%s'", argument);
+    if (!option)
+        return km_fail(error, KM_ERR_ARG, "unexpected argument '%s'", argument);
+    return set_value(parser, option, argument, error);
 }
 
 /* Handles the `result` that getopt_long returned for `argument`. */
@@ -136,10 +189,10 @@ static enum km_err take_argument(struct parser *parser, int result, const char *
     if (result == OPERAND)
         return take_operand(parser, argument, error);
 
-    const struct km_option *option = find_exact(parser->options, argument);
+    const struct km_option *option = km_options_find(parser->options, argument);
 
     if (!option)
-        return km_fail(error, KM_ERR_ARG, "unknown option '%s'", argument);
+        return fail_unknown(parser->options, argument, error);
     if (result == MISSING_VALUE)
         return km_fail(error, KM_ERR_ARG, "--%s needs a value: %s", option->name,
                        option->placeholder);
@@ -147,6 +200,28 @@ static enum km_err take_argument(struct parser *parser, int result, const char *
         return fail_option(option, "takes no value", error);
 
     return set_value(parser, option, optarg, error);
+}
+
+static enum km_err check_required(const struct parser *parser, struct km_error *error)
+{
+    const struct km_option *missing[KM_OPTIONS_MAX];
+    struct km_error names = {0};
+    size_t n = 0;
+
+    for (size_t i = 0; parser->options[i].target; i++)
+        if (parser->options[i].is_required && !parser->is_given[i])
+            missing[n++] = &parser->options[i];
+
+    if (n == 0)
+        return KM_OK;
+    if (n == 1)
+        return fail_option(missing[0], "is missing", error);
+
+    for (size_t i = 0; i < n - 1; i++)
+        km_error_set(&names, "%s%s%s%s", names.reason, i > 0 ? ", " : "", dashes_of(missing[i]),
+                     name_of(missing[i]));
+    return km_fail(error, KM_ERR_ARG, "%s and %s%s are missing", names.reason,
+                   dashes_of(missing[n - 1]), name_of(missing[n - 1]));
 }
 
 static void convert_table(const struct km_option *options, struct option *ret)
@@ -182,9 +257,5 @@ enum km_err km_options_parse(const struct km_option *options, int argc, char **a
     for (int i = optind; i < argc && !err; i++)
         err = take_operand(&parser, argv[i], error);
 
-    for (size_t i = 0; options[i].target && !err; i++)
-        if (options[i].is_required && !parser.is_given[i])
-            err = fail_option(&options[i], "is missing", error);
-
-    return err;
+    return err ? err : check_required(&parser, error);
 }

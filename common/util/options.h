@@ -36,6 +36,7 @@ struct km_option {
     const char *placeholder; /* the value's name in messages ("FILE"); NULL for flags */
     const char *help;
     bool is_required;
+    bool is_operand; /* its value may also be given without the name */
     unsigned min;
     unsigned max;
 };
@@ -45,5 +46,15 @@ struct km_option {
  * Errors: KM_ERR_ARG, KM_ERR_NOMEM. */
 enum km_err km_options_parse(const struct km_option *options, int argc, char **argv,
                              struct km_error *error) KM_CHECKED;
+
+/* Returns the row that `argument` ("--name", "--name=value", or "-o" for --out) names, or NULL. */
+const struct km_option *km_options_find(const struct km_option *options, const char *argument);
+
+/* Returns the row that takes the operand, or NULL. */
+const struct km_option *km_options_operand(const struct km_option *options);
+
+/* True if the `len` bytes at `typed` are probably meant as `word`: they are at least its first
+ * three letters, or differ from it by one added, missing or wrong letter, or by one swap. */
+bool km_is_typo_of(const char *typed, size_t len, const char *word);
 
 #endif

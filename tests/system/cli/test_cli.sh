@@ -103,6 +103,13 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "unknown command 'pkj'; see \`keymoot --help\`" pkj init
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
     expect 2 "--dir is missing" pki init --cluster prod
+    expect 2 "--dir, --role and --name are missing" pki issue
+    expect 2 "--label and --token are missing" key create
+    expect 2 "--label is given twice" key destroy www --label mail --token web
+    expect 2 "(did you mean --cluster?)" pki init --culster=prod
+    expect 2 "(did you mean --out?)" pki master-key -out x
+    expect 2 "--out is given twice" pki master-key -o a --out b
+    expect 2 "ID takes a number" alerts clear first
     expect 2 "--dir needs a value: DIR" pki init --cluster prod --dir
     expect 2 "--dir is empty" pki init --cluster prod --dir ''
     expect 2 "--dir is given twice" pki init --cluster prod --dir a --dir=b
