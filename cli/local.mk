@@ -96,6 +96,9 @@ keymoot_SOURCES = \
 	cli/cluster/status.h \
 	cli/cluster/transfer.c \
 	cli/cluster/upgrade.c \
+	cli/commands.c \
+	cli/commands.h \
+	cli/complete.c \
 	cli/console/audit.c \
 	cli/console/command.c \
 	cli/console/console.c \

@@ -5,6 +5,8 @@ sysusersdir = $(prefix)/lib/sysusers.d
 tmpfilesdir = $(prefix)/lib/tmpfiles.d
 p11kitdir = $(datadir)/p11-kit/modules
 completiondir = $(datadir)/bash-completion/completions
+zshcompletiondir = $(datadir)/zsh/vendor-completions
+fishcompletiondir = $(datadir)/fish/vendor_completions.d
 examplesdir = $(docdir)/examples
 policyexamplesdir = $(examplesdir)/policy
 grafanaexamplesdir = $(examplesdir)/grafana
@@ -21,6 +23,8 @@ dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/keymoot-server.conf \
 p11kit_DATA = contrib/keymoot.module
 pkgdata_DATA = contrib/openssl.cnf
 dist_completion_DATA = contrib/completion/keymoot
+dist_zshcompletion_DATA = contrib/completion/_keymoot
+dist_fishcompletion_DATA = contrib/completion/keymoot.fish
 dist_examples_DATA = conf/backup.conf conf/client.conf conf/server.conf
 dist_policyexamples_DATA = conf/policy/migration.yaml conf/policy/production.yaml \
 	conf/policy/starter.yaml

@@ -20,32 +20,28 @@
 #define CLI_OPERATOR_CONF CLI_CONF_DIR "/admin/operator.conf"
 #define CLI_PEM_FILE_MAX (1024 * 1024)
 
-/* The exit statuses: name, number, and the description that --help prints. */
-#define CLI_EXITS(X)                                               \
-    X(OK, 0, "success")                                            \
-    X(FAILED, 1, "failure")                                        \
-    X(USAGE, 2, "invalid command line")                            \
-    X(UNREACHABLE, 3, "the cluster is unreachable or timed out")   \
-    X(REFUSED, 4, "the cluster refused the request")               \
-    X(CONF, 5, "invalid or unreadable configuration")              \
-    X(NONCOMPLIANT, 6, "`key list --noncompliant` found keys")     \
-    X(WARNINGS_FOUND, 7, "`doctor` found warnings, but no errors") \
-    X(ERRORS_FOUND, 8, "`doctor` found errors")
-
+/* The exit statuses; docs/cli.md describes them. */
 enum cli_exit {
     CLI_PROCEED = -1, /* not an exit status: the command may proceed */
-#define CLI_EXIT_ROW(name, number, text) CLI_##name = number,
-    CLI_EXITS(CLI_EXIT_ROW)
-#undef CLI_EXIT_ROW
+    CLI_OK = 0,
+    CLI_FAILED = 1,
+    CLI_USAGE = 2,
+    CLI_UNREACHABLE = 3,
+    CLI_REFUSED = 4,
+    CLI_CONF = 5,
+    CLI_NONCOMPLIANT = 6,
+    CLI_WARNINGS_FOUND = 7,
+    CLI_ERRORS_FOUND = 8,
 };
 
-/* The groups of options that many commands share. They set cli_options. */
-enum cli_takes {
+/* Which shared options a command takes, and whether it is listed. */
+enum cli_flag {
     CLI_TAKES_CLUSTER = 1 << 0, /* --config and --timeout */
     CLI_TAKES_TOKEN = 1 << 1,   /* --token */
     CLI_TAKES_PIN = 1 << 2,     /* --pin-file */
     CLI_TAKES_JSON = 1 << 3,    /* --json */
     CLI_TAKES_CONFIRM = 1 << 4, /* --yes and --dry-run */
+    CLI_IS_HIDDEN = 1 << 5,     /* a newer command replaces it, so only the manual lists it */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */
@@ -53,11 +49,11 @@ struct cli_command {
     const char *group;
     const char *name; /* empty for a command of one word */
     enum cli_exit (*run)(void);
-    unsigned takes; /* enum cli_takes */
+    unsigned flags; /* enum cli_flag */
     const char *summary;
 };
 
-#define COMMAND(group, name, run, takes, summary) enum cli_exit run(void);
+#define COMMAND(group, name, run, flags, summary) enum cli_exit run(void);
 #include "cli/core/commands.def"
 #undef COMMAND
 
@@ -69,6 +65,9 @@ extern struct cli_invocation {
     int argc;
     char **argv;      /* the last word of the command, followed by the options */
     int usage_status; /* the exit status for an invalid command line */
+
+    /* If this is set, cli_parse passes the options to it instead of parsing them, and exits. */
+    void (*complete)(const struct km_option *options);
 } cli_invocation;
 
 /* The values of the shared options, or NULL or 0. Any thread may read them after cli_parse. */

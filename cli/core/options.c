@@ -20,7 +20,7 @@ struct cli_invocation cli_invocation;
 struct cli_options cli_options;
 
 static const struct {
-    enum cli_takes group;
+    enum cli_flag group;
     struct km_option option;
 } shared_options[] = {
     {CLI_TAKES_TOKEN,
@@ -170,7 +170,7 @@ static void list_options(const struct km_option *own, struct km_option ret[KM_OP
     }
 
     for (size_t i = 0; i < KM_COUNT(shared_options); i++) {
-        if (!(cli_invocation.command->takes & shared_options[i].group) ||
+        if (!(cli_invocation.command->flags & shared_options[i].group) ||
             has_option(ret, shared_options[i].option.name))
             continue;
 
@@ -187,6 +187,10 @@ void cli_parse(const struct cli_usage *usage)
     char command[NAME_SIZE];
 
     list_options(usage->options, options);
+    if (cli_invocation.complete) {
+        cli_invocation.complete(options);
+        cli_exit(CLI_OK);
+    }
 
     /* Help takes precedence over mistakes in the other arguments. */
     for (int i = 1; i < cli_invocation.argc && strcmp(argv[i], "--") != 0; i++) {

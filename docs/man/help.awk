@@ -38,7 +38,7 @@ function print_heading(text) {
     next
 }
 
-/^(Options|Commands|Signals|Exit status):$/ {
+/^Options:$/ || (!is_command && /^[A-Z][a-z ]+:$/) {
     print_heading(substr($0, 1, length($0) - 1))
     block = "list"
     next

@@ -23,6 +23,7 @@ EXEMPT = {
 # Words after "keymoot" in sentences, in labels and in the internal calls of keymootd.
 NOT_COMMANDS = {
     *("cluster", "drill", "drill --help", "hsm", "hsm command", "identity", "key server"),
+    "help COMMAND",
     *("hsm grant", "hsm record", "hsm request", "key set", "pki", "token to", "--hsm"),
 }
 

@@ -35,10 +35,17 @@ new_key() {
 
 every_command_has_help() {
     local command option required
-    expect 0 "  pki init " --help
+    expect 0 "Use keys and secrets:" --help
     fits_a_terminal keymoot
-    expect 0 "Exit status:" help
+    [ "$(wc -l <"$output")" -le 40 ]
+    cp "$output" "$scratch/overview"
+
+    expect 0 "  backup verify " help backup
+    expect 0 "Usage: keymoot doctor " help doctor -- x
+    expect 0 "keymoot " version
     expect 0 "  cluster status " cluster --help
+    fits_a_terminal cluster
+    not grep -q "cluster init" "$output"
     expect 0 "keymoot " --version
     keymoot=$bin/keymootd expect 0 "Usage: keymootd" --help
     fits_a_terminal keymootd
@@ -48,7 +55,9 @@ every_command_has_help() {
     [ "$(wc -l <"$scratch/commands")" -ge 9 ]
 
     while read -ra command; do
-        expect 0 "Usage: keymoot ${command[*]} " "${command[@]}" --help
+        grep -qE "^  ([a-z]+, )?${command[0]}[ ,]" "$scratch/overview"
+        expect 0 "--help" --complete "${command[@]}" -
+        expect 0 "Usage: keymoot ${command[*]} " help "${command[@]}"
         expect 0 "Example:" "${command[@]}" --help
         fits_a_terminal "${command[*]}"
 
@@ -74,33 +83,17 @@ the_manual_page_has_every_command() {
     grep -qF 'if\-enrolled' "$build/docs/man/keymoot.1"
 }
 
-# completions WORD...: prints what bash offers for the last word.
-completions() {
-    local COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)) COMPREPLY
-    # shellcheck source=contrib/completion/keymoot
-    . "$src/contrib/completion/keymoot"
-
-    _keymoot "$1" "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}" || true
-    echo "${COMPREPLY[*]}"
-}
-
-bash_completes_commands_and_options() {
-    [ "$(completions "$keymoot" mas)" = master-key ]
-    [ "$(completions "$keymoot" cluster transfer)" = transfer-leader ]
-    [ "$(completions "$keymoot" backup v)" = verify ]
-    [ "$(completions "$keymoot" backup --cus)" = --custodians ]
-    [ "$(completions "$keymoot" pki init --dir pki --cl)" = --cluster ]
-    [ "$(completions "$keymoot" pki init --dir '')" = "" ]
-    [ "$(completions "$bin/keymootd" --ch)" = --check ]
-}
-
 an_invalid_command_line_exits_with_2() {
     local issue=(pki issue --dir "$pki" --name n)
     local add=(cluster add --id 4 --zone d --peer h:2)
 
     expect 2 "Usage: keymoot"
     expect 2 "Usage: keymoot pki" pki
-    expect 2 "unknown command 'pkj'; see \`keymoot --help\`" pkj init
+    expect 2 "unknown command 'vault'; see \`keymoot --help\`" vault init
+    expect 2 "unknown command 'pkj'; did you mean \`keymoot pki\`?" pkj init
+    expect 2 "did you mean \`keymoot key\`?" help keys
+    expect 2 "did you mean \`keymoot key list\`?" key lsit
+    expect 2 "did you mean \`keymoot cluster transfer-leader\`?" cluster transfer
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
     expect 2 "--dir is missing" pki init --cluster prod
     expect 2 "--dir, --role and --name are missing" pki issue
@@ -325,7 +318,6 @@ a_write_error_on_standard_output_is_a_failure() {
 run_tests \
     every_command_has_help \
     the_manual_page_has_every_command \
-    bash_completes_commands_and_options \
     an_invalid_command_line_exits_with_2 \
     options_cannot_be_abbreviated \
     a_ca_issues_certificates_that_verify \

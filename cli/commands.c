@@ -1,0 +1,146 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Finds a command by its words, and lists the commands for --help. Main thread.
+ */
+#include "cli/commands.h"
+
+#include "common/util/log.h"
+
+#include <string.h>
+
+/* The words for flags in commands.def. */
+enum {
+    CLUSTER = CLI_TAKES_CLUSTER,
+    TOKEN = CLUSTER | CLI_TAKES_TOKEN,
+    LOGIN = TOKEN | CLI_TAKES_PIN,
+    JSON = CLI_TAKES_JSON,
+    CONFIRM = CLI_TAKES_CONFIRM,
+    HIDDEN = CLI_IS_HIDDEN,
+};
+
+const struct cli_command cli_commands[] = {
+#define COMMAND(group, name, run, flags, summary) {group, name, run, flags, summary},
+#include "cli/core/commands.def"
+#undef COMMAND
+    {0},
+};
+
+/* A test checks that this names every group, in at most 40 lines. */
+static const char overview[] =
+    "Usage: keymoot COMMAND [OPTIONS]\n"
+    "\n"
+    "Start with `keymoot cluster create` on the first server, or `keymoot enroll` on\n"
+    "an application's machine. `keymoot help COMMAND` explains a command.\n"
+    "\n"
+    "Use keys and secrets:\n"
+    "  enroll, renew      Obtain and renew an application's certificate\n"
+    "  key                Create, import, show, rotate, disable and destroy keys\n"
+    "  secret             Store, read and rotate passwords and other secrets\n"
+    "  exec               Run a program with secrets as in-memory files\n"
+    "  encrypt, decrypt   Protect a file or pipe with a key of the cluster\n"
+    "  inspect, rewrap    Show or change the key of encrypted files\n"
+    "  agent              Serve keys and secrets to databases over Vault's API\n"
+    "\n"
+    "Control access:\n"
+    "  token              Create the tokens that hold keys, and manage their PINs\n"
+    "  identity           Invite applications; list and revoke identities\n"
+    "  policy             Check, explain and apply the rules for who may do what\n"
+    "  approval           Vote on changes that need several officers\n"
+    "  alerts             List and clear alerts about unusual use\n"
+    "  audit              Search, export and verify the audit log\n"
+    "\n"
+    "Run a cluster:\n"
+    "  cluster            Found a cluster; invite, inspect and remove servers\n"
+    "  doctor             Check this machine and the cluster, with remedies\n"
+    "  console            Serve a read-only web page of the cluster's state\n"
+    "  hsm                Set up and maintain hardware security modules\n"
+    "  master-key         Encrypt and rotate the key that protects stored keys\n"
+    "  pki                Issue and renew the certificates of servers and people\n"
+    "\n"
+    "Prepare for failures:\n"
+    "  backup             Write and verify encrypted backups\n"
+    "  restore, recover   Rebuild the cluster from a backup or a surviving server\n"
+    "  drill              Inject faults under load, and measure their effect\n";
+
+static const struct cli_command *find_exact(const char *group, const char *name)
+{
+    for (const struct cli_command *command = cli_commands; command->run; command++)
+        if (strcmp(command->group, group) == 0 && strcmp(command->name, name) == 0)
+            return command;
+    return NULL;
+}
+
+bool cli_has_subcommands(const char *group)
+{
+    for (const struct cli_command *command = cli_commands; command->run; command++)
+        if (strcmp(command->group, group) == 0 && command->name[0] != '\0')
+            return true;
+    return false;
+}
+
+const struct cli_command *cli_find_command(int n, char **words)
+{
+    if (n == 0)
+        return NULL;
+    if (n > 1 && words[1][0] != '-' && cli_has_subcommands(words[0]))
+        return find_exact(words[0], words[1]);
+    return find_exact(words[0], "");
+}
+
+enum cli_exit cli_run_command(const struct cli_command *command, int n, char **words)
+{
+    int n_skipped = command->name[0] != '\0';
+
+    cli_invocation.command = command;
+    cli_invocation.argc = n - n_skipped;
+    cli_invocation.argv = words + n_skipped;
+    cli_invocation.usage_status = CLI_USAGE;
+    return command->run();
+}
+
+void cli_print_commands(FILE *out, const char *group)
+{
+    if (!group) {
+        fputs(overview, out);
+        return;
+    }
+
+    fprintf(out, "Usage: keymoot %s COMMAND [OPTIONS]\n\nCommands:\n", group);
+    for (const struct cli_command *command = cli_commands; command->run; command++)
+        if (strcmp(command->group, group) == 0 && !(command->flags & HIDDEN))
+            fprintf(out, "  %s %-*s %s\n", group, 22 - (int)strlen(group), command->name,
+                    command->summary);
+
+    fputs("\nAdd --help to a command to see its options.\n", out);
+}
+
+/* Returns the name in `group`, or the group if that is NULL, that `typed` resembles; or NULL. */
+static const char *find_similar(const char *group, const char *typed)
+{
+    for (const struct cli_command *command = cli_commands; command->run; command++) {
+        const char *word = group ? command->name : command->group;
+
+        if ((command->flags & HIDDEN) || (group && strcmp(command->group, group) != 0))
+            continue;
+        if (km_is_typo_of(typed, strlen(typed), word))
+            return word;
+    }
+
+    return NULL;
+}
+
+enum cli_exit cli_fail_unknown(int n, char **words)
+{
+    const char *group = n > 1 && cli_has_subcommands(words[0]) ? words[0] : NULL;
+    const char *typed = group ? words[1] : words[0];
+    const char *similar = find_similar(group, typed);
+    char prefix[32] = "";
+
+    if (group)
+        snprintf(prefix, sizeof(prefix), "%s ", group);
+    if (similar)
+        return KM_LOG_FAILURE(CLI_USAGE, "unknown command '%s%s'; did you mean `keymoot %s%s`?",
+                              prefix, typed, prefix, similar);
+    return KM_LOG_FAILURE(CLI_USAGE, "unknown command '%s%s'; see `keymoot %s--help`", prefix,
+                          typed, prefix);
+}
