@@ -126,7 +126,6 @@ enum cli_exit cli_audit_search(void)
     bool is_denied = false;
     bool would_deny = false;
     bool is_summary = false;
-    bool is_json = false;
     const struct km_option options[] = {
         {"key", KM_OPT_TEXT, &key, "KEY", .help = "a key's label, object id or fingerprint"},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME", .help = "the caller"},
@@ -139,7 +138,8 @@ enum cli_exit cli_audit_search(void)
         {"since", KM_OPT_TEXT, &since, "TIME", .help = "only records from this time on"},
         {"until", KM_OPT_TEXT, &until, "TIME", .help = "only records before this time"},
         {"summary", KM_OPT_FLAG, &is_summary, NULL, .help = "count the records instead"},
-        {"json", KM_OPT_FLAG, &is_json, NULL, .help = "print JSON lines, or the summary as JSON"},
+        {"json", KM_OPT_FLAG, &cli_options.is_json, NULL,
+         .help = "print JSON lines, or the summary as JSON"},
         AUDIT_TIMEOUT_OPTION,
         {0},
     };
@@ -176,9 +176,9 @@ enum cli_exit cli_audit_search(void)
         follow_key(&cluster, &filter);
 
     if (code == CLI_OK && is_summary)
-        audit_summarize(&cluster, &filter, is_json);
+        audit_summarize(&cluster, &filter);
     else if (code == CLI_OK)
-        print_matches(&cluster, &filter, is_json);
+        print_matches(&cluster, &filter, cli_options.is_json);
 
     for (size_t i = 0; i < filter.n_keys; i++)
         free(keys[i]);

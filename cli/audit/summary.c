@@ -46,6 +46,7 @@ struct row {
     uint64_t proposed;
     uint64_t first_ms;
     uint64_t last_ms;
+    uint64_t last_record; /* summary->n_records when it was last counted */
     UT_hash_handle hh;
 };
 
@@ -53,6 +54,7 @@ struct summary {
     const Kmw__AuditFilter *keys; /* the keys that were asked about */
     bool is_about_others;         /* the rows are for everything except these keys */
     struct row *rows;
+    uint64_t n_records;
     bool has_overflowed;
 };
 
@@ -80,12 +82,16 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
 
     strcpy(key.who, km_audit_field_who(record, who));
     km_audit_field_text(record, "address", key.address, sizeof(key.address));
-    km_audit_field_text(record, "serial", key.serial, sizeof(key.serial));
     km_audit_field_text(record, "op", key.operation, sizeof(key.operation));
     km_audit_field_text(object, "label", key.label, sizeof(key.label));
-    km_audit_field_text(object, "id", key.id, sizeof(key.id));
     if (km_audit_field_text(record, "token_label", key.token, sizeof(key.token))[0] == '\0')
         km_audit_field_text(record, "token", key.token, sizeof(key.token));
+
+    /* Group only by what is shown, so that no two rows look the same. */
+    if (cli_options.is_json)
+        km_audit_field_text(record, "serial", key.serial, sizeof(key.serial));
+    if (cli_options.is_json || key.label[0] == '\0')
+        km_audit_field_text(object, "id", key.id, sizeof(key.id));
 
     HASH_FIND(hh, summary->rows, &key, sizeof(key), row);
     if (row || HASH_COUNT(summary->rows) == ROWS_MAX)
@@ -118,6 +124,11 @@ static void count_object(struct summary *summary, const json_t *record, const js
         return;
     }
 
+    /* Count a record once, even if it names both keys of a pair or several versions. */
+    if (row->last_record == summary->n_records)
+        return;
+    row->last_record = summary->n_records;
+
     if (strcmp(km_audit_field_text(record, "outcome", outcome, sizeof(outcome)), "proposed") == 0)
         row->proposed += count;
     else
@@ -137,6 +148,7 @@ static void count_record(struct summary *summary, const struct audit_record *rec
     json_t *members = km_audit_fields_parse(record->line, record->len);
     const json_t *objects = json_object_get(members, "objects");
 
+    summary->n_records++;
     for (size_t i = 0; i < MAX(json_array_size(objects), 1); i++)
         count_object(summary, members, json_array_get(objects, i), record->link.time_ms);
 
@@ -180,14 +192,15 @@ static int compare_rows(const struct row *a, const struct row *b)
     return memcmp(&a->key, &b->key, sizeof(a->key));
 }
 
-static void add_row(struct cli_table *table, const struct row *row, bool is_json)
+static void add_row(struct cli_table *table, const struct row *row)
 {
     const struct row_key *key = &row->key;
 
     cli_table_cell(table, "%s", key->who);
     cli_table_cell(table, "%s", key->address);
     cli_table_cell(table, "%s", key->token);
-    cli_table_cell(table, "%s", key->label[0] != '\0' || is_json ? key->label : key->id);
+    cli_table_cell(table, "%s",
+                   key->label[0] != '\0' || cli_options.is_json ? key->label : key->id);
     cli_table_cell(table, "%s", key->operation);
     cli_table_number(table, (json_int_t)row->count);
     cli_table_number(table, (json_int_t)row->denied);
@@ -200,9 +213,9 @@ static void add_row(struct cli_table *table, const struct row *row, bool is_json
 }
 
 /* Frees the rows. The caller frees the table. */
-static struct cli_table *take_table(struct summary *summary, bool is_json)
+static struct cli_table *take_table(struct summary *summary)
 {
-    struct cli_table *table = cli_table_new("", columns, is_json);
+    struct cli_table *table = cli_table_new("", columns, cli_options.is_json);
 
     HASH_SORT(summary->rows, compare_rows);
 
@@ -213,7 +226,7 @@ static struct cli_table *take_table(struct summary *summary, bool is_json)
     while (row) {
         struct row *next = row->hh.next;
 
-        add_row(table, row, is_json);
+        add_row(table, row);
         free(row);
         row = next;
     }
@@ -221,7 +234,7 @@ static struct cli_table *take_table(struct summary *summary, bool is_json)
     return table;
 }
 
-void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter, bool is_json)
+void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
 {
     struct summary matches = {.keys = filter};
     struct summary others = {.keys = filter, .is_about_others = true};
@@ -237,10 +250,10 @@ void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter, bo
 
     bool has_matches = matches.rows != NULL;
     bool has_others = others.rows != NULL;
-    struct cli_table *first = take_table(&matches, is_json);
-    struct cli_table *second = take_table(&others, is_json);
+    struct cli_table *first = take_table(&matches);
+    struct cli_table *second = take_table(&others);
 
-    if (is_json)
+    if (cli_options.is_json)
         cli_json_print(json_pack("{s:O, s:O}", "matches", cli_table_get_json(first), "others",
                                  cli_table_get_json(second)));
     else if (has_matches)
@@ -248,7 +261,7 @@ void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter, bo
     else
         puts("no records match");
 
-    if (!is_json && has_others) {
+    if (!cli_options.is_json && has_others) {
         puts("\nWhat else these identities did in the same period:\n");
         cli_table_print(second);
     }

@@ -10,7 +10,7 @@
 
 /* Prints a summary of the records that `filter` selects. If it names keys, a second table shows
  * what else the same identities did in the same period. */
-void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter, bool is_json);
+void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter);
 
 /* Adds a copy of `value` to a filter's list of identities or keys, which has room for
  * KM_AUDIT_FILTER_VALUES_MAX, unless it is there. Returns false if the list is full. */

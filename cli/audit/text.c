@@ -25,6 +25,8 @@ static const struct {
 } rv_names[] = {
 #define NAME(rv) {rv, #rv},
 #include "common/pkcs11/rv.inc"
+
+#define DAY_MS (24 * 3600 * 1000)
 #undef NAME
 };
 
@@ -159,10 +161,17 @@ bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms)
     if (!text || km_parse_time(text, ret_ms))
         return true;
 
+    bool is_yesterday = strcmp(text, "yesterday") == 0;
+    if (is_yesterday || strcmp(text, "today") == 0) {
+        *ret_ms = (km_utc_ms() / DAY_MS - is_yesterday) * DAY_MS;
+        return true;
+    }
+
     if (km_duration_parse(text, &age_ms)) {
         *ret_ms = age_ms < km_utc_ms() ? km_utc_ms() - age_ms : 1;
         return true;
     }
 
-    return KM_LOG_FAILURE(false, "--%s must be an age such as 30m or 7d, " KM_TIME_SYNTAX, name);
+    return KM_LOG_FAILURE(
+        false, "--%s must be an age such as 30m or 7d, today, yesterday, " KM_TIME_SYNTAX, name);
 }

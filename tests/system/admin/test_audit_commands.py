@@ -299,6 +299,8 @@ class Searching(AuditTest):
         self.assertEqual(uses, sorted(uses, key=lambda record: record["time_ms"]))
         self.assertEqual(len(self.uses("--identity", "client/other")), 2)
         self.assertEqual(len(self.uses("--token", "shared", "--since", "1d")), 3 * USES + 2)
+        self.assertEqual(len(self.uses("--since", "yesterday")), 3 * USES + 2)
+        self.assertEqual(self.uses("--until", "yesterday"), [])
         for options in (["--token", "none"], ["--until", "1d"], ["--since", "2099-01-01"]):
             self.assertEqual(self.uses(*options), [])
         self.assertEqual([record["op"] for record in self.auditor.search("--denied")], ["key.wrap"])
@@ -319,6 +321,16 @@ class Searching(AuditTest):
 
         text = self.auditor.run("search", "--denied").stdout
         self.assertRegex(text, r'Z 2:\d+ client/other key.wrap denied .* key="backup key" ')
+
+    def test_the_summary_counts_a_key_pair_once(self):
+        self.start(size=1)
+        create = "key create www --token shared --algorithm ec-p256".split()
+        self.cluster.run(*create, config=self.cluster.directory / "officer.conf")
+        wait_until(lambda: len(self.auditor.search("--key", "www")) >= 2, "the outcome's record")
+
+        text = self.auditor.run("search", "--key", "www", "--summary").stdout
+        counts = [line.split()[5:9] for line in text.splitlines() if " www " in line]
+        self.assertEqual(counts, [["1", "0", "0", "1"]])
 
     def test_a_search_follows_copies_and_finds_the_deletion_of_the_token(self):
         self.start(size=1)
