@@ -171,7 +171,12 @@ void cli_table_time(struct cli_table *table, uint64_t utc_ms);
 /* Adds a cell that reads "yes" or "no", and is a boolean in JSON. */
 void cli_table_bool(struct cli_table *table, bool value);
 
-/* Prints the table to standard output. */
+/* Names the columns that a narrow terminal may leave out, by heading, the least important first.
+ * The list ends with NULL, and must outlive the table. */
+void cli_table_set_optional(struct cli_table *table, const char *const *headings);
+
+/* Prints the table to standard output. If it is wider than the terminal even without its empty and
+ * optional columns, each row is printed as a list of its cells instead. */
 void cli_table_print(const struct cli_table *table);
 
 /* Prints each row of a JSON table as one line. */

@@ -10,12 +10,18 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 
+#include <assert.h>
 #include <libsmartcols.h>
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
+#include <sys/param.h>
 #include <time.h>
+#include <unistd.h>
+#include <wchar.h>
 
+#define COLUMNS_MAX 16 /* of a text table */
 #define LABEL_SIZE 128
 #define LIST_SIZE 1024
 
@@ -28,6 +34,8 @@ struct cli_table {
     /* For text; NULL for JSON. */
     struct libscols_table *text;
     struct libscols_line *line;
+    const char *const *optional; /* may be NULL */
+    size_t widths[COLUMNS_MAX];  /* of the widest cells, without the headings */
 
     /* For JSON; NULL for text. */
     json_t *rows;
@@ -89,6 +97,23 @@ static size_t advance(struct cli_table *table)
     return column;
 }
 
+/* Returns the number of terminal columns that libsmartcols needs for `text`. */
+static size_t width_of(const char *text)
+{
+    size_t width = 0;
+
+    while (*text != '\0') {
+        wchar_t character;
+        int len = mbtowc(&character, text, strlen(text));
+        bool is_escaped = len < 0 || wcwidth(character) < 0 || strncmp(text, "\\x", 2) == 0;
+
+        width += is_escaped ? strlen("\\xff") : (size_t)wcwidth(character);
+        text += is_escaped ? 1 : len;
+    }
+
+    return width;
+}
+
 /* Adds a cell in the table's format. Takes `value`. */
 static void add_cell(struct cli_table *table, const char *text, json_t *value)
 {
@@ -98,6 +123,10 @@ static void add_cell(struct cli_table *table, const char *text, json_t *value)
     if (table->rows) {
         cli_check_allocation(json_object_set(table->row, column->json_name, value) == 0);
     } else if (column->heading) {
+        size_t width = width_of(text);
+
+        assert(i < COLUMNS_MAX);
+        table->widths[i] = MAX(table->widths[i], width);
         cli_check_allocation(scols_line_set_data(table->line, i, text) == 0);
         if (json_is_integer(value))
             scols_column_set_flags(scols_table_get_column(table->text, i), SCOLS_FL_RIGHT);
@@ -181,12 +210,91 @@ json_t *cli_table_get_json(const struct cli_table *table)
     return table->rows;
 }
 
+void cli_table_set_optional(struct cli_table *table, const char *const *headings)
+{
+    table->optional = headings;
+}
+
+static bool fits(const struct cli_table *table, size_t limit)
+{
+    size_t width = 0;
+
+    for (size_t i = 0; table->columns[i].heading; i++)
+        if (!scols_column_is_hidden(scols_table_get_column(table->text, i)))
+            width += (width > 0) + MAX(table->widths[i], strlen(table->columns[i].heading));
+    return width <= limit;
+}
+
+static void hide_column(const struct cli_table *table, size_t i)
+{
+    scols_column_set_flags(scols_table_get_column(table->text, i), SCOLS_FL_HIDDEN);
+}
+
+/* Hides columns while the table is too wide. Returns true if one of them was not empty. */
+static bool narrow(const struct cli_table *table, size_t limit)
+{
+    bool has_omitted = false;
+
+    for (size_t i = 0; table->columns[i].heading && !fits(table, limit); i++)
+        if (table->widths[i] == 0)
+            hide_column(table, i);
+
+    for (const char *const *name = table->optional; name && *name && !fits(table, limit); name++) {
+        for (size_t i = 0; table->columns[i].heading; i++)
+            if (strcmp(table->columns[i].heading, *name) == 0)
+                hide_column(table, i);
+        has_omitted = true;
+    }
+
+    return has_omitted;
+}
+
+static void print_as_lists(const struct cli_table *table)
+{
+    struct libscols_iter *lines = scols_new_iter(SCOLS_ITER_FORWARD);
+    struct libscols_line *line = NULL;
+
+    cli_check_allocation(lines != NULL);
+    for (size_t n = 0; scols_table_next_line(table->text, lines, &line) == 0; n++) {
+        if (n > 0)
+            putchar('\n');
+
+        for (size_t i = 0; table->columns[i].heading; i++) {
+            const char *text = scols_cell_get_data(scols_line_get_cell(line, i));
+
+            if (text && text[0] != '\0')
+                cli_print_wrapped(printf("%-15s", table->columns[i].heading), "\n                ",
+                                  text);
+        }
+    }
+
+    scols_free_iter(lines);
+}
+
 void cli_table_print(const struct cli_table *table)
 {
-    if (table->rows)
+    struct winsize terminal = {0};
+    size_t limit = SIZE_MAX;
+
+    if (table->rows) {
         cli_json_print(json_pack("{s:O}", table->name, table->rows));
-    else
-        cli_check_allocation(scols_print_table(table->text) == 0);
+        return;
+    }
+
+    if (ioctl(STDOUT_FILENO, TIOCGWINSZ, &terminal) == 0 && terminal.ws_col > 0)
+        limit = terminal.ws_col;
+
+    bool has_omitted = narrow(table, limit);
+    if (!fits(table, limit)) {
+        print_as_lists(table);
+        return;
+    }
+
+    /* Keep libsmartcols from fitting the table again, which would break cells across lines. */
+    scols_table_set_termforce(table->text, SCOLS_TERMFORCE_NEVER);
+    cli_check_allocation(scols_print_table(table->text) == 0);
+    if (has_omitted)
+        puts("(Some columns do not fit. Append `| less -S` to see all.)");
 }
 
 void cli_table_print_lines(const struct cli_table *table)

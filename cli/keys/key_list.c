@@ -5,7 +5,12 @@
  */
 #include "cli/client/key.h"
 
+#include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
+
+static const char *const optional_columns[] = {"FINGERPRINT", "OBJECT",   "KEY SET",      "SINCE",
+                                               "ID",          "BACK END", "POLICY CLASS", NULL};
 
 static const struct cli_column violation_columns[] = {
     {"TOKEN", "token"},
@@ -54,7 +59,19 @@ static struct cli_table *new_table(const struct listing *listing)
 {
     if (listing->is_noncompliant)
         return cli_table_new("keys", violation_columns, cli_options.is_json);
-    return key_table_new(shows_tokens(), cli_options.is_json);
+
+    struct cli_table *table = key_table_new(shows_tokens(), cli_options.is_json);
+    cli_table_set_optional(table, optional_columns);
+    return table;
+}
+
+/* True if a row for `other` would only repeat that of the private key `key`. */
+static bool is_pair(const Kmw__KeyInfo *key, const Kmw__KeyInfo *other)
+{
+    return key->class_ == CKO_PRIVATE_KEY && other->class_ == CKO_PUBLIC_KEY &&
+           key->fingerprint.len > 0 && km_bytes_equal(key->fingerprint, other->fingerprint) &&
+           km_bytes_equal(key->label, other->label) && km_bytes_equal(key->cka_id, other->cka_id) &&
+           key->state == other->state && key->erase_ms == other->erase_ms;
 }
 
 static void add_rows(struct listing *listing, struct cli_table *table, Kmw__KeyInfo *const *keys,
@@ -63,6 +80,11 @@ static void add_rows(struct listing *listing, struct cli_table *table, Kmw__KeyI
     listing->n_matches += n;
 
     for (size_t i = 0; i < n; i++) {
+        /* The sorted list has a public key right after its private key. */
+        if (!cli_options.is_json && !listing->is_noncompliant && i > 0 &&
+            is_pair(keys[i - 1], keys[i]))
+            continue;
+
         if (!listing->is_noncompliant)
             key_table_add(table, shows_tokens() ? listing->token : NULL, keys[i],
                           cli_options.is_json);
@@ -233,7 +255,7 @@ enum cli_exit cli_key_list(void)
     };
     const struct cli_usage usage = {
         options,
-        "A key pair has one row for its private key and one for its public key.\n"
+        "A key pair has one row, that of its private key. JSON also has the public key.\n"
         "A key is noncompliant if its rotation is overdue, or if its algorithm is retiring or no "
         "longer allowed. If --noncompliant finds one, the exit status is 6.\n"
         "A client needs the user PIN of each token. Operators, officers and auditors need none.",

@@ -316,6 +316,28 @@ class Import(KeyTest):
 
 
 class Listing(KeyTest):
+    def list_on_terminal(self, columns):
+        config = self.cluster.config("officer/officer")
+        terminal = Terminal("key", "list", "--config", config, columns=columns)
+        self.assertEqual(terminal.finish(), 0)
+
+        text = terminal.output.decode()
+        self.assertLessEqual(max(map(len, text.splitlines())), columns, text)
+        return text
+
+    def test_the_list_fits_the_terminal_and_has_one_row_for_a_pair(self):
+        self.start()
+        self.ok("create", "www", "--algorithm", "ec-p256")
+
+        for columns in 80, 120:
+            self.assertRegex(self.list_on_terminal(columns), r"^TOKEN.*\n.* www .*\n\(Some columns")
+        for text in self.list_on_terminal(250), self.ok("list"):
+            self.assertRegex(text, r"^.*FINGERPRINT\s+.* www +private .*\n$")
+
+        # A row that cannot fit becomes a list, and loses nothing.
+        self.ok("create", "x" * 60)
+        self.assertRegex(self.list_on_terminal(80), r"(?s)LABEL +x{60}.*FINGERPRINT")
+
     def test_dates_show_in_the_state(self):
         self.start()
         self.user.generate_aes(LABEL=b"early", START_DATE=b"29990101")
