@@ -18,7 +18,7 @@
 
 #define BAD_CHECKPOINTS_MAX 100 /* that are reported */
 
-/* Later than any restore, so these anchors belong to the logs as they are now. */
+/* The time of the heads that the servers report: later than any record or checkpoint. */
 #define NOW_MS (UINT64_MAX - 1)
 
 static const struct cli_column columns[] = {

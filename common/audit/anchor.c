@@ -5,6 +5,7 @@
 #include "common/audit/anchor.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 enum km_err km_audit_anchors_add(struct km_audit_anchors *anchors,
                                  const struct km_audit_anchor *anchor)
@@ -40,6 +41,10 @@ static int compare_anchors(const void *left, const void *right)
         return compare_numbers(a->server, b->server);
     if (a->head.sequence != b->head.sequence)
         return compare_numbers(a->head.sequence, b->head.sequence);
+
+    int order = memcmp(a->head.hash, b->head.hash, KM_AUDIT_HASH_LEN);
+    if (order != 0)
+        return order;
     return compare_numbers(a->time_ms, b->time_ms);
 }
 
@@ -47,6 +52,16 @@ void km_audit_anchors_sort(struct km_audit_anchors *anchors)
 {
     if (anchors->n > 0)
         qsort(anchors->list, anchors->n, sizeof(*anchors->list), compare_anchors);
+
+    const struct km_audit_anchor *earliest = anchors->list;
+    for (size_t i = 0; i < anchors->n; i++) {
+        struct km_audit_anchor *anchor = &anchors->list[i];
+
+        if (anchor->server != earliest->server ||
+            !km_audit_chain_equal(&anchor->head, &earliest->head))
+            earliest = anchor;
+        anchor->first_known_ms = earliest->time_ms;
+    }
 }
 
 size_t km_audit_anchors_find(const struct km_audit_anchors *anchors, uint64_t server,

@@ -12,6 +12,8 @@
 /* Enough for three servers and a checkpoint each minute for three years. */
 #define KM_AUDIT_ANCHORS_MAX (16u * 1024 * 1024)
 
+#define KM_AUDIT_HISTORY_LEN 16
+
 enum km_anchor_source {
     KM_ANCHOR_CHECKPOINT, /* signed by `witness` */
     KM_ANCHOR_COMMITTED,  /* the committed head, according to `witness` */
@@ -25,6 +27,8 @@ struct km_audit_anchor {
     uint64_t time_ms; /* when `witness` knew the hash (UTC) */
     uint64_t witness; /* a server's id */
     enum km_anchor_source source;
+    uint8_t history[KM_AUDIT_HISTORY_LEN]; /* the history id of `witness`; zeros: unknown */
+    uint64_t first_known_ms;               /* the earliest `time_ms` of this head */
 };
 
 /* Starts as {0}. */
@@ -38,7 +42,7 @@ struct km_audit_anchors {
 enum km_err km_audit_anchors_add(struct km_audit_anchors *anchors,
                                  const struct km_audit_anchor *anchor) KM_CHECKED;
 
-/* Sorts the anchors by server, sequence number and time. */
+/* Sorts the anchors by server, sequence number, hash and time, and sets `first_known_ms`. */
 void km_audit_anchors_sort(struct km_audit_anchors *anchors);
 
 /* Returns the index of the first sorted anchor that is not before this record, or anchors->n. */

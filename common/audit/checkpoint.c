@@ -63,15 +63,21 @@ static json_t *encode_head(const struct km_audit_anchor *anchor)
                      (json_int_t)anchor->head.sequence, "hash", hash, "first", first);
 }
 
-static char *encode_body(uint64_t signer, uint64_t time_ms, const struct km_audit_anchors *heads)
+static char *encode_body(uint64_t signer, const uint8_t *history, uint64_t time_ms,
+                         const struct km_audit_anchors *heads)
 {
     json_t *list = json_array();
+    char hex[KM_HEX_SIZE(KM_AUDIT_HISTORY_LEN)];
+    const char *id = NULL;
 
+    if (history)
+        id = km_hex_encode(history, KM_AUDIT_HISTORY_LEN, hex, sizeof(hex));
     for (size_t i = 0; i < heads->n; i++)
         list = append(list, encode_head(&heads->list[i]));
 
-    return dump(json_pack("{s:i, s:I, s:I, s:o}", "checkpoint", FORMAT, "signer",
-                          (json_int_t)signer, "time_ms", (json_int_t)time_ms, "heads", list));
+    return dump(json_pack("{s:i, s:I, s:s*, s:I, s:o}", "checkpoint", FORMAT, "signer",
+                          (json_int_t)signer, "history", id, "time_ms", (json_int_t)time_ms,
+                          "heads", list));
 }
 
 static char *encode_signature(const struct km_statement *statement)
@@ -85,10 +91,10 @@ static char *encode_signature(const struct km_statement *statement)
                           "certificates", list));
 }
 
-enum km_err km_checkpoint_make(const struct km_tls *tls, uint64_t signer, uint64_t time_ms,
-                               const struct km_audit_anchors *heads, char **ret)
+enum km_err km_checkpoint_make(const struct km_tls *tls, uint64_t signer, const uint8_t *history,
+                               uint64_t time_ms, const struct km_audit_anchors *heads, char **ret)
 {
-    char *body = encode_body(signer, time_ms, heads);
+    char *body = encode_body(signer, history, time_ms, heads);
     if (!body)
         return KM_ERR_NOMEM;
 
@@ -199,14 +205,19 @@ static enum km_err decode_body(json_t *body, struct km_audit_anchors *anchors)
     json_int_t signer;
     json_int_t time_ms;
     json_t *heads;
+    const char *history = NULL;
 
-    if (json_unpack(body, "{s:I, s:I, s:I, s:o!}", "checkpoint", &format, "signer", &signer,
-                    "time_ms", &time_ms, "heads", &heads) != 0 ||
+    if (json_unpack(body, "{s:I, s:I, s?s, s:I, s:o!}", "checkpoint", &format, "signer", &signer,
+                    "history", &history, "time_ms", &time_ms, "heads", &heads) != 0 ||
         format != FORMAT || time_ms < 0 || json_array_size(heads) == 0)
         return KM_ERR_CORRUPT;
 
     struct km_audit_anchor anchor = {
         .time_ms = (uint64_t)time_ms, .witness = (uint64_t)signer, .source = KM_ANCHOR_CHECKPOINT};
+    if (history && (strlen(history) != 2 * KM_AUDIT_HISTORY_LEN ||
+                    !km_hex_decode(history, anchor.history, KM_AUDIT_HISTORY_LEN)))
+        return KM_ERR_CORRUPT;
+
     size_t n_before = anchors->n;
     enum km_err err = KM_OK;
 

@@ -13,10 +13,11 @@
 #define KM_CHECKPOINT_START "{\"checkpoint\":"   /* the first bytes of every line */
 
 /* Signs the server, head and `first` of each of `heads` with the certificate in `tls`, as the
- * server `signer` at `time_ms`. The caller frees `*ret`, a string that ends with a newline. Errors:
- * KM_ERR_CRYPTO, KM_ERR_NOMEM. */
-enum km_err km_checkpoint_make(const struct km_tls *tls, uint64_t signer, uint64_t time_ms,
-                               const struct km_audit_anchors *heads, char **ret) KM_CHECKED;
+ * server `signer` at `time_ms`. `history` is its history id, or NULL if it has none yet. The caller
+ * frees `*ret`, a string that ends with a newline. Errors: KM_ERR_CRYPTO, KM_ERR_NOMEM. */
+enum km_err km_checkpoint_make(const struct km_tls *tls, uint64_t signer, const uint8_t *history,
+                               uint64_t time_ms, const struct km_audit_anchors *heads,
+                               char **ret) KM_CHECKED;
 
 /* Loads the CA certificates in the PEM file `path`. Free the result with X509_STORE_free. Errors:
  * KM_ERR_CONF. */

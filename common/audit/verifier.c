@@ -4,13 +4,14 @@
  * anchor matches it or a later record of its run. Only covered records are believed, so an
  * "audit.drop" record explains a gap only once it is covered.
  *
- * A restore starts a server's log again at record 1. The log before it is an earlier generation,
- * and an anchor belongs to the generation in which its time lies. Anchors and gaps are therefore
- * judged when their generation ends.
+ * After a restore, the log of a server id can begin again at record 1, as a new generation. Only
+ * a hash ties an anchor to a generation. Each head that was first signed in the verified period
+ * must match in some generation of an export, and nothing else in the export excuses it. Anchors
+ * are therefore judged at the end of the input.
  *
- * A server that joins a restored cluster can get an id that was used before, and does not record
- * the restore itself. Clocks differ, so the "cluster.restore" record that explains its new log can
- * come before or after the start of that log.
+ * An anchor's history shows that a restore happened, and which generation a failure concerns. It
+ * never excuses an anchor, because it does not identify a log: a recovery continues a log in a new
+ * history, and a restored server may still hold a copy of an earlier generation.
  */
 #include "common/audit/verifier.h"
 
@@ -19,6 +20,7 @@
 #include "common/util/clock.h"
 #include "common/util/hash_table.h"
 
+#include <assert.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -27,14 +29,18 @@
 #include <sys/param.h>
 
 #define LOGS_MAX 1024
-#define FAILURES_MAX 100 /* reported for one log */
-#define GAPS_MAX 32      /* in one generation that are explained; further ones simply fail */
-#define RESTORES_MAX 256 /* the most recent ones that are remembered */
+#define FAILURES_MAX 100  /* reported for one log */
+#define GAPS_MAX 32       /* in one generation that are explained; further ones simply fail */
+#define RESTARTS_MAX 4096 /* of all logs; further ones fail */
+#define HISTORIES_MAX 32  /* that are remembered for one generation */
 #define TEXT_MAX 512
 #define DELAY_MAX_MS 60000           /* from a record's time until it is in the log */
-#define CLOCK_ERROR_MS (3600 * 1000) /* between two clocks that date a drop or a restore */
+#define CLOCK_ERROR_MS (3600 * 1000) /* between two clocks that date a drop */
 
-enum anchor_state { ANCHOR_UNSEEN, ANCHOR_MATCHES, ANCHOR_DIFFERS, ANCHOR_JUDGED };
+struct anchor_state {
+    uint16_t generation; /* the number of the one that has the anchor's hash, or 0 */
+    bool is_seen;        /* some generation has a record with the anchor's sequence number */
+};
 
 struct gap {
     uint64_t first;
@@ -46,10 +52,11 @@ struct gap {
     char cause[16];
 };
 
-/* What is known about the current generation of a log. */
+/* What is known about one generation of a log. */
 struct generation {
-    struct km_audit_chain last;         /* of the current run; zeros before the first record */
-    struct km_audit_chain before_first; /* what the first record names as its predecessor */
+    uint16_t number; /* from 1 */
+    struct generation *next;
+    struct km_audit_chain last; /* of the current run; zeros before the first record */
     uint64_t first;
     uint64_t first_ms;
     uint64_t last_ms;
@@ -59,10 +66,12 @@ struct generation {
         uint64_t sequence; /* 0: all records are covered */
         uint64_t time_ms;
     } oldest_uncovered;
-    bool is_restart;      /* it follows an earlier generation, which only a restore explains */
-    bool is_restore;      /* its first record is that restore's */
-    uint64_t restored_ms; /* the time of that restore; 0: none is known */
-    uint64_t damaged;     /* the latest record that was reported as changed */
+    uint64_t anchored_ms;                    /* the time of the earliest anchor that matches */
+    const uint8_t *histories[HISTORIES_MAX]; /* of the anchors that match */
+    size_t n_histories;                      /* 0: no anchor matches */
+    const uint8_t *own_history; /* of the last of them from the log's own server, or NULL */
+    bool is_restore;            /* its first record is "cluster.restore" */
+    uint64_t damaged;           /* the latest record that was reported as changed */
     struct gap gaps[GAPS_MAX];
     size_t n_gaps;
 };
@@ -72,17 +81,16 @@ struct log {
     size_t anchors_begin; /* indexes of its anchors */
     size_t anchors_end;
     unsigned n_failures;
-    struct generation now;
+    struct generation oldest;
+    struct generation *now; /* the one that is being read or judged */
     UT_hash_handle hh;
 };
 
 struct km_verifier {
     struct km_verifier_conf conf;
-    uint8_t *states; /* an enum anchor_state for each anchor */
+    struct anchor_state *states; /* one for each anchor */
     uint64_t newest_anchor_ms;
-    uint64_t restored_ms; /* the time of the latest "cluster.restore" record so far, or 0 */
-    uint64_t covered_restores_ms[RESTORES_MAX]; /* the times of those that anchors cover */
-    size_t n_covered_restores;
+    unsigned n_restarts;
     uint64_t n_lines;
     struct log *logs;
     struct log unknown; /* for lines that name no server */
@@ -165,6 +173,8 @@ static struct log *log_of(struct km_verifier *verifier, uint64_t server)
         return NULL;
 
     log->server = server;
+    log->oldest.number = 1;
+    log->now = &log->oldest;
     log->anchors_begin = km_audit_anchors_find(verifier->conf.anchors, server, 0);
     log->anchors_end = km_audit_anchors_find(verifier->conf.anchors, server, UINT64_MAX);
 
@@ -176,14 +186,24 @@ static struct log *log_of(struct km_verifier *verifier, uint64_t server)
     return NULL;
 }
 
-/* --- the end of a generation --- */
+static bool has_history(const struct generation *generation, const uint8_t *history)
+{
+    for (size_t i = 0; i < generation->n_histories; i++)
+        if (memcmp(generation->histories[i], history, KM_AUDIT_HISTORY_LEN) == 0)
+            return true;
+    return false;
+}
+
+/* --- the end of the input --- */
 
 /* Returns an anchor whose witness no longer stored any record of `gap`, or NULL. */
 static const struct km_audit_anchor *find_expiry(const struct km_verifier *verifier,
                                                  const struct log *log, const struct gap *gap)
 {
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++)
-        if (verifier->states[i] == ANCHOR_MATCHES && anchor_at(verifier, i)->first > gap->last)
+        if (verifier->states[i].generation == log->now->number &&
+            anchor_at(verifier, i)->head.sequence > gap->last &&
+            anchor_at(verifier, i)->first > gap->last)
             return anchor_at(verifier, i);
     return NULL;
 }
@@ -191,78 +211,44 @@ static const struct km_audit_anchor *find_expiry(const struct km_verifier *verif
 /* Returns an anchor from a time when records of `gap`, at the start of the log, were still stored,
  * or NULL. */
 static const struct km_audit_anchor *find_before_drop(const struct km_verifier *verifier,
-                                                      const struct log *log, const struct gap *gap,
-                                                      uint64_t end_ms)
+                                                      const struct log *log, const struct gap *gap)
 {
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
         const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+        uint16_t matched = verifier->states[i].generation;
         bool is_before =
             gap->is_drop_covered ? anchor->head.sequence < gap->drop : anchor->first <= gap->last;
 
-        if (is_before && anchor->head.sequence != 0 && anchor->time_ms < end_ms &&
-            verifier->states[i] != ANCHOR_JUDGED)
+        if (is_before && anchor->head.sequence != 0 &&
+            (matched == 0 || matched == log->now->number))
             return anchor;
     }
 
     return NULL;
 }
 
-static bool has_covered_restore(const struct km_verifier *verifier, uint64_t from_ms,
-                                uint64_t to_ms)
+/* True if signed data shows that the records before the generation's first are older than the
+ * verified period. */
+static bool begins_in_time(const struct km_verifier *verifier, const struct generation *generation)
 {
-    for (size_t i = 0; i < MIN(verifier->n_covered_restores, RESTORES_MAX); i++)
-        if (verifier->covered_restores_ms[i] >= from_ms &&
-            verifier->covered_restores_ms[i] <= to_ms)
-            return true;
-    return false;
-}
-
-/* Returns a time by which all records of `gap`, at the start of the log, had been written, or
- * UINT64_MAX. Only anchors that match show that, because others may be of another generation. */
-static uint64_t written_by_ms(const struct km_verifier *verifier, const struct log *log,
-                              const struct gap *gap, uint64_t end_ms)
-{
-    uint64_t time_ms = log->now.covered != 0 ? log->now.first_ms : UINT64_MAX;
-    uint64_t inside_ms = 0;         /* of the latest anchor in the gap */
-    uint64_t own_ms = DELAY_MAX_MS; /* likewise, of one that the log's server signed */
-
-    for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
-        const struct km_audit_anchor *anchor = anchor_at(verifier, i);
-
-        if (verifier->states[i] == ANCHOR_JUDGED || anchor->head.sequence == 0)
-            continue;
-
-        if (verifier->states[i] == ANCHOR_MATCHES ||
-            km_audit_chain_equal(&anchor->head, &log->now.before_first)) {
-            time_ms = MIN(time_ms, anchor->time_ms);
-        } else if (anchor->head.sequence <= gap->last && anchor->time_ms < end_ms) {
-            if (anchor->witness == log->server)
-                own_ms = MAX(own_ms, anchor->time_ms);
-            if (anchor->witness == log->server || end_ms - anchor->time_ms > KM_CLOCK_TOLERANCE_MS)
-                inside_ms = MAX(inside_ms, anchor->time_ms);
-        }
-    }
-
-    /* A later anchor in the gap belongs to a new log, which the gap must not hide. */
-    if (has_covered_restore(verifier, time_ms, inside_ms))
-        return UINT64_MAX;
-    return MAX(time_ms, own_ms - DELAY_MAX_MS);
+    if (generation->covered != 0 && generation->first_ms < verifier->conf.since_ms)
+        return true;
+    return generation->n_histories > 0 && generation->anchored_ms < verifier->conf.since_ms;
 }
 
 /* A server lets records expire only if the one after them is old too, which can be verified. */
 static bool is_false_expiry(const struct log *log, const struct gap *gap)
 {
     return gap->is_drop_covered && strcmp(gap->cause, "retention") == 0 &&
-           gap->drop_ms < log->now.first_ms + KM_AUDIT_FRESH_MS - CLOCK_ERROR_MS;
+           gap->drop_ms < log->now->first_ms + KM_AUDIT_FRESH_MS - CLOCK_ERROR_MS;
 }
 
 /* Only the start of a log may be absent. In the middle, a drop cannot show that the records were
  * never in the input: they could have been removed from it afterwards. The same holds for a drop
  * after the first checkpoint, because the export had begun by then. */
-static void judge_gap(struct km_verifier *verifier, struct log *log, const struct gap *gap,
-                      uint64_t end_ms)
+static void judge_gap(struct km_verifier *verifier, struct log *log, const struct gap *gap)
 {
-    bool is_start = gap->last + 1 == log->now.first;
+    bool is_start = gap->last + 1 == log->now->first;
     const struct km_audit_anchor *expiry = is_start ? find_expiry(verifier, log, gap) : NULL;
     const struct km_audit_anchor *earlier = NULL;
     char time[KM_UTC_TEXT_MAX];
@@ -270,14 +256,14 @@ static void judge_gap(struct km_verifier *verifier, struct log *log, const struc
 
     km_utc_format(gap->drop_ms, time);
     if (verifier->conf.is_export && is_start && (gap->is_drop_covered || expiry))
-        earlier = find_before_drop(verifier, log, gap, end_ms);
+        earlier = find_before_drop(verifier, log, gap);
 
     if (is_start && is_false_expiry(log, gap))
         report(verifier, log, KM_FINDING_MISSING, gap->first, gap->last,
                "removed: record %" PRIu64 " claims that they had expired by %s, but the next "
                "record was less than 7 days old",
                gap->drop, time);
-    else if (is_start && written_by_ms(verifier, log, gap, end_ms) < verifier->conf.since_ms)
+    else if (is_start && begins_in_time(verifier, log->now))
         report(verifier, log, KM_FINDING_OMITTED, gap->first, gap->last, "older than --since");
     else if (earlier)
         report(verifier, log, KM_FINDING_MISSING, gap->first, gap->last,
@@ -305,117 +291,158 @@ static void judge_gap(struct km_verifier *verifier, struct log *log, const struc
                "removed, and no record says that they were dropped");
 }
 
-/* True if the anchor shows a head that was not known before the verified period. */
-static bool is_news(const struct km_verifier *verifier, const struct log *log, size_t i)
+/* True if the head of anchor `i` was first signed in the verified period. This depends only on the
+ * anchors, never on the input. */
+static bool is_required(const struct km_verifier *verifier, size_t i)
 {
-    const struct km_audit_anchor *anchor = anchor_at(verifier, i);
-
-    return anchor->time_ms >= verifier->conf.since_ms &&
-           (i == log->anchors_begin ||
-            !km_audit_chain_equal(&anchor->head, &anchor_at(verifier, i - 1)->head));
+    return anchor_at(verifier, i)->first_known_ms >= verifier->conf.since_ms;
 }
 
-/* True if an anchor that does not match may belong to the generation that begins at `end_ms`. If it
- * does not, it fails there. */
-static bool is_of_next_generation(const struct km_verifier *verifier, const struct log *log,
-                                  size_t i, uint64_t end_ms)
+static bool is_unmatched(const struct km_verifier *verifier, size_t i)
 {
-    const struct km_audit_anchor *anchor = anchor_at(verifier, i);
-    bool is_contradicted =
-        (verifier->states[i] == ANCHOR_DIFFERS && log->now.highest != 0) ||
-        (anchor->head.sequence > log->now.highest && anchor->time_ms >= verifier->conf.since_ms);
-
-    if (anchor->time_ms >= end_ms)
-        return true;
-
-    /* A witness with a slow clock dates its first checkpoint of the new log before the restore. */
-    return is_contradicted && end_ms != UINT64_MAX && anchor->witness != log->server &&
-           end_ms - anchor->time_ms <= KM_CLOCK_TOLERANCE_MS;
+    return verifier->states[i].generation == 0 && anchor_at(verifier, i)->head.sequence != 0;
 }
 
-/* True if an anchor is older than both the verified period and the log's first record. A restore
- * may lie between them, so it need not match. */
-static bool precedes_input(const struct km_verifier *verifier, const struct log *log,
-                           const struct km_audit_anchor *anchor)
+/* Returns the generation that should have matched `anchor`: the last one of its history, or else
+ * the last one of no known history. Returns NULL if there is neither. */
+static const struct generation *expected_generation(const struct km_verifier *verifier,
+                                                    const struct log *log,
+                                                    const struct km_audit_anchor *anchor)
 {
-    return log->now.covered != 0 &&
-           anchor->time_ms < MIN(verifier->conf.since_ms, log->now.first_ms);
+    const struct generation *same = NULL;
+    const struct generation *unknown = NULL;
+
+    /* A server stores only one generation. */
+    if (!verifier->conf.is_export)
+        return &log->oldest;
+
+    for (const struct generation *each = &log->oldest; each; each = each->next) {
+        if (has_history(each, anchor->history))
+            same = each;
+        if (each->n_histories == 0 && each->highest != 0)
+            unknown = each;
+    }
+
+    return same ? same : unknown;
 }
 
-/* Judges the anchors from before `end_ms`, and keeps the others for the next generation. An anchor
- * in a gap needs no finding of its own. */
-static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
+/* Judges the anchors for which the input has no generation. */
+static void judge_absent(struct km_verifier *verifier, struct log *log)
 {
-    const struct km_audit_anchor *beyond = NULL;
-    uint64_t matched = 0;
-    bool is_reported = false;
-    bool is_absent = log->now.highest == 0;
-    bool is_omitted = is_absent && verifier->conf.since_ms != 0;
+    const struct km_audit_anchor *missing = NULL;
+    const struct km_audit_anchor *omitted = NULL;
     char text[TEXT_MAX];
 
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
         const struct km_audit_anchor *anchor = anchor_at(verifier, i);
-        enum anchor_state state = verifier->states[i];
+
+        if (!is_unmatched(verifier, i))
+            continue;
+
+        if (!is_required(verifier, i))
+            omitted = anchor;
+        else if (!expected_generation(verifier, log, anchor))
+            missing = anchor;
+    }
+
+    if (missing && log->oldest.highest == 0)
+        report(verifier, log, KM_FINDING_MISSING, 1, missing->head.sequence,
+               "the log is absent, but %s has them", describe(missing, text));
+    else if (missing)
+        report(verifier, log, KM_FINDING_MISSING, 1, missing->head.sequence,
+               "%s has them, but the export has this log only as it was before or after a restore "
+               "or recovery",
+               describe(missing, text));
+    else if (omitted && log->oldest.first <= 1) /* otherwise judge_gap reports the omission */
+        report(verifier, log, KM_FINDING_OMITTED, 1, omitted->head.sequence, "older than --since");
+}
+
+/* True if the current generation lacks the head of anchor `i`, and should have it. */
+static bool lacks_anchor(const struct km_verifier *verifier, const struct log *log, size_t i)
+{
+    const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+
+    if (!is_unmatched(verifier, i) || expected_generation(verifier, log, anchor) != log->now)
+        return false;
+    if (is_required(verifier, i))
+        return true;
+
+    /* An older head may be left out, but not contradicted. Only the log's own server is sure to
+     * have signed this generation, and not a copy of an earlier one. */
+    return anchor->witness == log->server && has_history(log->now, anchor->history) &&
+           anchor->head.sequence >= log->now->first;
+}
+
+static void judge_anchors(struct km_verifier *verifier, struct log *log)
+{
+    const struct generation *now = log->now;
+    const struct km_audit_anchor *beyond = NULL;
+    const struct km_audit_anchor *in_gap = NULL;
+    uint64_t matched = 0;
+    bool is_reported = false;
+    char text[TEXT_MAX];
+
+    for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
+        const struct km_audit_anchor *anchor = anchor_at(verifier, i);
         uint64_t sequence = anchor->head.sequence;
 
-        /* If this generation is absent, keep the results of comparisons with the next one. */
-        if (state == ANCHOR_JUDGED || (is_absent && state == ANCHOR_MATCHES))
-            continue;
-        if (state != ANCHOR_MATCHES && is_of_next_generation(verifier, log, i, end_ms)) {
-            if (!is_absent)
-                verifier->states[i] = ANCHOR_UNSEEN;
-            continue;
-        }
-
-        verifier->states[i] = ANCHOR_JUDGED;
-        if (state == ANCHOR_MATCHES) {
+        if (verifier->states[i].generation == now->number) {
             matched = sequence;
             is_reported = false;
-        } else if (precedes_input(verifier, log, anchor)) {
+        }
+        if (!lacks_anchor(verifier, log, i))
             continue;
-        } else if (state == ANCHOR_DIFFERS && !is_absent && !is_reported) {
+
+        if (sequence > MAX(now->highest, now->damaged)) {
+            beyond = anchor;
+        } else if (!verifier->states[i].is_seen) {
+            in_gap = anchor;
+        } else if (!is_reported) {
             report(verifier, log, KM_FINDING_CHANGED, MIN(matched + 1, sequence), sequence,
                    "the chain differs from %s: it was recomputed after a change",
                    describe(anchor, text));
             is_reported = true;
-        } else if (sequence > MAX(log->now.highest, log->now.damaged)) {
-            beyond = anchor;
-            is_omitted &= !is_news(verifier, log, i);
         }
     }
 
-    if (beyond && is_omitted)
-        report(verifier, log, KM_FINDING_OMITTED, 1, beyond->head.sequence, "older than --since");
-    else if (beyond && !verifier->conf.is_copy)
-        report(verifier, log, KM_FINDING_MISSING, log->now.highest + 1, beyond->head.sequence,
-               "the log%s %s, but %s has them", end_ms == UINT64_MAX ? "" : " before the restore",
-               is_absent ? "is absent" : "is truncated", describe(beyond, text));
+    if (beyond && !verifier->conf.is_copy)
+        report(verifier, log, KM_FINDING_MISSING, now->highest + 1, beyond->head.sequence,
+               "the log%s %s, but %s has them", now->next ? " before the restore" : "",
+               now->highest == 0 ? "is absent" : "is truncated", describe(beyond, text));
+
+    /* Usually the gap has failed already. If it was excused, the head may be of another log. */
+    if (in_gap && verifier->conf.is_export && log->n_failures == 0)
+        report(verifier, log, KM_FINDING_MISSING, 1, in_gap->head.sequence,
+               "%s has them, and none before --since has the same head", describe(in_gap, text));
 }
 
-/* Returns the time of the last checkpoint before `end_ms` that the log's own server signed, or 0.
- * Those of other servers show a copy, which can be far behind. */
-static uint64_t last_signed_ms(const struct km_verifier *verifier, const struct log *log,
-                               uint64_t end_ms)
+/* Returns the time of the last checkpoint in which the log's own server signed this generation or
+ * an earlier one, or 0. Those of other servers can be far behind. */
+static uint64_t last_signed_ms(const struct km_verifier *verifier, const struct log *log)
 {
+    /* A last generation that no checkpoint knows must be newer than all of them. */
+    bool follows_all = !log->now->next && log->now->n_histories == 0;
     uint64_t time_ms = 0;
 
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
         const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+        uint16_t matched = verifier->states[i].generation;
 
-        if (anchor->source == KM_ANCHOR_CHECKPOINT && anchor->witness == log->server &&
-            anchor->time_ms < end_ms)
+        if (anchor->source != KM_ANCHOR_CHECKPOINT || anchor->witness != log->server)
+            continue;
+        if (follows_all || (matched != 0 && matched <= log->now->number))
             time_ms = MAX(time_ms, anchor->time_ms);
     }
 
     return time_ms;
 }
 
-static void judge_uncovered(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
+static void judge_uncovered(struct km_verifier *verifier, struct log *log)
 {
-    const struct generation *now = &log->now;
+    const struct generation *now = log->now;
     uint64_t oldest = now->oldest_uncovered.sequence;
     uint64_t oldest_ms = now->oldest_uncovered.time_ms;
-    uint64_t earliest_ms = MAX(last_signed_ms(verifier, log, end_ms), now->first_ms);
+    uint64_t earliest_ms = MAX(last_signed_ms(verifier, log), now->first_ms);
     char time[KM_UTC_TEXT_MAX];
 
     if (oldest == 0)
@@ -432,12 +459,12 @@ static void judge_uncovered(struct km_verifier *verifier, struct log *log, uint6
 
 static void report_verified(struct km_verifier *verifier, struct log *log)
 {
-    const struct generation *now = &log->now;
+    const struct generation *now = log->now;
     const char *doubt = "they could have been changed or added";
 
     if (log->anchors_begin == log->anchors_end)
         doubt = "this server may not exist";
-    else if (now->is_restart && now->covered == 0)
+    else if ((now->number > 1 || now->is_restore) && now->covered == 0)
         doubt = "the restore that the first one claims may not have happened";
 
     if (now->covered != 0)
@@ -447,48 +474,65 @@ static void report_verified(struct km_verifier *verifier, struct log *log)
                "no checkpoint covers them, so %s", doubt);
 }
 
-static void end_generation(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
+/* Judges the start of a covered generation. `previous` is NULL for the oldest one. */
+static void judge_restart(struct km_verifier *verifier, struct log *log,
+                          const struct generation *previous)
 {
-    const struct generation *now = &log->now;
+    const struct generation *now = log->now;
     char time[KM_UTC_TEXT_MAX];
 
-    if (now->is_restart && now->restored_ms == 0)
+    assert(now->n_histories > 0);
+    km_utc_format(now->first_ms, time);
+
+    /* A server that joins a restored cluster does not record the restore. Its log and the previous
+     * one must then both be signed. In any case, an id gets only one new log in each history. */
+    bool is_restored = now->is_restore || (previous && previous->n_histories > 0);
+
+    for (const struct generation *each = &log->oldest; each != now; each = each->next)
+        if (each->own_history && has_history(now, each->own_history))
+            is_restored = false;
+
+    if (is_restored)
+        report(verifier, log, KM_FINDING_RESTORED, 1, 1, "a restore began a new log at %s", time);
+    else if (previous)
         report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
-               "the log begins again at %s, but no server recorded a restore",
-               km_utc_format(now->first_ms, time));
-    else if (now->is_restart && now->covered != 0 &&
-             !has_covered_restore(verifier, now->restored_ms, now->restored_ms))
-        report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
-               "the log begins again at %s, but no checkpoint covers the restore",
-               km_utc_format(now->first_ms, time));
-    else if (now->is_restart && now->covered != 0)
-        report(verifier, log, KM_FINDING_RESTORED, 1, 1, "a restore began a new log at %s",
-               km_utc_format(now->first_ms, time));
+               "the log begins again at %s, but the checkpoints show no restore", time);
+}
 
-    for (size_t i = 0; i < now->n_gaps; i++)
-        if (!now->gaps[i].is_reordered)
-            judge_gap(verifier, log, &now->gaps[i], end_ms);
-    judge_anchors(verifier, log, end_ms);
-    judge_uncovered(verifier, log, end_ms);
+static void judge_log(struct km_verifier *verifier, struct log *log)
+{
+    const struct generation *previous = NULL;
 
-    if (log->n_failures == 0)
-        report_verified(verifier, log);
+    judge_absent(verifier, log);
 
-    log->now = (struct generation){0};
+    for (log->now = &log->oldest; log->now; log->now = log->now->next) {
+        if (log->now->covered != 0)
+            judge_restart(verifier, log, previous);
+
+        for (size_t i = 0; i < log->now->n_gaps; i++)
+            if (!log->now->gaps[i].is_reordered)
+                judge_gap(verifier, log, &log->now->gaps[i]);
+        judge_anchors(verifier, log);
+        judge_uncovered(verifier, log);
+
+        if (log->n_failures == 0)
+            report_verified(verifier, log);
+        previous = log->now;
+    }
 }
 
 /* --- records --- */
 
 static void end_run(struct log *log)
 {
-    for (size_t i = 0; i < log->now.n_gaps; i++)
-        if (!log->now.gaps[i].is_drop_covered)
-            log->now.gaps[i].drop = 0;
+    for (size_t i = 0; i < log->now->n_gaps; i++)
+        if (!log->now->gaps[i].is_drop_covered)
+            log->now->gaps[i].drop = 0;
 }
 
 static void add_gap(struct km_verifier *verifier, struct log *log, uint64_t first, uint64_t last)
 {
-    struct generation *now = &log->now;
+    struct generation *now = log->now;
     bool is_late_copy = verifier->conf.is_copy && now->highest == 0;
 
     if (first > last || is_late_copy || (first == last && first == now->damaged))
@@ -502,7 +546,7 @@ static void add_gap(struct km_verifier *verifier, struct log *log, uint64_t firs
 
 static void report_misplaced(struct km_verifier *verifier, struct log *log, uint64_t sequence)
 {
-    struct generation *now = &log->now;
+    struct generation *now = log->now;
 
     for (size_t i = 0; i < now->n_gaps; i++)
         now->gaps[i].is_reordered |=
@@ -516,7 +560,7 @@ static void report_misplaced(struct km_verifier *verifier, struct log *log, uint
 static void check_link(struct km_verifier *verifier, struct log *log,
                        const struct km_audit_link *link, const char *line, size_t len)
 {
-    struct generation *now = &log->now;
+    struct generation *now = log->now;
     uint64_t sequence = link->self.sequence;
 
     if (km_audit_chain_equal(&link->previous, &now->last))
@@ -536,8 +580,8 @@ static void note_drop(struct log *log, const struct km_audit_link *link, const j
 {
     uint64_t last = km_audit_field_number(args, "last");
 
-    for (size_t i = 0; i < log->now.n_gaps; i++) {
-        struct gap *gap = &log->now.gaps[i];
+    for (size_t i = 0; i < log->now->n_gaps; i++) {
+        struct gap *gap = &log->now->gaps[i];
 
         if (gap->drop == 0 && gap->last <= last) {
             gap->drop = link->self.sequence;
@@ -567,113 +611,88 @@ static void check_content(struct km_verifier *verifier, struct log *log,
     json_decref(record);
 }
 
+/* Ties the anchors of `head` to the current generation. Returns the time of the earliest one, or
+ * UINT64_MAX if there is none. */
+static uint64_t match_anchors(struct km_verifier *verifier, struct log *log,
+                              const struct km_audit_chain *head)
+{
+    struct generation *now = log->now;
+    size_t i = km_audit_anchors_find(verifier->conf.anchors, log->server, head->sequence);
+    uint64_t time_ms = UINT64_MAX;
+
+    for (; i < log->anchors_end && anchor_at(verifier, i)->head.sequence == head->sequence; i++) {
+        const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+
+        verifier->states[i].is_seen = true;
+        if (!km_audit_chain_equal(&anchor->head, head))
+            continue;
+
+        verifier->states[i].generation = now->number;
+        time_ms = anchor->first_known_ms;
+
+        if (now->n_histories == 0 || time_ms < now->anchored_ms)
+            now->anchored_ms = time_ms;
+        if (now->n_histories < HISTORIES_MAX && !has_history(now, anchor->history))
+            now->histories[now->n_histories++] = anchor->history;
+        if (anchor->witness == log->server)
+            now->own_history = anchor->history;
+    }
+
+    return time_ms;
+}
+
 static void check_anchors(struct km_verifier *verifier, struct log *log,
                           const struct km_audit_chain *record)
 {
-    size_t i = km_audit_anchors_find(verifier->conf.anchors, log->server, record->sequence);
-    uint64_t covered_ms = UINT64_MAX; /* by the earliest anchor that matches */
-
-    for (; i < log->anchors_end && anchor_at(verifier, i)->head.sequence == record->sequence; i++) {
-        bool is_match = km_audit_chain_equal(&anchor_at(verifier, i)->head, record);
-
-        if (verifier->states[i] == ANCHOR_JUDGED)
-            continue;
-
-        verifier->states[i] = is_match ? ANCHOR_MATCHES : ANCHOR_DIFFERS;
-        if (is_match)
-            covered_ms = MIN(covered_ms, anchor_at(verifier, i)->time_ms);
-    }
+    uint64_t covered_ms = match_anchors(verifier, log, record);
 
     if (covered_ms == UINT64_MAX)
         return;
 
-    if (log->now.is_restore && log->now.covered == 0)
-        verifier->covered_restores_ms[verifier->n_covered_restores++ % RESTORES_MAX] =
-            log->now.restored_ms;
+    log->now->covered = record->sequence;
+    log->now->oldest_uncovered.sequence = 0;
 
-    log->now.covered = record->sequence;
-    log->now.oldest_uncovered.sequence = 0;
-
-    for (size_t k = 0; k < log->now.n_gaps; k++) {
-        struct gap *gap = &log->now.gaps[k];
+    for (size_t k = 0; k < log->now->n_gaps; k++) {
+        struct gap *gap = &log->now->gaps[k];
 
         gap->is_drop_covered = gap->drop != 0;
         gap->drop_ms = MIN(gap->drop_ms, covered_ms);
     }
 }
 
-/* True if an anchor from before `time_ms` shows records that the input has not had. */
-static bool has_absent_generation(const struct km_verifier *verifier, const struct log *log,
-                                  uint64_t time_ms)
+/* If this fails, the record stays in the current generation, where it is misplaced. */
+static void begin_generation(struct km_verifier *verifier, struct log *log)
 {
-    for (size_t i = log->anchors_begin; i < log->anchors_end; i++)
-        if (verifier->states[i] != ANCHOR_MATCHES && anchor_at(verifier, i)->head.sequence != 0 &&
-            anchor_at(verifier, i)->time_ms < time_ms)
-            return true;
-    return false;
-}
-
-/* Lets a restore explain the new logs that came just before its record. */
-static void note_restore(struct km_verifier *verifier, uint64_t time_ms)
-{
-    verifier->restored_ms = time_ms;
-
-    for (struct log *log = verifier->logs; log; log = log->hh.next) {
-        struct generation now = log->now;
-
-        if (now.first != 1 || now.restored_ms != 0 || now.first_ms + CLOCK_ERROR_MS < time_ms)
-            continue;
-
-        /* The input begins with the new log, so judge the earlier one as empty. */
-        if (!now.is_restart && has_absent_generation(verifier, log, MIN(now.first_ms, time_ms))) {
-            log->now = (struct generation){0};
-            judge_anchors(verifier, log, now.first_ms);
-            now.is_restart = true;
-        }
-
-        if (now.is_restart)
-            now.restored_ms = time_ms;
-        log->now = now;
-    }
-}
-
-/* Handles a record 1 that is newer than the log's other records. */
-static void begin_generation(struct km_verifier *verifier, struct log *log, uint64_t time_ms,
-                             bool is_restore)
-{
-    struct generation *now = &log->now;
-
-    /* A restore explains only one new generation of each log. */
-    bool is_explained = is_restore || MAX(now->first_ms, now->restored_ms) < verifier->restored_ms;
-
-    if (!is_restore && now->highest == 0 &&
-        !has_absent_generation(verifier, log, verifier->restored_ms))
+    if (verifier->n_restarts == RESTARTS_MAX)
         return;
 
-    end_generation(verifier, log, time_ms);
-    if (is_restore)
-        note_restore(verifier, time_ms);
+    struct generation *next = calloc(1, sizeof(*next));
+    if (!next)
+        return;
 
-    now->is_restart = true;
-    now->is_restore = is_restore;
-    if (is_explained && verifier->restored_ms <= time_ms + CLOCK_ERROR_MS)
-        now->restored_ms = verifier->restored_ms;
+    verifier->n_restarts++;
+    next->number = log->now->number + 1;
+    log->now->next = next;
+    log->now = next;
 }
 
 static void add_record(struct km_verifier *verifier, struct log *log,
                        const struct km_audit_link *link, const char *line, size_t len)
 {
-    struct generation *now = &log->now;
+    if (link->self.sequence == 1 && log->now->highest != 0 && link->time_ms > log->now->last_ms)
+        begin_generation(verifier, log);
 
-    if (link->self.sequence == 1 && link->time_ms > now->last_ms)
-        begin_generation(verifier, log, link->time_ms,
-                         km_audit_line_has_op(line, len, "cluster.restore"));
+    struct generation *now = log->now;
 
     check_link(verifier, log, link, line, len);
     if (now->highest == 0) {
-        now->before_first = link->previous;
         now->first = link->self.sequence;
         now->first_ms = link->time_ms;
+        now->is_restore = now->first == 1 && km_audit_line_has_op(line, len, "cluster.restore");
+
+        /* `prev` may be forged, but judge_gap accepts the gap only on signed evidence. */
+        if (now->first > 1)
+            match_anchors(verifier, log, &link->previous);
     }
 
     now->last = link->self;
@@ -701,7 +720,7 @@ static void add_invalid_line(struct km_verifier *verifier, const char *line, siz
     if (!log)
         log = &verifier->unknown;
 
-    log->now.damaged = sequence;
+    log->now->damaged = sequence;
     report(verifier, log, KM_FINDING_CHANGED, sequence, sequence, "line %" PRIu64 ": %s",
            verifier->n_lines, cause);
 }
@@ -731,7 +750,7 @@ void km_verifier_add(struct km_verifier *verifier, const char *line, size_t len)
 struct km_verifier *km_verifier_new(const struct km_verifier_conf *conf)
 {
     struct km_verifier *verifier = calloc(1, sizeof(*verifier));
-    uint8_t *states = calloc(conf->anchors->n + 1, 1);
+    struct anchor_state *states = calloc(conf->anchors->n + 1, sizeof(*states));
 
     if (!verifier || !states) {
         free(verifier);
@@ -741,6 +760,7 @@ struct km_verifier *km_verifier_new(const struct km_verifier_conf *conf)
 
     verifier->conf = *conf;
     verifier->states = states;
+    verifier->unknown.now = &verifier->unknown.oldest;
 
     for (size_t i = 0; i < conf->anchors->n; i++) {
         const struct km_audit_anchor *anchor = anchor_at(verifier, i);
@@ -755,6 +775,18 @@ struct km_verifier *km_verifier_new(const struct km_verifier_conf *conf)
     return verifier;
 }
 
+static void free_log(struct log *log)
+{
+    while (log->oldest.next) {
+        struct generation *generation = log->oldest.next;
+
+        log->oldest.next = generation->next;
+        free(generation);
+    }
+
+    free(log);
+}
+
 void km_verifier_finish(struct km_verifier *verifier)
 {
     struct log *log = NULL;
@@ -762,9 +794,9 @@ void km_verifier_finish(struct km_verifier *verifier)
 
     HASH_ITER(hh, verifier->logs, log, next)
     {
-        end_generation(verifier, log, UINT64_MAX);
+        judge_log(verifier, log);
         HASH_DEL(verifier->logs, log);
-        free(log);
+        free_log(log);
     }
 
     free(verifier->states);

@@ -46,6 +46,7 @@ struct run {
 
 static void make_checkpoint(const struct km_audit_chain *head)
 {
+    const uint8_t history[KM_AUDIT_HISTORY_LEN] = {1};
     struct km_audit_anchor anchor = {.server = 1, .head = *head};
     struct km_audit_anchors heads = {&anchor, 1, 1};
     struct km_identity signer;
@@ -58,8 +59,9 @@ static void make_checkpoint(const struct km_audit_chain *head)
     assert(km_checkpoint_load_ca(pki.ca_path, &trusted, NULL) == KM_OK);
     pki_fini(&pki);
 
-    assert(km_checkpoint_make(tls, 1, CHECKPOINT_MS, &heads, &line) == KM_OK);
+    assert(km_checkpoint_make(tls, 1, history, CHECKPOINT_MS, &heads, &line) == KM_OK);
     assert(km_checkpoint_read(line, strlen(line), trusted, &anchors, &signer, NULL) == KM_OK);
+    km_audit_anchors_sort(&anchors);
     strcpy(checkpoint, line);
     free(line);
     km_tls_unref(tls);
@@ -157,7 +159,8 @@ static void add_line(struct run *run, const char *data, size_t len)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     struct run run = {0};
-    const struct km_verifier_conf conf = {.anchors = &anchors, .report = note_finding, .arg = &run};
+    const struct km_verifier_conf conf = {
+        .anchors = &anchors, .is_export = true, .report = note_finding, .arg = &run};
 
     run.verifier = km_verifier_new(&conf);
     assert(run.verifier != NULL);

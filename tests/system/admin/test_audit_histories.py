@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The audit log verifies when servers join a cluster that was restored or recovered."""
 
+import json
 import shutil
 import time
 
 from fixture import backup, wait_until
-from fixture.audit import encode, parse, rechain
+from fixture.audit import encode, failures, parse, rechain
 from fixture.bootstrap import BootstrapTest
-from fixture.clock import DAY, HOUR, Clock
+from fixture.clock import DAY, Clock
 from fixture.enrollment import succeeded
 
 
@@ -42,6 +43,10 @@ class NewHistory(BootstrapTest):
 
     def add(self, server):
         self.join(server, self.invite(server))
+
+        # The commands do not read an empty log, so give it a first record.
+        self.cluster.connect("auditor/auditor", server=server).call(audit_read={"server": 1})
+        wait_until(lambda: self.heads(server).own.sequence, "the read is recorded")
         self.extend_export()
 
     def extend_export(self):
@@ -49,18 +54,42 @@ class NewHistory(BootstrapTest):
         succeeded(self.audit("checkpoint", "--out", "checkpoints"))
         succeeded(self.audit("export", "--out", self.export, "--cursor", "cursor"))
 
+    def lengthen_logs(self, n):
+        """Identical reads are recorded only once, so each one has another filter."""
+        for _ in range(n):
+            succeeded(self.audit("search", "--identity", f"client/x{time.monotonic_ns()}"))
+        self.extend_export()
+
+    def heads(self, server):
+        connection = self.cluster.connect("auditor/auditor", server=server)
+        return connection.call(audit_heads={}).audit_heads
+
+    def wait_for_commit(self):
+        wait_until(
+            lambda: self.heads(self.b).own in self.heads(self.a).committed,
+            "the head of b's log is committed",
+        )
+
+    def failures(self, records, since):
+        report = json.loads(self.verify(records, "--since", since, "--json").stdout)
+        return failures(report["findings"])
+
     def begin_history(self, joiner, *command, stdin=""):
         succeeded(self.keymoot(*command, "--config", self.a.config, stdin=stdin))
         self.start(self.a)
         self.cluster.operator().list_tokens()
         self.add(joiner)
 
-    def restore(self, joiner, minutes, lag_s=0):
+    def restore(self, joiner, minutes, lag_s=0, keeps_audit=False):
         """Restores a, `minutes` from now, and adds `joiner`. Returns the new records."""
         options = ["--out", f"{minutes}.kmb", "--quorum", "1", "--shares", "1"]
         shares = backup.printed_shares(self.administer("operator", "backup", *options).stdout)
         self.cluster.stop()
-        shutil.rmtree(self.a.directory / "data")
+        data = self.a.directory / "data"
+        lost = data.rename(data.with_name(f"lost-{minutes}"))
+        if keeps_audit:
+            data.mkdir(mode=0o700)
+            (lost / "audit").rename(data / "audit")
         shutil.rmtree(joiner.directory, ignore_errors=True)
 
         joiner.directory.mkdir()
@@ -83,7 +112,7 @@ class NewHistory(BootstrapTest):
 
             # The new log does not excuse the absence of the old one.
             report = self.verify(log_of(1, old) + new).stdout
-            self.assertRegex(report, "2 export .* before the restore is absent")
+            self.assertRegex(report, "2 export .* missing .* before or after a restore")
             report = self.verify(log_of(1, old)[:1] + log_of(2, old) + new).stdout
             self.assertRegex(report, "1 export .* before the restore is truncated")
 
@@ -95,11 +124,11 @@ class NewHistory(BootstrapTest):
         old = self.records()
         since = second_after(time.time())
         self.restore(self.b, minutes=5)
-        for _ in log_of(2, old):  # the new log must be the longer one
-            self.extend_export()
+        self.lengthen_logs(len(log_of(2, old)))
 
         new = self.records()[len(old) :]
         a, b, old_b = log_of(1, new), log_of(2, new), log_of(2, old)
+        self.assertGreater(len(b), len(old_b))
 
         for rest in [b[n:] for n in range(1, len(old_b) + 1)] + [old_b[-1:]]:
             self.assertIn("FAILED", self.verify(a + rest, "--since", since).stdout)
@@ -111,17 +140,87 @@ class NewHistory(BootstrapTest):
         report = self.verify([backdated, *log_of(1, old), invented, *old_b, *new]).stdout
         self.assertRegex(report, "2 export .* misplaced ")
 
-    def test_the_end_of_a_longer_old_log_does_not_hide_the_new_one(self):
-        for _ in range(5):
-            self.extend_export()
+    def restore_longer_logs(self, **options):
+        """Returns the old logs of a and b, and their records since a restore."""
+        self.lengthen_logs(30)
+        self.wait_for_commit()
+        self.extend_export()
         old = self.records()
-        new = self.restore(self.b, minutes=5)
-        since = second_after(new[0]["time_ms"] / 1000 - 2)
+        self.restore(self.b, minutes=5, **options)
+        self.wait_for_commit()
+        self.extend_export()
 
-        start = log_of(1, old) + log_of(2, old)[-1:]
-        succeeded(self.verify(start + new, "--since", since))
-        report = self.verify(start + log_of(1, new), "--since", since).stdout
-        self.assertRegex(report, "2 export .* missing ")
+        new = self.records()[len(old) :]
+        for server in (1, 2):
+            self.assertGreater(len(log_of(server, old)), len(log_of(server, new)) + 1)
+        return log_of(1, old), log_of(2, old), log_of(1, new), log_of(2, new)
+
+    def forget_checkpoints_of_b(self, since_ms):
+        """Leaves the checkpoints that there would be if b had been down for the later ones."""
+        path = self.cluster.directory / "checkpoints"
+        lines = path.read_text().splitlines(keepends=True)
+        pairs = zip(lines, map(json.loads, lines))
+        kept = [line for line, c in pairs if c["signer"] == 1 or c["time_ms"] < since_ms]
+        path.write_text("".join(kept))
+
+    def test_the_end_of_a_longer_old_log_does_not_hide_the_new_one(self):
+        old_a, old_b, a, b = self.restore_longer_logs()
+        since = second_after(a[0]["time_ms"] / 1000 - 2)
+        ends = old_a[-1:] + old_b[-1:]
+
+        self.assertEqual(self.failures(ends + a + b, since), [])
+        self.assertEqual({row[1] for row in self.failures(ends, since)}, {1, 2})
+        self.assertEqual(self.failures(ends + a, since), [("missing", 2, 1, len(b))])
+
+    def test_a_forged_record_before_the_restore_does_not_hide_the_new_log(self):
+        old_a, old_b, a, b = self.restore_longer_logs()
+        self.forget_checkpoints_of_b(a[0]["time_ms"])
+        since = second_after(a[0]["time_ms"] / 1000 - 2)
+        forged = old_b[0] | {"time_ms": a[-1]["time_ms"] + 120000}
+
+        self.assertEqual(self.failures([*old_a, old_b[-1], *b, *a], since), [])
+        found = self.failures([*old_a, old_b[-1], forged, *a], since)
+        self.assertEqual({row[1] for row in found}, {2})
+
+    def test_an_old_log_does_not_hide_the_new_one_if_the_restore_is_omitted(self):
+        old_a, old_b, a, _ = self.restore_longer_logs()
+        now_s = time.time()
+        since = second_after(now_s + 5 * 60)
+        wait_until(lambda: time.time() > now_s + 1, "--since has passed")
+
+        self.lengthen_logs(2)
+        self.wait_for_commit()
+        self.extend_export()
+        self.forget_checkpoints_of_b(a[0]["time_ms"])
+        a, b = log_of(1, self.records())[len(old_a) :], log_of(2, self.records())[len(old_b) :]
+        self.assertGreater(len(old_b), len(b) + 1)
+
+        self.assertEqual(self.failures(a[1:] + b[1:], since), [])
+        self.assertEqual(self.failures(old_b[-1:] + a[1:], since), [("missing", 2, 1, len(b))])
+
+    def test_a_copy_that_outlasts_the_restore_does_not_hide_the_new_log(self):
+        old_a, old_b, a, _ = self.restore_longer_logs(keeps_audit=True)
+        since = second_after(time.time())
+
+        # The export takes the copy for b's log, and misses the new records.
+        self.assertIn("FAILED", self.verify().stdout)
+        segments = sorted(self.b.directory.glob("data/audit/*.jsonl"))
+        b = parse("".join(path.read_text() for path in segments))
+        succeeded(self.verify(old_a + old_b + a + b))
+
+        self.forget_checkpoints_of_b(time.time() * 1000)
+        self.assertEqual(self.failures(a + b, since), [])
+        self.assertEqual({row[1] for row in self.failures(old_b[-1:] + a, since)}, {2})
+
+    def test_an_export_can_begin_at_any_record(self):
+        self.extend_export()
+        self.restore(self.b, minutes=5)
+        self.extend_export()
+        records = self.records()
+
+        for n, record in enumerate(records):
+            since = second_after(record["time_ms"] / 1000 + 120)  # after its checkpoint
+            self.assertEqual(self.failures(records[n:], since), [])
 
     def test_servers_with_slow_clocks_join_after_two_restores(self):
         self.restore(self.b, minutes=5, lag_s=40)
@@ -136,17 +235,9 @@ class NewHistory(BootstrapTest):
             return record | {"time_ms": record["time_ms"] + (DAY + after_s) * 1000, "op": op}
 
         restore = first(1, 0, "cluster.restore")
-        succeeded(self.verify([*old, first(2, -1), restore]))
-
-        for added in (
-            [first(2, 1)],
-            [first(2, -1), first(1, 0, "cluster.recover")],
-            [first(2, -2 * HOUR), restore],
-            [first(2, -2), first(2, -1), restore],
-            [first(2, -1), restore, first(2, 1)],
-            [restore, first(2, -1), first(2, 1)],
-        ):
-            self.assertRegex(self.verify(old + added).stdout, "2 export .* misplaced ")
+        report = succeeded(self.verify([*old, first(2, -1), restore])).stdout
+        self.assertEqual(report.count("may not have happened"), 2)
+        self.assertNotIn(" restored ", report)
 
         # An invented restore must not make room for records before the real log.
         backdated = [first(2, -2 * DAY), *log_of(1, old)]
@@ -155,11 +246,7 @@ class NewHistory(BootstrapTest):
             self.assertRegex(self.verify(backdated + rest).stdout, "2 export .* misplaced ")
 
     def test_a_server_gets_a_new_id_after_a_recovery(self):
-        def is_committed():
-            heads = self.cluster.connect("auditor/auditor").call(audit_heads={}).audit_heads
-            return any(head.server == 2 for head in heads.committed)
-
-        wait_until(is_committed, "the head of b's log is committed")
+        self.wait_for_commit()
         self.cluster.stop()
         shutil.rmtree(self.b.directory)
         self.begin_history(self.b, "recover", "--yes")

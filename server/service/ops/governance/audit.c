@@ -164,12 +164,13 @@ static enum km_err add_head(struct km_audit_anchors *heads, const Kmw__AuditPosi
     return km_audit_anchors_add(heads, &anchor);
 }
 
-static uint64_t signed_sequence(const struct km_audit_anchors *heads, uint64_t server)
+static const Kmw__AuditPosition *find_position(Kmw__AuditPosition *const *list, size_t n,
+                                               uint64_t server)
 {
-    for (size_t i = 0; i < heads->n; i++)
-        if (heads->list[i].server == server)
-            return heads->list[i].head.sequence;
-    return 0;
+    for (size_t i = 0; i < n; i++)
+        if (list[i]->server == server)
+            return list[i];
+    return NULL;
 }
 
 /* A former member writes no more records about what is dropped, so the checkpoint says where its
@@ -180,18 +181,31 @@ static enum km_err collect_heads(struct km_service *service, const struct member
     enum km_err err = add_head(heads, out->own, 0);
 
     for (size_t i = 0; !err && i < out->n_copies; i++) {
-        uint64_t server = out->copies[i]->server;
+        const Kmw__AuditPosition *copy = out->copies[i];
+        const Kmw__AuditPosition *committed =
+            find_position(out->committed, out->n_committed, copy->server);
+        uint64_t first = 0;
 
-        err = add_head(heads, out->copies[i],
-                       find_member(members, server) ? 0 : first_in_copy(service->audit, server));
+        if (!find_member(members, copy->server))
+            first = first_in_copy(service->audit, copy->server);
+
+        /* Even a longer copy does not replace the committed head: it may be from before a restore.
+         */
+        if (committed)
+            err = add_head(heads, committed, first);
+
+        /* An export must have each newly signed head, and a copy that is behind may end anywhere.
+         */
+        if (!err && (!committed || copy->sequence > committed->sequence))
+            err = add_head(heads, copy, first);
     }
 
     for (size_t i = 0; !err && i < out->n_committed; i++) {
-        const Kmw__AuditPosition *committed = out->committed[i];
-        uint64_t stored = signed_sequence(heads, committed->server);
+        uint64_t server = out->committed[i]->server;
 
-        if (committed->sequence > stored && (stored > 0 || find_member(members, committed->server)))
-            err = add_head(heads, committed, 0);
+        if (server != out->own->server && find_member(members, server) &&
+            !find_position(out->copies, out->n_copies, server))
+            err = add_head(heads, out->committed[i], 0);
     }
 
     return err;
@@ -204,12 +218,14 @@ static enum km_flow put_checkpoint(struct km_call *call, const struct members *m
     struct km_audit_anchors heads = {0};
     struct km_tls *tls = NULL;
     char *line = NULL;
+    uint8_t id[KM_AUDIT_HISTORY_LEN];
+    const uint8_t *history = km_store_history(call->service->store, id) ? id : NULL;
 
     KM_STEP(km_call_load_tls(call, &tls));
 
     enum km_err err = collect_heads(call->service, members, out, &heads);
     if (!err)
-        err = km_checkpoint_make(tls, self->self, km_utc_ms(), &heads, &line);
+        err = km_checkpoint_make(tls, self->self, history, km_utc_ms(), &heads, &line);
     if (!err && !km_call_own(call, line, strlen(line)))
         err = KM_ERR_NOMEM;
 
