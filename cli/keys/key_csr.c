@@ -8,6 +8,7 @@
 
 #include "cli/client/key_request.h"
 #include "cli/pki/identity.h"
+#include "common/crypto/ecdsa.h"
 #include "common/crypto/issuer.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
@@ -202,33 +203,20 @@ static const struct scheme *find_scheme(const EVP_PKEY *key)
     return NULL;
 }
 
-/* Converts r and s from the form of PKCS#11 to DER. Free the result's data with OPENSSL_free. */
-static ProtobufCBinaryData encode_ecdsa(ProtobufCBinaryData raw)
-{
-    int half = (int)(raw.len / 2);
-    ECDSA_SIG *signature = ECDSA_SIG_new();
-    BIGNUM *r = BN_bin2bn(raw.data, half, NULL);
-    BIGNUM *s = BN_bin2bn(raw.data + half, half, NULL);
-    uint8_t *der = NULL;
-
-    cli_check_allocation(signature && r && s && ECDSA_SIG_set0(signature, r, s) == 1);
-    int len = i2d_ECDSA_SIG(signature, &der);
-    cli_check_allocation(len > 0);
-
-    ECDSA_SIG_free(signature);
-    return km_bytes(der, (size_t)len);
-}
-
 static void set_signature(X509_REQ *csr, const struct scheme *scheme, ProtobufCBinaryData value)
 {
     /* Only RSA's identifiers have a parameter (RFC 4055, RFC 5758, RFC 8410). */
     int parameter = strcmp(scheme->key_type, "RSA") == 0 ? V_ASN1_NULL : V_ASN1_UNDEF;
-    ProtobufCBinaryData der = {0};
+    uint8_t *der = NULL;
     X509_ALGOR *algorithm = X509_ALGOR_new();
     ASN1_BIT_STRING *bits = ASN1_BIT_STRING_new();
 
-    if (strcmp(scheme->key_type, "EC") == 0)
-        value = der = encode_ecdsa(value);
+    if (strcmp(scheme->key_type, "EC") == 0) {
+        int len = km_ecdsa_encode_der(value.data, value.len, &der);
+
+        cli_check_allocation(len > 0);
+        value = km_bytes(der, (size_t)len);
+    }
 
     cli_check_allocation(algorithm && bits &&
                          X509_ALGOR_set0(algorithm, OBJ_nid2obj(scheme->nid), parameter, NULL) &&
@@ -240,7 +228,7 @@ static void set_signature(X509_REQ *csr, const struct scheme *scheme, ProtobufCB
     X509_REQ_set0_signature(csr, bits);
 
     X509_ALGOR_free(algorithm);
-    OPENSSL_free(der.data);
+    OPENSSL_free(der);
 }
 
 static enum cli_exit sign(struct login *login, const Kmw__Object *object, EVP_PKEY *public_key,

@@ -29,9 +29,7 @@ CK_RV km_ecdsa_sign(EVP_PKEY_CTX *ctx, size_t order_len, const uint8_t *digest, 
     return is_done ? CKR_OK : CKR_FUNCTION_FAILED;
 }
 
-/* Returns the length of `*ret`, which the caller frees with OPENSSL_free; not positive on failure.
- */
-static int encode_der(const uint8_t *signature, size_t len, unsigned char **ret)
+int km_ecdsa_encode_der(const uint8_t *signature, size_t len, unsigned char **ret)
 {
     ECDSA_SIG *sig = ECDSA_SIG_new();
     BIGNUM *r = BN_bin2bn(signature, (int)(len / 2), NULL);
@@ -56,7 +54,7 @@ CK_RV km_ecdsa_verify(EVP_PKEY_CTX *ctx, size_t order_len, const uint8_t *digest
         return CKR_SIGNATURE_LEN_RANGE;
 
     unsigned char *der = NULL;
-    int der_len = encode_der(signature, signature_len, &der);
+    int der_len = km_ecdsa_encode_der(signature, signature_len, &der);
     if (der_len <= 0)
         return CKR_FUNCTION_FAILED;
 

@@ -21,4 +21,8 @@ CK_RV km_ecdsa_sign(EVP_PKEY_CTX *ctx, size_t order_len, const uint8_t *digest, 
 CK_RV km_ecdsa_verify(EVP_PKEY_CTX *ctx, size_t order_len, const uint8_t *digest, size_t digest_len,
                       const uint8_t *signature, size_t signature_len);
 
+/* Converts `signature` to DER. Returns the length of `*ret`, which must be NULL before and which
+ * the caller frees with OPENSSL_free. The result is not positive if memory runs out. */
+int km_ecdsa_encode_der(const uint8_t *signature, size_t len, unsigned char **ret);
+
 #endif
