@@ -326,7 +326,7 @@ static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
 
 static void print_backup(const Kmw__ClusterStatusReply *status)
 {
-    uint64_t minutes = cluster_backup_age_s(status) / 60;
+    char age[CLI_TIME_SIZE];
 
     if (status->backup_index == 0) {
         printf("last backup: none; keys without a backup: %" PRIu64 "\n",
@@ -334,15 +334,8 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
         return;
     }
 
-    printf("last backup: ");
-    if (minutes >= 48 * 60)
-        printf("%" PRIu64 " days", minutes / (24 * 60));
-    else if (minutes >= 2 * 60)
-        printf("%" PRIu64 " hours", minutes / 60);
-    else
-        printf("%" PRIu64 " min", minutes);
-
-    printf(" ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n", status->backup_index,
+    printf("last backup: %s ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n",
+           cli_format_age(cluster_backup_age_s(status) * 1000, age), status->backup_index,
            status->keys_since_backup);
 
     if (status->backup_needs_old_master_key)

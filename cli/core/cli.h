@@ -165,6 +165,9 @@ void cli_table_number(struct cli_table *table, json_int_t number);
  * an empty text. */
 const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE]);
 
+/* Writes an age in one unit, rounded down, such as "5 hours", and returns `ret`. */
+const char *cli_format_age(uint64_t age_ms, char ret[CLI_TIME_SIZE]);
+
 /* Adds a cell with the text of cli_format_time. */
 void cli_table_time(struct cli_table *table, uint64_t utc_ms);
 

@@ -11,6 +11,7 @@
 #include "common/util/sanitize.h"
 
 #include <assert.h>
+#include <inttypes.h>
 #include <libsmartcols.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -190,6 +191,21 @@ const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE])
     if (utc_ms == 0 || !gmtime_r(&seconds, &utc) ||
         strftime(ret, CLI_TIME_SIZE, "%Y-%m-%dT%H:%M:%SZ", &utc) == 0)
         ret[0] = '\0';
+    return ret;
+}
+
+const char *cli_format_age(uint64_t age_ms, char ret[CLI_TIME_SIZE])
+{
+    const uint64_t minutes = age_ms / 60000;
+
+    if (minutes < 2)
+        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " s", age_ms / 1000);
+    else if (minutes < 120)
+        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " minutes", minutes);
+    else if (minutes < 48 * 60)
+        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " hours", minutes / 60);
+    else
+        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " days", minutes / 60 / 24);
     return ret;
 }
 

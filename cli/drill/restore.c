@@ -17,7 +17,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -270,30 +269,15 @@ static json_int_t count_newer_keys(const struct rehearsal *rehearsal, struct dri
 
 /* --- the report --- */
 
-static const char *format_age(uint64_t age_ms, char ret[32])
-{
-    const uint64_t minutes = age_ms / 60000;
-
-    if (minutes < 2)
-        snprintf(ret, 32, "%" PRIu64 " s", age_ms / 1000);
-    else if (minutes < 120)
-        snprintf(ret, 32, "%" PRIu64 " minutes", minutes);
-    else if (minutes < 48 * 60)
-        snprintf(ret, 32, "%" PRIu64 " hours", minutes / 60);
-    else
-        snprintf(ret, 32, "%" PRIu64 " days", minutes / 60 / 24);
-    return ret;
-}
-
 static void report_loss(const struct drill_options *options, const struct rehearsal *rehearsal,
                         struct drill_result *result)
 {
     const uint64_t age_ms = km_utc_ms() - MIN(km_utc_ms(), (uint64_t)rehearsal->time_ms);
     const bool is_future = (uint64_t)rehearsal->time_ms > km_utc_ms() + KM_CLOCK_TOLERANCE_MS;
     char limit[KM_DURATION_TEXT_MAX];
-    char age[32];
+    char age[CLI_TIME_SIZE];
 
-    format_age(age_ms, age);
+    cli_format_age(age_ms, age);
     if (options->max_age_ms != 0)
         drill_add_objective(result, "max_age", "Age of the backup (RPO)",
                             !is_future && age_ms <= options->max_age_ms,
