@@ -79,7 +79,6 @@ keymoot_SOURCES = \
 	cli/cluster/backup.c \
 	cli/cluster/custodian.c \
 	cli/cluster/custodian.h \
-	cli/cluster/hsm.c \
 	cli/cluster/hsm_adopt.c \
 	cli/cluster/hsm_objects.c \
 	cli/cluster/hsm_objects.h \
@@ -88,8 +87,8 @@ keymoot_SOURCES = \
 	cli/cluster/master_key.c \
 	cli/cluster/master_key_protect.c \
 	cli/cluster/metrics.c \
+	cli/cluster/offline.c \
 	cli/cluster/remove.c \
-	cli/cluster/restore.c \
 	cli/cluster/role.c \
 	cli/cluster/set.c \
 	cli/cluster/status.c \

@@ -235,6 +235,8 @@ server_libkmserver_la_SOURCES = \
 	server/config/conf.h \
 	server/config/conf_hsm.c \
 	server/config/conf_hsm.h \
+	server/config/offline.c \
+	server/config/offline.h \
 	server/config/service_user.c \
 	server/config/service_user.h \
 	server/disk/crc32c.c \

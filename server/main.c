@@ -87,7 +87,7 @@ static const char usage[] =
     "  --version      print the version\n"
     "  --help         print this help\n"
     "\n"
-    "keymoot runs this program with --restore, --verify, --recover, --hsm or\n"
+    "keymoot runs this program with --restore, --verify, --recover, --hsm-* or\n"
     "--storage-key as the first option; see `keymoot --help`.\n"
     "\n"
     "Signals:\n"
@@ -325,6 +325,23 @@ static enum km_err parse_arguments(int argc, char **argv, struct arguments *ret,
     return check_arguments(ret, error);
 }
 
+static int run_offline(enum km_offline_command command, int argc, char **argv)
+{
+    struct km_offline_options options;
+    struct km_option table[KM_OPTIONS_MAX];
+    struct km_error error = {0};
+
+    km_offline_options_init(&options, command, table);
+    if (km_options_parse(table, argc, argv, &error) != KM_OK) {
+        fprintf(stderr, "keymootd: %s; see `keymoot --help`\n", error.reason);
+        return EXIT_USAGE;
+    }
+
+    if (command >= KM_OFFLINE_HSM_CHECK)
+        return km_ceremony_run(&options);
+    return km_recovery_run(&options);
+}
+
 /* Turns a write error on standard output, such as a full disk, into a failure. */
 static int check_output(int code)
 {
@@ -350,12 +367,11 @@ int main(int argc, char **argv)
         return child;
     if (argc > 1 && !strcmp(argv[1], KM_KEY_CHILD))
         km_key_child_main();
-    if (argc > 1 && !strcmp(argv[1], "--hsm"))
-        return check_output(km_ceremony_main(argc - 2, argv + 2));
     if (argc == 4 && !strcmp(argv[1], KM_STORAGE_OPTION))
         return km_storage_main(argv[2], argv[3]);
-    if (argc > 1 && km_recovery_is_command(argv[1]))
-        return check_output(km_recovery_main(argc - 1, argv + 1));
+    for (enum km_offline_command command = 0; argc > 1 && command < KM_OFFLINE_COMMANDS; command++)
+        if (!strcmp(argv[1], km_offline_modes[command]))
+            return check_output(run_offline(command, argc - 1, argv + 1));
 
     if (parse_arguments(argc, argv, &args, &error) != KM_OK) {
         fprintf(stderr, "keymootd: %s; see `keymootd --help`\n", error.reason);

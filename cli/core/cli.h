@@ -99,11 +99,6 @@ extern struct cli_options {
 #define CLI_KEY_CONFIG_OPTION(target) \
     {"server-config", KM_OPT_TEXT, target, "FILE", \
      .help = "the server.conf whose HSM encrypts that file, if it is not in the usual place"}
-
-/* The two options of a destructive command; `target` points to a struct km_confirm_options. */
-#define CLI_CONFIRM_OPTIONS(target) \
-    {"yes", KM_OPT_FLAG, &(target)->yes, NULL, .help = "do not ask for confirmation"}, \
-    CLI_DRY_RUN_OPTION(&(target)->dry_run)
 /* clang-format on */
 
 /* A command's options and help text. */

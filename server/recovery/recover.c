@@ -27,7 +27,7 @@
 
 struct recovery {
     const struct km_server_conf *conf;
-    const struct km_recover_options *options;
+    const struct km_offline_options *options;
     struct km_data_dir dir;
     struct km_disk_state disk;
     struct raft_configuration members; /* storage for old_members */
@@ -359,7 +359,7 @@ static enum km_err run(struct recovery *recovery)
     return KM_OK;
 }
 
-enum km_err km_recover(const struct km_server_conf *conf, const struct km_recover_options *options)
+enum km_err km_recover(const struct km_server_conf *conf, const struct km_offline_options *options)
 {
     struct recovery recovery = {.conf = conf, .options = options, .store = km_store_new()};
 

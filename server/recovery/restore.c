@@ -34,7 +34,7 @@
 
 struct job {
     const struct km_server_conf *conf; /* NULL: verifying without a server.conf */
-    const struct km_restore_options *options;
+    const struct km_offline_options *options;
     bool is_restore;
     bool is_rehearsal;
     const struct km_member *members; /* of the restored cluster */
@@ -80,7 +80,7 @@ static void job_fini(struct job *job)
 
 static enum km_err authenticate(const struct job *job)
 {
-    const struct km_restore_options *options = job->options;
+    const struct km_offline_options *options = job->options;
     struct km_identity signer;
 
     if (options->fingerprint) {
@@ -482,7 +482,7 @@ static enum km_err check_contents(struct job *job)
 }
 
 enum km_err km_verify_backup(const struct km_server_conf *conf,
-                             const struct km_restore_options *options)
+                             const struct km_offline_options *options)
 {
     struct job job = {.conf = conf, .options = options};
 
@@ -562,7 +562,7 @@ static enum km_err write_result(const struct job *job, int64_t total_ms)
 }
 
 enum km_err km_rehearse_restore(const struct km_server_conf *conf,
-                                const struct km_restore_options *options)
+                                const struct km_offline_options *options)
 {
     struct job job = {.conf = conf, .options = options, .is_rehearsal = true};
     const int64_t start_ms = km_now_ms();
@@ -688,7 +688,7 @@ static enum km_err restore_authentic(struct job *job)
     return err;
 }
 
-enum km_err km_restore(const struct km_server_conf *conf, const struct km_restore_options *options)
+enum km_err km_restore(const struct km_server_conf *conf, const struct km_offline_options *options)
 {
     struct job job = {.conf = conf, .options = options, .is_restore = true};
 

@@ -4,7 +4,6 @@
  * The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is requested from
  * the running server, with that server's own certificate. One thread.
  */
-#include "common/util/array.h"
 #include "server/backend/master_key_file.h"
 #include "server/config/conf.h"
 #include "server/tools/ceremony.h"
@@ -19,6 +18,7 @@
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/service/state/peer_hsm_check.h"
 
+#include <assert.h>
 #include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -30,7 +30,7 @@
 #include <unistd.h>
 
 struct work {
-    const struct km_ceremony *options;
+    const struct km_offline_options *options;
     struct km_server_conf conf;
     struct km_hsm_credentials credentials;
     struct km_ceremony_files files;
@@ -198,7 +198,7 @@ static int join(struct work *w)
 
     read_cluster(w);
     if (km_hsm_join(&w->conf.hsm.conf, &w->credentials, &w->files.in, &w->cluster.listed,
-                    !w->options->is_final, &sets, &w->error))
+                    !w->options->no_sponsor, &sets, &w->error))
         return failed("%s", w->error.reason);
 
     notify_server(w);
@@ -487,25 +487,21 @@ static int run_command(struct work *w, int (*run)(struct work *w))
     return code;
 }
 
-int km_ceremony_run(const struct km_ceremony *ceremony)
+int km_ceremony_run(const struct km_offline_options *options)
 {
-    static const struct {
-        const char *name;
-        int (*run)(struct work *w);
-    } commands[] = {{"init", init},        {"join", join},     {"sponsor", sponsor},
-                    {"discard", discard},  {"rotate", rotate}, {"status", status},
-                    {"check", check_token}};
-
-    struct work w = {.options = ceremony};
+    static int (*const commands[KM_OFFLINE_COMMANDS])(struct work *w) = {
+        [KM_OFFLINE_HSM_CHECK] = check_token, [KM_OFFLINE_HSM_INIT] = init,
+        [KM_OFFLINE_HSM_JOIN] = join,         [KM_OFFLINE_HSM_SPONSOR] = sponsor,
+        [KM_OFFLINE_HSM_DISCARD] = discard,   [KM_OFFLINE_HSM_STATUS] = status,
+        [KM_OFFLINE_HSM_ROTATE] = rotate,
+    };
+    int (*run)(struct work *w) = commands[options->command];
+    struct work w = {.options = options};
     struct km_error error = {0};
-    size_t i = 0;
 
-    while (i < KM_COUNT(commands) && strcmp(commands[i].name, ceremony->command))
-        i++;
-    if (i == KM_COUNT(commands))
-        return failed("no such command: %s", ceremony->command);
-    if (commands[i].run == check_token ? km_server_conf_read_hsm(ceremony->config, &w.conf, &error)
-                                       : km_server_conf_read(ceremony->config, &w.conf, &error))
+    assert(run && options->config);
+    if (run == check_token ? km_server_conf_read_hsm(options->config, &w.conf, &error)
+                           : km_server_conf_read(options->config, &w.conf, &error))
         return failed("%s", error.reason);
 
     w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};
@@ -514,46 +510,10 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
 
     int code;
     if (!w.conf.hsm.is_there)
-        code = failed("%s has no [hsm] section; see docs/hsm.md for examples", ceremony->config);
+        code = failed("%s has no [hsm] section; see docs/hsm.md for examples", options->config);
     else
-        code = run_command(&w, commands[i].run);
+        code = run_command(&w, run);
 
     km_server_conf_fini(&w.conf);
     return code;
-}
-
-int km_ceremony_main(int argc, char **argv)
-{
-    enum {
-        COMMAND,
-        CONFIG,
-        IN,
-        OUT,
-        FINGERPRINT,
-        ATTESTATION,
-        ANCHOR,
-        SO_PIN,
-        IS_FINAL,
-        YES,
-        DRY_RUN,
-        N
-    };
-
-    const char *given[N] = {NULL};
-    for (int i = 0; i < argc && i < N; i++)
-        given[i] = argv[i][0] ? argv[i] : NULL;
-    if (argc != N || !given[COMMAND] || !given[CONFIG])
-        return failed("keymootd --hsm is for internal use; run `keymoot hsm` instead");
-
-    const struct km_ceremony ceremony = {given[COMMAND],
-                                         given[CONFIG],
-                                         given[IN],
-                                         given[OUT],
-                                         given[FINGERPRINT],
-                                         given[ATTESTATION],
-                                         given[ANCHOR],
-                                         given[SO_PIN],
-                                         given[IS_FINAL] != NULL,
-                                         {given[YES] != NULL, given[DRY_RUN] != NULL}};
-    return km_ceremony_run(&ceremony);
 }

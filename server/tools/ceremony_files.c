@@ -111,15 +111,15 @@ bool km_ceremony_files_write(const struct km_ceremony_files *files, ProtobufCBin
 }
 
 /* A grant is named after the requesting server. An invalid request is reported later. */
-static void name_output(struct km_ceremony_files *files, const struct km_ceremony *options,
+static void name_output(struct km_ceremony_files *files, const struct km_offline_options *options,
                         const struct km_server_conf *conf)
 {
     const struct km_hsm_credentials credentials = {conf->certificate, conf->key, conf->ca};
-    bool is_request = strcmp(options->command, "join") == 0 && !options->in;
+    bool is_request = options->command == KM_OFFLINE_HSM_JOIN && !options->in;
     struct km_hsm_request_info info;
     struct km_error error = {0};
 
-    if (!is_request && strcmp(options->command, "sponsor") != 0)
+    if (!is_request && options->command != KM_OFFLINE_HSM_SPONSOR)
         return;
 
     if (options->out)
@@ -164,20 +164,21 @@ static bool leave_root(struct km_ceremony_files *files, const struct km_server_c
     return is_done;
 }
 
-bool km_ceremony_files_open(struct km_ceremony_files *files, const struct km_ceremony *options,
+bool km_ceremony_files_open(struct km_ceremony_files *files,
+                            const struct km_offline_options *options,
                             const struct km_server_conf *conf, struct km_error *error)
 {
     *files =
         (struct km_ceremony_files){.so_pin = options->so_pin, .so_pin_fd = -1, .writer_fd = -1};
 
-    if (!options->attestation != !options->anchor) {
+    if (!options->attestation != !options->trust_anchor) {
         km_error_set(error, "--attestation and --trust-anchor must be used together");
         return false;
     }
 
     if (!read_file(options->in, &files->in, error) ||
         !read_file(options->attestation, &files->attestation.chain, error) ||
-        !read_file(options->anchor, &files->attestation.anchors, error))
+        !read_file(options->trust_anchor, &files->attestation.anchors, error))
         return false;
 
     if (!conf->data_dir) /* the file has only an [hsm] section, and so names no user */

@@ -28,7 +28,8 @@ struct km_ceremony_files {
 
 /* Reads the inputs, chooses the name of the output, and continues as the server's user. `options`
  * is borrowed. Call km_ceremony_files_close afterwards, also after a failure. */
-bool km_ceremony_files_open(struct km_ceremony_files *files, const struct km_ceremony *options,
+bool km_ceremony_files_open(struct km_ceremony_files *files,
+                            const struct km_offline_options *options,
                             const struct km_server_conf *conf, struct km_error *error);
 
 /* Writes files->out, once. Only an earlier request or grant is replaced. */

@@ -20,11 +20,10 @@ EXEMPT = {
     "rewrap": "a message warns that it is not enough",
 }
 
-# Words after "keymoot" in sentences, in labels and in the internal calls of keymootd.
+# Words after "keymoot" in sentences and in labels.
 NOT_COMMANDS = {
     *("cluster", "drill", "drill --help", "hsm", "hsm command", "identity", "key server"),
-    "help COMMAND",
-    *("hsm grant", "hsm record", "hsm request", "key set", "pki", "token to", "--hsm"),
+    *("hsm grant", "hsm record", "hsm request", "key set", "pki", "token to", "help COMMAND"),
 }
 
 STRING = r'"(?:\\.|[^"\\\n])*"'

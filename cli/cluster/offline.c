@@ -1,0 +1,135 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The help texts of the commands that keymootd implements: restore, backup verify and recover
+ * (server/recovery), and the HSM ceremonies (server/tools/ceremony.c). Their options are in
+ * server/config/offline.c. Main thread.
+ */
+#include "cli/core/cli.h"
+#include "cli/core/daemon.h"
+
+#include "common/util/array.h"
+#include "server/config/offline.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+static enum cli_exit run_in_daemon(enum km_offline_command command, struct cli_usage usage)
+{
+    const size_t argc = (size_t)cli_invocation.argc;
+    struct km_offline_options unused;
+    struct km_option options[KM_OPTIONS_MAX];
+
+    km_offline_options_init(&unused, command, options);
+    usage.options = options;
+
+    cli_parse(&usage);
+
+    char **arguments = calloc(argc + 2, sizeof(*arguments));
+    cli_check_allocation(arguments != NULL);
+
+    arguments[0] = "keymootd";
+    arguments[1] = (char *)km_offline_modes[command];
+    memcpy(arguments + 2, cli_invocation.argv + 1, (argc - 1) * sizeof(*arguments));
+    cli_exec_daemon(arguments);
+
+    free(arguments);
+    return CLI_FAILED;
+}
+
+enum cli_exit cli_restore(void)
+{
+    const struct cli_usage usage = {
+        NULL /* options */,
+        "Stop all servers. Run this on one of them with --alone, start keymootd, and add the "
+        "others with `keymoot cluster invite` and `join`. Without --alone, [members] must list the "
+        "backup's members, and each of them must be restored.\n"
+        "The command reads the shares from standard input, one per line, and tests every key "
+        "before it writes anything. It never replaces a server's data. Repeat it if it is "
+        "interrupted.",
+        "--alone --from monday.kmb --config /etc/keymoot/server.conf "
+        "--master-key /etc/keymoot/server/master.key"};
+
+    return run_in_daemon(KM_OFFLINE_RESTORE, usage);
+}
+
+enum cli_exit cli_backup_verify(void)
+{
+    const struct cli_usage usage = {
+        NULL /* options */,
+        "The command reads the shares from standard input, one per line, and tests every key as "
+        "`keymoot restore` does. It contacts no server and writes no file. It fails if a key does "
+        "not work or could not be checked.",
+        "--from monday.kmb --config /etc/keymoot/spare.conf",
+    };
+
+    return run_in_daemon(KM_OFFLINE_VERIFY, usage);
+}
+
+enum cli_exit cli_recover(void)
+{
+    const struct cli_usage usage = {
+        NULL /* options */,
+        "Use this when a majority of the voters is permanently lost. The command shows what this "
+        "server has and what would be lost, asks for confirmation, and makes the server a cluster "
+        "of one. Repeat it if it is interrupted.\n"
+        "A log entry that cannot be applied is skipped only after the answer \"skip INDEX\" on "
+        "standard input.",
+        "--config /etc/keymoot/server.conf",
+    };
+
+    return run_in_daemon(KM_OFFLINE_RECOVER, usage);
+}
+
+static const struct hsm_command {
+    const char *name;
+    enum km_offline_command command;
+    const char *text;
+    const char *example;
+} hsm_commands[] = {
+    {"check", KM_OFFLINE_HSM_CHECK,
+     "Runs the ceremonies and each kind of key on the token, and removes the objects that "
+     "it has created. Other objects are not changed. No cluster is needed: the file may "
+     "consist of only an [hsm] section. The output has no secrets, so you can attach it to "
+     "a bug report. This command never prompts; without --so-pin, it skips trusted keys.",
+     "--config hsm.conf"},
+    {"init", KM_OFFLINE_HSM_INIT,
+     "A key set is a group of keys inside the HSM that wrap and authenticate the "
+     "applications' keys. Run this once per cluster, on the first server whose server.conf "
+     "has an [hsm] section.",
+     "--config /etc/keymoot/server.conf"},
+    {"join", KM_OFFLINE_HSM_JOIN,
+     "Run this twice. Without GRANT, it writes a request file and prints its fingerprint. "
+     "Pass the request to `keymoot hsm sponsor` on a server whose HSM has the key sets. "
+     "Then run this command again with the resulting grant.",
+     "--config /etc/keymoot/server.conf b.grant"},
+    {"sponsor", KM_OFFLINE_HSM_SPONSOR,
+     "The command asks for the fingerprint that `keymoot hsm join` printed on the joining "
+     "server, and refuses a request that does not match it.",
+     "--config /etc/keymoot/server.conf b.request"},
+    {"discard", KM_OFFLINE_HSM_DISCARD,
+     "Use this on an HSM on which `hsm init` or `hsm rotate` was run separately, or that "
+     "has duplicate labels. Keys that the cluster uses are kept. The cluster must be "
+     "running. Afterwards, run `keymoot hsm join`.",
+     "--config /etc/keymoot/server.conf --dry-run"},
+    {"status", KM_OFFLINE_HSM_STATUS, "The server must be running.",
+     "--config /etc/keymoot/server.conf"},
+    {"rotate", KM_OFFLINE_HSM_ROTATE,
+     "Copy the new key set to the other HSMs with `keymoot hsm join` and `sponsor`. This "
+     "server then rewraps all keys while they stay in use; `keymoot hsm status` shows the "
+     "progress. Repeating the command resumes an unfinished rotation.",
+     "--config /etc/keymoot/server.conf"},
+};
+
+enum cli_exit cli_hsm(void)
+{
+    const struct hsm_command *row = hsm_commands;
+
+    while (strcmp(row->name, cli_invocation.command->name) != 0) {
+        row++;
+        assert(row < hsm_commands + KM_COUNT(hsm_commands));
+    }
+
+    const struct cli_usage usage = {NULL /* options */, row->text, row->example};
+    return run_in_daemon(row->command, usage);
+}

@@ -1,0 +1,64 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The options of the commands that need a server's storage or HSM, and that keymootd therefore
+ * implements. keymoot reads the table for its help and its usage errors, and passes the arguments
+ * on unchanged.
+ */
+#ifndef KM_CONFIG_OFFLINE_H
+#define KM_CONFIG_OFFLINE_H
+
+#include "common/util/confirm.h"
+#include "common/util/options.h"
+
+enum km_offline_command {
+    KM_OFFLINE_RESTORE,
+    KM_OFFLINE_VERIFY,
+    KM_OFFLINE_REHEARSE,
+    KM_OFFLINE_RECOVER,
+    KM_OFFLINE_HSM_CHECK, /* the first of the `hsm` commands */
+    KM_OFFLINE_HSM_INIT,
+    KM_OFFLINE_HSM_JOIN,
+    KM_OFFLINE_HSM_SPONSOR,
+    KM_OFFLINE_HSM_DISCARD,
+    KM_OFFLINE_HSM_STATUS,
+    KM_OFFLINE_HSM_ROTATE,
+    KM_OFFLINE_COMMANDS,
+};
+
+/* For each command, the first argument of keymootd that selects it. */
+extern const char *const km_offline_modes[KM_OFFLINE_COMMANDS];
+
+/* The options of the same names. Strings are borrowed, and NULL if they have no value. */
+struct km_offline_options {
+    enum km_offline_command command;
+    const char *config;
+    const char *fingerprint;
+    struct km_confirm_options confirm;
+
+    /* For server/recovery. */
+    const char *from;
+    const char *ca;
+    const char *master_key;
+    const char *protection;
+    bool alone;
+    bool ignore_running;
+    bool allow_unusable_keys;
+    bool header_only;
+    bool reset_policy;
+    unsigned result_fd;
+
+    /* For the `hsm` commands. */
+    const char *in; /* the operand: a request or a grant */
+    const char *out;
+    const char *attestation;
+    const char *trust_anchor;
+    const char *so_pin;
+    bool no_sponsor;
+};
+
+/* Sets `opt` to the defaults of `command`, and writes the table that parses its options to `opt`.
+ */
+void km_offline_options_init(struct km_offline_options *opt, enum km_offline_command command,
+                             struct km_option ret_table[KM_OPTIONS_MAX]);
+
+#endif
