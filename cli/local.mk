@@ -117,6 +117,8 @@ keymoot_SOURCES = \
 	cli/core/output.c \
 	cli/core/pin.c \
 	cli/core/pin.h \
+	cli/core/process.c \
+	cli/core/process.h \
 	cli/core/progress.c \
 	cli/core/progress.h \
 	cli/doctor/cluster.c \

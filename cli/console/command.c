@@ -9,6 +9,7 @@
 #include "cli/console/console.h"
 
 #include "common/util/array.h"
+#include "cli/core/process.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
 
@@ -17,10 +18,8 @@
 #include <fcntl.h>
 #include <poll.h>
 #include <signal.h>
-#include <spawn.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #define LINE_LEN_MAX ((size_t)256 * 1024)
@@ -138,9 +137,9 @@ static bool read_to_end(const struct console *console, struct output *out, struc
 
 /* --- the process --- */
 
-/* Returns 0 or an errno value. */
-static int spawn(const struct console *console, const char *const *arguments, int out_fd,
-                 int err_fd, pid_t *ret)
+/* Returns as cli_spawn. */
+static pid_t spawn(const struct console *console, const char *const *arguments, int out_fd,
+                   int err_fd, struct km_error *error)
 {
     const char *argv[CONSOLE_ARGUMENTS_MAX + 5] = {"keymoot"};
     size_t n = 1;
@@ -158,28 +157,7 @@ static int spawn(const struct console *console, const char *const *arguments, in
         argv[n++] = cli_options.config;
     }
 
-    posix_spawn_file_actions_t files;
-    posix_spawnattr_t attributes;
-    sigset_t none;
-    sigset_t all;
-
-    sigemptyset(&none);
-    sigfillset(&all);
-    cli_check_allocation(
-        posix_spawn_file_actions_init(&files) == 0 &&
-        posix_spawn_file_actions_addopen(&files, STDIN_FILENO, "/dev/null", O_RDONLY, 0) == 0 &&
-        posix_spawn_file_actions_adddup2(&files, out_fd, STDOUT_FILENO) == 0 &&
-        posix_spawn_file_actions_adddup2(&files, err_fd, STDERR_FILENO) == 0 &&
-        posix_spawnattr_init(&attributes) == 0);
-    posix_spawnattr_setsigmask(&attributes, &none);
-    posix_spawnattr_setsigdefault(&attributes, &all);
-    posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETSIGDEF);
-
-    int result = posix_spawn(ret, "/proc/self/exe", &files, &attributes, (char **)argv, environ);
-
-    posix_spawnattr_destroy(&attributes);
-    posix_spawn_file_actions_destroy(&files);
-    return result;
+    return cli_spawn(argv, (struct cli_streams){CLI_DEV_NULL, out_fd, err_fd}, error);
 }
 
 struct console_outcome console_run(const struct console *console, const char *const *arguments,
@@ -188,16 +166,14 @@ struct console_outcome console_run(const struct console *console, const char *co
     struct console_outcome outcome = {.code = CLI_FAILED};
     struct output out = {.fd = -1, .child_fd = -1, .on_line = on_line, .arg = arg};
     struct output err = {.fd = -1, .child_fd = -1, .on_line = keep_message, .arg = &outcome.error};
-    pid_t pid = 0;
-    int status = 0;
+    pid_t pid = -1;
 
-    int failure = output_open(&out) && output_open(&err)
-                      ? spawn(console, arguments, out.child_fd, err.child_fd, &pid)
-                      : errno;
-    if (failure != 0) {
-        km_error_set(&outcome.error, "cannot run keymoot: %s", strerror(failure));
+    if (output_open(&out) && output_open(&err))
+        pid = spawn(console, arguments, out.child_fd, err.child_fd, &outcome.error);
+    else
+        km_error_set(&outcome.error, "cannot create a pipe: %s", strerror(errno));
+    if (pid < 0)
         goto out;
-    }
 
     close_fd(&out.child_fd);
     close_fd(&err.child_fd);
@@ -206,13 +182,14 @@ struct console_outcome console_run(const struct console *console, const char *co
     if (!has_finished)
         kill(pid, SIGKILL);
 
-    if (waitpid(pid, &status, 0) != pid || !has_finished)
+    int status = cli_wait(pid);
+    if (!has_finished)
         goto out;
 
-    if (WIFEXITED(status))
-        outcome.code = (enum cli_exit)WEXITSTATUS(status);
+    if (status >= 0)
+        outcome.code = (enum cli_exit)status;
     else
-        km_error_set(&outcome.error, "the command was ended by signal %d", WTERMSIG(status));
+        km_error_set(&outcome.error, "the command was ended by signal %d", -status);
 
 out:
     km_sanitize_text(outcome.error.reason);

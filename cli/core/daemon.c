@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Locates keymootd and executes it, in this process or in a child. Main thread.
+ * Locates keymootd and executes it. Main thread.
  */
 #include "cli/core/daemon.h"
 
@@ -9,21 +9,18 @@
 #include "server/backend/storage_key.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <libgen.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 /* Paths relative to this program's directory: the same directory, or sbin next to bin. */
 static const char *const places[] = {"keymootd", "../sbin/keymootd"};
 
-/* Returns the path of keymootd, or its name if it must be in PATH; static storage. */
-static const char *find_daemon(void)
+const char *cli_find_daemon(void)
 {
     static char path[2 * PATH_MAX];
 
@@ -47,11 +44,10 @@ static const char *find_daemon(void)
 
 void cli_exec_daemon(char **arguments)
 {
-    const char *program = find_daemon();
+    const char *program = cli_find_daemon();
 
     execvp(program, arguments);
-    km_log(KM_LOG_ERROR, "cannot execute %s: %s; install keymootd, or set KEYMOOTD to its path",
-           program, strerror(errno));
+    km_log(KM_LOG_ERROR, "cannot execute %s: %s; " CLI_NO_DAEMON_REMEDY, program, strerror(errno));
 }
 
 /* server.conf names a library to load, so nobody else may have been able to put it there. */
@@ -76,26 +72,5 @@ void cli_prepare_key_file(const char *key_path, const char *config)
 
     if (!config && find_config_above(key_path, found))
         config = found;
-    km_storage_configure(find_daemon(), config);
-}
-
-bool cli_run_program(char **arguments)
-{
-    int status = 0;
-
-    fflush(NULL);
-    pid_t pid = fork();
-    if (pid == 0) {
-        int null_fd = open("/dev/null", O_WRONLY | O_CLOEXEC);
-
-        if (null_fd >= 0)
-            dup2(null_fd, STDOUT_FILENO);
-        if (strcmp(arguments[0], "keymootd") == 0)
-            cli_exec_daemon(arguments);
-        else
-            execvp(arguments[0], arguments);
-        _exit(EXIT_FAILURE);
-    }
-
-    return pid > 0 && waitpid(pid, &status, 0) == pid && status == 0;
+    km_storage_configure(cli_find_daemon(), config);
 }

@@ -8,8 +8,6 @@
 
 #include "server/backend/storage_key.h"
 
-#include <stdbool.h>
-
 /* For a variable that starts as KM_SERVICE_CONFIG, so that a command works as messages print it. */
 /* clang-format off */
 #define CLI_DEFAULT_SERVER_CONFIG_OPTION(target) \
@@ -17,13 +15,14 @@
      .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}
 /* clang-format on */
 
-/* Executes keymootd with the NULL-terminated `arguments`. Looks in $KEYMOOTD, next to this
- * program, and in PATH. Returns only on failure, which it logs. */
-void cli_exec_daemon(char **arguments);
+#define CLI_NO_DAEMON_REMEDY "install keymootd, or set KEYMOOTD to its path"
 
-/* Runs the program arguments[0], which is keymootd or is in PATH, and waits for it. Its standard
- * output is discarded. Returns true if it succeeds. */
-bool cli_run_program(char **arguments);
+/* Returns $KEYMOOTD, the path of a keymootd next to this program, or its name; static storage. */
+const char *cli_find_daemon(void);
+
+/* Executes keymootd with the NULL-terminated `arguments`. Returns only on failure, which it logs.
+ */
+void cli_exec_daemon(char **arguments);
 
 /* Lets this process use master key files that are encrypted under the HSM of the server.conf
  * `config`. If that is NULL, it is the one above the directory of `key_path`, as `cluster create`

@@ -6,14 +6,13 @@
 #include "cli/core/diff.h"
 
 #include "common/util/log.h"
+#include "cli/core/process.h"
 #include "common/util/sanitize.h"
 
 #include <errno.h>
-#include <spawn.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 /* True if the byte at `i` is a tab or part of a line end. */
@@ -59,15 +58,14 @@ static FILE *open_text(ProtobufCBinaryData text, char *ret_path, size_t path_siz
 
 static enum cli_exit run_diff(const char *const *arguments)
 {
-    pid_t pid;
-    int status;
+    struct km_error error = {0};
 
-    fflush(stdout);
-    int rc = posix_spawnp(&pid, "diff", NULL, NULL, (char *const *)arguments, environ);
-    if (rc)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot run diff: %s; install diffutils", strerror(rc));
+    pid_t pid = cli_spawn(arguments, (struct cli_streams){0}, &error);
+    if (pid < 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; install diffutils", error.reason);
 
-    if (waitpid(pid, &status, 0) != pid || !WIFEXITED(status) || WEXITSTATUS(status) > 1)
+    int status = cli_wait(pid);
+    if (status != 0 && status != 1)
         return KM_LOG_FAILURE(CLI_FAILED, "diff failed to compare the texts");
 
     return CLI_OK;

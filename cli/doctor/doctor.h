@@ -126,7 +126,7 @@ bool doctor_is_former_member(const struct doctor_view *view, const struct doctor
 /* --- this machine (local.c) --- */
 
 /* Runs `keymootd --check` on `path`, as `user` unless that is NULL. Returns its output, which the
- * caller releases, or NULL. Call it before any thread is started. */
+ * caller releases, or NULL. */
 json_t *doctor_run_server_check(const char *path, const char *user);
 
 /* Adds what `keymootd --check` has found for the running check. */

@@ -7,11 +7,12 @@
 
 #include "cli/doctor/doctor.h"
 
-#include "cli/core/daemon.h"
+#include "cli/core/process.h"
 #include "cli/pki/pki.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
+#include "common/util/log.h"
 
 #include <ctype.h>
 #include <errno.h>
@@ -25,7 +26,6 @@
 #include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
-#include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -44,23 +44,21 @@ json_t *doctor_run_server_check(const char *path, const char *user)
     const char *arguments[] = {
         "keymootd", "--config", path, "--check", "--json", user ? "--user" : NULL, user, NULL,
     };
+    struct km_error error = {0};
     int ends[2];
 
     if (pipe2(ends, O_CLOEXEC) != 0)
         return NULL;
 
-    pid_t child = fork();
-    if (child == 0) {
-        dup2(ends[1], STDOUT_FILENO);
-        cli_exec_daemon((char **)arguments);
-        _exit(CLI_FAILED);
-    }
+    pid_t child = cli_spawn(arguments, (struct cli_streams){.out = ends[1]}, &error);
+    if (child < 0)
+        km_log(KM_LOG_ERROR, "%s", error.reason);
 
     close(ends[1]);
     json_t *output = json_loadfd(ends[0], 0, NULL);
     close(ends[0]);
     if (child > 0)
-        waitpid(child, NULL, 0);
+        cli_wait(child);
     return output;
 }
 

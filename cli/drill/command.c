@@ -4,6 +4,7 @@
  * operator to. Main thread.
  */
 #include "cli/drill/drill.h"
+#include "cli/core/process.h"
 #include "cli/pki/pki.h"
 
 #include "common/util/array.h"
@@ -11,7 +12,6 @@
 #include "common/util/log.h"
 
 #include <openssl/pem.h>
-#include <spawn.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
@@ -45,8 +45,6 @@
 #define WAIT_FOR_EXIT          \
     "for i in $(seq 600); do " \
     "grep -Eqs '^(State:.[^Z]|Threads:.([2-9]|..))' /proc/$p/status || break; sleep 0.1; done"
-
-extern char **environ;
 
 /* --- the expired certificate --- */
 
@@ -279,7 +277,7 @@ static int wait_for_command(pid_t pid, unsigned timeout_s)
     /* The shell may have become a program that this user cannot kill, such as sudo. */
     kill_command(pid);
     if (kill(pid, SIGKILL) == 0)
-        waitpid(pid, NULL, 0);
+        cli_wait(pid);
     return TIMED_OUT;
 }
 
@@ -287,18 +285,16 @@ static int wait_for_command(pid_t pid, unsigned timeout_s)
  * meanwhile, and keeps the command's output out of the report. */
 static int run_shell(char *line, unsigned timeout_s)
 {
-    char *arguments[] = {"sh", "-c", line, NULL};
-    posix_spawn_file_actions_t actions;
-    pid_t pid;
+    const char *arguments[] = {"/bin/sh", "-c", line, NULL};
+    struct km_error error = {0};
 
-    if (strlen(line) + 16 >= COMMAND_MAX || posix_spawn_file_actions_init(&actions) != 0)
+    if (strlen(line) + 16 >= COMMAND_MAX)
         return -1;
 
-    bool is_started =
-        posix_spawn_file_actions_adddup2(&actions, STDERR_FILENO, STDOUT_FILENO) == 0 &&
-        posix_spawn(&pid, "/bin/sh", &actions, NULL, arguments, environ) == 0;
-    posix_spawn_file_actions_destroy(&actions);
-    return is_started ? wait_for_command(pid, timeout_s) : -1;
+    pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
+    if (pid < 0)
+        return KM_LOG_FAILURE(-1, "%s", error.reason);
+    return wait_for_command(pid, timeout_s);
 }
 
 bool drill_run_command(const struct drill_fault *fault, const char *text)

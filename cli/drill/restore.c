@@ -6,7 +6,7 @@
  */
 #define _GNU_SOURCE /* memfd_create, pipe2 */
 #include "cli/client/key.h"
-#include "cli/core/daemon.h"
+#include "cli/core/process.h"
 #include "cli/drill/drill.h"
 
 #include "common/util/array.h"
@@ -21,8 +21,6 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/param.h>
-#include <sys/prctl.h>
-#include <sys/wait.h>
 #include <termios.h>
 #include <unistd.h>
 
@@ -45,8 +43,8 @@ struct rehearsal {
     json_int_t restore_ms;
     json_int_t shares_ms;
 
-    char error[DRILL_TEXT_SIZE]; /* its first error message */
-    size_t n_named;              /* keys that it named as not working */
+    struct km_error error; /* its first error message */
+    size_t n_named;        /* keys that it named as not working */
 };
 
 /* The keys of the cluster that are not in the backup. */
@@ -59,35 +57,34 @@ struct comparison {
 
 /* --- running keymootd --- */
 
-/* Runs in the child. */
-static void exec_rehearsal(const struct drill_options *options, const char *ca, int output_fd,
-                           int result_fd)
+/* Returns as cli_spawn. */
+static pid_t start_rehearsal(const struct drill_options *options, const char *ca, int output_fd,
+                             int result_fd, struct km_error *error)
 {
     char fd_text[16];
+    char pid_text[16];
     const char *values[][2] = {
         {"--result-fd", fd_text},
+        {"--parent", pid_text},
         {"--from", options->from},
         {"--ca", ca},
         {"--fingerprint", options->fingerprint},
         {"--master-key", options->master_key},
         {"--config", options->server_config},
     };
-    char *arguments[16] = {"keymootd", "--rehearse"};
+    const char *arguments[2 * KM_COUNT(values) + 3] = {"keymootd", "--rehearse"};
     size_t n = 2;
 
     snprintf(fd_text, sizeof(fd_text), "%d", result_fd);
+    snprintf(pid_text, sizeof(pid_text), "%d", (int)getpid());
     for (size_t i = 0; i < KM_COUNT(values); i++) {
         if (values[i][1]) {
-            arguments[n++] = (char *)values[i][0];
-            arguments[n++] = (char *)values[i][1];
+            arguments[n++] = values[i][0];
+            arguments[n++] = values[i][1];
         }
     }
 
-    /* The process that holds the keys must not outlive the command. */
-    if (prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && dup2(output_fd, STDOUT_FILENO) >= 0 &&
-        dup2(output_fd, STDERR_FILENO) >= 0)
-        cli_exec_daemon(arguments);
-    _exit(CLI_FAILED);
+    return cli_spawn(arguments, (struct cli_streams){.out = output_fd, .err = output_fd}, error);
 }
 
 static bool starts_with(const char *text, const char *prefix)
@@ -101,8 +98,8 @@ static void note_line(const char *line, struct rehearsal *rehearsal, struct dril
 
     if (names_key && rehearsal->n_named++ < NAMES_MAX)
         drill_add_fact(result, "Problem", "%s", line);
-    if (starts_with(line, ERROR_PREFIX) && rehearsal->error[0] == '\0')
-        snprintf(rehearsal->error, sizeof(rehearsal->error), "%s", line + strlen(ERROR_PREFIX));
+    if (starts_with(line, ERROR_PREFIX) && rehearsal->error.reason[0] == '\0')
+        km_error_set(&rehearsal->error, "%s", line + strlen(ERROR_PREFIX));
 }
 
 /* Copies the child's messages and prompts to standard error, until it exits or the drill is
@@ -153,19 +150,18 @@ static bool rehearse(const struct drill_options *options, const char *ca, struct
     const bool is_terminal = tcgetattr(STDIN_FILENO, &terminal) == 0;
     const int result_fd = memfd_create("result", 0);
     int output[2] = {-1, -1};
+    pid_t pid = -1;
 
-    pid_t pid = result_fd >= 0 && pipe2(output, O_CLOEXEC) == 0 ? fork() : -1;
-    if (pid == 0)
-        exec_rehearsal(options, ca, output[1], result_fd);
-    if (pid < 0)
-        snprintf(ret->error, sizeof(ret->error), "cannot start keymootd: %s", strerror(errno));
+    if (result_fd >= 0 && pipe2(output, O_CLOEXEC) == 0)
+        pid = start_rehearsal(options, ca, output[1], result_fd, &ret->error);
+    else
+        km_error_set(&ret->error, "cannot start keymootd: %s", strerror(errno));
     close(output[1]);
 
     if (pid > 0) {
         relay_output(output[0], ret, result);
         kill(pid, SIGKILL);
-        while (waitpid(pid, NULL, 0) < 0 && errno == EINTR)
-            ;
+        cli_wait(pid);
     }
 
     /* The prompt for a share turns the echo off. */
@@ -350,7 +346,8 @@ void drill_run_restore(const struct drill_options *options, struct drill_result 
         report_restore(&rehearsal, ret);
         report_loss(options, &rehearsal, ret);
     } else {
-        const char *reason = rehearsal.error[0] != '\0' ? rehearsal.error : "keymootd failed";
+        const char *reason =
+            rehearsal.error.reason[0] != '\0' ? rehearsal.error.reason : "keymootd failed";
 
         drill_add_objective(ret, "restore", "The backup restores", false, "", "%s",
                             drill_interrupts ? "interrupted" : reason);

@@ -8,6 +8,7 @@
 #include "cli/setup/setup.h"
 
 #include "cli/core/daemon.h"
+#include "cli/core/process.h"
 #include "cli/pki/invitation.h"
 
 #include "common/util/log.h"
@@ -561,8 +562,8 @@ enum cli_exit setup_store_master_key(const struct setup *setup)
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members)
 {
     struct setup_path pending = setup_path(setup, SETUP_PENDING_CONF);
-    char *init[] = {"keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL,
-                    NULL};
+    const char *init[] = {
+        "keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL, NULL};
     struct km_error error = {0};
     enum km_err err = KM_OK;
 

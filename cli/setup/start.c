@@ -4,7 +4,7 @@
  */
 #include "config.h"
 
-#include "cli/core/daemon.h"
+#include "cli/core/process.h"
 #include "cli/setup/setup.h"
 
 #include "common/util/clock.h"
@@ -179,7 +179,7 @@ static const char *log_hint(const struct setup *setup)
 
 enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
 {
-    char *start[] = {"systemctl", "enable", "--quiet", "--now", "keymootd.service", NULL};
+    const char *start[] = {"systemctl", "enable", "--quiet", "--now", "keymootd.service", NULL};
 
     setup->deadline_ms = km_boot_ms() + (int64_t)setup->options.timeout_s * 1000;
     *ret_is_started = try_address(setup->listen_address, true /* connects */) == 0;

@@ -71,6 +71,8 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
         {FOR(REHEARSE),
          {"result-fd", KM_OPT_NUMBER, &opt->result_fd, "FD", .is_required = true, .min = 1,
           .max = INT_MAX}},
+        {FOR(REHEARSE),
+         {"parent", KM_OPT_NUMBER, &opt->parent, "PID", .is_required = true, .max = INT_MAX}},
 
         {FOR(RECOVER),
          {"config", KM_OPT_TEXT, &opt->config, "FILE",

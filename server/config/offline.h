@@ -46,6 +46,7 @@ struct km_offline_options {
     bool header_only;
     bool reset_policy;
     unsigned result_fd;
+    unsigned parent; /* the process id of `keymoot drill` */
 
     /* For the `hsm` commands. */
     const char *in; /* the operand: a request or a grant */

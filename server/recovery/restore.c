@@ -561,19 +561,26 @@ static enum km_err write_result(const struct job *job, int64_t total_ms)
     return is_written ? KM_OK : KM_LOG_FAILURE(KM_ERR_IO, "cannot write the rehearsal's result");
 }
 
+/* The process that holds the keys must not outlive `keymoot drill`, which may have ended already.
+ */
+static enum km_err end_with_parent(const struct km_offline_options *options)
+{
+    if (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != (pid_t)options->parent)
+        return KM_LOG_FAILURE(KM_ERR_CLOSED, "`keymoot drill` has ended");
+    return KM_OK;
+}
+
 enum km_err km_rehearse_restore(const struct km_server_conf *conf,
                                 const struct km_offline_options *options)
 {
     struct job job = {.conf = conf, .options = options, .is_rehearsal = true};
     const int64_t start_ms = km_now_ms();
-    const pid_t parent = getppid();
 
-    enum km_err err = read_inputs(&job);
-
-    /* The process that holds the keys must not outlive `keymoot drill`, its parent. A change of
-     * user clears the signal, so this comes after it. */
-    if (!err && (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != parent))
-        err = KM_LOG_FAILURE(KM_ERR_CLOSED, "`keymoot drill` has ended");
+    enum km_err err = end_with_parent(options);
+    if (!err)
+        err = read_inputs(&job);
+    if (!err)
+        err = end_with_parent(options); /* a change of user has cleared the signal */
     if (!err)
         err = check_contents(&job);
     if (!err)

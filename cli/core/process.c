@@ -1,0 +1,94 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Starts child processes with posix_spawn(3), which is safe while other threads run.
+ */
+#include "config.h"
+
+#include "cli/core/process.h"
+
+#include "cli/core/cli.h"
+#include "cli/core/daemon.h"
+#include "common/util/log.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <spawn.h>
+#include <string.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+static bool redirect(posix_spawn_file_actions_t *files, int stream, int fd)
+{
+    if (fd == CLI_DEV_NULL)
+        return posix_spawn_file_actions_addopen(files, stream, "/dev/null", O_RDWR, 0) == 0;
+
+    assert(fd >= 0);
+    return fd == 0 || posix_spawn_file_actions_adddup2(files, fd, stream) == 0;
+}
+
+static void reset_signals(posix_spawnattr_t *attributes)
+{
+    sigset_t signals;
+
+    sigemptyset(&signals);
+    posix_spawnattr_setsigmask(attributes, &signals);
+    sigaddset(&signals, SIGPIPE);
+    posix_spawnattr_setsigdefault(attributes, &signals);
+    posix_spawnattr_setflags(attributes, POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETSIGDEF);
+}
+
+pid_t cli_spawn(const char *const *arguments, struct cli_streams streams, struct km_error *error)
+{
+    const char *program = arguments[0];
+    const bool is_daemon = strcmp(program, "keymootd") == 0;
+    posix_spawn_file_actions_t files;
+    posix_spawnattr_t attributes;
+    pid_t pid;
+
+    if (is_daemon)
+        program = cli_find_daemon();
+    else if (strcmp(program, "keymoot") == 0)
+        program = "/proc/self/exe";
+
+    cli_check_allocation(
+        posix_spawn_file_actions_init(&files) == 0 && redirect(&files, STDIN_FILENO, streams.in) &&
+        redirect(&files, STDOUT_FILENO, streams.out) &&
+        redirect(&files, STDERR_FILENO, streams.err) && posix_spawnattr_init(&attributes) == 0);
+    reset_signals(&attributes);
+
+    fflush(stdout);
+    int failure = posix_spawnp(&pid, program, &files, &attributes, (char **)arguments, environ);
+
+    posix_spawnattr_destroy(&attributes);
+    posix_spawn_file_actions_destroy(&files);
+    if (failure == 0)
+        return pid;
+
+    km_error_set(error, "cannot execute %s: %s%s", program, strerror(failure),
+                 is_daemon ? "; " CLI_NO_DAEMON_REMEDY : "");
+    return -1;
+}
+
+int cli_wait(pid_t pid)
+{
+    int status;
+
+    assert(pid > 0);
+    while (waitpid(pid, &status, 0) < 0)
+        if (errno != EINTR)
+            return -SIGCHLD; /* that signal is ignored, so the status is lost */
+
+    return WIFEXITED(status) ? WEXITSTATUS(status) : -WTERMSIG(status);
+}
+
+bool cli_run_program(const char *const *arguments)
+{
+    struct km_error error = {0};
+    pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = CLI_DEV_NULL}, &error);
+
+    if (pid < 0)
+        return KM_LOG_FAILURE(false, "%s", error.reason);
+    return cli_wait(pid) == 0;
+}

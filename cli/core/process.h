@@ -1,0 +1,33 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Child processes. Any thread, but only the main thread may start keymootd.
+ */
+#ifndef KM_CLI_CORE_PROCESS_H
+#define KM_CLI_CORE_PROCESS_H
+
+#include "common/util/error.h"
+
+#include <stdbool.h>
+#include <sys/types.h>
+
+#define CLI_DEV_NULL (-2)
+
+/* A child's standard streams. Each is a descriptor, CLI_DEV_NULL, or 0 to inherit the stream. */
+struct cli_streams {
+    int in;
+    int out;
+    int err;
+};
+
+/* Starts arguments[0], which is "keymoot", "keymootd", a path, or a program in PATH. `arguments`
+ * ends with NULL. The child blocks no signal and does not ignore SIGPIPE. Returns its id, or -1. */
+pid_t cli_spawn(const char *const *arguments, struct cli_streams streams, struct km_error *error);
+
+/* Waits for a child. Returns its exit status, or the negated number of the signal that ended it. */
+int cli_wait(pid_t pid);
+
+/* Runs a program without its standard output. Returns true if it succeeds, and logs an error if it
+ * cannot be started. */
+bool cli_run_program(const char *const *arguments);
+
+#endif
