@@ -33,6 +33,15 @@ cli/console/files.inc: $(console_files)
 		echo "},"; \
 	done >$@.tmp && mv $@.tmp $@
 
+# So are the drills' shell functions, as rows of {"NAME", "BODY"}.
+EXTRA_DIST += cli/drill/faults.sh
+BUILT_SOURCES += cli/drill/faults.inc
+CLEANFILES += cli/drill/faults.inc
+cli/drill/faults.inc: cli/drill/faults.sh
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && sed -n -e '/^ *#/d' -e 's/[\\"]/\\&/g' \
+		-e 's/^\([a-z_]*\)() {$$/{"\1",/p' -e 's/^ .*/"\\n&"/p' -e 's/^}$$/},/p' \
+		$(srcdir)/cli/drill/faults.sh >$@.tmp && mv $@.tmp $@
+
 keymoot_SOURCES = \
 	cli/agent/agent.c \
 	cli/agent/agent.h \

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Expands the shell commands of drill.def, and runs them on the targets through --run or asks the
+ * Builds shell commands from faults.sh, and runs them on the targets through --run or asks the
  * operator to. Main thread.
  */
 #include "cli/drill/drill.h"
@@ -11,40 +11,18 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 
+#include <assert.h>
 #include <openssl/pem.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define COMMAND_MAX 8192
 #define POLL_US 5000
 #define TIMED_OUT (-2)
 
 /* An interrupted command could leave a fault half injected or half undone. */
 #define IGNORE_INTERRUPTS "trap '' INT HUP; "
-
-#define PID_BY_PORT \
-    "ss -Hltnp 'sport = :%s' | sed -n 's/.*\"keymootd\",pid=\\([0-9]*\\).*/\\1/p' | sort -u"
-
-/* A pid file may be stale, and several servers may use one port on different addresses. */
-#define VERIFIED_PID                                                         \
-    "$(p=$({find-pid}); grep -qsx keymootd \"/proc/$p/comm\" && echo $p || " \
-    "echo found no keymootd process, or several >&2)"
-
-/* Another user may have made a symbolic link to a directory of root. That user can also trace the
- * script, so it gets no terminal and no environment. */
-#define AS_OWNER                                                                     \
-    "as_owner() ( cd \"$1\" && u=$(stat -c %u .) || exit; "                          \
-    "if [ $u = 0 ] && [ \"$PWD\" != \"$(pwd -P)\" ]; then "                          \
-    "echo \"$1 leads through a symbolic link to a directory of root\"; exit 1; fi; " \
-    "as=; [ $u = $(id -u) ] || "                                                     \
-    "as=\"setsid -w setpriv --reuid=$u --regid=65534 --clear-groups --reset-env\"; " \
-    "umask 077; $as sh -eCc \"$2\" sh \"$3\" </dev/null )"
-
-#define WAIT_FOR_EXIT          \
-    "for i in $(seq 600); do " \
-    "grep -Eqs '^(State:.[^Z]|Threads:.([2-9]|..))' /proc/$p/status || break; sleep 0.1; done"
 
 /* --- the expired certificate --- */
 
@@ -103,7 +81,52 @@ enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *erro
     return err;
 }
 
-/* --- placeholders --- */
+/* --- building a command --- */
+
+/* A function uses each other one whose name occurs in its body. */
+static const struct function {
+    const char *name;
+    const char *body;
+} functions[] = {
+    {"check_server", "{check}"},
+    {"start_server", "{start}"},
+    {"keep_down", "{stop}"},
+    {"print_pid", "cat {pid-file}"},
+    {"print_client_port", "echo {port}"},
+    {"print_cluster_ports", "echo {ports}"},
+    {"print_seconds", "echo {seconds}"},
+    {"print_data_dir", "printf \"%s\\n\" {data}"},
+    {"print_certificate_prefix", "printf \"%s\\n\" {cert}"},
+    {"print_expired_certificate", "echo \"{expired-cert}\""},
+    {"print_expired_key", "echo \"{expired-key}\""},
+#include "cli/drill/faults.inc"
+};
+
+/* The command for one server, while it is written. */
+struct command {
+    const struct drill_fault *fault;
+    const Kmw__Server *server;
+    bool is_preview; /* omits the PEM text */
+
+    FILE *out;
+    bool is_quoted; /* inside the single quotes of the argument for --run */
+    bool is_defined[KM_COUNT(functions)];
+};
+
+static const char *body_of(const struct drill_fault *fault, const char *name)
+{
+    size_t i = 0;
+
+    if (strcmp(name, "print_pid") == 0 && !fault->options->pid_file)
+        name = "find_pid_by_port";
+
+    while (strcmp(functions[i].name, name) != 0) {
+        i++;
+        assert(i < KM_COUNT(functions));
+    }
+
+    return functions[i].body;
+}
 
 static const char *port_of(const char *address)
 {
@@ -111,21 +134,19 @@ static const char *port_of(const char *address)
     return colon ? colon + 1 : "";
 }
 
-/* Appends `text` to `ret` with its {placeholders} replaced. A command that does not fit is
- * truncated, and run_shell refuses it. Names and addresses need no quoting, because
- * km_sanitize_message has validated them. A preview omits the PEM text. */
-static void expand(char ret[COMMAND_MAX], const char *text, const struct drill_fault *fault,
-                   const Kmw__Server *server, bool is_preview)
+/* Writes `text` with its {placeholders} replaced. Options are shell code. Names and addresses need
+ * no quoting, because km_sanitize_message has validated them. */
+static void expand(struct command *command, const char *text)
 {
+    const struct drill_fault *fault = command->fault;
+    const Kmw__Server *server = command->server;
     const struct drill_options *options = fault->options;
     const Kmw__ClusterStatusReply *status = fault->status;
     char seconds[16];
-    char pid_by_port[128];
     char host[CLUSTER_HOST_SIZE];
     char ports[1024] = "";
 
     snprintf(seconds, sizeof(seconds), "%u", options->seconds);
-    snprintf(pid_by_port, sizeof(pid_by_port), PID_BY_PORT, port_of(server->address));
     for (size_t i = 0; i < status->n_servers; i++)
         snprintf(ports + strlen(ports), sizeof(ports) - strlen(ports), "%s%s, %s", i ? ", " : "",
                  port_of(status->servers[i]->address), port_of(status->servers[i]->peer_address));
@@ -134,14 +155,10 @@ static void expand(char ret[COMMAND_MAX], const char *text, const struct drill_f
         const char *name;
         const char *value;
     } placeholders[] = {
-        {"{pid}", VERIFIED_PID},
-        {"{find-pid}", options->pid_file ? "cat {pid-file}" : pid_by_port},
-        {"{as-owner}", AS_OWNER},
         {"{check}", options->check},
         {"{pid-file}", options->pid_file ? options->pid_file : ""},
-        {"{keep-down}", options->stop ? " && {stop}" : ""},
-        {"{stop}", options->stop ? options->stop : ""},
-        {"{wait}", WAIT_FOR_EXIT},
+        {"{stop}", options->stop ? options->stop : "true"},
+        {"{port}", port_of(server->address)},
         {"{ports}", ports},
         {"{server}", server->name},
         {"{host}", cluster_host_of(server->address, host)},
@@ -149,90 +166,97 @@ static void expand(char ret[COMMAND_MAX], const char *text, const struct drill_f
         {"{data}", options->data},
         {"{start}", options->start},
         {"{cert}", options->certificate},
-        {"{expired-cert}", is_preview ? "(expired certificate)" : fault->expired_cert},
-        {"{expired-key}", is_preview ? "(its key)" : fault->expired_key},
+        {"{expired-cert}", command->is_preview ? "(expired certificate)" : fault->expired_cert},
+        {"{expired-key}", command->is_preview ? "(its key)" : fault->expired_key},
     };
     const size_t n = KM_COUNT(placeholders);
 
     for (const char *at = text; *at;) {
-        size_t used = strlen(ret);
         size_t i = 0;
 
         while (i < n && strncmp(at, placeholders[i].name, strlen(placeholders[i].name)) != 0)
             i++;
         if (i < n) {
-            expand(ret, placeholders[i].value, fault, server, is_preview);
+            expand(command, placeholders[i].value);
             at += strlen(placeholders[i].name);
-        } else if (used + 1 < COMMAND_MAX) {
-            ret[used] = *at++;
-            ret[used + 1] = '\0';
+        } else if (*at == '\'' && command->is_quoted) {
+            fputs("'\\''", command->out);
+            at++;
         } else {
-            return;
+            fputc(*at++, command->out);
         }
     }
 }
 
-/* Appends `command` to `ret`, quoted as one shell word. */
-static void quote(char ret[COMMAND_MAX], const char *command)
+/* Defines the functions that `code` uses, directly or not. */
+static void define_functions(struct command *command, const char *code)
 {
-    size_t n = strlen(ret);
+    for (size_t i = 0; i < KM_COUNT(functions); i++) {
+        const char *name = functions[i].name;
+        const char *body = body_of(command->fault, name);
 
-    for (const char *at = command; *at && n + 8 < COMMAND_MAX; at++) {
-        if (at == command)
-            ret[n++] = '\'';
-        if (*at == '\'')
-            n += (size_t)snprintf(ret + n, COMMAND_MAX - n, "'\\''");
-        else
-            ret[n++] = *at;
+        if (command->is_defined[i] || !strstr(code, name))
+            continue;
+
+        command->is_defined[i] = true;
+        define_functions(command, body);
+
+        fprintf(command->out, "\n%s", name);
+        if (strncmp(name, "owner_", strlen("owner_")) == 0) {
+            assert(!strchr(body, '\''));
+            expand(command, "='");
+            expand(command, body);
+            expand(command, "'");
+        } else {
+            expand(command, body[0] == '\n' ? "() {" : "() {\n    ");
+            expand(command, body);
+            expand(command, "\n}");
+        }
     }
-
-    ret[n++] = '\'';
-    ret[n] = '\0';
 }
 
-/* Appends the command for `server` to `ret`, behind the prefix from --run if there is one. */
-static void build_line(char ret[COMMAND_MAX], const char *text, const struct drill_fault *fault,
-                       const Kmw__Server *server, bool is_preview)
+/* Writes the command that runs `function` on target `i`, behind the prefix from --run if any. */
+static void write_command(FILE *out, const struct drill_fault *fault, size_t i,
+                          const char *function, bool is_preview)
 {
-    char command[COMMAND_MAX] = "";
+    struct command command = {fault, fault->targets[i], is_preview, .out = out};
+    const char *body = body_of(fault, function);
 
-    if (!fault->options->run) {
-        expand(ret, text, fault, server, is_preview);
-        return;
+    if (fault->options->run) {
+        expand(&command, fault->options->run);
+        fputs(" '", out);
+        command.is_quoted = true;
     }
 
-    expand(command, text, fault, server, is_preview);
-    expand(ret, fault->options->run, fault, server, is_preview);
-    if (strlen(ret) + 16 < COMMAND_MAX) {
-        strcat(ret, " ");
-        quote(ret, command);
-    }
+    define_functions(&command, body);
+    expand(&command, body);
+    fputs(command.is_quoted ? "'\n" : "\n", out);
 }
 
 /* --- running --- */
 
-static void print_command(const struct drill_fault *fault, const char *text, bool is_preview)
+static void print_command(const struct drill_fault *fault, const char *function, bool is_preview)
 {
     for (size_t i = 0; i < fault->n_targets; i++) {
-        char line[COMMAND_MAX] = "";
-
-        build_line(line, text, fault, fault->targets[i], is_preview);
-        fprintf(stderr, "  %s server %s: %s\n", fault->options->run ? "for" : "on",
-                fault->targets[i]->name, line);
+        fprintf(stderr, "  %s server %s: ", fault->options->run ? "for" : "on",
+                fault->targets[i]->name);
+        write_command(stderr, fault, i, function, is_preview);
     }
 }
 
-static bool needs_restart(const struct drill *drill)
+static bool needs_restart(const struct drill_fault *fault)
 {
-    return strstr(drill->undo, "{start}") != NULL;
+    const char *undo = fault->drill->undo;
+
+    return strcmp(undo, "start_server") == 0 || strstr(body_of(fault, undo), "start_server");
 }
 
 void drill_print_commands(const struct drill_fault *fault)
 {
     fprintf(stderr, "%s: %s.\n", fault->drill->name, fault->drill->description);
-    if (needs_restart(fault->drill)) {
+    if (needs_restart(fault)) {
         fputs("The drill continues only if this succeeds:\n", stderr);
-        print_command(fault, "{check}", true /* is_preview */);
+        print_command(fault, "check_server", true /* is_preview */);
     }
 
     fprintf(stderr, "With load on token '%s', the drill runs:\n", fault->options->load.token);
@@ -283,13 +307,10 @@ static int wait_for_command(pid_t pid, unsigned timeout_s)
 
 /* Runs `line`, and returns as wait_for_command. Unlike system(), this lets the drill see signals
  * meanwhile, and keeps the command's output out of the report. */
-static int run_shell(char *line, unsigned timeout_s)
+static int run_shell(const char *line, unsigned timeout_s)
 {
     const char *arguments[] = {"/bin/sh", "-c", line, NULL};
     struct km_error error = {0};
-
-    if (strlen(line) + 16 >= COMMAND_MAX)
-        return -1;
 
     pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
     if (pid < 0)
@@ -297,45 +318,58 @@ static int run_shell(char *line, unsigned timeout_s)
     return wait_for_command(pid, timeout_s);
 }
 
-bool drill_run_command(const struct drill_fault *fault, const char *text)
+static bool run_on_target(const struct drill_fault *fault, size_t i, const char *function)
+{
+    const char *name = fault->targets[i]->name;
+    char *line = NULL;
+    size_t len = 0;
+    FILE *out = open_memstream(&line, &len);
+
+    cli_check_allocation(out != NULL);
+    fputs(IGNORE_INTERRUPTS, out);
+    write_command(out, fault, i, function, false /* is_preview */);
+    cli_check_allocation(!ferror(out) && fclose(out) == 0);
+
+    int status = run_shell(line, fault->options->timeout_s);
+    if (status == TIMED_OUT)
+        km_log(KM_LOG_ERROR,
+               "drill: command for server %s did not end within %u s (--timeout):", name,
+               fault->options->timeout_s);
+    else if (status != 0)
+        km_log(KM_LOG_ERROR, "drill: command for server %s failed with status %d:", name, status);
+    if (status != 0)
+        fputs(line + strlen(IGNORE_INTERRUPTS), stderr);
+
+    free(line);
+    return status == 0;
+}
+
+bool drill_run_command(const struct drill_fault *fault, const char *function)
 {
     bool has_succeeded = true;
 
     if (!fault->options->run) {
-        print_command(fault, text, false /* is_preview */);
+        print_command(fault, function, false /* is_preview */);
         fputs("Press Enter when that is done. ", stderr);
         while (!drill_interrupts && !feof(stdin) && getchar() != '\n')
             ;
         return true;
     }
 
-    for (size_t i = 0; i < fault->n_targets; i++) {
-        char line[COMMAND_MAX] = IGNORE_INTERRUPTS;
-
-        build_line(line, text, fault, fault->targets[i], false /* is_preview */);
-        int status = run_shell(line, fault->options->timeout_s);
-        if (status == TIMED_OUT)
-            has_succeeded = KM_LOG_FAILURE(
-                false, "drill: command for server %s did not end within %u s (--timeout): %s",
-                fault->targets[i]->name, fault->options->timeout_s,
-                line + strlen(IGNORE_INTERRUPTS));
-        else if (status != 0)
-            has_succeeded =
-                KM_LOG_FAILURE(false, "drill: command for server %s failed with status %d: %s",
-                               fault->targets[i]->name, status, line + strlen(IGNORE_INTERRUPTS));
-    }
+    for (size_t i = 0; i < fault->n_targets; i++)
+        has_succeeded &= run_on_target(fault, i, function);
 
     return has_succeeded;
 }
 
 enum km_err drill_check_restart(const struct drill_fault *fault, struct km_error *error)
 {
-    if (!needs_restart(fault->drill))
+    if (!needs_restart(fault))
         return KM_OK;
 
     if (!fault->options->run)
         fputs("Run this check, and press Ctrl-C if it fails:\n", stderr);
-    if (!drill_run_command(fault, "{check}"))
+    if (!drill_run_command(fault, "check_server"))
         return km_fail(error, KM_ERR_DENIED,
                        "a target might not start again, because its check failed; correct the "
                        "server, or the command in --check");

@@ -128,10 +128,10 @@ enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *erro
 /* Prints the commands of the drill to standard error. */
 void drill_print_commands(const struct drill_fault *fault);
 
-/* Runs `text`, a command of drill.def, on each target, or asks the operator to. Ctrl-C does not
+/* Runs `function` of faults.sh on each target, or asks the operator to. Ctrl-C does not
  * reach the command. Logs an error and returns false if it fails on a target, or exceeds --timeout
  * there. */
-bool drill_run_command(const struct drill_fault *fault, const char *text);
+bool drill_run_command(const struct drill_fault *fault, const char *function);
 
 /* Runs the command of --check on each target, if the drill ends the server's process. Errors:
  * KM_ERR_DENIED. */

@@ -47,8 +47,9 @@ class CompromisedServer(ClusterTest):
         return self.cluster.keymoot("drill", "kill-leader", *load, "--run", "ssh {host}")
 
     def test_a_drill_shows_the_whole_command(self):
-        self.assertIn("ssh host 'kill -KILL", self.preview_drill(status({})).stderr)
-        self.assertIn("ssh ::1 'kill", self.preview_drill(status({"address": "[::1]:1"})).stderr)
+        for fields, host in ({}, "host"), ({"address": "[::1]:1"}, "::1"):
+            shown = self.preview_drill(status(fields)).stderr
+            self.assertRegex(shown, f"ssh {host} '[^']*kill -KILL[^']*'")
 
     def test_a_drill_refuses_invalid_names_and_addresses(self):
         self.assertEqual(self.preview_drill(status({})).returncode, 0)

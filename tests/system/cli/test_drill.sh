@@ -12,7 +12,8 @@ nothing_happens_without_confirmation() {
     pids=$(cat "$c"/*/pid)
 
     drill kill-leader
-    grep -q "for server $(current_leader): sh -c 'kill -KILL" "$messages" ||
+    grep -q "for server $(current_leader): sh -c '$" "$messages" &&
+        grep -q "kill -KILL" "$messages" ||
         fail_with_log "$messages" "the command was not shown"
     grep -q "nothing was changed" "$messages"
 
