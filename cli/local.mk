@@ -88,6 +88,7 @@ keymoot_SOURCES = \
 	cli/cluster/backup.c \
 	cli/cluster/custodian.c \
 	cli/cluster/custodian.h \
+	cli/cluster/health.c \
 	cli/cluster/hsm_adopt.c \
 	cli/cluster/hsm_objects.c \
 	cli/cluster/hsm_objects.h \
@@ -135,7 +136,7 @@ keymoot_SOURCES = \
 	cli/doctor/doctor.h \
 	cli/doctor/local.c \
 	cli/doctor/probe.c \
-	cli/doctor/zones.c \
+	cli/doctor/server_list.c \
 	cli/drill/command.c \
 	cli/drill/drill.c \
 	cli/drill/drill.def \

@@ -405,7 +405,7 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
     /* clang-format off */
     cli_json_print(json_pack(
         "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:b, s:I, "
-        "s:I, s:I, s:O, s:O}",
+        "s:I, s:I, s:O, s:o, s:O}",
         "cluster", status->cluster,
         "term", (json_int_t)status->term,
         "commit_index", (json_int_t)status->commit_index,
@@ -425,6 +425,7 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
         "open_alerts", (json_int_t)status->open_alerts,
         "blocked_identities", (json_int_t)status->blocked_identities,
         "warnings", warnings,
+        "health", cluster_health(report, "OPERATOR.CONF"),
         "servers", cli_table_get_json(table)));
     /* clang-format on */
 }

@@ -9,17 +9,12 @@
 #include "cli/setup/setup.h"
 #include "common/util/clock.h"
 
-#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 #include <unistd.h>
 
 #define CLOCK_WARNING_MS 5000
-
-#define HOUR_S 3600
-#define BACKUP_AGE_MAX_S (7 * 24 * HOUR_S)
-#define BACKUP_AGE_WITH_NEW_KEYS_MAX_S (36 * HOUR_S) /* a daily backup was missed */
 
 #define START_REMEDY \
     "on server %s, run `keymoot doctor`; if it is well, allow TCP to %s in the firewalls"
@@ -367,24 +362,19 @@ void doctor_check_versions(struct doctor *doctor)
 
 /* --- HSMs --- */
 
-bool doctor_is_hsm_working(const Kmw__HsmStatus *hsm)
-{
-    return hsm && (strcmp(hsm->state, "up") == 0 || strcmp(hsm->state, "busy") == 0);
-}
-
 static const char *hsm_remedy(const Kmw__HsmStatus *hsm)
 {
     if (strcmp(hsm->state, "stopped") == 0)
         return "correct the PIN file, then `systemctl restart keymootd`; if the HSM encrypts the "
                "master key, do not restart before `keymoot master-key protect` succeeds";
-    if (strcmp(hsm->state, "refused") == 0 || doctor_is_hsm_working(hsm))
+    if (strcmp(hsm->state, "refused") == 0 || cluster_is_hsm_working(hsm))
         return "run `keymoot hsm status`, and get missing key sets with `keymoot hsm join`";
     return "check the HSM, its connection and [hsm] in server.conf";
 }
 
 static void check_hsm(struct doctor *doctor, const char *server, const Kmw__HsmStatus *hsm)
 {
-    if (!doctor_is_hsm_working(hsm))
+    if (!cluster_is_hsm_working(hsm))
         doctor_add(doctor, DOCTOR_ERROR, "the HSM of server %s is %s: %s", server, hsm->state,
                    hsm->reason);
     else if (strcmp(hsm->state, "up") == 0 && hsm->reason[0] != '\0')
@@ -413,7 +403,7 @@ void doctor_check_hsms(struct doctor *doctor)
             continue;
 
         check_hsm(doctor, probe->server.name, hsm);
-        if (!doctor_is_hsm_working(hsm))
+        if (!cluster_is_hsm_working(hsm))
             continue;
 
         n_working++;
@@ -426,10 +416,7 @@ void doctor_check_hsms(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_ERROR,
                    "no key can be created in an HSM: min_hsms is %u, and working HSMs: %u",
                    min_hsms, n_working);
-
-        /* A server whose HSM encrypts the master key cannot start without it. */
-        doctor_remedy(doctor, "repair or add HSMs, or lower min_hsms in every server.conf and "
-                              "restart only the servers whose HSMs work, one at a time");
+        doctor_remedy(doctor, "repair or add HSMs, or " CLUSTER_MIN_HSMS_ADVICE);
     } else if (doctor->worst == DOCTOR_OK && n_working == 0) {
         doctor_add(doctor, DOCTOR_OK, "no server that answers has an HSM");
     } else if (doctor->worst == DOCTOR_OK) {
@@ -437,38 +424,25 @@ void doctor_check_hsms(struct doctor *doctor)
     }
 }
 
-/* --- backups --- */
+/* --- backups and zones --- */
 
-static void check_backup_age(struct doctor *doctor)
+static void add_health_results(struct doctor *doctor, const char *what)
 {
-    if (!doctor_require_status(doctor, "the age of the last backup"))
+    if (!doctor_require_status(doctor, what))
         return;
 
-    const Kmw__ClusterStatusReply *status = doctor->report.status;
-    uint64_t n_keys = status->keys_since_backup;
-    uint64_t age_s = cluster_backup_age_s(status);
-    uint64_t age_max_s = n_keys > 0 ? BACKUP_AGE_WITH_NEW_KEYS_MAX_S : BACKUP_AGE_MAX_S;
-
-    if (status->backup_index == 0)
-        doctor_add(doctor, n_keys > 0 ? DOCTOR_WARNING : DOCTOR_OK,
-                   "there is no backup yet; keys without a backup: %" PRIu64, n_keys);
-    else if (status->backup_needs_old_master_key)
-        doctor_add(doctor, DOCTOR_WARNING, "the last backup needs an earlier master key");
-    else
-        doctor_add(doctor, age_s > age_max_s ? DOCTOR_WARNING : DOCTOR_OK,
-                   "the last backup is %" PRIu64 " h old; newer keys: %" PRIu64, age_s / HOUR_S,
-                   n_keys);
-
-    if (doctor->worst == DOCTOR_WARNING)
-        doctor_remedy(doctor,
-                      "run `systemctl start keymoot-backup` where the timer is set up "
-                      "(docs/backup.md), or on a server `keymoot backup --out FILE --quorum 2 "
-                      "--custodians CERTIFICATES --master-key KEY_FILE --config %s`",
-                      operator_config(doctor));
+    json_t *results = cluster_health(&doctor->report, operator_config(doctor));
+    doctor_add_results(doctor, results);
+    json_decref(results);
 }
 
 void doctor_check_backup(struct doctor *doctor)
 {
-    check_backup_age(doctor);
+    add_health_results(doctor, "the age of the last backup");
     doctor_check_backup_timer(doctor);
+}
+
+void doctor_check_zones(struct doctor *doctor)
+{
+    add_health_results(doctor, "the loss of a zone");
 }

@@ -90,6 +90,26 @@ void doctor_remedy(struct doctor *doctor, const char *format, ...)
     va_end(args);
 }
 
+static const char *field(const json_t *result, const char *name)
+{
+    return json_string_value(json_object_get(result, name));
+}
+
+void doctor_add_results(struct doctor *doctor, const json_t *results)
+{
+    for (size_t i = 0; i < json_array_size(results); i++) {
+        json_t *result = json_array_get(results, i);
+
+        if (strcmp(field(result, "check"), doctor->check) != 0)
+            continue;
+
+        cli_check_allocation(json_array_append(doctor->results, result) == 0);
+        for (enum doctor_status status = doctor->worst; status <= DOCTOR_ERROR; status++)
+            if (strcmp(field(result, "status"), status_names[status]) == 0)
+                doctor->worst = status;
+    }
+}
+
 bool doctor_require_answer(struct doctor *doctor, const char *what)
 {
     if (!doctor->best)
@@ -143,11 +163,6 @@ static enum doctor_status run_checks(struct doctor *doctor)
 
     remove_duplicates(doctor->results);
     return worst == DOCTOR_SKIPPED ? DOCTOR_OK : worst;
-}
-
-static const char *field(const json_t *result, const char *name)
-{
-    return json_string_value(json_object_get(result, name));
 }
 
 static size_t count(const json_t *results, enum doctor_status status)

@@ -93,6 +93,9 @@ void doctor_add(struct doctor *doctor, enum doctor_status status, const char *fo
 void doctor_remedy(struct doctor *doctor, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
+/* Adds those of `results`, from cluster_health, that belong to the running check. */
+void doctor_add_results(struct doctor *doctor, const json_t *results);
+
 /* Returns true if there is a cluster status. Otherwise adds a result that says why `what` was
  * skipped. */
 bool doctor_require_status(struct doctor *doctor, const char *what);
@@ -144,7 +147,7 @@ void doctor_check_disk(struct doctor *doctor);
 /* For doctor_check_backup: warns of missing files and risky settings in backup.conf. */
 void doctor_check_backup_timer(struct doctor *doctor);
 
-/* --- the cluster (cluster.c and zones.c); likewise --- */
+/* --- the cluster (cluster.c and server_list.c); likewise --- */
 
 void doctor_check_client_ports(struct doctor *doctor);
 void doctor_check_peer_ports(struct doctor *doctor);
@@ -157,8 +160,5 @@ void doctor_check_hsms(struct doctor *doctor);
 void doctor_check_backup(struct doctor *doctor);
 void doctor_check_zones(struct doctor *doctor);
 void doctor_check_server_list(struct doctor *doctor);
-
-/* True if `hsm`, which may be NULL, can use keys. */
-bool doctor_is_hsm_working(const Kmw__HsmStatus *hsm);
 
 #endif

@@ -5,10 +5,9 @@
 //
 // The console cuts long lists, so a check uses a total or a metric. Rows only serve as examples.
 
-import { count, duration, sentence, total } from "./dom.js";
+import { count, sentence, total } from "./dom.js";
 
-const DAY_S = 86400;
-const LAG_WARNING = 1000; // log entries
+const LAG_WARNING = 1000; // log entries, as in contrib/prometheus/keymoot.rules.yml
 const TONES = ["critical", "warning", "info"];
 
 // The topics of the status's warnings that have another tone than "warning".
@@ -26,6 +25,7 @@ const SUBJECTS = {
 };
 
 const problem = (tone, view, title, cause, remedy) => ({ tone, view, title, cause, remedy });
+const heading = (message) => sentence(message).slice(0, -1);
 const list = (items) => new Intl.ListFormat("en-US").format(items);
 
 const samplesOf = (server, metric) => server.samples.filter(({ name }) => name === metric);
@@ -41,27 +41,26 @@ function quorumOf(status) {
   };
 }
 
-function* checkQuorum(status) {
-  const { voters, needed, up } = quorumOf(status);
+// Shows the results of the rules in cli/cluster/health.c, which `keymoot doctor` also uses.
+function* checkHealth({ health, servers }) {
+  // A server that is down is a problem of its own, and explains why another zone is vital.
+  const isServerDown = servers.some((server) => !server.up);
 
-  if (up < needed) {
-    yield problem("critical", "cluster", "The quorum is lost",
-      `${up} of ${voters.length} voters are in contact, and ${needed} are needed. ` +
-      "Changes fail, and keys work only until the lease expires.",
-      "Start the missing servers or repair the network. If they are lost for good, see " +
-      "`keymoot recover --help`.");
-  } else if (status.leader_id === null || !status.lease_valid) {
+  for (const { check, status, message, remedy } of health) {
+    if (status === "ok" || (check === "zones" && status === "warning" && isServerDown)) continue;
+
+    yield problem(status === "error" ? "critical" : "warning", "cluster", heading(message), "",
+      sentence(remedy));
+  }
+}
+
+function* checkLeader(status) {
+  const { needed, up } = quorumOf(status);
+
+  if (up >= needed && (status.leader_id === null || !status.lease_valid)) {
     yield problem("critical", "cluster", "No server has confirmed a leader",
       "This report may be out of date.",
       "An election takes seconds. If this lasts, check the network between the servers.");
-  }
-
-  const isVital = (zone) => voters.filter((server) => server.zone !== zone).length < needed;
-  const zone = voters.map((server) => server.zone).find(isVital);
-  if (zone !== undefined) {
-    yield problem("warning", "cluster", `The cluster would not survive the loss of zone ${zone}`,
-      "The other zones do not have a majority of the voters.",
-      "Spread the voters over at least three zones with `keymoot cluster invite`.");
   }
 }
 
@@ -90,7 +89,7 @@ function* checkServer(server) {
       "If this lasts, check its disk and its network.");
   }
   if (server.warning) {
-    yield problem("warning", "cluster", `Check the master key of server ${name}`,
+    yield problem("critical", "cluster", `Check the master key of server ${name}`,
       sentence(server.warning), "Run `keymoot master-key status`.");
   }
   for (const warning of server.audit?.warnings ?? []) {
@@ -101,28 +100,13 @@ function* checkServer(server) {
   }
 }
 
-function* checkBackup(status) {
-  const backup = status.last_backup;
-  const remedy = "Run `keymoot backup --master-key FILE` as an operator, on a server.";
-
-  if (status.backup_needs_old_master_key) {
-    yield problem("warning", "cluster", "The last backup needs an earlier master key", "", remedy);
-  } else if (status.keys_since_backup > 0 && !backup) {
-    yield problem("warning", "cluster", "The keys have no backup",
-      "If all servers are lost, so are the keys.", remedy);
-  } else if (status.keys_since_backup > 0 && backup.age_s > 2 * DAY_S) {
-    yield problem("warning", "cluster", `The last backup is ${duration(backup.age_s)} old`,
-      `It lacks ${count(status.keys_since_backup, "newer key")}.`, remedy);
-  }
-}
-
 function* checkStatus(status) {
-  yield* checkQuorum(status);
+  yield* checkHealth(status);
+  yield* checkLeader(status);
   for (const server of status.servers) yield* checkServer(server);
-  yield* checkBackup(status);
 
   for (const { topic, message, remedy } of status.warnings) {
-    yield problem(TOPIC_TONES.get(topic) ?? "warning", null, sentence(message).slice(0, -1), "",
+    yield problem(TOPIC_TONES.get(topic) ?? "warning", null, heading(message), "",
       sentence(remedy));
   }
   if (status.timers_remedy) {

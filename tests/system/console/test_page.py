@@ -92,7 +92,7 @@ class Page(ClusterTest):
         self.open()
         page = self.page
 
-        page.wait_for("The keys have no backup", "keymoot backup")
+        page.wait_for("There is no backup yet", "keymoot backup")
         take_backup(self.cluster)
         page.wait_for("All is well", "3 of 3 servers are serving", "Zone a", "Zone c", "Verified")
         self.assertNotIn(self.console.token, page.driver.current_url)
