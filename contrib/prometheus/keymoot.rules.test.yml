@@ -240,8 +240,23 @@ tests:
     interval: 1m
     input_series:
       - series: keymoot_backup_timestamp_seconds{job="keymoot", instance="a"}
-        values: -169200x150 9000x30
+        values: -601200x150 9000x30
       - series: keymoot_objects{job="keymoot", instance="a"}
+        values: 5x180
+    promql_expr_test:
+      - {expr: *firing, eval_time: 110m, exp_samples: []}
+      - expr: *firing
+        eval_time: 140m
+        exp_samples:
+          - {labels: '{alertname="KeymootBackupOld"}', value: 1}
+      - {expr: *firing, eval_time: 160m, exp_samples: []}
+
+  - name: a backup that lacks keys ages sooner
+    interval: 1m
+    input_series:
+      - series: keymoot_backup_timestamp_seconds{job="keymoot", instance="a"}
+        values: -126000x150 9000x30
+      - series: keymoot_keys_since_backup{job="keymoot", instance="a"}
         values: 5x180
     promql_expr_test:
       - {expr: *firing, eval_time: 110m, exp_samples: []}

@@ -143,12 +143,14 @@ groups:
 
       - alert: KeymootBackupOld
         expr: |
-          time() - max by (job) (keymoot_backup_timestamp_seconds) > 2 * 86400
-          and max by (job) (keymoot_objects) > 0
+          (time() - max by (job) (keymoot_backup_timestamp_seconds) > 36 * 3600
+            and max by (job) (keymoot_keys_since_backup) > 0)
+          or (time() - max by (job) (keymoot_backup_timestamp_seconds) > 7 * 24 * 3600
+            and max by (job) (keymoot_objects) > 0)
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has no backup from the last two days."
+          summary: "{{ $labels.job }} has no recent backup."
           runbook_url: docs/runbooks.md#keymootbackupold
 
   - name: keymoot-security

@@ -42,6 +42,17 @@ class Rules(unittest.TestCase):
         self.assertEqual(links, [f"docs/runbooks.md#{alert.lower()}" for alert in ALERTS])
         self.assertEqual(set(tested), set(ALERTS))
 
+    def test_the_limits_are_those_of_doctor_and_the_console(self):
+        health = (SOURCE / "cli/cluster/health.c").read_text()
+        for limit, metric in ("AGE", "objects"), ("AGE_WITH_NEW_KEYS", "keys_since_backup"):
+            hours = re.search(rf"#define BACKUP_{limit}_MAX_S \((.*) \* HOUR_S\)", health)[1]
+            condition = f"> {hours} * 3600 and max by (job) (keymoot_{metric}) > 0"
+            self.assertIn(condition, " ".join(RULES.split()))
+
+        problems = (SOURCE / "cli/console/page/problems.js").read_text()
+        lag = re.search(r"LAG_WARNING = (\d+)", problems)[1]
+        self.assertIn(f"(keymoot_member_lag_entries) > {lag}\n", RULES)
+
     @pytest.mark.program("promtool")
     def test_the_unit_tests_pass(self):
         promtool(self, "check", "rules", CONTRIB / "keymoot.rules.yml")
