@@ -44,7 +44,7 @@ void km_lineage_inherit_limits(const Kml__Metadata *previous, Kml__Metadata *met
 void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata);
 
 /* Copies a KEK pair's CKA_UNWRAP_TEMPLATE into the public key's lineage, for decisions about
- * wrapping. Requires feature level 4. Errors: KM_ERR_NOMEM. */
+ * wrapping. Errors: KM_ERR_NOMEM. */
 enum km_err km_lineage_share_template(Kml__Metadata *public_metadata,
                                       const Kml__Metadata *metadata) KM_CHECKED;
 

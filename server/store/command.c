@@ -51,23 +51,9 @@ static const struct row *row_of(const Kml__Command *command)
 
 uint32_t km_command_level(const Kml__Command *command)
 {
-    const Kml__KeyState *key_state = NULL;
-
-    if (command->body_case == KML__COMMAND__BODY_KEY_STATE)
-        key_state = command->key_state;
-    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
-        key_state = command->object_create->revocation;
-    if (key_state && key_state->n_fingerprints > 0)
-        return KM_FEATURE_LEVEL_QUOTAS;
-
     const struct row *row = row_of(command);
 
-    if (!row)
-        return UINT32_MAX;
-    if (command->quota && row->level < KM_FEATURE_LEVEL_QUOTAS)
-        return KM_FEATURE_LEVEL_QUOTAS;
-
-    return row->level;
+    return row ? row->level : UINT32_MAX;
 }
 
 static bool object_has_unknown(const Kml__Object *object)
@@ -113,16 +99,9 @@ static enum km_err check_command(const Kml__Command *command, uint32_t feature_l
         return km_fail(error, KM_ERR_CORRUPT, "empty command");
     if (km_command_level(command) > feature_level)
         return km_fail(error, KM_ERR_VERSION, "command above the cluster's feature level");
-
-    if (command->body_case != KML__COMMAND__BODY_FEATURE_LEVEL)
-        return KM_OK;
-    if (command->feature_level->level > KM_FEATURE_LEVEL)
+    if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL &&
+        command->feature_level->level > KM_FEATURE_LEVEL)
         return km_fail(error, KM_ERR_VERSION, "unknown feature level");
-
-    /* No version ever had level 0, so the handler refuses it like any other downgrade. */
-    if (command->feature_level->level > 0 && command->feature_level->level < KM_FEATURE_LEVEL_MIN)
-        return km_fail(error, KM_ERR_VERSION,
-                       "feature level of a development version that is no longer supported");
 
     return KM_OK;
 }
@@ -200,9 +179,7 @@ static void cache_result(struct km_state *state, const Kml__Origin *origin,
         return;
 
     km_client_cache_result(state, client, origin->number, origin->hash.data, result);
-
-    if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
-        km_client_trim(state, origin->identity);
+    km_client_trim(state, origin->identity);
 }
 
 /* Returns true, with the result in `*ret`, if the request is a retry or must be refused. */

@@ -345,9 +345,6 @@ static bool replace_check(const struct km_object *old, const struct km_object *o
 static bool charge_replacement(struct km_state *state, const struct km_record *old,
                                struct km_record **record, struct km_outcome *ret)
 {
-    if (state->feature_level < KM_FEATURE_LEVEL_QUOTAS)
-        return true;
-
     const Kml__Origin *origin = state->command->origin;
     struct km_charge before = km_record_charge(old);
     struct km_charge after = km_record_charge(*record);
@@ -434,8 +431,7 @@ static void supersede_tombstone(struct km_state *state, struct km_token_state *t
 
     /* A secret has no fingerprint for the command to list. Record its state here, so that it does
      * not return from a backup as active. A client's retirement leaves it readable anyway. */
-    if (key->class == CKO_DATA && key->state != KML__KEY_STATUS__STATE__ACTIVE && !is_by_client &&
-        state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
+    if (key->class == CKO_DATA && key->state != KML__KEY_STATUS__STATE__ACTIVE && !is_by_client)
         km_tombstone_put(state, token, name, &status);
 }
 

@@ -234,7 +234,7 @@ void km_series_set_status(struct km_state *state, struct km_token_state *token,
         last ? km_record_find(state, last->ids[0].data, last->ids[0].len) : NULL;
 
     status.since_ms = since_ms;
-    if (id.len == KM_ID_LEN && state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
+    if (id.len == KM_ID_LEN)
         update_tombstone(state, token, tombstone_name(token, id, record), status);
     if (!old)
         return;

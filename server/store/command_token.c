@@ -44,11 +44,10 @@ static void set_text(char *to, size_t size, const char *from)
 
 /* Strips the padding, so that the settings for a label apply to every token that appears to have
  * that label. */
-static void set_label(const struct km_state *state, struct km_token *token, const char *label)
+static void set_label(struct km_token *token, const char *label)
 {
     set_text(token->label, sizeof(token->label), label);
-    if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
-        token->label[km_token_label_len(label)] = '\0';
+    token->label[km_token_label_len(label)] = '\0';
 }
 
 /* Returns true if no token other than `self` (may be NULL) has the label; else refuses. */
@@ -56,9 +55,6 @@ static bool is_label_free(const struct km_state *state, const char *label,
                           const struct km_token_state *self, struct km_outcome *ret)
 {
     const struct km_token_state *token = NULL;
-
-    if (state->feature_level < KM_FEATURE_LEVEL_QUOTAS)
-        return true;
 
     while ((token = km_token_next(state, token)))
         if (token != self && km_token_label_equal(token->token.label, label))
@@ -111,7 +107,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     token->token.version = 1;
     token->token.so_generation = 1;
     set_verifier(state, &token->token.so_verifier, body->so->verifier);
-    set_label(state, &token->token, body->label);
+    set_label(&token->token, body->label);
     set_text(token->token.serial, sizeof(token->token.serial), body->serial);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
     set_text(token->token.officer, sizeof(token->token.officer), officer_of(state->command));
@@ -160,7 +156,7 @@ static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, str
     token->token.has_user_pin = false;
     memset(&token->token.user_verifier, 0, sizeof(token->token.user_verifier));
     set_verifier(state, &token->token.so_verifier, body->so->verifier);
-    set_label(state, &token->token, body->label);
+    set_label(&token->token, body->label);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
     km_token_digest_add(state, token);
     km_tombstones_inherit(state, token);

@@ -22,16 +22,11 @@
 #define KM_LOG_VERSION 1
 #define KM_SNAPSHOT_VERSION 2
 
-/* The highest feature level that this build supports. The rolling-upgrade test lowers it. */
+/* The highest feature level that this build supports. The rolling-upgrade test raises it. */
 #ifndef KM_FEATURE_LEVEL
-#define KM_FEATURE_LEVEL 4
+#define KM_FEATURE_LEVEL 1
 #endif
-
-/* No release used level 3. It is kept so that the rolling-upgrade test has a level to upgrade
- * from. */
-#define KM_FEATURE_LEVEL_MIN 3            /* the level of an empty store; older data is refused */
-#define KM_FEATURE_LEVEL_QUOTAS 4         /* adds quotas, unique token labels and tombstones */
-#define KM_FEATURE_LEVEL_PAIR_TEMPLATES 4 /* adds km_lineage_share_template */
+#define KM_FEATURE_LEVEL_MIN 1 /* the level of an empty store */
 
 /* Limits on client sessions. At the last three, the least recently used session is evicted. */
 #define KM_CLIENT_TTL_MS (60u * 60 * 1000) /* an idle session expires after this time */

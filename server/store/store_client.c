@@ -176,9 +176,9 @@ static void find_largest(void *arg, struct km_tree_node *node)
 static struct km_client_session *choose_eviction(const struct km_state *state,
                                                  const struct km_client_group *group)
 {
-    if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
-        km_tree_each(state->groups, find_largest, &group);
-    return group ? least_recently_used_of(group) : least_recently_used(state->idle);
+    km_tree_each(state->groups, find_largest, &group);
+    assert(group);
+    return least_recently_used_of(group);
 }
 
 struct km_client_session *km_client_add(struct km_state *state, uint64_t session,

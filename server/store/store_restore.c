@@ -305,7 +305,7 @@ static enum km_err restore_scalar(struct reader *r, uint64_t field, uint64_t val
         return KM_OK;
     case KM_SNAPSHOT_FEATURE:
         r->state->feature_level = (uint32_t)value;
-        return value >= KM_FEATURE_LEVEL_MIN && value <= KM_FEATURE_LEVEL ? KM_OK : KM_ERR_VERSION;
+        return value <= KM_FEATURE_LEVEL ? KM_OK : KM_ERR_VERSION;
     case KM_SNAPSHOT_NEXT_SLOT:
         r->state->next_slot = value;
         return KM_OK;
@@ -396,6 +396,8 @@ enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state 
     r.state->next_slot = 0; /* the protobuf default, if the field is absent */
     r.state->feature_level = 0;
     err = read_fields(&r, data + sizeof(km_snapshot_magic), data + len);
+    if (!err && r.state->feature_level < KM_FEATURE_LEVEL_MIN)
+        err = KM_ERR_VERSION;
     if (err)
         goto out;
 

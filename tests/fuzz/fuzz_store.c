@@ -164,7 +164,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 
 static const char *const commands[] = {
     "client_register { identity: " ALICE "}",
-    "feature_level { level: 4 }",
+    "feature_level { level: 1 }",
     "settings_change { election_ms: 300 lease_ms: 1000 sets_leader_zone: 1 leader_zone: 'a' }",
     "lease_settled { index: 3 }",    /* the position of the previous command */
     "history_begin { history: 16 }", /* waiting periods count only within a history */

@@ -126,17 +126,6 @@ uint64_t rv_of(Kml__Result *result)
     return rv;
 }
 
-void raise_feature_level(struct fixture *f, uint32_t level)
-{
-    Kml__Command command = KML__COMMAND__INIT;
-    Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
-
-    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
-    command.feature_level = &body;
-    body.level = level;
-    assert_int_equal(rv_of(apply(f, &command, (struct requester){0})), CKR_OK);
-}
-
 void reload_from_snapshot(struct fixture *f)
 {
     uint8_t *data = NULL;

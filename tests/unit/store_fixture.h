@@ -55,9 +55,6 @@ enum km_err apply_error(struct fixture *f, Kml__Command *command);
 /* Frees the result and returns its CK_RV. */
 uint64_t rv_of(Kml__Result *result);
 
-/* Applies a FeatureLevel command, which must succeed. */
-void raise_feature_level(struct fixture *f, uint32_t level);
-
 /* Restores the store from its own snapshot, which must succeed. */
 void reload_from_snapshot(struct fixture *f);
 

@@ -21,8 +21,6 @@ static int setup(void **state)
     caller_init(&officer, "officer/eve");
     make_token(&app, "shared");
     memcpy(officer.token, app.token, 16);
-    WAIT_UNTIL(km_store_feature_level(fixture_store) ==
-               KM_FEATURE_LEVEL); /* raised by the new leader */
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
     return rc;
 }

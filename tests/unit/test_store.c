@@ -375,7 +375,6 @@ static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
                               .class = CKO_SECRET_KEY,
                               .secret_id = "0123456789abcdef"};
 
-    raise_feature_level(f, KM_FEATURE_LEVEL_QUOTAS);
     rv_of(token_init(f, 1, 1, 0, no_client));
     rv_of(object_create(f, &key, 1, no_client));
 
@@ -401,7 +400,6 @@ static void token_labels_are_unique(void **state)
 {
     struct fixture *f = *state;
 
-    raise_feature_level(f, KM_FEATURE_LEVEL_QUOTAS);
     assert_int_equal(rv_of(token_init(f, 1, 1, 0, no_client)), CKR_OK);
     assert_int_equal(rv_of(token_init(f, 2, 2, 0, no_client)), CKR_OK);
 
@@ -691,10 +689,6 @@ static void the_feature_level_is_bounded(void **state)
     assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
     body.level = 0;
     assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_FUNCTION_REJECTED);
-    body.level = KM_FEATURE_LEVEL_MIN;
-    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_FUNCTION_REJECTED);
-    body.level = KM_FEATURE_LEVEL_MIN - 1;
-    assert_int_equal(apply_error(f, &command), KM_ERR_VERSION);
     body.level = KM_FEATURE_LEVEL + 1;
     assert_int_equal(apply_error(f, &command), KM_ERR_VERSION);
     assert_int_equal(km_store_feature_level(f->store), KM_FEATURE_LEVEL);

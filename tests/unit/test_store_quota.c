@@ -27,7 +27,6 @@ static int setup(void **state)
         return -1;
 
     struct fixture *f = *state;
-    raise_feature_level(f, KM_FEATURE_LEVEL_QUOTAS);
     OK(token_init(f, 1, 1, 0, as(f, ALICE)));
 
     memset(large, 'x', sizeof(large) - 1);

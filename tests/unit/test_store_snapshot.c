@@ -157,16 +157,10 @@ static void step(struct random_log *log)
 static struct random_log *log_new(uint64_t seed)
 {
     struct random_log *log = calloc(1, sizeof(*log));
-    Kml__FeatureLevel level = KML__FEATURE_LEVEL__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
 
     assert_non_null(log);
     fixture_init(&log->f);
     log->seed = seed;
-    level.level = KM_FEATURE_LEVEL;
-    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
-    command.feature_level = &level;
-    assert_int_equal(rv_of(apply(&log->f, &command, (struct requester){0})), CKR_OK);
     return log;
 }
 

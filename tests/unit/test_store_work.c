@@ -104,7 +104,6 @@ static int setup(void **state)
     if (fixture_setup(state) != 0)
         return -1;
 
-    raise_feature_level(*state, KM_FEATURE_LEVEL);
     OK(token_init(*state, TOKEN, 1, 0, nobody));
     for (unsigned n = 1; n <= SECRETS; n++)
         assert_int_equal(put_secret(*state, TOKEN, 1, n, n), CKR_OK);

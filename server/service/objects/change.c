@@ -177,8 +177,7 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
     Kml__Command attributed = *command;
 
     attributed.actor = &actor;
-    if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
-        attributed.quota = &quota;
+    attributed.quota = &quota;
 
     enum km_err err = replicate(call, &attributed, &result);
 

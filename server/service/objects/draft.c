@@ -333,9 +333,6 @@ enum km_flow km_drafts_pair(struct km_call *call)
     km_lineage_pair(call->drafts[0], call->drafts[1]);
     KM_STEP(check_memory(call, km_class_pair(call->drafts[0], call->drafts[1])));
     KM_STEP(share_label(call, call->drafts[0], call->drafts[1]));
-
-    if (km_store_feature_level(call->service->store) < KM_FEATURE_LEVEL_PAIR_TEMPLATES)
-        return KM_FLOW_CONTINUE;
     return check_memory(call, km_lineage_share_template(call->drafts[0], call->drafts[1]));
 }
 

@@ -16,7 +16,6 @@ from fixture import BUILD, TEST_POLICY, ClusterTest, wait_until
 from fixture.backup import take_backup
 from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
-from fixture.cluster import Cluster
 from fixture.enrollment import connect_with, enroll, fingerprint, revoke, succeeded
 from fixture.enrollment import wait_until_seen
 from fixture.environment import TIMEOUT_S
@@ -399,20 +398,25 @@ class Servers(DoctorTest):
         self.finds("warning", "versions", "feature level 9", *self.admin)
         self.assertRegex(self.doctor(*self.admin).stdout, r"\A[ -~\n]+\Z")
 
-    def test_a_cluster_that_the_previous_release_has_created(self):
-        cluster = self.enterContext(contextlib.closing(Cluster(1)))
-        cluster.configure(False, {}, "")
-        self.use(cluster)
-        self.apply(f"{BUILD}/tests/system/cluster/poison_log {cluster.servers[0].config} 3")
-        cluster.start()
-        keys = Keys(cluster)
+    def test_a_cluster_whose_upgrade_is_unfinished(self):
+        """There is only one feature level yet, so an impostor plays a server of the next one."""
+        (server,) = self.start()
+        impostor = self.enterContext(contextlib.closing(Impostor(self.cluster, server)))
+        member = {"id": 1, "name": "a", "zone": "a", "role": "voter", "feature_level": 2}
+        status = {"servers": [member], "feature_level": 1}
 
-        remedy = self.finds("warning", "versions", "but 3 is in use", *self.admin)
-        cluster.run_offline(*advised(remedy, "cluster upgrade"), "--yes")
-        self.finds("ok", "versions", "", *self.admin)
-        keys.check()
-        cluster.restart()
-        keys.check()
+        def answer(request):
+            if request.HasField("cluster_upgrade"):
+                status["feature_level"] = request.cluster_upgrade.level
+                return {"done": {}}
+            if request.HasField("cluster_status"):
+                return {"cluster_status": status}
+            return {"server_list": {}}
+
+        impostor.answer = answer
+        remedy = self.finds("warning", "versions", "but 1 is in use", *self.admin)
+        self.cluster.run_offline(*advised(remedy, "cluster upgrade"), "--yes")
+        self.assertEqual(status["feature_level"], 2)
 
     def test_a_backup_timer_that_lacks_a_file(self):
         self.start()

@@ -48,13 +48,13 @@ check-faults: test-programs
 	test -z "$(PAIRS)" || $(run_test)/system/cluster/faults pairs $(PAIRS) || rc=1; \
 	$(run_test)/system/cluster/faults page >faults.md && mv faults.md $(srcdir)/docs/ && exit $$rc
 
-# A rolling upgrade and downgrade. Nothing is released yet, so the older server is this source,
-# limited to the previous feature level.
-old_build = $(abs_top_builddir)/upgrade
+# A rolling upgrade and downgrade. Nothing is released yet, so the newer server is this source,
+# built to announce the next feature level.
+next_build = $(abs_top_builddir)/upgrade
 check-upgrade: test-programs
-	mkdir -p '$(old_build)'
-	cd '$(old_build)' && '$(abs_top_srcdir)/configure' -q CC='$(CC)' CFLAGS='$(CFLAGS)' \
-		CPPFLAGS=-DKM_FEATURE_LEVEL=3
-	$(MAKE) -C '$(old_build)' built-sources
-	$(MAKE) -C '$(old_build)' keymootd
-	$(run_test)/system/cluster/upgrade '$(old_build)/keymootd'
+	mkdir -p '$(next_build)'
+	cd '$(next_build)' && '$(abs_top_srcdir)/configure' -q CC='$(CC)' CFLAGS='$(CFLAGS)' \
+		CPPFLAGS=-DKM_FEATURE_LEVEL=2
+	$(MAKE) -C '$(next_build)' built-sources
+	$(MAKE) -C '$(next_build)' keymootd
+	$(run_test)/system/cluster/upgrade '$(next_build)/keymootd'

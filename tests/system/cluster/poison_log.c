@@ -2,10 +2,9 @@
  *
  * Appends three entries to the log of a stopped server: an object with an unknown field, a
  * malformed command, and a valid command that creates the token "later" in slot 2. Prints the
- * index of the first entry. With LEVEL, it appends only the entry with which a release of that
- * feature level begins a new cluster's log.
+ * index of the first entry.
  *
- * Usage: poison_log SERVER.CONF [LEVEL]
+ * Usage: poison_log SERVER.CONF
  */
 #include "server/config/conf.h"
 #include "server/disk/disk_sqlite.h"
@@ -56,24 +55,12 @@ static size_t pack_new_token(uint8_t ret[COMMAND_MAX])
     return kml__command__pack(&command, ret);
 }
 
-static size_t pack_level(uint32_t level, uint8_t ret[COMMAND_MAX])
-{
-    Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-
-    body.level = level;
-    command.version = KM_LOG_VERSION;
-    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
-    command.feature_level = &body;
-    return kml__command__pack(&command, ret);
-}
-
 static void on_done(void *arg)
 {
     *(bool *)arg = true;
 }
 
-static void append_and_close(struct km_disk *disk, raft_index first, raft_term term, uint32_t level)
+static void append_and_close(struct km_disk *disk, raft_index first, raft_term term)
 {
     uint8_t object[COMMAND_MAX];
     uint8_t garbage[] = {0xff, 0xff, 0xff};
@@ -86,10 +73,7 @@ static void append_and_close(struct km_disk *disk, raft_index first, raft_term t
     bool is_written = false;
     bool is_closed = false;
 
-    if (level > 0)
-        entries[0].buf.len = pack_level(level, entries[0].buf.base);
-
-    disk->ops->append(disk, first, entries, level > 0 ? 1 : 3, on_done, &is_written);
+    disk->ops->append(disk, first, entries, 3, on_done, &is_written);
     disk->ops->close(disk, on_done, &is_closed);
 
     while (!is_written || !is_closed)
@@ -101,7 +85,7 @@ int main(int argc, char **argv)
     static struct km_server_conf conf;
     static struct km_disk_state state;
     struct km_disk *disk = NULL;
-    struct km_error error = {.reason = "usage: poison_log SERVER.CONF [LEVEL]"};
+    struct km_error error = {.reason = "usage: poison_log SERVER.CONF"};
     char dir[4096];
 
     if (argc < 2 || km_server_conf_read(argv[1], &conf, &error))
@@ -115,7 +99,7 @@ int main(int argc, char **argv)
         goto fail;
 
     raft_index first = state.start_index + state.n_entries;
-    append_and_close(disk, first, state.term, argc > 2 ? (uint32_t)atoi(argv[2]) : 0);
+    append_and_close(disk, first, state.term);
     printf("%llu\n", first);
     return EXIT_SUCCESS;
 

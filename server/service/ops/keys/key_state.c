@@ -307,27 +307,6 @@ static enum km_flow name_fingerprints(struct km_call *call, Kml__KeyState *body)
     return KM_FLOW_CONTINUE;
 }
 
-/* Below feature level 4 a command cannot name a fingerprint, so it names one object that has it. */
-static enum km_flow name_one_copy(struct km_call *call, struct km_fingerprint fingerprint,
-                                  Kml__KeyState *body)
-{
-    struct km_copy_cursor cursor = {0};
-    struct km_resolved_object key;
-
-    KM_STEP(km_call_sync(call));
-    const struct km_object *stored =
-        km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor);
-    if (!stored)
-        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
-                          "the token has no key with this fingerprint");
-
-    KM_STEP(km_resolve_stored(call, stored, &key));
-
-    body->ids = (ProtobufCBinaryData *)&key.policy_object.metadata->id;
-    body->n_ids = 1;
-    return KM_FLOW_CONTINUE;
-}
-
 /* Adds `key` to the page unless it is there already. Takes the reference. */
 static enum km_flow add_to_page(struct km_call *call, const struct km_object *key,
                                 struct km_page *page)
@@ -421,12 +400,7 @@ static enum km_flow execute_state(struct km_call *call)
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
 
-    struct km_fingerprint named = plan->fingerprint;
-    if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
-        KM_STEP(name_fingerprints(call, &body));
-    else if (named.len > 0)
-        KM_STEP(name_one_copy(call, named, &body));
-
+    KM_STEP(name_fingerprints(call, &body));
     KM_STEP(km_change_check_number(call));
 
     /* The named keys go first. New copies then inherit their state, so the rest is finite. */
@@ -434,7 +408,7 @@ static enum km_flow execute_state(struct km_call *call)
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 
-    KM_STEP(km_key_state_change_copies(call, command, named));
+    KM_STEP(km_key_state_change_copies(call, command, plan->fingerprint));
     for (size_t i = 0; i < call->n_listed; i++)
         KM_STEP(km_key_state_change_copies(call, command, call->listed[i].stored->fingerprint));
 

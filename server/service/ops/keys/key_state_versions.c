@@ -245,7 +245,6 @@ struct part {
 /* Selects the newest versions that lack their next state. `ret` borrows from `series`. */
 static void select_part(const struct km_call *call, const Kml__Series *series, struct part *ret)
 {
-    bool has_tombstones = km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS;
     size_t n = 0;
     size_t bytes = 0;
 
@@ -264,7 +263,7 @@ static void select_part(const struct km_call *call, const Kml__Series *series, s
 
         for (size_t j = 0; j < version->n_ids && ret->n_ids < KM_OBJECTS_PER_COMMAND; j++)
             ret->ids[ret->n_ids++] = version->ids[j];
-        if (has_tombstones && now->fingerprint.len > 0)
+        if (now->fingerprint.len > 0)
             ret->fingerprints[ret->n_fingerprints++] =
                 km_bytes(now->fingerprint.data, now->fingerprint.len);
 

@@ -114,7 +114,7 @@ static enum km_flow build_revocation(struct km_call *call, struct plan *plan)
 
     plan->fingerprint = km_bytes(key->fingerprint.data, key->fingerprint.len);
     body->fingerprints = &plan->fingerprint;
-    body->n_fingerprints = km_store_feature_level(store) >= KM_FEATURE_LEVEL_QUOTAS;
+    body->n_fingerprints = 1;
 
     while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX &&
            (copy = km_store_next_copy(store, call->token.id, key->fingerprint, &cursor))) {
