@@ -522,6 +522,7 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_alerts.h \
 	server/store/store_approval.c \
 	server/store/store_approval.h \
+	server/store/store_audit.c \
 	server/store/store_backup.c \
 	server/store/store_bytes.h \
 	server/store/store_client.c \
@@ -539,6 +540,7 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_members.c \
 	server/store/store_members.h \
 	server/store/store_object.c \
+	server/store/store_pin.c \
 	server/store/store_policy.c \
 	server/store/store_policy.h \
 	server/store/store_quota.c \

@@ -44,18 +44,6 @@ static bool remove_if_expired(void *arg, ProtobufCBinaryData name, const void *v
     return true;
 }
 
-static bool remove_invitation(void *state, ProtobufCBinaryData name, const void *value)
-{
-    (void)value;
-    km_table_remove(state, KM_TABLE_SERVER_INVITATIONS, name.data, name.len);
-    return true;
-}
-
-void km_server_invitations_clear(struct km_state *state)
-{
-    km_table_each(state, KM_TABLE_SERVER_INVITATIONS, remove_invitation, state);
-}
-
 static bool has_invitation(const struct km_state *state, const char *name)
 {
     return km_table_get(state, KM_TABLE_SERVER_INVITATIONS, name, strlen(name)) != NULL;
@@ -136,6 +124,17 @@ static bool note_id(void *arg, ProtobufCBinaryData name, const void *value)
     return true;
 }
 
+static bool note_audit_id(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    uint64_t *highest = arg;
+    const Kml__AuditHead *head = value;
+
+    (void)key;
+    if (head->server > *highest)
+        *highest = head->server;
+    return true;
+}
+
 /* Returns an id above those of all present, former and joining members. */
 static uint64_t next_id(const struct km_state *state)
 {
@@ -146,9 +145,7 @@ static uint64_t next_id(const struct km_state *state)
             highest = state->cluster->servers[i]->id;
 
     /* A recovery clears the ids in those records, but keeps the former members' audit logs. */
-    for (size_t i = 0; i < state->n_audit_heads; i++)
-        if (state->audit_heads[i].server > highest)
-            highest = state->audit_heads[i].server;
+    km_table_each(state, KM_TABLE_AUDIT_HEADS, note_audit_id, &highest);
 
     km_table_each(state, KM_TABLE_SERVER_INVITATIONS, note_id, &highest);
     return highest + 1;

@@ -220,7 +220,7 @@ static Kml__KeyStatus restore_status(struct km_state *state, struct km_token_sta
 {
     const struct km_fingerprint name =
         km_tombstone_name(record->object.id, record->object.fingerprint);
-    const Kml__KeyStatus known = km_fingerprint_status(token, name);
+    const Kml__KeyStatus known = km_fingerprint_status(state, token, name);
     Kml__KeyStatus status = tighten(known, km_series_status(state, token, record, from));
 
     /* If the token still has the key, that shows whether a suspension has ended since. */
@@ -297,7 +297,8 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
 
     for (size_t i = 0; i < creation.n; i++) {
         const struct km_object *object = &creation.records[i]->object;
-        Kml__KeyStatus status = km_fingerprint_status(creation.tokens[i], object->fingerprint);
+        Kml__KeyStatus status =
+            km_fingerprint_status(state, creation.tokens[i], object->fingerprint);
 
         if (creation.is_restore)
             status = restore_status(state, creation.tokens[i], creation.records[i],
@@ -424,10 +425,11 @@ static void supersede_tombstone(struct km_state *state, struct km_token_state *t
 {
     const struct km_fingerprint name = km_tombstone_name(key->id, key->fingerprint);
     const Kml__KeyStatus status = km_object_status(key);
-    struct km_tombstone *tombstone = km_tombstone_find(token, name);
+    const Kml__KeyStatus active = KML__KEY_STATUS__INIT;
+    const Kml__KeyStatus *tombstone = km_tombstone_find(state, token, name);
 
-    if (tombstone && is_transition_allowed(tombstone->status.state, key->state))
-        km_tombstone_drop(state, token, tombstone);
+    if (tombstone && is_transition_allowed(tombstone->state, key->state))
+        km_tombstone_put(state, token, name, &active);
 
     /* A secret has no fingerprint for the command to list. Record its state here, so that it does
      * not return from a backup as active. A client's retirement leaves it readable anyway. */
@@ -477,9 +479,9 @@ static bool check_fingerprints(const struct km_state *state, const struct km_tok
 
         if (fingerprint.len == 0)
             return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key fingerprint must have 16 bytes");
-        if (!check_transition(km_fingerprint_status(token, fingerprint), body, ret))
+        if (!check_transition(km_fingerprint_status(state, token, fingerprint), body, ret))
             return false;
-        if (!km_tombstone_find(token, fingerprint) &&
+        if (!km_tombstone_find(state, token, fingerprint) &&
             !km_quota_allows_tombstone(state, token, fingerprint, body, ret))
             return false;
     }
@@ -501,7 +503,7 @@ static bool check_client_retirement(const struct km_state *state,
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the version was copied meanwhile; ask an officer");
 
-    Kml__KeyStatus now = km_fingerprint_status(token, key->object.fingerprint);
+    Kml__KeyStatus now = km_fingerprint_status(state, token, key->object.fingerprint);
     if (key->object.state > now.state)
         now = km_object_status(&key->object);
 
@@ -528,14 +530,10 @@ static void change_fingerprints(struct km_state *state, struct km_token_state *t
 {
     for (size_t i = 0; i < body->n_fingerprints; i++) {
         struct km_fingerprint fingerprint = km_fingerprint_from(body->fingerprints[i]);
-        struct km_tombstone *tombstone = km_tombstone_find(token, fingerprint);
-        Kml__KeyStatus before = km_fingerprint_status(token, fingerprint);
+        Kml__KeyStatus before = km_fingerprint_status(state, token, fingerprint);
         Kml__KeyStatus status = next_status(state, before, *body->status);
 
-        if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
-            km_tombstone_put(state, token, fingerprint, &status);
-        else if (tombstone)
-            km_tombstone_drop(state, token, tombstone);
+        km_tombstone_put(state, token, fingerprint, &status);
     }
 }
 

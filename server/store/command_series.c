@@ -199,30 +199,27 @@ static struct km_fingerprint tombstone_name(const struct km_token_state *token,
 static void update_tombstone(struct km_state *state, struct km_token_state *token,
                              struct km_fingerprint name, Kml__KeyStatus status)
 {
-    struct km_tombstone *old = km_tombstone_find(token, name);
+    const Kml__KeyStatus *old = km_tombstone_find(state, token, name);
 
-    if (old && old->status.state > KML__KEY_STATUS__STATE__SUSPENDED &&
-        km_status_is_stricter(&old->status, &status)) {
+    if (old && old->state > KML__KEY_STATUS__STATE__SUSPENDED &&
+        km_status_is_stricter(old, &status)) {
         /* Treat the right to process as for existing versions: a suspension withholds it until the
          * key is resumed, and a revocation withdraws it. */
-        bool had_right = old->status.may_process || old->status.is_processing_suspended;
+        bool had_right = old->may_process || old->is_processing_suspended;
         bool may_process = status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
         bool is_suspension = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
 
-        status = old->status;
+        status = *old;
         status.may_process = had_right && may_process;
         status.is_processing_suspended = had_right && !may_process && is_suspension;
         km_tombstone_put(state, token, name, &status);
         return;
     }
 
-    if (old && old->status.state > KML__KEY_STATUS__STATE__SUSPENDED)
-        status.since_ms = MAX(status.since_ms, old->status.since_ms);
+    if (old && old->state > KML__KEY_STATUS__STATE__SUSPENDED)
+        status.since_ms = MAX(status.since_ms, old->since_ms);
 
-    if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
-        km_tombstone_put(state, token, name, &status);
-    else if (old)
-        km_tombstone_drop(state, token, old);
+    km_tombstone_put(state, token, name, &status);
 }
 
 void km_series_set_status(struct km_state *state, struct km_token_state *token,
@@ -564,7 +561,7 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
                                 const struct km_record *record, const Kml__Restoration *restoration)
 {
     const struct km_fingerprint name = tombstone_name(token, restoration->place->series, record);
-    const struct km_tombstone *tombstone = km_tombstone_find(token, name);
+    const Kml__KeyStatus *tombstone = km_tombstone_find(state, token, name);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
     /* The result applies to all keys with this value, so neither a public key nor a mere doubt may
@@ -572,8 +569,8 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
     bool has_copy = km_fingerprint_has_copy(token, &record->object);
     if (has_copy && record->object.class == CKO_PUBLIC_KEY)
         return status;
-    if (tombstone && restoration->created_ms < tombstone->status.since_ms)
-        return tombstone->status;
+    if (tombstone && restoration->created_ms < tombstone->since_ms)
+        return *tombstone;
     if (has_copy)
         return status;
 
@@ -587,7 +584,7 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
 
     if (is_doubtful) {
         status.state = KML__KEY_STATUS__STATE__SUSPENDED;
-        status.may_process = tombstone && tombstone->status.may_process;
+        status.may_process = tombstone && tombstone->may_process;
         status.since_ms = state->time_ms;
     }
 

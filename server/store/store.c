@@ -175,12 +175,12 @@ void km_store_end_history(struct km_store *store, bool is_recovery)
 {
     pthread_rwlock_wrlock(&store->lock);
     km_history_end(store->state, is_recovery);
-    km_approvals_clear(store->state);          /* the lost log may have used them */
-    km_server_invitations_clear(store->state); /* likewise */
-    km_destructions_hold(store->state);        /* the lost log may have canceled them */
+    km_table_clear(store->state, KM_TABLE_APPROVALS);          /* the lost log may have used them */
+    km_table_clear(store->state, KM_TABLE_SERVER_INVITATIONS); /* likewise */
+    km_destructions_hold(store->state);                        /* it may have canceled them */
     store->state->index += KM_INDEX_JUMP;
     if (!is_recovery)
-        km_audit_heads_clear(store->state);
+        km_table_clear(store->state, KM_TABLE_AUDIT_HEADS);
 
     publish(store);
     pthread_rwlock_unlock(&store->lock);
@@ -323,39 +323,6 @@ enum km_err km_store_tokens(struct km_store *store, struct km_token **ret, size_
     *ret = copies.tokens;
     *ret_n = copies.n;
     return KM_OK;
-}
-
-uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
-                             uint64_t user_type, const char *identity, uint8_t ret_last_attempt[16])
-{
-    const struct km_pin_attempts *attempts = NULL;
-    uint32_t failed = 0;
-
-    memset(ret_last_attempt, 0, KM_ATTEMPT_LEN);
-    pthread_rwlock_rdlock(&store->lock);
-
-    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-    if (token)
-        attempts = km_pin_attempts_find(token, identity, user_type);
-    if (attempts) {
-        failed = attempts->failed;
-        memcpy(ret_last_attempt, attempts->ids[0], KM_ATTEMPT_LEN);
-    }
-
-    pthread_rwlock_unlock(&store->lock);
-    return failed;
-}
-
-uint32_t km_store_pin_counted(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
-                              uint64_t user_type, const char *identity, const uint8_t attempt[16])
-{
-    pthread_rwlock_rdlock(&store->lock);
-    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-    uint32_t counted =
-        token ? km_pin_attempts_counted(km_pin_attempts_find(token, identity, user_type), attempt)
-              : 0;
-    pthread_rwlock_unlock(&store->lock);
-    return counted;
 }
 
 enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t number,

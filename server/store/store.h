@@ -20,7 +20,7 @@
 #include <stdint.h>
 
 #define KM_LOG_VERSION 1
-#define KM_SNAPSHOT_VERSION 2
+#define KM_SNAPSHOT_VERSION 3
 
 /* The highest feature level that this build supports. The rolling-upgrade test raises it. */
 #ifndef KM_FEATURE_LEVEL

@@ -258,18 +258,6 @@ bool km_apply_approval_use(struct km_state *state, const Kml__ApprovalUse *body,
     return true;
 }
 
-static bool remove_approval(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    (void)value;
-    km_table_remove(arg, KM_TABLE_APPROVALS, key.data, key.len);
-    return true;
-}
-
-void km_approvals_clear(struct km_state *state)
-{
-    km_table_each(state, KM_TABLE_APPROVALS, remove_approval, state);
-}
-
 /* --- readers --- */
 
 Kml__Approval *km_store_approval(struct km_store *store, uint64_t id)

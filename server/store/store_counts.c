@@ -94,12 +94,15 @@ static const char *revoker_of(const Kml__Identity *record)
     return revocation ? revocation->by : "";
 }
 
-void km_count_entry(struct km_state *state, enum km_table table, const void *value, int delta)
+void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
+                    const void *value, int delta)
 {
     if (table == KM_TABLE_IDENTITIES) {
         const char *revoker = revoker_of(value);
 
         add(state, KM_COUNT_IDENTITIES, revoker, strlen(revoker), delta);
+    } else if (table == KM_TABLE_TOMBSTONES) {
+        add(state, KM_COUNT_TOMBSTONES, key.data, KM_TOMBSTONE_SET_LEN, delta);
     }
 }
 

@@ -134,7 +134,7 @@ static void erase(struct km_state *state, struct km_token_state *token,
             continue;
 
         /* Importing a revoked key again must not reactivate it. */
-        Kml__KeyStatus status = km_fingerprint_status(token, record->object.fingerprint);
+        Kml__KeyStatus status = km_fingerprint_status(state, token, record->object.fingerprint);
         if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
             km_tombstone_put(state, token, record->object.fingerprint, &status);
 

@@ -126,9 +126,7 @@ void km_token_clear(struct km_state *state, struct km_token_state *token)
     struct erasure_key key = key_of(token);
     Kml__Token entry = KML__TOKEN__INIT;
 
-    while (token->attempts)
-        km_pin_attempts_drop(state, token,
-                             KM_TREE_OF(token->attempts, struct km_pin_attempts, node));
+    km_pin_attempts_clear(state, token->token.id);
 
     entry.id = km_bytes(token->token.id, KM_ID_LEN);
     entry.label = token->token.label;

@@ -94,17 +94,18 @@ bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
     return !a->may_process && b->may_process;
 }
 
-Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
+Kml__KeyStatus km_fingerprint_status(const struct km_state *state,
+                                     const struct km_token_state *token,
                                      struct km_fingerprint fingerprint)
 {
     const struct km_record *worst = next_with_fingerprint(token, fingerprint, NULL);
-    const struct km_tombstone *tombstone = km_tombstone_find(token, fingerprint);
+    const Kml__KeyStatus *tombstone = km_tombstone_find(state, token, fingerprint);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
     if (worst)
         status = km_object_status(&worst->object);
-    if (tombstone && km_status_is_stricter(&tombstone->status, &status))
-        status = tombstone->status;
+    if (tombstone && km_status_is_stricter(tombstone, &status))
+        status = *tombstone;
     return status;
 }
 
@@ -117,7 +118,7 @@ Kml__KeyStatus km_store_fingerprint_status(struct km_store *store,
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     if (token)
-        status = km_fingerprint_status(token, fingerprint);
+        status = km_fingerprint_status(store->state, token, fingerprint);
     pthread_rwlock_unlock(&store->lock);
     return status;
 }
@@ -213,7 +214,8 @@ bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fin
 
     for (const struct km_token_state *token = km_token_next(state, NULL); token;
          token = km_token_next(state, token)) {
-        if (km_fingerprint_status(token, fingerprint).state != KML__KEY_STATUS__STATE__ACTIVE) {
+        if (km_fingerprint_status(state, token, fingerprint).state !=
+            KML__KEY_STATUS__STATE__ACTIVE) {
             *ret = (struct km_key_location){.token = token->token, .is_revoked = true};
             return true;
         }

@@ -146,7 +146,7 @@ bool km_quota_allows_tombstone(const struct km_state *state, const struct km_tok
     while ((other = km_token_next(state, other)))
         if (strcmp(other->token.owner, token->token.owner) == 0 ||
             (counts_officer && strcmp(other->token.officer, token->token.officer) == 0))
-            n += other->n_tombstones;
+            n += km_tombstones_count(state, other->tombstone_set);
 
     if (body->is_by_client)
         return is_within(n + 1, quota->objects_per_identity,

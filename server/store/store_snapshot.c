@@ -20,7 +20,6 @@ struct writer {
     size_t len;
     size_t cap;
     bool has_failed;
-    struct km_state *state;
 };
 
 /* Appends `len` uninitialized bytes and returns them, or NULL if out of memory. */
@@ -88,96 +87,6 @@ static void put_scalars(struct writer *w, const Kml__Snapshot *scalars)
     uint8_t *out = reserve(w, kml__snapshot__get_packed_size(scalars));
     if (out)
         kml__snapshot__pack(scalars, out);
-}
-
-struct attempts_list {
-    Kml__Attempts *messages;
-    Kml__Attempts **pointers;
-    size_t n;
-};
-
-static void count_node(void *arg, struct km_tree_node *node)
-{
-    (void)node;
-    ++*(size_t *)arg;
-}
-
-static void list_attempts(void *arg, struct km_tree_node *node)
-{
-    struct attempts_list *list = arg;
-    struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
-    Kml__Attempts *message = &list->messages[list->n];
-
-    kml__attempts__init(message);
-    message->identity = attempts->identity;
-    message->user_type = attempts->user_type;
-    message->failed = attempts->failed;
-    message->attempts = km_bytes(attempts->ids[0], attempts->n_ids * KM_ATTEMPT_LEN);
-    list->pointers[list->n++] = message;
-}
-
-static void list_tombstone(void *arg, struct km_tree_node *node)
-{
-    Kml__Token *message = arg;
-
-    message->tombstones[message->n_tombstones++] =
-        &KM_TREE_OF(node, struct km_tombstone, node)->message;
-}
-
-static void put_token(void *arg, struct km_tree_node *node)
-{
-    struct writer *w = arg;
-    struct km_token_state *state = KM_TREE_OF(node, struct km_token_state, by_slot);
-    struct km_token *token = &state->token;
-    Kml__Token message = KML__TOKEN__INIT;
-    Kml__Pin so = KML__PIN__INIT;
-    Kml__Pin user = KML__PIN__INIT;
-    struct attempts_list list = {NULL, NULL, 0};
-    size_t n = 0;
-
-    km_tree_each(state->attempts, count_node, &n);
-    list.messages = calloc(n + 1, sizeof(*list.messages));
-    list.pointers = calloc(n + 1, sizeof(*list.pointers));
-    message.tombstones = calloc(state->n_tombstones + 1, sizeof(*message.tombstones));
-    if (!list.messages || !list.pointers || !message.tombstones) {
-        w->has_failed = true;
-        goto out;
-    }
-
-    km_tree_each(state->attempts, list_attempts, &list);
-    km_tree_each(state->tombstones, list_tombstone, &message);
-    message.id = km_bytes(token->id, KM_ID_LEN);
-    message.slot = token->slot;
-    message.label = token->label;
-    message.serial = token->serial;
-    message.instance = token->instance;
-    message.owner = token->owner;
-    message.officer = token->officer;
-    so.verifier = km_bytes(token->so_verifier.value, KM_VERIFIER_LEN);
-    so.made_in = token->so_verifier.made_in;
-    so.masked_in = token->so_verifier.masked_in;
-    so.generation = token->so_generation;
-    message.so = &so;
-    user.verifier = km_bytes(token->user_verifier.value, token->has_user_pin ? KM_VERIFIER_LEN : 0);
-    user.made_in = token->user_verifier.made_in;
-    user.masked_in = token->user_verifier.masked_in;
-    user.generation = token->user_generation;
-    message.user = &user;
-    message.n_attempts = list.n;
-    message.attempts = list.pointers;
-    message.version = token->version;
-    message.is_strict = token->is_strict;
-    put_message(w, KM_SNAPSHOT_TOKENS, &message.base);
-
-out:
-    free(message.tombstones);
-    free(list.messages);
-    free(list.pointers);
-}
-
-static void put_deleted_token(void *arg, struct km_tree_node *node)
-{
-    put_token(arg, &KM_TREE_OF(node, struct km_token_state, by_id)->by_slot);
 }
 
 struct part_list {
@@ -249,18 +158,6 @@ static void put_client(void *arg, struct km_tree_node *node)
     }
 }
 
-static void put_audit_heads(struct writer *w)
-{
-    for (size_t i = 0; i < w->state->n_audit_heads; i++) {
-        struct km_audit_head *head = &w->state->audit_heads[i];
-        Kml__AuditHead message = KML__AUDIT_HEAD__INIT;
-        message.server = head->server;
-        message.sequence = head->sequence;
-        message.hash = km_bytes(head->hash, sizeof(head->hash));
-        put_message(w, KM_SNAPSHOT_AUDIT_HEADS, &message.base);
-    }
-}
-
 static void put_table_entry(void *arg, const Kml__TableEntry *entry)
 {
     put_message(arg, KM_SNAPSHOT_ENTRIES, &entry->base);
@@ -284,8 +181,8 @@ void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n)
 
 enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret, size_t *ret_n)
 {
-    struct writer before = {.state = state};
-    struct writer after = {.state = state};
+    struct writer before = {0};
+    struct writer after = {0};
     struct part_list list = {calloc(state->n_objects + 2, sizeof(struct km_snapshot_part)), 1};
     Kml__Snapshot first = KML__SNAPSHOT__INIT;
     uint8_t digest[KM_DIGEST_LEN];
@@ -298,15 +195,12 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part *
     first.next_slot = state->next_slot;
     put(&before, km_snapshot_magic, sizeof(km_snapshot_magic));
     put_scalars(&before, &first);
-    km_tree_each(state->deleted, put_deleted_token, &before);
-    km_tree_each(state->slots, put_token, &before);
+    km_tables_encode(state, put_table_entry, &before);
     km_tree_each(state->clients, put_client, &after);
-    put_audit_heads(&after);
     put_bytes(&after, KM_SNAPSHOT_DIGEST, digest, sizeof(digest));
     if (state->cluster_packed.len > 0)
         put_bytes(&after, KM_SNAPSHOT_CLUSTER, state->cluster_packed.data,
                   state->cluster_packed.len);
-    km_tables_encode(state, put_table_entry, &after);
 
     if (!list.parts || before.has_failed || after.has_failed) {
         free(list.parts);

@@ -89,7 +89,6 @@ void km_state_free(struct km_state *state)
 
     km_tree_drain(&state->objects, free_record, NULL);
     km_tree_drain(&state->removed, free_record, NULL);
-    km_tree_drain(&state->deleted, free_token, NULL);
     km_tree_drain(&state->tokens, free_token, NULL);
     km_tree_drain(&state->erased, free_token, NULL);
     km_counts_free(state);
@@ -98,7 +97,6 @@ void km_state_free(struct km_state *state)
     km_tables_free(state);
     kml__cluster_state__free_unpacked(state->cluster, NULL);
     free(state->cluster_packed.data);
-    free(state->audit_heads);
     EVP_MD_CTX_free(state->hash);
     EVP_MD_free(state->sha256);
     free(state);

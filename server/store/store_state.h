@@ -64,33 +64,12 @@ struct km_class_index {
     size_t n;
 };
 
-/* The failed attempts of one identity at one PIN. */
-struct km_pin_attempts {
-    struct km_tree_node node;
-    char *identity;
-    uint64_t user_type;
-    uint32_t failed;
-    uint32_t n_ids;
-    uint8_t ids[KM_PIN_TRIES][KM_ATTEMPT_LEN]; /* ids of the counted attempts, newest first */
-};
-
-/* See kml.Tombstone. The pointers in `message` point to the members that follow it. */
-struct km_tombstone {
-    struct km_tree_node node;
-    Kml__Tombstone message;
-    Kml__KeyStatus status;
-    uint8_t fingerprint[];
-};
-
-/* A token with its indexes. */
+/* A decoded entry of the table TOKENS, with the indexes of its objects. */
 struct km_token_state {
     struct km_tree_node by_id;
     struct km_tree_node by_slot;
     struct km_token token;
-    struct km_tree_node *attempts;
-    struct km_tree_node *tombstones;
-    size_t n_tombstones;
-    struct km_sum tombstone_sum;
+    uint64_t tombstone_set;
     struct km_class_index *classes;
     size_t n_classes;
     struct km_tree_node *by_cka_id;
@@ -132,13 +111,6 @@ struct km_client_session {
     struct km_sum sum; /* of its record and results */
 };
 
-/* The latest record of a server's audit log that was committed. */
-struct km_audit_head {
-    uint64_t server;
-    uint64_t sequence;
-    uint8_t hash[KM_DIGEST_LEN];
-};
-
 /* One of the tables in tables.def. */
 struct km_table_state {
     struct km_tree_node *entries;
@@ -168,12 +140,11 @@ struct km_state {
     size_t n_tokens;
     struct km_tree_node *objects;
     size_t n_objects;
-    struct km_tree_node *erased;  /* token instances that still have objects (store_erasure.c) */
-    struct km_tree_node *deleted; /* tombstones of deleted tokens, by label (store_tombstone.c) */
-    struct km_tree_node *counts;  /* derived (store_counts.c) */
-    struct km_tree_node *usage;   /* by identity; derived from the objects (store_quota.c) */
-    uint64_t object_bytes;        /* of all identities */
-    uint64_t keys_since_backup;   /* derived from the objects (store_backup.c) */
+    struct km_tree_node *erased; /* token instances that still have objects (store_erasure.c) */
+    struct km_tree_node *counts; /* derived (store_counts.c) */
+    struct km_tree_node *usage;  /* by identity; derived from the objects (store_quota.c) */
+    uint64_t object_bytes;       /* of all identities */
+    uint64_t keys_since_backup;  /* derived from the objects (store_backup.c) */
     struct km_recount recount;
     const Kml__Command *command;  /* the one being applied, else NULL */
     struct km_tree_node *removed; /* queue for km_store_take_removed */
@@ -182,10 +153,8 @@ struct km_state {
     struct km_tree_node *idle;
     struct km_tree_node *groups;
     size_t n_clients;
-    size_t n_session_halves;           /* cached results that contain one */
-    uint64_t obsolete_index;           /* see km_store_obsolete_index; not replicated */
-    struct km_audit_head *audit_heads; /* by server */
-    size_t n_audit_heads;
+    size_t n_session_halves; /* cached results that contain one */
+    uint64_t obsolete_index; /* see km_store_obsolete_index; not replicated */
     struct km_sum sum;
     EVP_MD *sha256;
     EVP_MD_CTX *hash;
@@ -262,9 +231,6 @@ const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *st
 /* True unless `invitation` is NULL, has expired, or is from an inviter who has been revoked. */
 bool km_invitation_is_open(const struct km_state *state, const Kml__Invitation *invitation);
 
-/* Withdraws the invitations of all servers. */
-void km_server_invitations_clear(struct km_state *state);
-
 /* As km_store_standing. */
 enum km_standing km_identity_standing(const struct km_state *state,
                                       const Kml__Credential *credential);
@@ -298,6 +264,15 @@ void km_table_put(struct km_state *state, enum km_table table, const void *key, 
 /* Removes an entry if it exists. `key` may point into it. */
 void km_table_remove(struct km_state *state, enum km_table table, const void *key, size_t key_len);
 
+/* Removes all entries. */
+void km_table_clear(struct km_state *state, enum km_table table);
+
+/* Finds the first entry after `key` (or at it, if `is_inclusive`) whose key has the same length and
+ * the same first `prefix_len` bytes. Copies that key to `key` and returns the value as km_table_get
+ * does, or returns NULL. */
+const void *km_table_seek(const struct km_state *state, enum km_table table, void *key,
+                          size_t key_len, size_t prefix_len, bool is_inclusive);
+
 /* Calls `visit` for each entry in order. It may replace or remove that entry, but no other. */
 void km_table_each(const struct km_state *state, enum km_table table, km_table_visit_fn *visit,
                    void *arg);
@@ -328,11 +303,6 @@ uint64_t km_state_policy_version(const struct km_state *state);
  * digest of the state, which is the same on all servers that restore the same backup. */
 void km_history_end(struct km_state *state, bool is_recovery);
 
-/* --- store_approval.c --- */
-
-/* Removes all approvals. */
-void km_approvals_clear(struct km_state *state);
-
 /* --- store_settings.c --- */
 
 /* Returns the reason why `settings` are invalid, as a static string, or NULL. */
@@ -356,42 +326,35 @@ struct km_token_state *km_token_find(const struct km_state *state, const uint8_t
 const struct km_token_state *km_token_next(const struct km_state *state,
                                            const struct km_token_state *token);
 
-/* Adds a token whose id and slot are unused. Takes ownership. */
+/* Indexes a token whose id and slot are unused. Takes ownership. */
 void km_token_add(struct km_state *state, struct km_token_state *token);
 
-/* Removes and frees a token that has no objects, PIN attempts or tombstones. */
+/* Removes and frees a token that has no objects. */
 void km_token_drop(struct km_state *state, struct km_token_state *token);
 
-/* Every change to token->token must be enclosed by these two calls, which update the digest. */
-void km_token_digest_remove(struct km_state *state, const struct km_token_state *token);
-void km_token_digest_add(struct km_state *state, const struct km_token_state *token);
+/* Writes the token to its table. Every change of a field of kml.Token must end with this call. */
+void km_token_save(struct km_state *state, struct km_token_state *token);
 
-/* Increments the token's version, by which clients validate their caches. */
+/* Increments the token's version, by which clients validate their caches, and saves the token. */
 void km_token_note_change(struct km_state *state, struct km_token_state *token);
 
-/* Returns the first entry, in order of identity, for the PIN of `user_type`, or NULL. */
-struct km_pin_attempts *km_pin_attempts_first(const struct km_token_state *token,
-                                              uint64_t user_type);
-
-/* Returns the entry of `identity` for the PIN of `user_type`, or NULL. */
-struct km_pin_attempts *km_pin_attempts_find(const struct km_token_state *token,
-                                             const char *identity, uint64_t user_type);
-
-/* Returns the position of the failed attempt `id`, starting at 1, or 0 if it has not been
- * counted. `attempts` may be NULL. */
-uint32_t km_pin_attempts_counted(const struct km_pin_attempts *attempts,
-                                 const uint8_t id[KM_ATTEMPT_LEN]);
-
-/* Adds an entry that does not exist yet. Takes ownership. */
-void km_pin_attempts_add(struct km_state *state, struct km_token_state *token,
-                         struct km_pin_attempts *attempts);
-
-/* Removes and frees an entry. */
-void km_pin_attempts_drop(struct km_state *state, struct km_token_state *token,
-                          struct km_pin_attempts *attempts);
+/* Decodes and indexes the entry `id` of a snapshot. Returns false if it is invalid. */
+bool km_token_restore(struct km_state *state, ProtobufCBinaryData id, const Kml__Token *from);
 
 /* Frees a token that is no longer in the state, but not its objects. Accepts NULL. */
 void km_token_free(struct km_token_state *token);
+
+/* --- store_pin.c --- */
+
+/* Stores a new verifier of KM_VERIFIER_LEN bytes, made with the current MAC keys. */
+void km_verifier_set(const struct km_state *state, struct km_stored_verifier *verifier,
+                     ProtobufCBinaryData value);
+
+/* Removes the failed attempts of all identities at both PINs. */
+void km_pin_attempts_clear(struct km_state *state, const uint8_t token[KM_ID_LEN]);
+
+/* True if this entry of a snapshot is well-formed. */
+bool km_pin_attempts_are_valid(ProtobufCBinaryData key, const Kml__Attempts *attempts);
 
 /* --- store_erasure.c --- */
 
@@ -417,6 +380,7 @@ enum km_count {
     KM_COUNT_MASTER_KEY_SEALS, /* the master key's check value */
     KM_COUNT_KEY_SET_SEALS,    /* the set's number, as a uint32_t */
     KM_COUNT_IDENTITIES,       /* the officer who revoked the name or a key; no key: nobody did */
+    KM_COUNT_TOMBSTONES,       /* km_tombstone_key.set */
 };
 
 /* Returns a count. */
@@ -426,7 +390,8 @@ uint64_t km_count(const struct km_state *state, enum km_count kind, const void *
 /* Update the counts for a record or table entry that enters (`delta` 1) or leaves (-1) the state.
  */
 void km_count_record(struct km_state *state, const struct km_record *record, int delta);
-void km_count_entry(struct km_state *state, enum km_table table, const void *value, int delta);
+void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
+                    const void *value, int delta);
 
 /* Frees all counts. */
 void km_counts_free(struct km_state *state);
@@ -585,7 +550,8 @@ const struct km_record *km_fingerprint_public_key(const struct km_token_state *t
 
 /* Returns the most restrictive state among the token's keys and tombstones with this
  * fingerprint, or active if there are none. */
-Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
+Kml__KeyStatus km_fingerprint_status(const struct km_state *state,
+                                     const struct km_token_state *token,
                                      struct km_fingerprint fingerprint);
 
 /* km_store_locate_key for a caller that holds the lock. */
@@ -594,38 +560,39 @@ bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fin
 
 /* --- store_tombstone.c --- */
 
-/* Returns the token's tombstone for this fingerprint (borrowed), or NULL. */
-struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
-                                       struct km_fingerprint fingerprint);
+struct km_tombstone_key {
+    uint64_t set;                            /* big-endian */
+    uint8_t fingerprint[KM_FINGERPRINT_LEN]; /* see also km_tombstone_name and km_series_status */
+};
 
-/* Adds or replaces the tombstone for `fingerprint`, which is not empty. Copies its arguments. */
+#define KM_TOMBSTONE_SET_LEN offsetof(struct km_tombstone_key, fingerprint)
+
+/* Returns the token's tombstone for this fingerprint (borrowed until it changes), or NULL. */
+const Kml__KeyStatus *km_tombstone_find(const struct km_state *state,
+                                        const struct km_token_state *token,
+                                        struct km_fingerprint fingerprint);
+
+/* Sets the tombstone for `fingerprint`, which is not empty. The active state removes it. */
 void km_tombstone_put(struct km_state *state, struct km_token_state *token,
                       struct km_fingerprint fingerprint, const Kml__KeyStatus *status);
 
-/* Removes and frees a tombstone. */
-void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
-                       struct km_tombstone *tombstone);
-
-/* Returns the holder (borrowed) of the tombstones of deleted tokens with this label, which must fit
- * a token. Adds it if needed; the caller then gives it a tombstone. */
-struct km_token_state *km_tombstones_get_or_add_holder(struct km_state *state, const char *label);
+/* Returns the number of tombstones in a set. */
+uint64_t km_tombstones_count(const struct km_state *state, uint64_t set);
 
 /* Returns true if one command can give `token` the tombstones of `label`; else refuses. */
 bool km_tombstones_check_label(const struct km_state *state, const struct km_token_state *token,
                                const char *label, struct km_outcome *ret);
 
-/* Moves the tombstones of a token that is being deleted to the holder for its label. */
+/* Keeps the tombstones of a token that is being deleted under its label. */
 void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token);
 
-/* Moves the tombstones of a deleted token with the same label to `token`, which has no objects. */
+/* Moves the tombstones of a deleted token with the same label to `token`, which has no objects.
+ * The caller then saves the token. */
 void km_tombstones_inherit(struct km_state *state, struct km_token_state *token);
 
 /* Returns true, and fills `ret`, if a deleted token has left a tombstone for `fingerprint`. */
 bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
                                   struct km_key_location *ret);
-
-/* Frees all tombstones of the token. The caller updates the digest. */
-void km_tombstone_free_all(struct km_token_state *token);
 
 /* --- store_quota.c --- */
 
@@ -710,13 +677,6 @@ void km_client_free_all(struct km_state *state);
     bool km_apply_##member(struct km_state *state, const Kml__##type *body, struct km_outcome *ret);
 #include "server/store/command.def"
 #undef KM_COMMAND
-
-/* Removes the audit log heads of all servers. */
-void km_audit_heads_clear(struct km_state *state);
-
-/* Sets a server's audit log head. Returns false if there are too many servers. */
-bool km_audit_head_put(struct km_state *state, uint64_t server, uint64_t sequence,
-                       const uint8_t hash[KM_DIGEST_LEN]);
 
 /* Decodes a packed command and checks that it can be applied at `feature_level` or any later
  * one. The caller frees `*ret`. Needs no lock. Errors: as km_store_check. */

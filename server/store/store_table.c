@@ -110,7 +110,7 @@ void km_table_put(struct km_state *state, enum km_table table, const void *key, 
     km_table_remove(state, table, entry->bytes, key_len);
     km_tree_insert(&state->tables[table].entries, &entry->node, compare_entries);
     state->tables[table].n++;
-    km_count_entry(state, table, entry->value, 1);
+    km_count_entry(state, table, entry->packed.key, entry->value, 1);
     state->tables[table].version++;
 
     struct km_sum sum = entry_sum(state, entry);
@@ -128,9 +128,31 @@ void km_table_remove(struct km_state *state, enum km_table table, const void *ke
 
     km_tree_remove(&state->tables[table].entries, &entry->node, compare_entries);
     state->tables[table].n--;
-    km_count_entry(state, table, entry->value, -1);
+    km_count_entry(state, table, entry->packed.key, entry->value, -1);
     state->tables[table].version++;
     free_entry(NULL, &entry->node);
+}
+
+void km_table_clear(struct km_state *state, enum km_table table)
+{
+    const struct entry *entry;
+
+    while ((entry = KM_TREE_OF(state->tables[table].entries, struct entry, node)))
+        km_table_remove(state, table, entry->packed.key.data, entry->packed.key.len);
+    assert(state->tables[table].n == 0);
+}
+
+const void *km_table_seek(const struct km_state *state, enum km_table table, void *key,
+                          size_t key_len, size_t prefix_len, bool is_inclusive)
+{
+    const struct entry *entry = above(state, table, km_bytes(key, key_len), is_inclusive);
+
+    assert(prefix_len <= key_len);
+    if (!entry || entry->packed.key.len != key_len || memcmp(entry->bytes, key, prefix_len) != 0)
+        return NULL;
+
+    memcpy(key, entry->bytes, key_len);
+    return entry->value;
 }
 
 void km_table_each(const struct km_state *state, enum km_table table, km_table_visit_fn *visit,
@@ -175,6 +197,25 @@ void km_tables_encode(const struct km_state *state,
         km_tree_each(state->tables[table].entries, encode_entry, &(struct encoder){put, arg});
 }
 
+/* Checks an entry of a table whose readers rely on its form, and indexes a token. */
+static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
+                         const void *value)
+{
+    switch (table) {
+    case KM_TABLE_TOKENS:
+        return km_token_restore(state, key, value);
+    case KM_TABLE_PIN_ATTEMPTS:
+        return km_pin_attempts_are_valid(key, value);
+    case KM_TABLE_TOMBSTONES:
+        return key.len == sizeof(struct km_tombstone_key) && km_status_is_valid(value);
+    case KM_TABLE_AUDIT_HEADS:
+        return ((const Kml__AuditHead *)value)->hash.len == KM_DIGEST_LEN &&
+               state->tables[table].n < KM_AUDIT_HEADS_MAX;
+    default:
+        return true;
+    }
+}
+
 enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *entry)
 {
     enum km_table table = 0;
@@ -190,12 +231,16 @@ enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *ent
     if (!value)
         return KM_ERR_CORRUPT;
 
-    bool is_known = !km_has_unknown_fields(value);
-    if (is_known)
+    enum km_err err = KM_OK;
+    if (km_has_unknown_fields(value))
+        err = KM_ERR_VERSION;
+    else if (!accept_entry(state, table, entry->key, value))
+        err = KM_ERR_CORRUPT;
+    else
         km_table_put(state, table, entry->key.data, entry->key.len, value);
 
     protobuf_c_message_free_unpacked(value, &km_xallocator);
-    return is_known ? KM_OK : KM_ERR_VERSION;
+    return err;
 }
 
 void km_tables_free(struct km_state *state)

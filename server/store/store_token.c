@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The indexes and digest contributions of tokens and failed PIN attempts. command_token.c
- * decides which changes are allowed. Modified on the event loop thread under the store's write
- * lock; looked up under the read lock.
+ * Tokens. Every request looks one up, so the entries of the table TOKENS are also kept decoded.
+ * Invariant: between commands, each km_token_state equals its entry.
  */
 #include "server/store/store_state.h"
 
+#include "common/wire/message.h"
+
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -21,16 +23,6 @@ static int cmp_slot(const struct km_tree_node *a, const struct km_tree_node *b)
     uint64_t left = KM_TREE_OF(a, struct km_token_state, by_slot)->token.slot;
     uint64_t right = KM_TREE_OF(b, struct km_token_state, by_slot)->token.slot;
     return (left > right) - (left < right);
-}
-
-static int cmp_attempts(const struct km_tree_node *a, const struct km_tree_node *b)
-{
-    const struct km_pin_attempts *left = KM_TREE_OF(a, struct km_pin_attempts, node);
-    const struct km_pin_attempts *right = KM_TREE_OF(b, struct km_pin_attempts, node);
-
-    if (left->user_type != right->user_type)
-        return left->user_type < right->user_type ? -1 : 1;
-    return strcmp(left->identity, right->identity);
 }
 
 struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id, size_t id_len)
@@ -73,59 +65,49 @@ bool km_token_label_equal(const char *a, const char *b)
     return len == km_token_label_len(b) && memcmp(a, b, len) == 0;
 }
 
-static void hash_verifier(struct km_state *state, const struct km_stored_verifier *verifier,
-                          size_t len)
+static Kml__Pin pin_message(const struct km_stored_verifier *verifier, uint64_t generation)
 {
-    uint64_t generations = (uint64_t)verifier->made_in << 32 | verifier->masked_in;
+    Kml__Pin pin = KML__PIN__INIT;
 
-    km_hash_bytes(state, verifier->value, len);
-    if (generations != 0)
-        km_hash_u64(state, generations);
+    pin.verifier = km_bytes(verifier->value, KM_VERIFIER_LEN);
+    pin.generation = generation;
+    pin.made_in = verifier->made_in;
+    pin.masked_in = verifier->masked_in;
+    return pin;
 }
 
-static struct km_sum token_sum(struct km_state *state, const struct km_token *token)
+void km_token_save(struct km_state *state, struct km_token_state *token)
 {
-    km_hash_begin(state, 'T');
-    km_hash_bytes(state, token->id, sizeof(token->id));
-    km_hash_u64(state, token->slot);
-    km_hash_text(state, token->label);
-    km_hash_text(state, token->serial);
-    km_hash_u64(state, token->instance);
-    km_hash_text(state, token->owner);
-    km_hash_text(state, token->officer);
-    hash_verifier(state, &token->so_verifier, KM_VERIFIER_LEN);
-    km_hash_u64(state, token->so_generation);
-    hash_verifier(state, &token->user_verifier, token->has_user_pin ? KM_VERIFIER_LEN : 0);
-    km_hash_u64(state, token->user_generation);
-    km_hash_u64(state, token->version);
-    if (token->is_strict)
-        km_hash_u64(state, token->is_strict);
+    struct km_token *from = &token->token;
+    Kml__Token entry = KML__TOKEN__INIT;
+    Kml__Pin so = pin_message(&from->so_verifier, from->so_generation);
+    Kml__Pin user = pin_message(&from->user_verifier, from->user_generation);
 
-    return km_hash_end(state);
+    if (!from->has_user_pin)
+        user.verifier.len = 0;
+
+    entry.id = km_bytes(from->id, KM_ID_LEN);
+    entry.slot = from->slot;
+    entry.label = from->label;
+    entry.serial = from->serial;
+    entry.instance = from->instance;
+    entry.owner = from->owner;
+    entry.so = &so;
+    entry.user = &user;
+    entry.version = from->version;
+    entry.is_strict = from->is_strict;
+    entry.tombstone_set = token->tombstone_set;
+    entry.officer = from->officer;
+
+    assert(km_token_find(state, from->id, KM_ID_LEN) == token);
+    km_table_put(state, KM_TABLE_TOKENS, from->id, KM_ID_LEN, &entry.base);
+    assert(state->tables[KM_TABLE_TOKENS].n == state->n_tokens);
 }
 
-static struct km_sum attempts_sum(struct km_state *state, const struct km_token_state *token,
-                                  const struct km_pin_attempts *attempts)
+void km_token_note_change(struct km_state *state, struct km_token_state *token)
 {
-    km_hash_begin(state, 'P');
-    km_hash_bytes(state, token->token.id, sizeof(token->token.id));
-    km_hash_text(state, attempts->identity);
-    km_hash_u64(state, attempts->user_type);
-    km_hash_u64(state, attempts->failed);
-    km_hash_bytes(state, attempts->ids, attempts->n_ids * KM_ATTEMPT_LEN);
-    return km_hash_end(state);
-}
-
-void km_token_digest_remove(struct km_state *state, const struct km_token_state *token)
-{
-    struct km_sum sum = token_sum(state, &token->token);
-    km_sum_sub(&state->sum, &sum);
-}
-
-void km_token_digest_add(struct km_state *state, const struct km_token_state *token)
-{
-    struct km_sum sum = token_sum(state, &token->token);
-    km_sum_add(&state->sum, &sum);
+    token->token.version++;
+    km_token_save(state, token);
 }
 
 void km_token_add(struct km_state *state, struct km_token_state *token)
@@ -133,107 +115,16 @@ void km_token_add(struct km_state *state, struct km_token_state *token)
     km_tree_insert(&state->tokens, &token->by_id, cmp_id);
     km_tree_insert(&state->slots, &token->by_slot, cmp_slot);
     state->n_tokens++;
-    km_token_digest_add(state, token);
 }
 
 void km_token_drop(struct km_state *state, struct km_token_state *token)
 {
-    km_token_digest_remove(state, token);
+    assert(token->n_classes == 0);
+    km_table_remove(state, KM_TABLE_TOKENS, token->token.id, KM_ID_LEN);
     km_tree_remove(&state->tokens, &token->by_id, cmp_id);
     km_tree_remove(&state->slots, &token->by_slot, cmp_slot);
     state->n_tokens--;
     km_token_free(token);
-}
-
-struct km_pin_attempts *km_pin_attempts_find(const struct km_token_state *token,
-                                             const char *identity, uint64_t user_type)
-{
-    const struct km_pin_attempts probe = {.identity = (char *)(size_t)identity,
-                                          .user_type = user_type};
-    return KM_TREE_OF(km_tree_find(token->attempts, &probe.node, cmp_attempts),
-                      struct km_pin_attempts, node);
-}
-
-struct km_pin_attempts *km_pin_attempts_first(const struct km_token_state *token,
-                                              uint64_t user_type)
-{
-    const struct km_pin_attempts probe = {.identity = (char[]){""}, .user_type = user_type};
-    struct km_tree_node *node =
-        km_tree_above(token->attempts, &probe.node, true /* inclusive */, cmp_attempts);
-    struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
-
-    return attempts && attempts->user_type == user_type ? attempts : NULL;
-}
-
-struct failures_visitor {
-    km_pin_failures_fn *visit;
-    void *arg;
-};
-
-static void visit_attempts(void *arg, struct km_tree_node *node)
-{
-    const struct failures_visitor *visitor = arg;
-    const struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
-
-    visitor->visit(visitor->arg, attempts->identity, attempts->user_type, attempts->failed);
-}
-
-static void visit_token(void *arg, struct km_tree_node *node)
-{
-    km_tree_each(KM_TREE_OF(node, struct km_token_state, by_id)->attempts, visit_attempts, arg);
-}
-
-void km_store_each_pin_failures(struct km_store *store, const uint8_t *token_id,
-                                km_pin_failures_fn *visit, void *arg)
-{
-    struct failures_visitor visitor = {visit, arg};
-
-    pthread_rwlock_rdlock(&store->lock);
-    if (token_id) {
-        struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-
-        if (token)
-            visit_token(&visitor, &token->by_id);
-    } else {
-        km_tree_each(store->state->tokens, visit_token, &visitor);
-    }
-
-    pthread_rwlock_unlock(&store->lock);
-}
-
-uint32_t km_pin_attempts_counted(const struct km_pin_attempts *attempts,
-                                 const uint8_t id[KM_ATTEMPT_LEN])
-{
-    for (uint32_t i = 0; attempts && i < attempts->n_ids; i++)
-        if (!memcmp(attempts->ids[i], id, KM_ATTEMPT_LEN))
-            return attempts->failed - i;
-    return 0;
-}
-
-void km_pin_attempts_add(struct km_state *state, struct km_token_state *token,
-                         struct km_pin_attempts *attempts)
-{
-    struct km_sum sum = attempts_sum(state, token, attempts);
-    km_sum_add(&state->sum, &sum);
-    km_tree_insert(&token->attempts, &attempts->node, cmp_attempts);
-}
-
-static void free_attempts(void *arg, struct km_tree_node *node)
-{
-    (void)arg;
-    struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
-    free(attempts->identity);
-    free(attempts);
-}
-
-void km_pin_attempts_drop(struct km_state *state, struct km_token_state *token,
-                          struct km_pin_attempts *attempts)
-{
-    struct km_sum sum = attempts_sum(state, token, attempts);
-
-    km_sum_sub(&state->sum, &sum);
-    km_tree_remove(&token->attempts, &attempts->node, cmp_attempts);
-    free_attempts(NULL, &attempts->node);
 }
 
 void km_token_free(struct km_token_state *token)
@@ -241,15 +132,68 @@ void km_token_free(struct km_token_state *token)
     if (!token)
         return;
 
-    km_tree_drain(&token->attempts, free_attempts, NULL);
-    km_tombstone_free_all(token);
     free(token->classes);
     free(token);
 }
 
-void km_token_note_change(struct km_state *state, struct km_token_state *token)
+/* --- snapshots --- */
+
+static bool copy_text(char *to, size_t size, const char *from)
 {
-    km_token_digest_remove(state, token);
-    token->token.version++;
-    km_token_digest_add(state, token);
+    size_t len = strlen(from);
+    if (len >= size)
+        return false;
+
+    memcpy(to, from, len);
+    return true;
+}
+
+static void fill_verifier(struct km_stored_verifier *verifier, const Kml__Pin *from)
+{
+    memcpy(verifier->value, from->verifier.data, KM_VERIFIER_LEN);
+    verifier->made_in = from->made_in;
+    verifier->masked_in = from->masked_in;
+}
+
+static bool fill_token(struct km_token *token, const Kml__Token *from)
+{
+    if (from->id.len != KM_ID_LEN || !from->so || from->so->verifier.len != KM_VERIFIER_LEN ||
+        !from->user)
+        return false;
+    if (from->user->verifier.len != 0 && from->user->verifier.len != KM_VERIFIER_LEN)
+        return false;
+    if (!copy_text(token->label, sizeof(token->label), from->label) ||
+        !copy_text(token->serial, sizeof(token->serial), from->serial) ||
+        !copy_text(token->owner, sizeof(token->owner), from->owner) ||
+        !copy_text(token->officer, sizeof(token->officer), from->officer))
+        return false;
+
+    memcpy(token->id, from->id.data, KM_ID_LEN);
+    token->slot = from->slot;
+    token->instance = from->instance;
+    token->version = from->version;
+    token->is_strict = from->is_strict;
+
+    fill_verifier(&token->so_verifier, from->so);
+    token->so_generation = from->so->generation;
+    token->user_generation = from->user->generation;
+    token->has_user_pin = from->user->verifier.len > 0;
+    if (token->has_user_pin)
+        fill_verifier(&token->user_verifier, from->user);
+    return true;
+}
+
+bool km_token_restore(struct km_state *state, ProtobufCBinaryData id, const Kml__Token *from)
+{
+    struct km_token_state token = {.tombstone_set = from->tombstone_set};
+
+    if (km_bytes_cmp(id, from->id) != 0 || !fill_token(&token.token, from))
+        return false;
+    if (from->slot == 0 || from->slot >= state->next_slot || state->n_tokens >= KM_TOKENS_MAX)
+        return false;
+    if (km_tree_find(state->slots, &token.by_slot, cmp_slot))
+        return false;
+
+    km_token_add(state, memcpy(km_xcalloc(sizeof(token)), &token, sizeof(token)));
+    return true;
 }

@@ -5,9 +5,12 @@
  * has at most one for each fingerprint. A quota limits those that clients cause by retiring
  * versions.
  *
- * When a token is deleted, its tombstones wait for the next token with the same label. Their holder
- * is a km_token_state in km_state.deleted that has only a label, and slot 0. The digest covers the
- * sum of each set of tombstones, so that a whole set can move without being hashed again.
+ * When a token is deleted, its tombstones wait for the next token with the same label. They are
+ * stored under the number of a set, so that they can change hands without being rewritten. A new
+ * set is numbered like its token's slot, which is never used again.
+ *
+ * Invariant: each set belongs to one token or to one entry of the table DELETED_TOKENS, and no
+ * token has the label of such an entry.
  *
  * Modified on the event loop thread under the store's write lock; looked up under the read lock.
  */
@@ -16,46 +19,9 @@
 #include "common/wire/message.h"
 
 #include <assert.h>
-#include <stdlib.h>
+#include <endian.h>
 #include <string.h>
 #include <sys/param.h>
-
-static int cmp_tombstone(const struct km_tree_node *a, const struct km_tree_node *b)
-{
-    return km_bytes_cmp(KM_TREE_OF(a, struct km_tombstone, node)->message.fingerprint,
-                        KM_TREE_OF(b, struct km_tombstone, node)->message.fingerprint);
-}
-
-static struct km_sum tombstone_sum(struct km_state *state, const struct km_tombstone *tombstone)
-{
-    km_hash_begin(state, 'D');
-    km_hash_bytes(state, tombstone->fingerprint, tombstone->message.fingerprint.len);
-    km_hash_u64(state, tombstone->status.state);
-    km_hash_u64(state, tombstone->status.may_process != 0);
-    km_hash_u64(state, tombstone->status.since_ms);
-    if (tombstone->status.is_processing_suspended)
-        km_hash_u64(state, 1);
-
-    return km_hash_end(state);
-}
-
-/* `update` is km_sum_sub before a change of the token's tombstones, and km_sum_add after it. */
-static void update_digest(struct km_state *state, const struct km_token_state *token,
-                          void (*update)(struct km_sum *sum, const struct km_sum *term))
-{
-    if (token->n_tombstones == 0)
-        return;
-
-    km_hash_begin(state, 'S');
-    km_hash_u64(state, token->token.slot);
-    if (token->token.slot == 0)
-        km_hash_bytes(state, token->token.label, strlen(token->token.label));
-    for (size_t i = 0; i < sizeof(struct km_sum) / sizeof(uint64_t); i++)
-        km_hash_u64(state, token->tombstone_sum.word[i]);
-
-    struct km_sum term = km_hash_end(state);
-    update(&state->sum, &term);
-}
 
 struct km_fingerprint km_tombstone_name(const uint8_t id[KM_ID_LEN],
                                         struct km_fingerprint fingerprint)
@@ -65,137 +31,76 @@ struct km_fingerprint km_tombstone_name(const uint8_t id[KM_ID_LEN],
     return km_fingerprint_from(km_bytes(id, KM_ID_LEN));
 }
 
-struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
-                                       struct km_fingerprint fingerprint)
+static struct km_tombstone_key key_of(uint64_t set, struct km_fingerprint fingerprint)
 {
-    const struct km_tombstone probe = {
-        .message.fingerprint = {fingerprint.len, (uint8_t *)fingerprint.data}};
-    struct km_tree_node *node = km_tree_find(token->tombstones, &probe.node, cmp_tombstone);
+    struct km_tombstone_key key = {.set = htobe64(set)};
 
-    return KM_TREE_OF(node, struct km_tombstone, node);
+    assert(fingerprint.len == KM_FINGERPRINT_LEN);
+    memcpy(key.fingerprint, fingerprint.data, KM_FINGERPRINT_LEN);
+    return key;
+}
+
+static const Kml__KeyStatus *find_in_set(const struct km_state *state, uint64_t set,
+                                         struct km_fingerprint fingerprint)
+{
+    if (fingerprint.len == 0)
+        return NULL;
+
+    const struct km_tombstone_key key = key_of(set, fingerprint);
+    return km_table_get(state, KM_TABLE_TOMBSTONES, &key, sizeof(key));
+}
+
+const Kml__KeyStatus *km_tombstone_find(const struct km_state *state,
+                                        const struct km_token_state *token,
+                                        struct km_fingerprint fingerprint)
+{
+    return find_in_set(state, token->tombstone_set, fingerprint);
 }
 
 void km_tombstone_put(struct km_state *state, struct km_token_state *token,
                       struct km_fingerprint fingerprint, const Kml__KeyStatus *status)
 {
-    struct km_tombstone *old = km_tombstone_find(token, fingerprint);
-    if (old)
-        km_tombstone_drop(state, token, old);
+    const struct km_tombstone_key key = key_of(token->tombstone_set, fingerprint);
 
-    struct km_tombstone *tombstone = km_xcalloc(sizeof(*tombstone) + fingerprint.len);
-    memcpy(tombstone->fingerprint, fingerprint.data, fingerprint.len);
-    tombstone->status = *status;
-    kml__tombstone__init(&tombstone->message);
-    tombstone->message.fingerprint = km_bytes(tombstone->fingerprint, fingerprint.len);
-    tombstone->message.status = &tombstone->status;
-
-    struct km_sum sum = tombstone_sum(state, tombstone);
-    update_digest(state, token, km_sum_sub);
-    km_sum_add(&token->tombstone_sum, &sum);
-    km_tree_insert(&token->tombstones, &tombstone->node, cmp_tombstone);
-    token->n_tombstones++;
-    update_digest(state, token, km_sum_add);
+    if (status->state == KML__KEY_STATUS__STATE__ACTIVE)
+        km_table_remove(state, KM_TABLE_TOMBSTONES, &key, sizeof(key));
+    else
+        km_table_put(state, KM_TABLE_TOMBSTONES, &key, sizeof(key), &status->base);
 }
 
-void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
-                       struct km_tombstone *tombstone)
+uint64_t km_tombstones_count(const struct km_state *state, uint64_t set)
 {
-    struct km_sum sum = tombstone_sum(state, tombstone);
+    const uint64_t key = htobe64(set);
 
-    update_digest(state, token, km_sum_sub);
-    km_sum_sub(&token->tombstone_sum, &sum);
-    km_tree_remove(&token->tombstones, &tombstone->node, cmp_tombstone);
-    token->n_tombstones--;
-    update_digest(state, token, km_sum_add);
-    free(tombstone);
-}
-
-static void free_tombstone(void *arg, struct km_tree_node *node)
-{
-    (void)arg;
-    free(KM_TREE_OF(node, struct km_tombstone, node));
-}
-
-void km_tombstone_free_all(struct km_token_state *token)
-{
-    km_tree_drain(&token->tombstones, free_tombstone, NULL);
+    return km_count(state, KM_COUNT_TOMBSTONES, &key, sizeof(key));
 }
 
 /* --- deleted tokens --- */
 
-static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b)
+static const Kml__Token *find_deleted(const struct km_state *state, const char *label)
 {
-    const struct km_token_state *left = KM_TREE_OF(a, struct km_token_state, by_id);
-    const struct km_token_state *right = KM_TREE_OF(b, struct km_token_state, by_id);
-
-    assert(left && right);
-    return strcmp(left->token.label, right->token.label);
-}
-
-static struct km_token_state *find_holder(const struct km_state *state, const char *label)
-{
-    struct km_token_state probe = {0};
-
-    memcpy(probe.token.label, label, km_token_label_len(label));
-    return KM_TREE_OF(km_tree_find(state->deleted, &probe.by_id, cmp_holder), struct km_token_state,
-                      by_id);
-}
-
-struct km_token_state *km_tombstones_get_or_add_holder(struct km_state *state, const char *label)
-{
-    struct km_token_state *holder = find_holder(state, label);
-    if (holder)
-        return holder;
-
-    holder = km_xcalloc(sizeof(*holder));
-    memcpy(holder->token.label, label, km_token_label_len(label));
-    km_tree_insert(&state->deleted, &holder->by_id, cmp_holder);
-    return holder;
-}
-
-static void assign_set(struct km_state *state, struct km_token_state *to,
-                       const struct km_token_state *from)
-{
-    update_digest(state, to, km_sum_sub);
-    to->tombstones = from->tombstones;
-    to->n_tombstones = from->n_tombstones;
-    to->tombstone_sum = from->tombstone_sum;
-    update_digest(state, to, km_sum_add);
-}
-
-/* Visits only the smaller of the two sets. Neither token has objects. */
-static void move_all(struct km_state *state, struct km_token_state *to, struct km_token_state *from)
-{
-    if (from->n_tombstones > to->n_tombstones) {
-        const struct km_token_state smaller = *to;
-
-        assign_set(state, to, from);
-        assign_set(state, from, &smaller);
-    }
-
-    while (from->tombstones) {
-        struct km_tombstone *tombstone = KM_TREE_OF(from->tombstones, struct km_tombstone, node);
-        struct km_fingerprint fingerprint = km_fingerprint_from(tombstone->message.fingerprint);
-        Kml__KeyStatus status = km_fingerprint_status(to, fingerprint);
-
-        if (km_status_is_stricter(&tombstone->status, &status))
-            km_tombstone_put(state, to, fingerprint, &tombstone->status);
-        km_tombstone_drop(state, from, tombstone);
-    }
+    return km_table_get(state, KM_TABLE_DELETED_TOKENS, label, km_token_label_len(label));
 }
 
 void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token)
 {
-    if (token->tombstones)
-        move_all(state, km_tombstones_get_or_add_holder(state, token->token.label), token);
+    const char *label = token->token.label;
+    Kml__Token deleted = KML__TOKEN__INIT;
+
+    if (km_tombstones_count(state, token->tombstone_set) == 0)
+        return;
+
+    deleted.tombstone_set = token->tombstone_set;
+    km_table_put(state, KM_TABLE_DELETED_TOKENS, label, km_token_label_len(label), &deleted.base);
 }
 
 bool km_tombstones_check_label(const struct km_state *state, const struct km_token_state *token,
                                const char *label, struct km_outcome *ret)
 {
-    const struct km_token_state *holder = find_holder(state, label);
+    const Kml__Token *deleted = find_deleted(state, label);
 
-    if (!holder || MIN(holder->n_tombstones, token->n_tombstones) <= KM_STEPS_PER_COMMAND)
+    if (!deleted || km_tombstones_count(state, deleted->tombstone_set) <= KM_STEPS_PER_COMMAND ||
+        km_tombstones_count(state, token->tombstone_set) <= KM_STEPS_PER_COMMAND)
         return true;
 
     return km_refuse(ret, CKR_ARGUMENTS_BAD,
@@ -204,29 +109,73 @@ bool km_tombstones_check_label(const struct km_state *state, const struct km_tok
                      KM_STEPS_PER_COMMAND);
 }
 
+/* Moves the tombstones of `set` to the token. Of two for one fingerprint, the stricter stays. */
+static void merge_set(struct km_state *state, struct km_token_state *token, uint64_t set)
+{
+    struct km_tombstone_key key = {.set = htobe64(set)};
+    const Kml__KeyStatus *status;
+
+    while ((status = km_table_seek(state, KM_TABLE_TOMBSTONES, &key, sizeof(key),
+                                   KM_TOMBSTONE_SET_LEN, true /* is_inclusive */))) {
+        const struct km_fingerprint fingerprint =
+            km_fingerprint_from(km_bytes(key.fingerprint, KM_FINGERPRINT_LEN));
+        const Kml__KeyStatus *own = km_tombstone_find(state, token, fingerprint);
+
+        if (!own || km_status_is_stricter(status, own))
+            km_tombstone_put(state, token, fingerprint, status);
+        km_table_remove(state, KM_TABLE_TOMBSTONES, &key, sizeof(key));
+    }
+
+    assert(km_tombstones_count(state, set) == 0);
+}
+
 void km_tombstones_inherit(struct km_state *state, struct km_token_state *token)
 {
-    struct km_token_state *holder = find_holder(state, token->token.label);
-    if (!holder)
+    const char *label = token->token.label;
+    const Kml__Token *deleted = find_deleted(state, label);
+
+    assert(token->n_classes == 0);
+    if (!deleted)
         return;
 
-    move_all(state, token, holder);
-    km_tree_remove(&state->deleted, &holder->by_id, cmp_holder);
-    km_token_free(holder);
+    /* Keep the larger set, so that only the smaller one is visited. */
+    uint64_t other = deleted->tombstone_set;
+    if (km_tombstones_count(state, other) > km_tombstones_count(state, token->tombstone_set)) {
+        other = token->tombstone_set;
+        token->tombstone_set = deleted->tombstone_set;
+    }
+
+    merge_set(state, token, other);
+    km_table_remove(state, KM_TABLE_DELETED_TOKENS, label, km_token_label_len(label));
+}
+
+struct search {
+    const struct km_state *state;
+    struct km_fingerprint fingerprint;
+    struct km_key_location location;
+};
+
+static bool search_deleted(void *arg, ProtobufCBinaryData label, const void *value)
+{
+    struct search *search = arg;
+    struct km_token *token = &search->location.token;
+    const Kml__Token *deleted = value;
+
+    if (!find_in_set(search->state, deleted->tombstone_set, search->fingerprint))
+        return true;
+
+    memcpy(token->label, label.data, MIN(label.len, sizeof(token->label) - 1));
+    search->location.is_revoked = true;
+    return false;
 }
 
 bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
                                   struct km_key_location *ret)
 {
-    for (struct km_tree_node *node = km_tree_first(state->deleted); node;
-         node = km_tree_above(state->deleted, node, false /* is_inclusive */, cmp_holder)) {
-        const struct km_token_state *holder = KM_TREE_OF(node, struct km_token_state, by_id);
+    struct search search = {.state = state, .fingerprint = fingerprint};
 
-        if (km_tombstone_find(holder, fingerprint)) {
-            *ret = (struct km_key_location){.token = holder->token, .is_revoked = true};
-            return true;
-        }
-    }
-
-    return false;
+    km_table_each(state, KM_TABLE_DELETED_TOKENS, search_deleted, &search);
+    if (search.location.is_revoked)
+        *ret = search.location;
+    return search.location.is_revoked;
 }

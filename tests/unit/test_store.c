@@ -307,6 +307,38 @@ static void an_so_pin_change_leaves_attempts_at_the_user_pin(void **state)
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), 1);
 }
 
+static void add_failures(void *total, const char *identity, uint64_t user_type, uint32_t failed)
+{
+    assert_string_equal(identity, BOB);
+    assert_int_equal(user_type, CKU_USER);
+    *(uint32_t *)total += failed;
+}
+
+static uint32_t failures_in(struct fixture *f, const uint8_t *token)
+{
+    uint32_t total = 0;
+
+    km_store_each_pin_failures(f->store, token, add_failures, &total);
+    return total;
+}
+
+static void reinitializing_a_token_leaves_the_attempts_at_others(void **state)
+{
+    struct fixture *f = *state;
+
+    for (uint64_t token = 1; token <= 3; token++) {
+        rv_of(token_init(f, token, token, 0, no_client));
+        rv_of(pin_change(f, token, CKU_USER, 1, 0));
+        rv_of(pin_attempt(f, token, BOB, 1, false, 1));
+    }
+
+    assert_int_equal(rv_of(token_init(f, 2, 2, 1, no_client)), CKR_OK);
+    reload_from_snapshot(f);
+    assert_int_equal(failures_in(f, id_of(1)), 1);
+    assert_int_equal(failures_in(f, id_of(2)), 0);
+    assert_int_equal(failures_in(f, NULL /* all tokens */), 2);
+}
+
 /* --- key states --- */
 
 static void suspend(struct fixture *f, uint64_t token, uint64_t key)
@@ -790,6 +822,7 @@ int main(void)
         TEST(failed_attempts_count_once_each_and_lock),
         TEST(a_delayed_retry_of_a_failed_attempt_counts_once),
         TEST(an_so_pin_change_leaves_attempts_at_the_user_pin),
+        TEST(reinitializing_a_token_leaves_the_attempts_at_others),
         TEST(an_object_is_created_replaced_and_destroyed),
         TEST(removed_sealed_objects_are_queued_once),
         TEST(object_creation_is_atomic),

@@ -154,13 +154,11 @@ static void a_snapshot_can_be_retried_after_running_out_of_memory(void **state)
         assert_true(left > 0 || err);
     }
 
-    for (long left = 0; left < 2; left++) {
-        uint8_t *other = NULL;
-        calloc_left = left;
-        assert_int_equal(km_store_snapshot(f.store, &other, &len), KM_ERR_NOMEM);
-        calloc_left = -1;
-        assert_null(other);
-    }
+    uint8_t *other = NULL;
+    calloc_left = 0;
+    assert_int_equal(km_store_snapshot(f.store, &other, &len), KM_ERR_NOMEM);
+    calloc_left = -1;
+    assert_null(other);
 
     assert_memory_equal(before, digest_of(&f), 32);
     free(data);

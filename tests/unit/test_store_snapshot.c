@@ -297,7 +297,6 @@ static void a_snapshot_is_the_message_that_protobuf_would_pack(void **state)
     assert_int_equal(snapshot->index, log->f.index);
     assert_int_equal(snapshot->n_objects, log->f.store->state->n_objects);
     assert_int_equal(snapshot->n_clients, log->f.store->state->n_clients);
-    assert_int_equal(snapshot->n_tokens, log->f.store->state->n_tokens);
     again = malloc(len);
     assert_int_equal(kml__snapshot__pack(snapshot, again), len - 6);
     assert_memory_equal(data + 6, again, len - 6);
@@ -319,7 +318,7 @@ static void any_flipped_bit_is_noticed(void **state)
     const struct km_state *inside = log->f.store->state;
 
     for (int i = 0; i < 120 || !inside->n_objects || !inside->n_clients || !inside->n_tokens ||
-                    !inside->n_audit_heads;
+                    !inside->tables[KM_TABLE_AUDIT_HEADS].n;
          i++)
         step(log); /* until the state has every kind of record */
 
@@ -406,10 +405,10 @@ static void unsupported_and_inconsistent_snapshots_are_refused(void **state)
     assert_int_equal(restore_message(snapshot), KM_ERR_CORRUPT);
     snapshot->n_clients++;
 
-    size_t n_tokens = snapshot->n_tokens;
-    snapshot->n_tokens = 0; /* objects without a token */
+    size_t n_entries = snapshot->n_entries;
+    snapshot->n_entries = 0; /* objects without a token */
     assert_int_equal(restore_message(snapshot), KM_ERR_CORRUPT);
-    snapshot->n_tokens = n_tokens;
+    snapshot->n_entries = n_entries;
     snapshot->digest.len = 31;
     assert_int_equal(restore_message(snapshot), KM_ERR_CORRUPT);
     snapshot->digest.len = 32;

@@ -183,13 +183,14 @@ static void a_secret_continues_the_numbers_of_a_token_that_is_being_freed(void *
     assert_int_equal(km_store_version_of(f->store, id_of(SECRETS + 1)).number, 2);
 }
 
-static void revoke_keys(struct fixture *f, uint64_t token, unsigned first, unsigned last)
+static void set_states(struct fixture *f, uint64_t token, unsigned first, unsigned last,
+                       Kml__KeyStatus__State state)
 {
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    status.state = KML__KEY_STATUS__STATE__COMPROMISED;
+    status.state = state;
     body.status = &status;
     body.n_fingerprints = 1;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
@@ -200,6 +201,11 @@ static void revoke_keys(struct fixture *f, uint64_t token, unsigned first, unsig
         body.fingerprints = (ProtobufCBinaryData[]){id_data(n)};
         OK(apply(f, &command, nobody));
     }
+}
+
+static void revoke_keys(struct fixture *f, uint64_t token, unsigned first, unsigned last)
+{
+    set_states(f, token, first, last, KML__KEY_STATUS__STATE__COMPROMISED);
 }
 
 /* Returns the slot of the token in which key `n` is revoked; 0 for a deleted token. */
@@ -236,6 +242,29 @@ static void tombstones_pass_to_the_next_token_without_being_visited(void **state
     reload_from_snapshot(f);
     for (unsigned n = 1; n <= SECRETS + 1; n++)
         assert_int_equal(slot_of_revoked(f, n), 3);
+}
+
+static void of_two_merged_tombstones_the_stricter_stays(void **state)
+{
+    struct fixture *f = *state;
+
+    OK(token_init(f, 2, 2, 0, nobody));
+    set_states(f, TOKEN, 0, 3, KML__KEY_STATUS__STATE__SUSPENDED);
+    set_states(f, 2, 0, 3, KML__KEY_STATUS__STATE__SUSPENDED);
+    revoke_keys(f, TOKEN, 0, 1);
+    revoke_keys(f, 2, 2, 3);
+    delete_token(f);
+
+    f->label = "label 1";
+    OK(token_init(f, 2, 2, 1, nobody));
+    reload_from_snapshot(f);
+
+    for (unsigned n = 0; n <= 3; n++) {
+        struct km_fingerprint fingerprint = km_fingerprint_from(id_data(n));
+        Kml__KeyStatus status = km_store_fingerprint_status(f->store, id_of(2), fingerprint);
+
+        assert_int_equal(status.state, KML__KEY_STATUS__STATE__COMPROMISED);
+    }
 }
 
 static void a_new_token_visits_no_series_or_tombstones_of_others(void **state)
@@ -413,6 +442,7 @@ int main(void)
         TEST(an_erased_token_is_empty_at_once_and_is_freed_in_steps),
         TEST(a_secret_continues_the_numbers_of_a_token_that_is_being_freed),
         TEST(tombstones_pass_to_the_next_token_without_being_visited),
+        TEST(of_two_merged_tombstones_the_stricter_stays),
         TEST(a_new_token_visits_no_series_or_tombstones_of_others),
         TEST(a_backup_activates_versions_in_steps),
         TEST(the_keys_that_a_backup_lacks_are_counted_in_steps),

@@ -77,7 +77,7 @@ class FormerServer(ClusterTest):
         return log.Snapshot.FromString(data.removeprefix(b"KMSNAP"))
 
     def assert_guesses_need_the_current_key(self, pins=PINS):
-        tokens = self.snapshot().tokens
+        tokens = backup.tokens_in(self.snapshot())
         self.assertEqual(len(tokens), len(self.users))
         for token in tokens:
             for user_type, pin in pins.items():
