@@ -31,16 +31,16 @@
 enum {
     METADATA_ATTRS = 8,
     METADATA_OWNER = 9,
-    METADATA_SECRET_ID = 120,
+    METADATA_SECRET_ID = 16,
     ATTR_TYPE = 1,
     ATTR_VALUE = 2,
     OBJECT_METADATA = 1,
     OBJECT_SEAL = 2,
-    OBJECT_STATUS = 70,
-    OBJECT_CHARGED_TO = 71,
-    OBJECT_CREATED_INDEX = 72,
-    CREATED_INDEX_LEN = 2 + 8, /* tag and value */
-    TAG_MAX = 2 + 10
+    OBJECT_STATUS = 3,
+    OBJECT_CHARGED_TO = 4,
+    OBJECT_CREATED_INDEX = 5,
+    CREATED_INDEX_LEN = 1 + 8, /* tag and value */
+    TAG_MAX = 1 + 10
 };
 
 struct cursor {
@@ -335,6 +335,7 @@ void km_record_set_created(struct km_record *record, uint64_t index)
     uint64_t value = htole64(index);
 
     field += km_varint_write(field, OBJECT_CREATED_INDEX << 3 | KM_WIRE_FIXED64);
+    assert(field + sizeof(value) == record->bytes + record->len);
     memcpy(field, &value, sizeof(value));
     record->created_index = index;
 }

@@ -24,10 +24,10 @@ static void well_formed_messages_are_accepted(void **state)
     assert_accepted(km_message_check(&kmw__request__descriptor, NULL, 0, &error));
 
     /* version 1, object_find with a template of two attributes */
-    assert_accepted(CHECK(kmw__request, "\x08\x01\xea\x01\x06\x0a\x04\x0a\x00\x0a\x00"));
+    assert_accepted(CHECK(kmw__request, "\x08\x01\xda\x01\x06\x0a\x04\x0a\x00\x0a\x00"));
 
     /* ancestors_revised, packed and not packed */
-    assert_accepted(CHECK(kml__metadata, "\x92\x01\x02\x01\x02\x90\x01\x03"));
+    assert_accepted(CHECK(kml__metadata, "\xca\x01\x02\x01\x02\xc8\x01\x03"));
 }
 
 static void a_singular_field_or_oneof_occurs_once(void **state)
@@ -35,16 +35,16 @@ static void a_singular_field_or_oneof_occurs_once(void **state)
     (void)state;
     assert_refused(CHECK(kmw__request, "\x08\x01\x08\x01"), "only once");
     /* Two templates. */
-    assert_refused(CHECK(kmw__request, "\xea\x01\x04\x0a\x00\x0a\x00"), "only once");
+    assert_refused(CHECK(kmw__request, "\xda\x01\x04\x0a\x00\x0a\x00"), "only once");
     /* Two operations. */
-    assert_refused(CHECK(kmw__request, "\x8a\x01\x00\xea\x01\x00"), "only once");
+    assert_refused(CHECK(kmw__request, "\x8a\x01\x00\xda\x01\x00"), "only once");
 }
 
 static void unknown_content_is_refused_at_any_depth(void **state)
 {
     (void)state;
     assert_int_equal(CHECK(kmw__request, "\x78\x01"), KM_ERR_UNSUPPORTED);
-    assert_int_equal(CHECK(kmw__request, "\xea\x01\x04\x0a\x02\x78\x01"), KM_ERR_UNSUPPORTED);
+    assert_int_equal(CHECK(kmw__request, "\xda\x01\x04\x0a\x02\x78\x01"), KM_ERR_UNSUPPORTED);
     assert_refused(CHECK(kmw__crypto_request, "\x08\x4d"), "enum");
     assert_refused(CHECK(kmw__crypto_request, "\x08\x81\x80\x80\x80\x10"), "enum"); /* 2^32 + 1 */
     assert_refused(CHECK(kmw__token_init, "\x1a\x03x\0y"), "NUL");
@@ -64,7 +64,7 @@ static void bad_encodings_are_refused(void **state)
 static void fields_are_limited_and_take_bounded_memory(void **state)
 {
     static uint8_t attrs[2 * (KM_MESSAGE_FIELDS_MAX + 1)];
-    static const uint8_t packed[5 + 32768] = {0x92, 0x01, 0x80, 0x80, 0x02};
+    static const uint8_t packed[5 + 32768] = {0xca, 0x01, 0x80, 0x80, 0x02};
     struct km_arena arena;
 
     (void)state;

@@ -44,7 +44,7 @@ approvals:
 """
 
 APPROVERS = ("officer/ana", "officer/ben")
-DEFERRED_WORK_TABLES = {910, 911}
+DEFERRED_WORK_TABLES = {19, 20}  # ERASURES and BACKUP_CURSOR in server/store/tables.def
 
 
 def apply_policy(cluster, part):
