@@ -534,16 +534,18 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_fingerprint.c \
 	server/store/store_identity.c \
 	server/store/store_identity.h \
+	server/store/store_index.c \
 	server/store/store_keyset.c \
 	server/store/store_last_use.c \
 	server/store/store_last_use.h \
 	server/store/store_members.c \
 	server/store/store_members.h \
-	server/store/store_object.c \
+	server/store/store_metadata.c \
 	server/store/store_pin.c \
 	server/store/store_policy.c \
 	server/store/store_policy.h \
 	server/store/store_quota.c \
+	server/store/store_record.c \
 	server/store/store_restore.c \
 	server/store/store_series.c \
 	server/store/store_series.h \

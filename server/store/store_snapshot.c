@@ -94,7 +94,7 @@ struct part_list {
     size_t n;
 };
 
-/* A record already stores its bytes in snapshot format; see store_object.c. */
+/* A record already stores its bytes in snapshot format; see store_record.c. */
 static void add_object(void *arg, struct km_tree_node *node)
 {
     struct part_list *list = arg;

@@ -396,7 +396,36 @@ void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinary
 /* Frees all counts. */
 void km_counts_free(struct km_state *state);
 
-/* --- store_object.c --- */
+/* --- store_metadata.c --- */
+
+/* The bytes of a packed message or field that have not been read yet. */
+struct km_packed {
+    const uint8_t *at;
+    const uint8_t *end;
+};
+
+/* Reads the next attribute of packed metadata. Returns false at the end. */
+bool km_packed_read_attr(struct km_packed *metadata, uint64_t *ret_type,
+                         struct km_packed *ret_value);
+
+/* Checks that `metadata`, which was unpacked from `packed`, is canonical and fits a token object.
+ * Errors: KM_ERR_CORRUPT. */
+enum km_err km_metadata_check_stored(const Kml__Metadata *metadata,
+                                     const ProtobufCBinaryData *packed,
+                                     struct km_error *error) KM_CHECKED;
+
+/* The size of an object for quotas, and the identity that it is charged to. `identity` is
+ * borrowed from the record and is not NUL-terminated. */
+struct km_charge {
+    ProtobufCBinaryData identity;
+    uint64_t bytes;
+};
+
+/* The record's charge. Its version and key state do not affect it, so a full quota never prevents
+ * restricting or revoking a key. */
+struct km_charge km_record_charge(const struct km_record *record);
+
+/* --- store_record.c --- */
 
 /* Validates `object` and creates a record from it. `*ret_instance` is the token instance that
  * its metadata names. The caller releases the record with km_object_unref(&(*ret)->object).
@@ -418,16 +447,17 @@ struct km_record *km_record_with_status(const struct km_record *record,
 struct km_record *km_record_charged_to(const struct km_record *record,
                                        ProtobufCBinaryData identity);
 
-/* The size of an object for quotas, and the identity that it is charged to. `identity` is
- * borrowed from the record and is not NUL-terminated. */
-struct km_charge {
-    ProtobufCBinaryData identity;
-    uint64_t bytes;
-};
+/* Marks a record that is no longer indexed as removed. Passes the store's reference to the queue
+ * of km_store_take_removed, or releases it. */
+void km_record_release(struct km_state *state, struct km_record *record);
 
-/* The record's charge. Its version and key state do not affect it, so a full quota never prevents
- * restricting or revoking a key. */
-struct km_charge km_record_charge(const struct km_record *record);
+/* Drops the records with this id that km_store_take_removed has not returned yet. */
+void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* --- store_index.c --- */
+
+/* The key of the CKA_ID and CKA_LABEL indexes. A search still compares the values themselves. */
+uint64_t km_name_hash(const uint8_t *data, size_t len);
 
 /* Returns the record with this id (borrowed), or NULL if there is none or its token was erased. */
 struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len);
@@ -438,19 +468,12 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
 /* Removes a record from all indexes and calls km_record_release. */
 void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record);
 
-/* Marks a record that is no longer indexed as removed. Passes the store's reference to the queue
- * of km_store_take_removed, or releases it. */
-void km_record_release(struct km_state *state, struct km_record *record);
-
 /* True if a key in the token or in `pending` has the same CKA_LABEL or CKA_ID (`type`) as `record`,
  * or if very many other objects have it. Neither an empty CKA_ID nor the other half of a pair
  * counts. */
 bool km_record_name_is_used(const struct km_state *state, const struct km_token_state *token,
                             const struct km_record *record, CK_ATTRIBUTE_TYPE type,
                             struct km_record *const *pending, size_t n_pending);
-
-/* Drops the records with this id that km_store_take_removed has not returned yet. */
-void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
 /* The order of km_state.objects. */
 int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b);

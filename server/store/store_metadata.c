@@ -1,0 +1,218 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads and checks the metadata of objects, which stays packed. It is checked on entry to be
+ * canonical (unpacking and packing it yields the same bytes), so it can be scanned without being
+ * unpacked. Any thread.
+ */
+#include "server/store/store_state.h"
+
+#include "common/pkcs11/attr.h"
+#include "common/wire/message.h"
+#include "server/store/store_bytes.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define SECRET_ID_LEN 16
+
+/* Bytes charged to a quota for the numeric fields, key state and framing of an object. */
+#define NUMBERS_CHARGE 64
+
+/* Field numbers from object.proto */
+enum {
+    METADATA_ATTRS = 8,
+    METADATA_OWNER = 9,
+    METADATA_SECRET_ID = 16,
+    ATTR_TYPE = 1,
+    ATTR_VALUE = 2,
+};
+
+/* Reads one field. `*ret_value` is the value of a varint or the length of a byte string, whose
+ * content is `*ret_bytes`. Returns false at the end or on malformed input. */
+static bool read_field(struct km_packed *c, uint64_t *ret_number, struct km_packed *ret_bytes,
+                       uint64_t *ret_value)
+{
+    uint64_t tag;
+
+    if (!km_varint_read(&c->at, c->end, &tag) || !km_varint_read(&c->at, c->end, ret_value))
+        return false;
+
+    *ret_number = tag >> 3;
+    *ret_bytes = (struct km_packed){NULL, NULL};
+    if ((tag & 7) == KM_WIRE_VARINT)
+        return true;
+    if ((tag & 7) != KM_WIRE_BYTES || *ret_value > (uint64_t)(c->end - c->at))
+        return false;
+
+    *ret_bytes = (struct km_packed){c->at, c->at + *ret_value};
+    c->at += *ret_value;
+    return true;
+}
+
+bool km_packed_read_attr(struct km_packed *metadata, uint64_t *ret_type,
+                         struct km_packed *ret_value)
+{
+    uint64_t number;
+    uint64_t value;
+    struct km_packed attr;
+    struct km_packed bytes;
+
+    do {
+        if (!read_field(metadata, &number, &attr, &value))
+            return false;
+    } while (number != METADATA_ATTRS);
+
+    *ret_type = 0; /* proto3 omits zero values, and CKA_CLASS is 0 */
+    *ret_value = (struct km_packed){NULL, NULL};
+
+    while (attr.at < attr.end) {
+        if (!read_field(&attr, &number, &bytes, &value))
+            return false;
+        if (number == ATTR_TYPE)
+            *ret_type = value;
+        else if (number == ATTR_VALUE)
+            *ret_value = bytes;
+    }
+
+    return true;
+}
+
+static struct km_fingerprint fingerprint_of(const struct km_packed *bytes)
+{
+    uint8_t digest[KM_DIGEST_LEN];
+
+    if (bytes->at == bytes->end)
+        return (struct km_fingerprint){.len = 0};
+
+    km_xsha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
+    return km_fingerprint_from(km_bytes(digest, KM_FINGERPRINT_LEN));
+}
+
+struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData field)
+{
+    struct km_fingerprint fingerprint = {.len = 0};
+
+    if (field.len == KM_FINGERPRINT_LEN) {
+        memcpy(fingerprint.data, field.data, KM_FINGERPRINT_LEN);
+        fingerprint.len = KM_FINGERPRINT_LEN;
+    }
+
+    return fingerprint;
+}
+
+struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
+                                        size_t metadata_len)
+{
+    struct km_packed c = {metadata, metadata + metadata_len};
+    struct km_packed bytes;
+    uint64_t number;
+    uint64_t value;
+
+    while (class == CKO_SECRET_KEY && read_field(&c, &number, &bytes, &value))
+        if (number == METADATA_SECRET_ID)
+            return fingerprint_of(&bytes);
+
+    while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) &&
+           km_packed_read_attr(&c, &value, &bytes))
+        if (value == CKA_PUBLIC_KEY_INFO)
+            return fingerprint_of(&bytes);
+
+    return (struct km_fingerprint){.len = 0};
+}
+
+struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata)
+{
+    bool is_asymmetric = metadata->class_ == CKO_PUBLIC_KEY || metadata->class_ == CKO_PRIVATE_KEY;
+    ProtobufCBinaryData source = {0};
+
+    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == SECRET_ID_LEN)
+        source = metadata->secret_id;
+    for (size_t i = 0; is_asymmetric && i < metadata->n_attrs; i++)
+        if (metadata->attrs[i]->type == CKA_PUBLIC_KEY_INFO)
+            source = metadata->attrs[i]->value;
+
+    if (source.len == 0)
+        return (struct km_fingerprint){.len = 0};
+    return fingerprint_of(&(struct km_packed){source.data, source.data + source.len});
+}
+
+struct km_charge km_record_charge(const struct km_record *record)
+{
+    const struct km_object *object = &record->object;
+    struct km_charge charge = {record->charged_to, object->seal_len + NUMBERS_CHARGE};
+    struct km_packed metadata = {object->metadata, object->metadata + object->metadata_len};
+    struct km_packed bytes;
+    uint64_t number;
+    uint64_t len;
+
+    for (const uint8_t *start = metadata.at; read_field(&metadata, &number, &bytes, &len);
+         start = metadata.at) {
+        if (bytes.at)
+            charge.bytes += (uint64_t)(metadata.at - start);
+        if (number == METADATA_OWNER && charge.identity.len == 0)
+            charge.identity = km_bytes(bytes.at, len);
+    }
+
+    return charge;
+}
+
+static bool attr_is_ulong(const Kml__Attr *attr, uint64_t value)
+{
+    return attr->value.len == 8 && km_attr_get_u64(attr->value.data) == value;
+}
+
+static enum km_err check_attrs(const Kml__Metadata *metadata, struct km_error *error)
+{
+    if (metadata->n_attrs > KM_ATTRS_MAX)
+        return km_fail(error, KM_ERR_CORRUPT, "the object has too many attributes");
+
+    for (size_t i = 0; i < metadata->n_attrs; i++) {
+        const Kml__Attr *attr = metadata->attrs[i];
+        if (i && metadata->attrs[i - 1]->type >= attr->type)
+            return km_fail(error, KM_ERR_CORRUPT, "the object's attributes are not sorted");
+        if (attr->value.len > KM_ATTR_VALUE_MAX)
+            return km_fail(error, KM_ERR_CORRUPT, "an attribute of the object is too long");
+        if (attr->type == CKA_CLASS && !attr_is_ulong(attr, metadata->class_))
+            return km_fail(error, KM_ERR_CORRUPT, "the object's class differs from CKA_CLASS");
+        if (attr->type == CKA_KEY_TYPE && !attr_is_ulong(attr, metadata->key_type))
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "the object's key type differs from CKA_KEY_TYPE");
+
+        if (attr->type == CKA_PRIVATE &&
+            (attr->value.len != 1 || attr->value.data[0] != (metadata->is_private ? 1 : 0)))
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "the object's is_private differs from CKA_PRIVATE");
+    }
+
+    return KM_OK;
+}
+
+enum km_err km_metadata_check_stored(const Kml__Metadata *metadata,
+                                     const ProtobufCBinaryData *packed, struct km_error *error)
+{
+    if (metadata->id.len != KM_ID_LEN || metadata->token.len != KM_ID_LEN)
+        return km_fail(error, KM_ERR_CORRUPT, "the object has an invalid id or token id");
+    if (metadata->version == 0)
+        return km_fail(error, KM_ERR_CORRUPT, "the object has no version");
+    if (metadata->is_session)
+        return km_fail(error, KM_ERR_CORRUPT, "session objects cannot be stored");
+    if (metadata->secret_id.len != 0 && metadata->secret_id.len != SECRET_ID_LEN)
+        return km_fail(error, KM_ERR_CORRUPT, "the object's fingerprint has the wrong length");
+
+    enum km_err err = check_attrs(metadata, error);
+    if (err)
+        return err;
+
+    if (kml__metadata__get_packed_size(metadata) != packed->len)
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
+
+    uint8_t *again = km_xcalloc(packed->len);
+    kml__metadata__pack(metadata, again);
+
+    bool is_equal = memcmp(again, packed->data, packed->len) == 0;
+    free(again);
+    if (!is_equal)
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
+
+    return KM_OK;
+}

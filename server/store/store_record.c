@@ -1,0 +1,283 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Records of objects, which are immutable and reference-counted, and the queue of removed records.
+ * A record holds its object in snapshot format, so that a snapshot need not copy it. See
+ * store_state.h for the locking rules.
+ */
+#include "server/store/store_state.h"
+
+#include "server/store/store_bytes.h"
+
+#include <assert.h>
+#include <endian.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* Field numbers from object.proto, and lengths of their encodings */
+enum {
+    OBJECT_METADATA = 1,
+    OBJECT_SEAL = 2,
+    OBJECT_STATUS = 3,
+    OBJECT_CHARGED_TO = 4,
+    OBJECT_CREATED_INDEX = 5,
+    CREATED_INDEX_LEN = 1 + 8, /* tag and value */
+    TAG_MAX = 1 + 10
+};
+
+static void index_attr(struct km_record *record, const Kml__Attr *attr)
+{
+    if (attr->type == CKA_ID) {
+        record->has_cka_id = true;
+        record->cka_id_hash = km_name_hash(attr->value.data, attr->value.len);
+    } else if (attr->type == CKA_LABEL) {
+        record->has_label = true;
+        record->label_hash = km_name_hash(attr->value.data, attr->value.len);
+    }
+}
+
+/* Writes the tag and length of a field of `len` bytes. Returns the number of bytes written. */
+static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
+{
+    size_t n = km_varint_write(out, field << 3 | KM_WIRE_BYTES);
+    return n + km_varint_write(out + n, len);
+}
+
+/* Allocates a record and serializes the object into it in snapshot format. A NULL `status` means
+ * active. The caller sets the remaining fields. */
+static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len,
+                                    const uint8_t *seal, size_t seal_len,
+                                    const Kml__KeyStatus *status, ProtobufCBinaryData charged_to)
+{
+    uint8_t charged_tag[TAG_MAX];
+    uint8_t before[TAG_MAX];
+    uint8_t inner[TAG_MAX];
+    uint8_t between[TAG_MAX];
+    uint8_t last[TAG_MAX];
+    size_t status_len = status ? kml__key_status__get_packed_size(status) : 0;
+    size_t metadata_at = put_field(inner, OBJECT_METADATA, metadata_len);
+    size_t seal_at = seal_len ? put_field(between, OBJECT_SEAL, seal_len) : 0;
+    size_t status_at = status ? put_field(last, OBJECT_STATUS, status_len) : 0;
+    size_t charged_at =
+        charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
+    size_t len = metadata_at + metadata_len + seal_at + seal_len + status_at + status_len +
+                 charged_at + charged_to.len + CREATED_INDEX_LEN;
+    size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
+    struct km_record *record = km_xcalloc(sizeof(*record) + at + len);
+
+    record->len = at + len;
+    memcpy(record->bytes, before, at);
+    memcpy(record->bytes + at, inner, metadata_at);
+    record->object.metadata = memcpy(record->bytes + at + metadata_at, metadata, metadata_len);
+    record->object.metadata_len = metadata_len;
+    at += metadata_at + metadata_len;
+    record->object.seal = record->bytes + at + seal_at;
+    record->object.seal_len = seal_len;
+    if (seal_len) {
+        memcpy(record->bytes + at, between, seal_at);
+        memcpy(record->bytes + at + seal_at, seal, seal_len);
+    }
+
+    at += seal_at + seal_len;
+    if (status) {
+        memcpy(record->bytes + at, last, status_at);
+        kml__key_status__pack(status, record->bytes + at + status_at);
+        record->object.state = status->state;
+        record->object.may_process = status->may_process;
+        record->object.is_processing_suspended = status->is_processing_suspended;
+        record->object.state_ms = status->since_ms;
+    }
+
+    at += status_at + status_len;
+    if (charged_to.len) {
+        memcpy(record->bytes + at, charged_tag, charged_at);
+        record->charged_to.data =
+            memcpy(record->bytes + at + charged_at, charged_to.data, charged_to.len);
+        record->charged_to.len = charged_to.len;
+    }
+
+    atomic_init(&record->refs, 1);
+    atomic_init(&record->is_removed, false);
+    return record;
+}
+
+uint64_t km_object_created_index(const struct km_object *object)
+{
+    return ((const struct km_record *)object)->created_index;
+}
+
+void km_record_set_created(struct km_record *record, uint64_t index)
+{
+    uint8_t *field = record->bytes + record->len - CREATED_INDEX_LEN;
+    uint64_t value = htole64(index);
+
+    field += km_varint_write(field, OBJECT_CREATED_INDEX << 3 | KM_WIRE_FIXED64);
+    assert(field + sizeof(value) == record->bytes + record->len);
+    memcpy(field, &value, sizeof(value));
+    record->created_index = index;
+}
+
+static struct km_record *copy_record(const struct km_record *old, const Kml__KeyStatus *status,
+                                     ProtobufCBinaryData charged_to)
+{
+    const struct km_object *from = &old->object;
+    bool is_active = status->state == KML__KEY_STATUS__STATE__ACTIVE;
+    struct km_record *record = new_record(from->metadata, from->metadata_len, from->seal,
+                                          from->seal_len, is_active ? NULL : status, charged_to);
+    struct km_object *object = &record->object;
+
+    memcpy(object->id, from->id, KM_ID_LEN);
+    memcpy(object->token, from->token, KM_ID_LEN);
+    object->version = from->version;
+    object->class = from->class;
+    object->key_type = from->key_type;
+    object->is_private = from->is_private;
+    object->fingerprint = km_fingerprint_of(object->class, object->metadata, object->metadata_len);
+    record->has_cka_id = old->has_cka_id;
+    record->has_label = old->has_label;
+    record->cka_id_hash = old->cka_id_hash;
+    record->label_hash = old->label_hash;
+    km_record_set_created(record, old->created_index);
+    return record;
+}
+
+struct km_record *km_record_with_status(const struct km_record *record,
+                                        const Kml__KeyStatus *status)
+{
+    return copy_record(record, status, record->charged_to);
+}
+
+Kml__KeyStatus km_object_status(const struct km_object *object)
+{
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    status.state = object->state;
+    status.may_process = object->may_process;
+    status.is_processing_suspended = object->is_processing_suspended;
+    status.since_ms = object->state_ms;
+    return status;
+}
+
+struct km_record *km_record_charged_to(const struct km_record *record, ProtobufCBinaryData identity)
+{
+    const Kml__KeyStatus status = km_object_status(&record->object);
+
+    return copy_record(record, &status, identity);
+}
+
+bool km_status_is_valid(const Kml__KeyStatus *status)
+{
+    return !status || (status->state > KML__KEY_STATUS__STATE__ACTIVE &&
+                       status->state <= KML__KEY_STATUS__STATE__COMPROMISED);
+}
+
+enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
+                          struct km_error *error)
+{
+    const ProtobufCBinaryData *packed = &from->metadata;
+    const ProtobufCBinaryData *seal = &from->seal;
+    enum km_err err = KM_OK;
+    struct km_record *record;
+    Kml__Metadata *metadata = kml__metadata__unpack(&km_xallocator, packed->len, packed->data);
+
+    if (!metadata)
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata cannot be decoded");
+
+    if (km_has_unknown_fields(&metadata->base))
+        err = km_fail(error, KM_ERR_VERSION, "object metadata has an unknown field");
+    else if (!km_status_is_valid(from->status))
+        err = km_fail(error, KM_ERR_CORRUPT, "object has an invalid key state");
+    else
+        err = km_metadata_check_stored(metadata, packed, error);
+    if (err)
+        goto out;
+
+    record = new_record(packed->data, packed->len, seal->data, seal->len, from->status,
+                        from->charged_to);
+    km_record_set_created(record, from->created_index);
+    memcpy(record->object.id, metadata->id.data, KM_ID_LEN);
+    memcpy(record->object.token, metadata->token.data, KM_ID_LEN);
+    record->object.version = metadata->version;
+    record->object.class = metadata->class_;
+    record->object.key_type = metadata->key_type;
+    record->object.is_private = metadata->is_private;
+    record->object.fingerprint =
+        km_fingerprint_of(metadata->class_, record->object.metadata, record->object.metadata_len);
+
+    for (size_t i = 0; i < metadata->n_attrs; i++)
+        index_attr(record, metadata->attrs[i]);
+    *ret_instance = metadata->token_instance;
+    *ret = record;
+
+out:
+    kml__metadata__free_unpacked(metadata, &km_xallocator);
+    return err;
+}
+
+static struct km_record *record_of(const struct km_object *object)
+{
+    return (struct km_record *)((char *)(size_t)object - offsetof(struct km_record, object));
+}
+
+void km_object_unref(const struct km_object *object)
+{
+    if (!object)
+        return;
+
+    struct km_record *record = record_of(object);
+    if (atomic_fetch_sub_explicit(&record->refs, 1, memory_order_acq_rel) == 1)
+        free(record);
+}
+
+bool km_object_is_removed(const struct km_object *object)
+{
+    return atomic_load(&record_of(object)->is_removed);
+}
+
+/* Several versions of one object can wait in the queue. */
+static int cmp_removed(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    int order = km_record_cmp_id(a, b);
+    if (order)
+        return order;
+
+    return ((uintptr_t)a > (uintptr_t)b) - ((uintptr_t)a < (uintptr_t)b);
+}
+
+void km_record_release(struct km_state *state, struct km_record *record)
+{
+    atomic_store(&record->is_removed, true);
+    if (!state->tracks_removed || record->object.seal_len == 0) {
+        km_object_unref(&record->object);
+        return;
+    }
+
+    km_tree_insert(&state->removed, &record->by_id, cmp_removed);
+}
+
+size_t km_store_take_removed(struct km_store *store, const struct km_object **ret, size_t max)
+{
+    size_t n = 0;
+
+    pthread_rwlock_wrlock(&store->lock);
+    for (; n < max && store->state->removed; n++) {
+        struct km_tree_node *node = km_tree_first(store->state->removed);
+
+        km_tree_remove(&store->state->removed, node, cmp_removed);
+        ret[n] = &KM_TREE_OF(node, struct km_record, by_id)->object;
+    }
+
+    pthread_rwlock_unlock(&store->lock);
+    return n;
+}
+
+void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    struct km_record probe = {.object = {.version = 0}};
+    struct km_tree_node *node;
+
+    memcpy(probe.object.id, id, KM_ID_LEN);
+    while ((node = km_tree_find(state->removed, &probe.by_id, km_record_cmp_id))) {
+        km_tree_remove(&state->removed, node, cmp_removed);
+        km_object_unref(&KM_TREE_OF(node, struct km_record, by_id)->object);
+    }
+}
