@@ -510,12 +510,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/state/warnings.h \
 	server/store/command.c \
 	server/store/command.def \
-	server/store/command_identity.c \
-	server/store/command_invitation.c \
-	server/store/command_master_key.c \
-	server/store/command_object.c \
-	server/store/command_series.c \
-	server/store/command_token.c \
 	server/store/store.c \
 	server/store/store.h \
 	server/store/store_alerts.c \
@@ -535,12 +529,16 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_identity.c \
 	server/store/store_identity.h \
 	server/store/store_index.c \
+	server/store/store_invitation.c \
+	server/store/store_key_state.c \
 	server/store/store_keyset.c \
 	server/store/store_last_use.c \
 	server/store/store_last_use.h \
+	server/store/store_master_key.c \
 	server/store/store_members.c \
 	server/store/store_members.h \
 	server/store/store_metadata.c \
+	server/store/store_object.c \
 	server/store/store_pin.c \
 	server/store/store_policy.c \
 	server/store/store_policy.h \
@@ -560,6 +558,7 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_tombstone.c \
 	server/store/store_tree.c \
 	server/store/store_tree.h \
+	server/store/store_version.c \
 	server/store/store_walk.c \
 	server/store/tables.def \
 	server/util/fair_share.c \

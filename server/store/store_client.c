@@ -490,3 +490,14 @@ bool km_client_restore(struct km_state *state, const Kml__Client *from)
 
     return true;
 }
+
+bool km_apply_client_register(struct km_state *state, const Kml__ClientRegister *body,
+                              struct km_outcome *ret)
+{
+    if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
+
+    /* The log index is unique, so it serves as the session number. */
+    ret->session = km_client_add(state, state->index, body->identity)->session;
+    return true;
+}

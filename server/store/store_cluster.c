@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The cluster-wide record (kml.ClusterState). It is small and rarely changes, so commands
- * replace it as a whole under the write lock, and readers on any thread get copies.
+ * replace it as a whole under the write lock, and readers on any thread get copies. Also the
+ * commands for the feature level and the time.
  */
 #include "server/store/store_state.h"
 
@@ -78,4 +79,24 @@ uint32_t km_store_auto_promote(struct km_store *store, uint32_t *ret_after_s)
     *ret_after_s = auto_promote ? auto_promote->after_s : 0;
     pthread_rwlock_unlock(&store->lock);
     return voters;
+}
+
+bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *body,
+                            struct km_outcome *ret)
+{
+    if (body->level < state->feature_level)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the feature level cannot be lowered");
+    state->feature_level = body->level;
+    return true;
+}
+
+bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outcome *ret)
+{
+    (void)ret;
+    if (body->session_half_age_ms > 0)
+        km_client_expire_session_halves(state, body->session_half_age_ms);
+
+    km_erasure_continue(state);
+    km_series_continue_activation(state);
+    return true;
 }

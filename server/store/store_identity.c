@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads the table of identities. A certificate of the offline CA is valid unless the table revokes
+ * The table of identities. A certificate of the offline CA is valid unless the table revokes
  * it. One that the cluster issued is valid only if the table lists its key, so a copy of the
  * issuing key admits nobody. See store_state.h for the locking rules.
  */
@@ -149,6 +149,329 @@ bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighti
     int position = km_identity_free_position(record);
     return position >= 0 && ((size_t)position == record->n_keys ||
                              record->keys[position]->not_after_s < sighting->not_after_s);
+}
+
+/* --- changing a record --- */
+
+/* A record that is being changed. Its pointers borrow from the table and from the command. */
+struct draft {
+    Kml__Identity record;
+    Kml__IdentityKey keys[KM_IDENTITY_KEYS_MAX];
+    Kml__IdentityKey *pointers[KM_IDENTITY_KEYS_MAX];
+};
+
+static void draft_begin(const struct km_state *state, char *who, struct draft *ret)
+{
+    const Kml__Identity *old = km_identity_find(state, who);
+
+    ret->record = old ? *old : (Kml__Identity)KML__IDENTITY__INIT;
+    ret->record.who = who;
+    ret->record.keys = ret->pointers;
+    if (ret->record.n_keys > KM_IDENTITY_KEYS_MAX) /* only in a forged snapshot */
+        ret->record.n_keys = KM_IDENTITY_KEYS_MAX;
+
+    for (size_t i = 0; i < KM_IDENTITY_KEYS_MAX; i++)
+        ret->pointers[i] = &ret->keys[i];
+    for (size_t i = 0; i < ret->record.n_keys; i++)
+        ret->keys[i] = *old->keys[i];
+}
+
+/* Returns the entry for `key`, which is added if necessary, or NULL if there is no room. */
+static Kml__IdentityKey *draft_key(struct draft *draft, ProtobufCBinaryData key)
+{
+    Kml__IdentityKey *entry = km_identity_key(&draft->record, key);
+    if (entry)
+        return entry;
+
+    int position = km_identity_free_position(&draft->record);
+    if (position < 0)
+        return NULL;
+    if ((size_t)position == draft->record.n_keys)
+        draft->record.n_keys++;
+
+    entry = &draft->keys[position];
+    kml__identity_key__init(entry);
+    entry->key = key;
+    return entry;
+}
+
+static bool draft_commit(struct km_state *state, const struct draft *draft)
+{
+    const char *who = draft->record.who;
+
+    km_table_put(state, KM_TABLE_IDENTITIES, who, strlen(who), &draft->record.base);
+    return true;
+}
+
+static Kml__IdentityKey *enrolled_key(const Kml__Identity *record)
+{
+    for (size_t i = 0; i < record->n_keys; i++)
+        if (record->keys[i]->is_enrolled && !record->keys[i]->revocation)
+            return record->keys[i];
+    return NULL;
+}
+
+/* True if the identity has a key, of either issuer, that is neither revoked nor expired. */
+static bool has_active_key(const struct km_state *state, const Kml__Identity *record)
+{
+    for (size_t i = 0; i < record->n_keys; i++)
+        if (!record->keys[i]->revocation && record->keys[i]->not_after_s >= state->time_ms / 1000)
+            return true;
+    return false;
+}
+
+static bool is_well_formed(const Kml__Credential *credential)
+{
+    return credential && km_text_fits(credential->who, KM_WHO_MAX - 1) &&
+           credential->key.len == KM_TLS_KEY_LEN;
+}
+
+static bool refuse_malformed(struct km_outcome *ret)
+{
+    return km_refuse(ret, CKR_ARGUMENTS_BAD, "malformed identity command");
+}
+
+static bool refuse_too_many_keys(struct km_outcome *ret)
+{
+    return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                     "%d keys of this identity are revoked already; revoke the whole identity",
+                     KM_IDENTITY_KEYS_MAX);
+}
+
+bool km_identity_check_actor(const struct km_state *state, struct km_outcome *ret)
+{
+    const Kml__Credential *actor = state->command->actor;
+    enum km_standing standing = actor ? km_identity_standing(state, actor) : KM_STANDING_ACTIVE;
+
+    if (standing == KM_STANDING_ACTIVE || standing == KM_STANDING_INVITED ||
+        standing == KM_STANDING_JOINING)
+        return true;
+    return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                     "the caller's certificate was revoked, or its invitation has expired");
+}
+
+/* --- the table's size --- */
+
+/* Removes a record that neither admits nor refuses anyone any more. */
+static bool remove_if_expired(void *arg, ProtobufCBinaryData who, const void *value)
+{
+    struct km_state *state = arg;
+    const Kml__Identity *record = value;
+    bool is_needed = record->revocation || km_invitation_is_open(state, record->invitation);
+
+    for (size_t i = 0; i < record->n_keys; i++)
+        is_needed |=
+            record->keys[i]->revocation || record->keys[i]->not_after_s >= state->time_ms / 1000;
+
+    if (!is_needed)
+        km_table_remove(state, KM_TABLE_IDENTITIES, who.data, who.len);
+    return true;
+}
+
+/* This applies to invitations too, because the officer could revoke the invited names next. */
+static bool check_quota(const struct km_state *state, const char *who, struct km_outcome *ret)
+{
+    const char *officer = state->command->actor->who;
+
+    if (km_identity_find(state, who) ||
+        km_count(state, KM_COUNT_IDENTITIES, officer, strlen(officer)) < KM_REVOCATIONS_PER_OFFICER)
+        return true;
+
+    return km_refuse(
+        ret, CKR_DEVICE_MEMORY,
+        "this officer has revoked %d identities, and can only invite or revoke those in "
+        "`keymoot identity list`; ask another officer",
+        KM_REVOCATIONS_PER_OFFICER);
+}
+
+static bool make_room(struct km_state *state, const char *who, struct km_outcome *ret)
+{
+    if (km_identity_find(state, who) ||
+        km_count(state, KM_COUNT_IDENTITIES, "", 0) < KM_IDENTITIES_MAX)
+        return true;
+
+    km_table_each(state, KM_TABLE_IDENTITIES, remove_if_expired, state);
+    if (km_count(state, KM_COUNT_IDENTITIES, "", 0) < KM_IDENTITIES_MAX)
+        return true;
+
+    return km_refuse(ret, CKR_DEVICE_MEMORY,
+                     "the cluster knows %d identities, which is the limit; revoke those in "
+                     "`keymoot identity list` that are no longer needed",
+                     KM_IDENTITIES_MAX);
+}
+
+/* --- the commands --- */
+
+bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke *body,
+                              struct km_outcome *ret)
+{
+    Kml__IdentityRevocation revocation = KML__IDENTITY_REVOCATION__INIT;
+    struct draft draft;
+
+    if (!is_well_formed(state->command->actor) || !km_text_fits(body->who, KM_WHO_MAX - 1) ||
+        (body->key.len != 0 && body->key.len != KM_TLS_KEY_LEN) ||
+        strlen(body->reason) > KM_REVOCATION_REASON_MAX)
+        return refuse_malformed(ret);
+
+    for (size_t i = 0; i < body->n_needed; i++)
+        if (km_identity_standing(state, body->needed[i]) != KM_STANDING_ACTIVE)
+            return km_refuse(ret, CKR_FUNCTION_REJECTED, "an officer was revoked concurrently");
+    if (!check_quota(state, body->who, ret))
+        return false;
+
+    revocation.by = state->command->actor->who;
+    revocation.reason = body->reason;
+    revocation.time_ms = state->time_ms;
+    draft_begin(state, body->who, &draft);
+
+    if (body->key.len > 0) {
+        /* An unknown key would take the place of one that may have to be revoked. */
+        Kml__IdentityKey *entry = body->is_pinned ? draft_key(&draft, body->key)
+                                                  : km_identity_key(&draft.record, body->key);
+        if (!entry)
+            return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                             "the cluster has not seen this key for this identity; check `keymoot "
+                             "identity list --json`, or omit --key to revoke the name");
+        if (!entry->revocation)
+            entry->revocation = &revocation;
+        return draft_commit(state, &draft);
+    }
+
+    for (size_t i = 0; i < draft.record.n_keys; i++)
+        if (!draft.keys[i].revocation)
+            draft.keys[i].revocation = &revocation;
+    if (!draft.record.revocation)
+        draft.record.revocation = &revocation;
+    draft.record.invitation = NULL;
+    return draft_commit(state, &draft);
+}
+
+bool km_apply_identity_invite(struct km_state *state, const Kml__IdentityInvite *body,
+                              struct km_outcome *ret)
+{
+    Kml__Invitation invitation = KML__INVITATION__INIT;
+    struct draft draft;
+
+    if (!is_well_formed(state->command->actor) || !km_text_fits(body->who, KM_WHO_MAX - 1) ||
+        body->key.len != KM_TLS_KEY_LEN)
+        return refuse_malformed(ret);
+    if (!check_quota(state, body->who, ret) || !make_room(state, body->who, ret))
+        return false;
+
+    draft_begin(state, body->who, &draft);
+
+    if (has_active_key(state, &draft.record) && !body->may_replace)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "%s has a key already; use another name for another machine, or add "
+                         "--replace to revoke its key when the invitation is used",
+                         body->who);
+    if (km_identity_key(&draft.record, body->key))
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "an invitation needs a key of its own");
+
+    invitation.key = body->key;
+    invitation.expires_ms = state->time_ms + (uint64_t)body->valid_s * 1000;
+    invitation.inviter = state->command->actor;
+    invitation.days = body->days;
+    invitation.may_replace = body->may_replace;
+    draft.record.invitation = &invitation;
+    return draft_commit(state, &draft);
+}
+
+/* Checks that the invitation of `record`, which the actor holds, may enroll the command's key. */
+static bool may_enroll(const Kml__Identity *record, const Kml__IdentityEnroll *body,
+                       struct km_outcome *ret)
+{
+    const Kml__Invitation *invitation = record->invitation;
+    const Kml__IdentityKey *known = km_identity_key(record, body->key);
+
+    if (known && known == enrolled_key(record) && km_bytes_cmp(invitation->used_by, body->key) == 0)
+        return true;
+
+    if (body->is_retry)
+        return km_refuse(ret, CKR_KEY_CHANGED, "this invitation has not enrolled this key");
+    if (invitation->used_by.len > 0)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the invitation has been used; if not by you, have an officer run "
+                         "`keymoot identity revoke %s`",
+                         record->who);
+    if (known || km_bytes_cmp(invitation->key, body->key) == 0)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "this key has been used; enroll a new one");
+
+    return true;
+}
+
+bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll *body,
+                              struct km_outcome *ret)
+{
+    const Kml__Credential *actor = state->command->actor;
+    Kml__IdentityRevocation replacement = KML__IDENTITY_REVOCATION__INIT;
+    struct draft draft;
+
+    if (!is_well_formed(actor) || km_identity_standing(state, actor) != KM_STANDING_INVITED ||
+        body->key.len != KM_TLS_KEY_LEN || !km_text_fits(body->serial, KM_SERIAL_MAX - 1))
+        return refuse_malformed(ret);
+
+    draft_begin(state, actor->who, &draft);
+    if (!may_enroll(&draft.record, body, ret))
+        return false;
+
+    Kml__Invitation invitation = *draft.record.invitation;
+    Kml__IdentityKey *previous = enrolled_key(&draft.record);
+
+    replacement.by = invitation.inviter->who;
+    replacement.reason = (char *)"replaced by another enrollment";
+    replacement.time_ms = state->time_ms;
+    if (previous && invitation.used_by.len == 0)
+        previous->revocation = &replacement;
+
+    Kml__IdentityKey *entry = draft_key(&draft, body->key);
+    if (!entry)
+        return refuse_too_many_keys(ret);
+
+    for (size_t i = 0; i < draft.record.n_keys; i++)
+        if (invitation.may_replace && &draft.keys[i] != entry && !draft.keys[i].revocation)
+            draft.keys[i].revocation = &replacement;
+
+    entry->is_enrolled = true;
+    entry->serial = body->serial;
+    entry->not_before_s = body->not_before_s;
+    entry->not_after_s = body->not_after_s;
+    entry->invited_by = invitation.inviter->who;
+    entry->days = invitation.days;
+
+    invitation.used_by = body->key;
+    draft.record.invitation = &invitation;
+    return draft_commit(state, &draft);
+}
+
+bool km_apply_identity_seen(struct km_state *state, const Kml__IdentitySeen *body,
+                            struct km_outcome *ret)
+{
+    for (size_t i = 0; i < body->n_sightings; i++)
+        if (!is_well_formed(body->sightings[i]->credential) ||
+            strlen(body->sightings[i]->serial) >= KM_SERIAL_MAX)
+            return refuse_malformed(ret);
+
+    for (size_t i = 0; i < body->n_sightings; i++) {
+        const Kml__Sighting *sighting = body->sightings[i];
+        struct draft draft;
+
+        if (!km_identity_is_sighting_new(state, sighting))
+            continue;
+
+        draft_begin(state, sighting->credential->who, &draft);
+
+        Kml__IdentityKey *entry = draft_key(&draft, sighting->credential->key);
+        if (!entry)
+            continue;
+
+        entry->serial = sighting->serial;
+        entry->not_before_s = sighting->not_before_s;
+        entry->not_after_s = sighting->not_after_s;
+        draft_commit(state, &draft);
+    }
+
+    return true;
 }
 
 /* --- for readers --- */

@@ -219,7 +219,7 @@ int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
 /* True if `text` has 1 to `len_max` bytes. */
 bool km_text_fits(const char *text, size_t len_max);
 
-/* --- store_identity.c, command_identity.c, command_invitation.c --- */
+/* --- store_identity.c --- */
 
 /* Returns the record of the identity `who` (borrowed), or NULL. */
 const Kml__Identity *km_identity_find(const struct km_state *state, const char *who);
@@ -311,6 +311,19 @@ const char *km_settings_problem(const Kml__Settings *settings);
 /* For km_members_preview: keeps the election timeout of `body` if it is the longest so far. */
 void km_settings_preview(struct km_state *state, const Kml__SettingsChange *body);
 
+/* --- store_master_key.c --- */
+
+/* Returns the current generation of the MAC keys. */
+uint32_t km_mac_generation(const struct km_state *state);
+
+/* Refuses and returns false unless `generation` is the current one. */
+bool km_expect_mac_generation(const struct km_state *state, uint32_t generation,
+                              struct km_outcome *ret);
+
+/* Refuses and returns false if `object` is sealed under a master key other than the current one. */
+bool km_expect_master_key(const struct km_state *state, const Kml__Object *object,
+                          struct km_outcome *ret);
+
 /* --- store_keyset.c --- */
 
 /* See km_store_has_keyset_of. */
@@ -326,12 +339,6 @@ struct km_token_state *km_token_find(const struct km_state *state, const uint8_t
 const struct km_token_state *km_token_next(const struct km_state *state,
                                            const struct km_token_state *token);
 
-/* Indexes a token whose id and slot are unused. Takes ownership. */
-void km_token_add(struct km_state *state, struct km_token_state *token);
-
-/* Removes and frees a token that has no objects. */
-void km_token_drop(struct km_state *state, struct km_token_state *token);
-
 /* Writes the token to its table. Every change of a field of kml.Token must end with this call. */
 void km_token_save(struct km_state *state, struct km_token_state *token);
 
@@ -343,6 +350,10 @@ bool km_token_restore(struct km_state *state, ProtobufCBinaryData id, const Kml_
 
 /* Frees a token that is no longer in the state, but not its objects. Accepts NULL. */
 void km_token_free(struct km_token_state *token);
+
+/* Returns the token `id` if its instance is `instance`; else refuses and returns NULL. */
+struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
+                                       uint64_t instance, struct km_outcome *ret);
 
 /* --- store_pin.c --- */
 
@@ -490,7 +501,7 @@ void km_backup_recount(struct km_state *state);
 /* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
 void km_backup_limit_time(struct km_state *state);
 
-/* --- store_series.c, command_series.c --- */
+/* --- store_series.c, store_version.c --- */
 
 /* Returns the series with this id (borrowed until it changes), or NULL. */
 const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *id, size_t id_len);
@@ -692,7 +703,7 @@ bool km_client_restore(struct km_state *state, const Kml__Client *client);
 /* Frees all sessions without updating the digest. */
 void km_client_free_all(struct km_state *state);
 
-/* --- command.c, command_*.c --- */
+/* --- command.c, and the handlers --- */
 
 /* One handler per row of command.def. It returns false if it refused the command, with the
  * reason in `ret`. It cannot fail in any other way. */
@@ -713,21 +724,6 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
 /* Refuses the command with `rv` and a formatted reason, and returns false. */
 bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-
-/* Returns the token `id` if its instance is `instance`; else refuses and returns NULL. */
-struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
-                                       uint64_t instance, struct km_outcome *ret);
-
-/* Returns the current generation of the MAC keys. */
-uint32_t km_mac_generation(const struct km_state *state);
-
-/* Refuses and returns false unless `generation` is the current one. */
-bool km_expect_mac_generation(const struct km_state *state, uint32_t generation,
-                              struct km_outcome *ret);
-
-/* Refuses and returns false if `object` is sealed under a master key other than the current one. */
-bool km_expect_master_key(const struct km_state *state, const Kml__Object *object,
-                          struct km_outcome *ret);
 
 /* Appends an id to the result. There is room for KM_OBJECTS_PER_COMMAND. */
 void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);

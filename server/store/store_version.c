@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Changes the tables of series. Invariant: an object has a link exactly if a version lists it, and
- * every series lists at least one object. Event loop thread, under the store's write lock.
+ * Adds, promotes, restores and removes the versions of a series. Invariant: an object has a link
+ * exactly if a version lists it, and every series lists at least one object. Event loop thread,
+ * under the store's write lock.
  *
  * Databases know a key only by its name and number, so a secret that reuses a name continues the
  * numbers of the deleted one. Names with the same short hash share an entry, which bounds the
