@@ -510,6 +510,11 @@ server_libkmserver_la_SOURCES = \
 	server/service/state/warnings.h \
 	server/store/command.c \
 	server/store/command.def \
+	server/store/state_client.h \
+	server/store/state_cluster.h \
+	server/store/state_object.h \
+	server/store/state_series.h \
+	server/store/state_token.h \
 	server/store/store.c \
 	server/store/store.h \
 	server/store/store_alerts.c \

@@ -10,7 +10,10 @@
  *
  * Commands are applied on the event loop thread, under the store's write lock.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_client.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
 
 #include "common/util/array.h"
 #include "common/util/clock.h"

@@ -7,7 +7,11 @@
  * Invariant: `index` is published after the change that it identifies, so a reader that has seen
  * an index also sees all changes up to it.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_client.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
+#include "server/store/state_token.h"
 
 #include <errno.h>
 #include <stdlib.h>

@@ -7,7 +7,7 @@
 #include "server/store/store_approval.h"
 
 #include "server/store/store_policy.h"
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
 
 #include <endian.h>
 #include <stdlib.h>

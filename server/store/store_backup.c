@@ -4,7 +4,9 @@
  * derived from the objects, so it is in neither the snapshot nor the digest. The km_store_
  * functions take the store's lock; the others run on the event loop thread under it.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
 
 #include <string.h>
 

@@ -9,7 +9,7 @@
  * are evicted in the order (last_ms, session), which depends only on replicated state, so that a
  * restored store evicts the same ones.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_client.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -4,7 +4,10 @@
  * replace it as a whole under the write lock, and readers on any thread get copies. Also the
  * commands for the feature level and the time.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_client.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_series.h"
+#include "server/store/state_token.h"
 
 #include <stdlib.h>
 

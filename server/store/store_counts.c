@@ -7,7 +7,7 @@
 #include "common/wire/message.h"
 #include "server/object/builtin_seal_format.h"
 #include "server/object/hsm_seal_format.h"
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
 
 #include <assert.h>
 #include <stdlib.h>

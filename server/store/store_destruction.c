@@ -7,7 +7,9 @@
 #include "server/store/store_destruction.h"
 
 #include "server/store/store_series.h"
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
+#include "server/store/state_token.h"
 
 #include <string.h>
 

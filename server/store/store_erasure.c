@@ -7,7 +7,9 @@
  * Invariant: between commands, each holder has objects and an entry in the table ERASURES. See
  * store_state.h for the locking rules.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
+#include "server/store/state_token.h"
 
 #include "common/wire/message.h"
 

@@ -9,7 +9,8 @@
  * fingerprint therefore shows whether any of them is inactive. Modified under the store's write
  * lock; read on any thread under the read lock.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include <string.h>
 

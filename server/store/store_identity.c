@@ -7,7 +7,8 @@
 #include "server/store/store_identity.h"
 
 #include "common/wire/message.h"
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_object.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -6,7 +6,8 @@
  * token's CKA_ID, CKA_LABEL and fingerprint trees if it has these values. The links change on
  * the event loop thread under the write lock. Searches run on any thread.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/hex.h"

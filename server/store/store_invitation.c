@@ -4,7 +4,7 @@
  * lock.
  */
 #include "server/store/store_members.h"
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
 
 #include <openssl/sha.h>
 #include <string.h>

@@ -3,7 +3,9 @@
  * The command that suspends, resumes and revokes keys. All checks precede the first change, so a
  * command with several keys is atomic. Event loop thread, under the store's write lock.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
+#include "server/store/state_token.h"
 
 #include <string.h>
 

@@ -4,7 +4,8 @@
  * that is listed and not retired, so a retired set can be destroyed without losing a key.
  * Commands run on the event loop thread; readers on any thread.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_object.h"
 
 #include "server/object/hsm_seal_format.h"
 #include "server/object/keyset_list.h"

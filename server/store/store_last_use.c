@@ -5,7 +5,7 @@
  */
 #include "server/store/store_last_use.h"
 
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
 
 bool km_apply_objects_used(struct km_state *state, const Kml__ObjectsUsed *body,
                            struct km_outcome *ret)

@@ -5,7 +5,9 @@
  * Event loop thread, under the store's write lock.
  */
 #include "server/object/builtin_seal_format.h"
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include <inttypes.h>
 

@@ -10,7 +10,7 @@
 #include "common/wire/message.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/store/store_bytes.h"
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -4,7 +4,7 @@
  * canonical (unpacking and packing it yields the same bytes), so it can be scanned without being
  * unpacked. Any thread.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/wire/message.h"

@@ -3,7 +3,10 @@
  * The commands that create and replace objects. All checks precede the first change, so a command
  * with several objects is atomic. Event loop thread, under the store's write lock.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
+#include "server/store/state_token.h"
 
 #include "common/wire/message.h"
 

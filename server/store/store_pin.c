@@ -3,7 +3,8 @@
  * PINs, and the table of failed attempts at them. The log never contains a PIN, only its verifier,
  * a salted HMAC under a key that only back ends hold. See store_state.h for the locking rules.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_token.h"
 
 #include "common/wire/message.h"
 

@@ -7,7 +7,8 @@
  *
  * Event loop thread, under the store's write lock.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include "common/wire/message.h"
 

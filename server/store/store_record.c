@@ -4,7 +4,7 @@
  * A record holds its object in snapshot format, so that a snapshot need not copy it. See
  * store_state.h for the locking rules.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
 
 #include "server/store/store_bytes.h"
 

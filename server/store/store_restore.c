@@ -6,7 +6,10 @@
  * is not touched, so no lock is needed.
  */
 #include "server/store/store_bytes.h"
-#include "server/store/store_state.h"
+#include "server/store/state_client.h"
+#include "server/store/state_cluster.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -4,7 +4,8 @@
  */
 #include "server/store/store_series.h"
 
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
 
 #include <string.h>
 

@@ -7,7 +7,7 @@
 #include "server/store/store_settings.h"
 
 #include "common/util/sanitize.h"
-#include "server/store/store_state.h"
+#include "server/store/state_cluster.h"
 
 #include <stdio.h>
 #include <sys/param.h>

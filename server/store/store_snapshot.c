@@ -7,7 +7,8 @@
  */
 #include "common/wire/message.h"
 #include "server/store/store_bytes.h"
-#include "server/store/store_state.h"
+#include "server/store/state_client.h"
+#include "server/store/state_object.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,7 +5,9 @@
  * state. It detects servers that diverged through a bug or disk corruption. It does not resist
  * an attacker who can choose the records. See store_state.h for the locking rules.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_client.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include <stdio.h>
 #include <stdlib.h>

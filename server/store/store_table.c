@@ -3,7 +3,8 @@
  * The store's tables. An entry keeps its value both packed, for the digest and for snapshots, and
  * unpacked, for readers. See store_state.h for the locking rules.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include "common/wire/message.h"
 

@@ -4,7 +4,8 @@
  * Invariant: between commands, each km_token_state equals its entry. See store_state.h for the
  * locking rules.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include "common/wire/message.h"
 

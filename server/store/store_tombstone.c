@@ -14,7 +14,8 @@
  *
  * Modified on the event loop thread under the store's write lock; looked up under the read lock.
  */
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_token.h"
 
 #include "common/wire/message.h"
 

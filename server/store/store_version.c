@@ -10,7 +10,9 @@
  */
 #include "common/wire/message.h"
 #include "server/store/store_series.h"
-#include "server/store/store_state.h"
+#include "server/store/state_object.h"
+#include "server/store/state_series.h"
+#include "server/store/state_token.h"
 
 #include <endian.h>
 #include <stdlib.h>

@@ -1,0 +1,82 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Identities, the policy and the cluster-wide record.
+ * Private to server/store; see store_state.h for the locking rules.
+ */
+#ifndef KM_STORE_STATE_CLUSTER_H
+#define KM_STORE_STATE_CLUSTER_H
+
+#include "server/store/store_identity.h"
+#include "server/store/store_state.h"
+
+/* --- store_identity.c --- */
+
+/* Returns the record of the identity `who` (borrowed), or NULL. */
+const Kml__Identity *km_identity_find(const struct km_state *state, const char *who);
+
+/* As km_store_server_invitation, but the result is borrowed. */
+const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *state,
+                                                       const Kml__Credential *credential);
+
+/* True unless `invitation` is NULL, has expired, or is from an inviter who has been revoked. */
+bool km_invitation_is_open(const struct km_state *state, const Kml__Invitation *invitation);
+
+/* As km_store_standing. */
+enum km_standing km_identity_standing(const struct km_state *state,
+                                      const Kml__Credential *credential);
+
+/* Returns the position in `record` for another key: its end, or that of a key that can be forgotten
+ * without admitting anyone. Returns -1 if there is none. */
+int km_identity_free_position(const Kml__Identity *record);
+
+/* As km_store_is_sighting_new. */
+bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighting *sighting);
+
+/* Refuses the current command, and returns false, if its actor has been revoked. */
+bool km_identity_check_actor(const struct km_state *state, struct km_outcome *ret);
+
+/* --- store_cluster.c --- */
+
+/* Replaces state->cluster with a deep copy of `cluster`, which may point into the old record. Such
+ * pointers are invalid afterwards. */
+void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster);
+
+/* --- store_policy.c --- */
+
+/* km_store_policy_version for a caller that holds the lock. */
+uint64_t km_state_policy_version(const struct km_state *state);
+
+/* --- store_members.c --- */
+
+/* Clears the history id, the settings and the member keys, and sets the origin of the next history.
+ * After a recovery the origin is the id of the history that it replaces. After a restore it is a
+ * digest of the state, which is the same on all servers that restore the same backup. */
+void km_history_end(struct km_state *state, bool is_recovery);
+
+/* --- store_settings.c --- */
+
+/* Returns the reason why `settings` are invalid, as a static string, or NULL. */
+const char *km_settings_problem(const Kml__Settings *settings);
+
+/* For km_members_preview: keeps the election timeout of `body` if it is the longest so far. */
+void km_settings_preview(struct km_state *state, const Kml__SettingsChange *body);
+
+/* --- store_master_key.c --- */
+
+/* Returns the current generation of the MAC keys. */
+uint32_t km_mac_generation(const struct km_state *state);
+
+/* Refuses and returns false unless `generation` is the current one. */
+bool km_expect_mac_generation(const struct km_state *state, uint32_t generation,
+                              struct km_outcome *ret);
+
+/* Refuses and returns false if `object` is sealed under a master key other than the current one. */
+bool km_expect_master_key(const struct km_state *state, const Kml__Object *object,
+                          struct km_outcome *ret);
+
+/* --- store_keyset.c --- */
+
+/* See km_store_has_keyset_of. */
+bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryData *seal);
+
+#endif

@@ -1,0 +1,206 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Objects: their records, indexes, quotas and counts.
+ * Private to server/store; see store_state.h for the locking rules.
+ */
+#ifndef KM_STORE_STATE_OBJECT_H
+#define KM_STORE_STATE_OBJECT_H
+
+#include "server/store/state_token.h"
+
+/* A stored object: the public view, the index links, and the serialized form. */
+struct km_record {
+    struct km_object object;
+    atomic_uint refs;
+    atomic_bool is_removed;
+    bool has_cka_id;
+    bool has_label;
+    uint64_t cka_id_hash;
+    uint64_t label_hash;
+    uint64_t created_index;
+    struct km_tree_node by_id;     /* in km_state.objects, and later in km_state.removed */
+    struct km_tree_node by_class;  /* km_token_state.classes[] */
+    struct km_tree_node by_cka_id; /* km_token_state.by_cka_id */
+    struct km_tree_node by_label;
+    struct km_tree_node by_fingerprint; /* km_token_state.by_fingerprint */
+    ProtobufCBinaryData charged_to;     /* within `bytes`; see kml.Object */
+    size_t len;
+    uint8_t bytes[]; /* the object as one `objects` field of kml.Snapshot */
+};
+
+/* --- store_metadata.c --- */
+
+/* The bytes of a packed message or field that have not been read yet. */
+struct km_packed {
+    const uint8_t *at;
+    const uint8_t *end;
+};
+
+/* Reads the next attribute of packed metadata. Returns false at the end. */
+bool km_packed_read_attr(struct km_packed *metadata, uint64_t *ret_type,
+                         struct km_packed *ret_value);
+
+/* Checks that `metadata`, which was unpacked from `packed`, is canonical and fits a token object.
+ * Errors: KM_ERR_CORRUPT. */
+enum km_err km_metadata_check_stored(const Kml__Metadata *metadata,
+                                     const ProtobufCBinaryData *packed,
+                                     struct km_error *error) KM_CHECKED;
+
+/* The size of an object for quotas, and the identity that it is charged to. `identity` is
+ * borrowed from the record and is not NUL-terminated. */
+struct km_charge {
+    ProtobufCBinaryData identity;
+    uint64_t bytes;
+};
+
+/* The record's charge. Its version and key state do not affect it, so a full quota never prevents
+ * restricting or revoking a key. */
+struct km_charge km_record_charge(const struct km_record *record);
+
+/* --- store_record.c --- */
+
+/* Validates `object` and creates a record from it. `*ret_instance` is the token instance that
+ * its metadata names. The caller releases the record with km_object_unref(&(*ret)->object).
+ * Errors: KM_ERR_VERSION (unknown fields in the metadata), KM_ERR_CORRUPT. */
+enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uint64_t *ret_instance,
+                          struct km_error *error) KM_CHECKED;
+
+/* Sets the log index at which the object was created. The record must not be in the store yet. */
+void km_record_set_created(struct km_record *record, uint64_t index);
+
+/* True for NULL, which means active, and for every defined state other than active. */
+bool km_status_is_valid(const Kml__KeyStatus *status);
+
+/* Returns a copy of the record with another key state. The caller releases it. */
+struct km_record *km_record_with_status(const struct km_record *record,
+                                        const Kml__KeyStatus *status);
+
+/* A copy of the record that counts against the quota of `identity`. The caller frees it. */
+struct km_record *km_record_charged_to(const struct km_record *record,
+                                       ProtobufCBinaryData identity);
+
+/* Marks a record that is no longer indexed as removed. Passes the store's reference to the queue
+ * of km_store_take_removed, or releases it. */
+void km_record_release(struct km_state *state, struct km_record *record);
+
+/* Drops the records with this id that km_store_take_removed has not returned yet. */
+void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* --- store_index.c --- */
+
+/* The key of the CKA_ID and CKA_LABEL indexes. A search still compares the values themselves. */
+uint64_t km_name_hash(const uint8_t *data, size_t len);
+
+/* Returns the record with this id (borrowed), or NULL if there is none or its token was erased. */
+struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len);
+
+/* Adds a record whose id is unused. Takes over the caller's reference. */
+void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record);
+
+/* Removes a record from all indexes and calls km_record_release. */
+void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record);
+
+/* True if a key in the token or in `pending` has the same CKA_LABEL or CKA_ID (`type`) as `record`,
+ * or if very many other objects have it. Neither an empty CKA_ID nor the other half of a pair
+ * counts. */
+bool km_record_name_is_used(const struct km_state *state, const struct km_token_state *token,
+                            const struct km_record *record, CK_ATTRIBUTE_TYPE type,
+                            struct km_record *const *pending, size_t n_pending);
+
+/* The order of km_state.objects. */
+int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b);
+
+/* --- store_fingerprint.c --- */
+
+/* Add a record to its token's fingerprint index, or remove it. No effect without a fingerprint. */
+void km_fingerprint_index_add(struct km_token_state *token, struct km_record *record);
+void km_fingerprint_index_remove(struct km_token_state *token, struct km_record *record);
+
+/* True if `a` restricts a key more than `b`. */
+bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b);
+
+/* True if the token has a key with this fingerprint, even a public one. */
+bool km_fingerprint_has_key(const struct km_token_state *token, struct km_fingerprint fingerprint);
+
+/* As km_store_has_copy. */
+bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km_object *key);
+
+/* Returns a public key with the fingerprint and label of `key` (borrowed), or NULL. Looks only at
+ * the first KM_OBJECTS_PER_COMMAND copies. */
+const struct km_record *km_fingerprint_public_key(const struct km_token_state *token,
+                                                  const struct km_record *key);
+
+/* Returns the most restrictive state among the token's keys and tombstones with this
+ * fingerprint, or active if there are none. */
+Kml__KeyStatus km_fingerprint_status(const struct km_state *state,
+                                     const struct km_token_state *token,
+                                     struct km_fingerprint fingerprint);
+
+/* km_store_locate_key for a caller that holds the lock. */
+bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fingerprint,
+                         struct km_key_location *ret);
+
+/* --- store_quota.c --- */
+
+/* Counts a record that enters the state. */
+void km_usage_add(struct km_state *state, const struct km_record *record);
+
+/* Reverses km_usage_add. */
+void km_usage_remove(struct km_state *state, const struct km_record *record);
+
+/* Frees all counters. */
+void km_usage_free_all(struct km_state *state);
+
+/* Returns true if the current command's quota allows `owner` another token, which `officer` ("":
+ * none) creates; else refuses. */
+bool km_quota_allows_token(const struct km_state *state, const char *owner, const char *officer,
+                           struct km_outcome *ret);
+
+/* Returns true if the current command's quota allows `body` to give the token a tombstone for
+ * `fingerprint`; else refuses. */
+bool km_quota_allows_tombstone(const struct km_state *state, const struct km_token_state *token,
+                               struct km_fingerprint fingerprint, const Kml__KeyState *body,
+                               struct km_outcome *ret);
+
+/* Returns true if the current command's quota allows storing `n` records in place of `old` (may
+ * be NULL); else refuses. Leaves the state unchanged. */
+bool km_quota_allows_objects(struct km_state *state, struct km_record *const *records, size_t n,
+                             const struct km_record *old, struct km_outcome *ret);
+
+/* --- store_counts.c --- */
+
+/* What is counted, and by which key. */
+enum km_count {
+    KM_COUNT_BUILTIN_SEALS,    /* no key */
+    KM_COUNT_MASTER_KEY_SEALS, /* the master key's check value */
+    KM_COUNT_KEY_SET_SEALS,    /* the set's number, as a uint32_t */
+    KM_COUNT_IDENTITIES,       /* the officer who revoked the name or a key; no key: nobody did */
+    KM_COUNT_TOMBSTONES,       /* km_tombstone_key.set */
+};
+
+/* Returns a count. */
+uint64_t km_count(const struct km_state *state, enum km_count kind, const void *key,
+                  size_t key_len);
+
+/* Update the counts for a record or table entry that enters (`delta` 1) or leaves (-1) the state.
+ */
+void km_count_record(struct km_state *state, const struct km_record *record, int delta);
+void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
+                    const void *value, int delta);
+
+/* Frees all counts. */
+void km_counts_free(struct km_state *state);
+
+/* --- store_backup.c --- */
+
+/* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that the last backup lacks.
+ */
+void km_backup_count(struct km_state *state, const struct km_record *record, int delta);
+
+/* Recomputes state->keys_since_backup. Visits every object. */
+void km_backup_recount(struct km_state *state);
+
+/* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
+void km_backup_limit_time(struct km_state *state);
+
+#endif

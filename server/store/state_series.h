@@ -1,0 +1,72 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The versions and the scheduled destructions of keys and secrets.
+ * Private to server/store; see store_state.h for the locking rules.
+ */
+#ifndef KM_STORE_STATE_SERIES_H
+#define KM_STORE_STATE_SERIES_H
+
+#include "server/store/state_object.h"
+
+/* --- store_series.c, store_version.c --- */
+
+/* Returns the series with this id (borrowed until it changes), or NULL. */
+const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *id, size_t id_len);
+
+/* True if the object `id` belongs to the current version of a series. */
+bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* Returns true if `n` new records can be added as `version`; else refuses. */
+bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
+                             struct km_record *const *records, size_t n, struct km_outcome *ret);
+
+/* Records a change of a whole key's state: in is_suspended, and in a tombstone of `token`. A
+ * version that is restored later gets `status` if it was made before `since_ms`, and is suspended
+ * otherwise. */
+void km_series_set_status(struct km_state *state, struct km_token_state *token,
+                          ProtobufCBinaryData id, Kml__KeyStatus status, uint64_t since_ms);
+
+/* Checks that the new `records` of `body` fit into their series, which need not exist. */
+bool km_series_check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
+                                  struct km_record *const *records, struct km_outcome *ret);
+
+/* Returns the state that changes of the whole key would have given the version `record`, had it not
+ * been destroyed before them. */
+Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_token_state *token,
+                                const struct km_record *record,
+                                const Kml__Restoration *restoration);
+
+/* Puts an object that was just restored into its series, unless it needs none. */
+void km_series_restore(struct km_state *state, const Kml__Restoration *restoration);
+
+/* Adds the version that km_series_check_version has accepted. */
+void km_series_add_version(struct km_state *state, const Kml__NewVersion *version,
+                           struct km_record *const *records, size_t n);
+
+/* Removes destroyed objects from their series, if they have one, and removes a series that has no
+ * objects left. */
+void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n);
+
+/* Removes the whole series of the object `id`, if it has one. Returns its number of versions. */
+size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* Begins to activate the versions that have waited for the last backup. */
+void km_series_note_backup(struct km_state *state);
+
+/* Continues km_series_note_backup, if that has not reached the last series yet. */
+void km_series_continue_activation(struct km_state *state);
+
+/* --- store_destruction.c --- */
+
+/* True if one of the `n` objects waits to be erased. */
+bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBinaryData *ids,
+                                 size_t n);
+
+/* Call this before the cluster time becomes `time_ms`. If that is a jump, or the first time after a
+ * restore, it moves the scheduled destructions along. */
+void km_destructions_note_time(struct km_state *state, uint64_t time_ms);
+
+/* Stops all waiting periods. The objects stay disabled. */
+void km_destructions_hold(struct km_state *state);
+
+#endif

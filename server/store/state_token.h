@@ -1,0 +1,121 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Tokens, with their PINs and tombstones.
+ * Private to server/store; see store_state.h for the locking rules.
+ */
+#ifndef KM_STORE_STATE_TOKEN_H
+#define KM_STORE_STATE_TOKEN_H
+
+#include "server/store/store_state.h"
+
+/* The objects of one class in a token, ordered by id. */
+struct km_class_index {
+    uint64_t class;
+    struct km_tree_node *objects;
+    size_t n;
+};
+
+/* A decoded entry of the table TOKENS, with the indexes of its objects. */
+struct km_token_state {
+    struct km_tree_node by_id;
+    struct km_tree_node by_slot;
+    struct km_token token;
+    uint64_t tombstone_set;
+    struct km_class_index *classes;
+    size_t n_classes;
+    struct km_tree_node *by_cka_id;
+    struct km_tree_node *by_label;
+    struct km_tree_node *by_fingerprint;
+};
+
+/* --- store_token.c --- */
+
+/* Returns the token with this id (borrowed), or NULL. */
+struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id,
+                                     size_t id_len);
+
+/* Returns the token after `token` in slot order, or NULL. If `token` is NULL, returns the first. */
+const struct km_token_state *km_token_next(const struct km_state *state,
+                                           const struct km_token_state *token);
+
+/* Writes the token to its table. Every change of a field of kml.Token must end with this call. */
+void km_token_save(struct km_state *state, struct km_token_state *token);
+
+/* Increments the token's version, by which clients validate their caches, and saves the token. */
+void km_token_note_change(struct km_state *state, struct km_token_state *token);
+
+/* Decodes and indexes the entry `id` of a snapshot. Returns false if it is invalid. */
+bool km_token_restore(struct km_state *state, ProtobufCBinaryData id, const Kml__Token *from);
+
+/* Frees a token that is no longer in the state, but not its objects. Accepts NULL. */
+void km_token_free(struct km_token_state *token);
+
+/* Returns the token `id` if its instance is `instance`; else refuses and returns NULL. */
+struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
+                                       uint64_t instance, struct km_outcome *ret);
+
+/* --- store_pin.c --- */
+
+/* Stores a new verifier of KM_VERIFIER_LEN bytes, made with the current MAC keys. */
+void km_verifier_set(const struct km_state *state, struct km_stored_verifier *verifier,
+                     ProtobufCBinaryData value);
+
+/* Removes the failed attempts of all identities at both PINs. */
+void km_pin_attempts_clear(struct km_state *state, const uint8_t token[KM_ID_LEN]);
+
+/* True if this entry of a snapshot is well-formed. */
+bool km_pin_attempts_are_valid(ProtobufCBinaryData key, const Kml__Attempts *attempts);
+
+/* --- store_erasure.c --- */
+
+/* Removes all objects and PIN attempts. Tombstones remain, since the keys may still exist in an
+ * HSM. The caller then drops the token or increments its instance. */
+void km_token_clear(struct km_state *state, struct km_token_state *token);
+
+/* Returns the holder (borrowed) of the objects of an erased token instance, adding it if needed. */
+struct km_token_state *km_erasure_get_or_add(struct km_state *state, const uint8_t token[KM_ID_LEN],
+                                             uint64_t instance);
+
+/* True if objects remain of an erased token that had the id or the label of `token`. */
+bool km_erasure_is_pending(const struct km_state *state, const struct km_token *token);
+
+/* Frees the next objects of erased tokens, if there are any. */
+void km_erasure_continue(struct km_state *state);
+
+/* --- store_tombstone.c --- */
+
+struct km_tombstone_key {
+    uint64_t set;                            /* big-endian */
+    uint8_t fingerprint[KM_FINGERPRINT_LEN]; /* see also km_tombstone_name and km_series_status */
+};
+
+#define KM_TOMBSTONE_SET_LEN offsetof(struct km_tombstone_key, fingerprint)
+
+/* Returns the token's tombstone for this fingerprint (borrowed until it changes), or NULL. */
+const Kml__KeyStatus *km_tombstone_find(const struct km_state *state,
+                                        const struct km_token_state *token,
+                                        struct km_fingerprint fingerprint);
+
+/* Sets the tombstone for `fingerprint`, which is not empty. The active state removes it. */
+void km_tombstone_put(struct km_state *state, struct km_token_state *token,
+                      struct km_fingerprint fingerprint, const Kml__KeyStatus *status);
+
+/* Returns the number of tombstones in a set. */
+uint64_t km_tombstones_count(const struct km_state *state, uint64_t set);
+
+/* Returns true if one command can give `token` the tombstones of `label`; else refuses. */
+bool km_tombstones_check_label(const struct km_state *state, const struct km_token_state *token,
+                               const char *label, struct km_outcome *ret);
+
+/* Keeps the tombstones of a token that is being deleted under its label. */
+void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token);
+
+/* Moves the tombstones of a deleted token with the same label to `token`, which has no objects.
+ * The caller then saves the token. */
+void km_tombstones_inherit(struct km_state *state, struct km_token_state *token);
+
+/* Returns true, and fills `ret`, if a deleted token has left a tombstone for `fingerprint`. */
+bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
+                                  struct km_key_location *ret);
+
+#endif
