@@ -5,10 +5,11 @@
  * entries, in place. Each entry is then checked against the caller's table, in file order. Any
  * thread.
  */
-#include "common/util/array.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/sanitize.h"
+
+#include "common/util/array.h"
 
 #include <assert.h>
 #include <errno.h>

@@ -4,10 +4,11 @@
  * spiffe://<cluster>/<role>/<name>. Anything else is refused, so that two programs can never
  * read different identities from one certificate. No state; any thread.
  */
-#include "common/util/array.h"
 #include "common/util/identity.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+
+#include "common/util/array.h"
 
 #include <arpa/inet.h>
 #include <openssl/err.h>

@@ -6,10 +6,11 @@
  * atomic pointer. Replaced records are never freed, because another thread may still be reading
  * them. Any thread.
  */
-#include "common/util/array.h"
 #include "common/util/broker.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+
+#include "common/util/array.h"
 
 #include <errno.h>
 #include <fcntl.h>

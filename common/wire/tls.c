@@ -6,10 +6,10 @@
  */
 #include "config.h"
 
-#include "common/util/array.h"
 #include "common/util/broker.h"
 #include "common/wire/tls.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -8,10 +8,11 @@
  * every number that was ever used, committed or not, and it makes the record easy to find again.
  * Verification starts at the newest such record, so each damage is reported once.
  */
-#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "server/audit/audit_private.h"
+
+#include "common/util/clock.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

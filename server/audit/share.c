@@ -9,8 +9,9 @@
  */
 #include "config.h"
 
-#include "common/util/clock.h"
 #include "server/audit/audit_private.h"
+
+#include "common/util/clock.h"
 
 #include <openssl/sha.h>
 #include <stdio.h>

@@ -4,10 +4,11 @@
  * CLOCK_BOOTTIME, the file `uptime` gets the time of day. A record is N hours old if it precedes
  * each of the last N entries. Losing entries can only delay a drop. Runs on the maintenance thread.
  */
-#include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "server/audit/audit_private.h"
+
+#include "common/util/clock.h"
 
 #include <endian.h>
 #include <stdio.h>

@@ -6,10 +6,10 @@
  */
 #include "config.h"
 
-#include "common/util/array.h"
 #include "server/backend/storage_key.h"
 #include "server/tools/hsm_check.h"
 
+#include "common/util/array.h"
 #include "common/util/sanitize.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 

@@ -7,13 +7,14 @@
  * it, and only after the log has committed to refusing its record. The minimum age keeps key
  * generations in progress undisturbed, but safety does not depend on it, nor on any clock.
  */
-#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "server/backend/router.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/cluster/hsm_objects.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_members.h"
+
+#include "common/util/clock.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,8 +5,6 @@
  * HSM pool. A request that is already on a blocking thread (for a strict token, for example)
  * stays there.
  */
-#include "common/util/array.h"
-#include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
@@ -15,6 +13,9 @@
 #include "server/service/objects/version_select.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/crypto.h"
+
+#include "common/util/array.h"
+#include "common/wire/message.h"
 
 #include <assert.h>
 
