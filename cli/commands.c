@@ -28,6 +28,7 @@ const struct cli_command cli_commands[] = {
 /* A test checks that this names every group, in at most 40 lines. */
 static const char overview[] =
     "Usage: keymoot COMMAND [OPTIONS]\n"
+    "       keymoot --version\n"
     "\n"
     "Start with `keymoot cluster create` on the first server, or `keymoot enroll` on\n"
     "an application's machine. `keymoot help COMMAND` explains a command.\n"

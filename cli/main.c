@@ -56,7 +56,7 @@ static enum cli_exit run(int n, char **words)
     if (n > 1 && strcmp(words[0], "--complete") == 0)
         return cli_complete(n - 1, words + 1);
     if (is_help(words[0]))
-        return print_help(n - 1, words + 1);
+        return print_help(n > 1 && is_help(words[1]) ? 0 : n - 1, words + 1);
 
     const struct cli_command *command = cli_find_command(n, words);
     if (command)

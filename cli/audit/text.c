@@ -17,6 +17,7 @@
 #include <inttypes.h>
 #include <string.h>
 
+#define DAY_MS (24 * 3600 * 1000)
 #define OBJECTS_MAX 4 /* that are printed */
 
 static const struct {
@@ -25,8 +26,6 @@ static const struct {
 } rv_names[] = {
 #define NAME(rv) {rv, #rv},
 #include "common/pkcs11/rv.inc"
-
-#define DAY_MS (24 * 3600 * 1000)
 #undef NAME
 };
 

@@ -454,6 +454,7 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
 {
     struct cli_table *table = key_table_new(false /* has_tokens */, is_json);
 
+    cli_table_set_optional(table, "FINGERPRINT,KEY SET,SINCE,ID,BACK END,POLICY CLASS,ALGORITHM");
     for (size_t i = 0; i < n; i++)
         key_table_add(table, NULL, keys[i], is_json);
 

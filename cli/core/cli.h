@@ -170,11 +170,11 @@ void cli_table_time(struct cli_table *table, uint64_t utc_ms);
 void cli_table_bool(struct cli_table *table, bool value);
 
 /* Names the columns that a narrow terminal may leave out, by heading, the least important first.
- * The list ends with NULL, and must outlive the table. */
-void cli_table_set_optional(struct cli_table *table, const char *const *headings);
+ * They are separated by commas. `headings` must outlive the table. */
+void cli_table_set_optional(struct cli_table *table, const char *headings);
 
-/* Prints the table to standard output. If it is wider than the terminal even without its empty and
- * optional columns, each row is printed as a list of its cells instead. */
+/* Prints the table to standard output. To fit a terminal, it leaves out empty and optional columns
+ * and cuts long labels. If that is not enough, it prints each row as a list of its cells. */
 void cli_table_print(const struct cli_table *table);
 
 /* Prints each row of a JSON table as one line. */

@@ -24,6 +24,7 @@
 
 #define COLUMNS_MAX 16 /* of a text table */
 #define LABEL_SIZE 128
+#define LABEL_WIDTH_MIN 16
 #define LIST_SIZE 1024
 
 struct cli_table {
@@ -35,8 +36,8 @@ struct cli_table {
     /* For text; NULL for JSON. */
     struct libscols_table *text;
     struct libscols_line *line;
-    const char *const *optional; /* may be NULL */
-    size_t widths[COLUMNS_MAX];  /* of the widest cells, without the headings */
+    const char *optional;       /* may be NULL */
+    size_t widths[COLUMNS_MAX]; /* of the widest cells, without the headings */
 
     /* For JSON; NULL for text. */
     json_t *rows;
@@ -226,23 +227,34 @@ json_t *cli_table_get_json(const struct cli_table *table)
     return table->rows;
 }
 
-void cli_table_set_optional(struct cli_table *table, const char *const *headings)
+void cli_table_set_optional(struct cli_table *table, const char *headings)
 {
     table->optional = headings;
 }
 
-static bool fits(const struct cli_table *table, size_t limit)
+static size_t table_width(const struct cli_table *table)
 {
     size_t width = 0;
 
     for (size_t i = 0; table->columns[i].heading; i++)
         if (!scols_column_is_hidden(scols_table_get_column(table->text, i)))
             width += (width > 0) + MAX(table->widths[i], strlen(table->columns[i].heading));
-    return width <= limit;
+    return width;
+}
+
+/* Returns the index of the column whose heading is the `len` bytes at `name`, or COLUMNS_MAX. */
+static size_t find_column(const struct cli_table *table, const char *name, size_t len)
+{
+    for (size_t i = 0; table->columns[i].heading; i++)
+        if (strlen(table->columns[i].heading) == len &&
+            !memcmp(table->columns[i].heading, name, len))
+            return i;
+    return COLUMNS_MAX;
 }
 
 static void hide_column(const struct cli_table *table, size_t i)
 {
+    assert(i < COLUMNS_MAX);
     scols_column_set_flags(scols_table_get_column(table->text, i), SCOLS_FL_HIDDEN);
 }
 
@@ -251,21 +263,48 @@ static bool narrow(const struct cli_table *table, size_t limit)
 {
     bool has_omitted = false;
 
-    for (size_t i = 0; table->columns[i].heading && !fits(table, limit); i++)
+    for (size_t i = 0; table->columns[i].heading && table_width(table) > limit; i++)
         if (table->widths[i] == 0)
             hide_column(table, i);
 
-    for (const char *const *name = table->optional; name && *name && !fits(table, limit); name++) {
-        for (size_t i = 0; table->columns[i].heading; i++)
-            if (strcmp(table->columns[i].heading, *name) == 0)
-                hide_column(table, i);
+    for (const char *name = table->optional; name && *name && table_width(table) > limit;) {
+        size_t len = strcspn(name, ",");
+
+        hide_column(table, find_column(table, name, len));
+        name += len + (name[len] == ',');
         has_omitted = true;
     }
 
     return has_omitted;
 }
 
-static void print_as_lists(const struct cli_table *table)
+/* Any client can choose a long label, so that must not turn a whole table into lists. Returns false
+ * if the labels cannot give up `excess` columns. */
+static bool cut_labels(const struct cli_table *table, size_t excess)
+{
+    const size_t i = find_column(table, "LABEL", strlen("LABEL"));
+    struct libscols_line *line = NULL;
+
+    if (i == COLUMNS_MAX || table->widths[i] < excess + LABEL_WIDTH_MIN)
+        return false;
+
+    struct libscols_iter *lines = scols_new_iter(SCOLS_ITER_FORWARD);
+    cli_check_allocation(lines != NULL);
+    while (scols_table_next_line(table->text, lines, &line) == 0) {
+        const char *label = scols_cell_get_data(scols_line_get_cell(line, i));
+        char text[LABEL_SIZE + sizeof("...")];
+
+        snprintf(text, LABEL_SIZE, "%s", label ? label : "");
+        for (size_t len = strlen(text); width_of(text) > table->widths[i] - excess;)
+            memcpy(&text[--len], "...", sizeof("..."));
+        cli_check_allocation(scols_line_set_data(line, i, text) == 0);
+    }
+
+    scols_free_iter(lines);
+    return true;
+}
+
+static void print_as_lists(const struct cli_table *table, size_t limit)
 {
     struct libscols_iter *lines = scols_new_iter(SCOLS_ITER_FORWARD);
     struct libscols_line *line = NULL;
@@ -278,9 +317,15 @@ static void print_as_lists(const struct cli_table *table)
         for (size_t i = 0; table->columns[i].heading; i++) {
             const char *text = scols_cell_get_data(scols_line_get_cell(line, i));
 
-            if (text && text[0] != '\0')
-                cli_print_wrapped(printf("%-15s", table->columns[i].heading), "\n                ",
-                                  text);
+            if (!text || text[0] == '\0')
+                continue;
+
+            /* Wrap only where necessary, because that merges runs of spaces. */
+            int column = printf("%-15s", table->columns[i].heading);
+            if ((size_t)column + width_of(text) < limit)
+                printf(" %s\n", text);
+            else
+                cli_print_wrapped(column, "\n                ", text);
         }
     }
 
@@ -301,15 +346,16 @@ void cli_table_print(const struct cli_table *table)
         limit = terminal.ws_col;
 
     bool has_omitted = narrow(table, limit);
-    if (!fits(table, limit)) {
-        print_as_lists(table);
+    size_t width = table_width(table);
+    if (width > limit && !cut_labels(table, width - limit)) {
+        print_as_lists(table, limit);
         return;
     }
 
     /* Keep libsmartcols from fitting the table again, which would break cells across lines. */
     scols_table_set_termforce(table->text, SCOLS_TERMFORCE_NEVER);
     cli_check_allocation(scols_print_table(table->text) == 0);
-    if (has_omitted)
+    if (has_omitted || width > limit)
         puts("(Some columns do not fit. Append `| less -S` to see all.)");
 }
 

@@ -59,6 +59,8 @@ static void print_alerts(Kmw__AlertListReply *list, bool is_json)
         qsort(list->alerts, list->n_alerts, sizeof(*list->alerts), compare_ids);
 
     struct cli_table *table = cli_table_new("alerts", columns, is_json);
+
+    cli_table_set_optional(table, "FIRST,KIND,KEY,TOKEN,SOURCE");
     for (size_t i = 0; i < list->n_alerts; i++)
         add_row(table, list->alerts[i]);
 

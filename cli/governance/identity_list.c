@@ -118,6 +118,7 @@ enum cli_exit identity_print(struct km_client *client, const char *only, bool is
     if (code == CLI_OK && (listing.n > 0 || is_json)) {
         struct cli_table *table = cli_table_new("identities", columns, is_json);
 
+        cli_table_set_optional(table, "INVITED BY,ISSUER,REASON,REVOKED BY");
         qsort(listing.entries, listing.n, sizeof(listing.entries[0]), compare_entries);
         for (size_t i = 0; i < listing.n; i++)
             add_row(table, listing.entries[i], is_json);

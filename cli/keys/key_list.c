@@ -9,9 +9,6 @@
 #include "common/util/log.h"
 #include "common/wire/message.h"
 
-static const char *const optional_columns[] = {"FINGERPRINT", "OBJECT",   "KEY SET",      "SINCE",
-                                               "ID",          "BACK END", "POLICY CLASS", NULL};
-
 static const struct cli_column violation_columns[] = {
     {"TOKEN", "token"},
     {"ID", "id"},
@@ -61,7 +58,7 @@ static struct cli_table *new_table(const struct listing *listing)
         return cli_table_new("keys", violation_columns, cli_options.is_json);
 
     struct cli_table *table = key_table_new(shows_tokens(), cli_options.is_json);
-    cli_table_set_optional(table, optional_columns);
+    cli_table_set_optional(table, "FINGERPRINT,OBJECT,KEY SET,SINCE,ID,BACK END,POLICY CLASS");
     return table;
 }
 
@@ -207,6 +204,8 @@ static void print_table(const struct listing *listing, enum cli_exit code)
 {
     if (listing->n_rows > 0 || (code == CLI_OK && cli_options.is_json))
         cli_table_print(listing->table);
+    else if (code == CLI_OK && !listing->is_noncompliant && listing->selector.label)
+        printf("no keys with the label '%s'\n", listing->selector.label);
     else if (code == CLI_OK)
         puts(listing->is_noncompliant
                  ? "no noncompliant keys among the keys that this identity can see"

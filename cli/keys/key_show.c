@@ -152,7 +152,10 @@ static const char *position_of(const Kmw__KeyInfo *version)
 
 struct cli_table *key_versions_new(bool is_json)
 {
-    return cli_table_new("versions", version_columns, is_json);
+    struct cli_table *table = cli_table_new("versions", version_columns, is_json);
+
+    cli_table_set_optional(table, "CREATOR,CREATED");
+    return table;
 }
 
 void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool is_json)

@@ -136,6 +136,8 @@ enum cli_exit cli_token_list(void)
     struct cli_table *failures =
         cli_table_new("pin_failures", failure_columns, cli_options.is_json);
 
+    cli_table_set_optional(tokens, "SERIAL,INSTANCE,SLOT,CONSISTENCY");
+
     for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
         add_row(tokens, reply->token_list->tokens[i]);
         add_failure_rows(failures, reply->token_list->tokens[i]);

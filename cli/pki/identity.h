@@ -21,8 +21,7 @@ ProtobufCBinaryData identity_public_key(EVP_PKEY *key);
 enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who, EVP_PKEY *key,
                                         X509 **ret);
 
-/* Does what `keymoot renew` does, but leaves a certificate from the offline CA alone. The arguments
- * are those of cluster_open. */
+/* Does what `keymoot renew` does, but leaves a certificate from the offline CA alone. */
 enum cli_exit identity_renew_if_due(void);
 
 /* Return a memory BIO with the PEM text of their argument. Free it with BIO_free. */

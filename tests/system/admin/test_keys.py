@@ -316,9 +316,9 @@ class Import(KeyTest):
 
 
 class Listing(KeyTest):
-    def list_on_terminal(self, columns):
+    def list_on_terminal(self, columns, command="key list"):
         config = self.cluster.config("officer/officer")
-        terminal = Terminal("key", "list", "--config", config, columns=columns)
+        terminal = Terminal(*command.split(), "--config", config, columns=columns)
         self.assertEqual(terminal.finish(), 0)
 
         text = terminal.output.decode()
@@ -334,9 +334,14 @@ class Listing(KeyTest):
         for text in self.list_on_terminal(250), self.ok("list"):
             self.assertRegex(text, r"^.*FINGERPRINT\s+.* www +private .*\n$")
 
-        # A row that cannot fit becomes a list, and loses nothing.
+        for command in "token list", "identity list", "key suspend www --token pay":
+            self.assertRegex(self.list_on_terminal(80, command), r"^[A-Z ]+\r\n|has not seen")
+
+        # A row that cannot fit becomes a list, and loses nothing. A long label is cut instead.
+        self.assertRegex(self.list_on_terminal(48, "key resume www --token pay"), "\nFINGERPRINT ")
         self.ok("create", "x" * 60)
-        self.assertRegex(self.list_on_terminal(80), r"(?s)LABEL +x{60}.*FINGERPRINT")
+        self.assertRegex(self.list_on_terminal(80), r" x{20,}\.\.\. +secret ")
+        self.assertEqual(self.ok("list", "pay"), "no keys with the label 'pay'\n")
 
     def test_dates_show_in_the_state(self):
         self.start()

@@ -42,6 +42,7 @@ every_command_has_help() {
 
     expect 0 "  backup verify " help backup
     expect 0 "Usage: keymoot doctor " help doctor -- x
+    expect 0 "Run a cluster:" help help
     expect 0 "keymoot " version
     expect 0 "  cluster status " cluster --help
     fits_a_terminal cluster
