@@ -11,7 +11,9 @@
  */
 #include "server/recovery/data_dir.h"
 
+#include "common/audit/line.h"
 #include "common/util/clock.h"
+#include "common/util/log.h"
 #include "common/util/secret.h"
 #include "server/store/store_members.h"
 #include "server/disk/directory.h"
@@ -43,7 +45,7 @@ static const struct {
 
 static char *join(const char *directory, const char *name, char ret[PATH_MAX])
 {
-    snprintf(ret, PATH_MAX, "%.4000s/%s", directory, name);
+    snprintf(ret, PATH_MAX, "%.4000s/%.64s", directory, name);
     return ret;
 }
 
@@ -441,6 +443,54 @@ static enum km_err build(struct km_data_dir *dir, const char *staging, const str
     return err;
 }
 
+/* The server ignores a directory in audit/copies whose name is not a number. */
+static enum km_err set_aside_copy(struct km_data_dir *dir, const char *copies, const char *id)
+{
+    char from[PATH_MAX];
+    char to[PATH_MAX];
+    unsigned n = 0;
+
+    join(copies, id, from);
+    do
+        snprintf(to, sizeof(to), "%.4000s.old-%u", from, ++n);
+    while (access(to, F_OK) == 0);
+
+    enum km_err err = km_file_rename(from, to, &dir->error);
+    if (!err)
+        km_log(KM_LOG_WARN,
+               "moved the copy of the audit log of server %s to %s; it may be the only one and "
+               "is no longer exported, so keep it, and read its files with `zstd -dcf`",
+               id, to);
+    return err;
+}
+
+/* In a new history, only a committed audit head keeps an id from being used again, and a restore
+ * keeps none. An old copy would pass for the new log of that id, and refuse its records. */
+static enum km_err set_aside_audit_copies(struct km_data_dir *dir, struct km_store *store)
+{
+    char copies[PATH_MAX];
+    enum km_err err = KM_OK;
+
+    DIR *stream = opendir(join(dir->conf->data_dir, "audit/copies", copies));
+    if (!stream && errno == ENOENT)
+        return KM_OK;
+    if (!stream)
+        return km_fail(&dir->error, KM_ERR_IO, "cannot read %s: %s", copies, strerror(errno));
+
+    for (const struct dirent *entry; !err && (entry = readdir(stream));) {
+        struct km_audit_chain head;
+        char *end;
+        uint64_t server = strtoull(entry->d_name, &end, 10);
+
+        km_store_audit_head(store, server, &head.sequence, head.hash);
+        if (*end == '\0' && head.sequence == 0)
+            err = set_aside_copy(dir, copies, entry->d_name);
+    }
+
+    closedir(stream);
+    return err;
+}
+
 enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log *log)
 {
     char staging[PATH_MAX];
@@ -456,6 +506,8 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
         return err;
 
     err = build(dir, staging_path(dir, log->origin, staging), log);
+    if (!err && log->store)
+        err = set_aside_audit_copies(dir, log->store);
     if (!err && log->origin == KM_ORIGIN_RECOVER)
         err = km_file_rename(dir->log, dir->old_log, &dir->error);
     if (!err)

@@ -48,8 +48,9 @@ void km_data_dir_close(struct km_data_dir *dir);
 enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *log,
                               bool *ret_is_done) KM_CHECKED;
 
-/* Creates the log. A failed database write ends the process (disk_sqlite.h), which is as safe as
- * any other interruption. Errors: as km_data_dir_check and km_disk_sqlite_open. */
+/* Creates the log. With a `store`, first sets aside the copies of audit logs that have no head in
+ * it. A failed database write ends the process (disk_sqlite.h), which is as safe as any other
+ * interruption. Errors: as km_data_dir_check and km_disk_sqlite_open. */
 enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log *log) KM_CHECKED;
 
 /* True if `recover` has moved the old log aside but has not put the new one in its place. */

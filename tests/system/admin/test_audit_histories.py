@@ -16,6 +16,10 @@ def log_of(server, records):
     return [record for record in records if record["server"] == server]
 
 
+def stored(directory):
+    return parse("".join(path.read_text() for path in sorted(directory.glob("*.jsonl"))))
+
+
 def second_after(time_s):
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time_s + 1))
 
@@ -24,6 +28,7 @@ class NewHistory(BootstrapTest):
     def setUp(self):
         super().setUp()
         self.export = self.cluster.directory / "audit.jsonl"
+        self.copies = self.a.directory / "data/audit/copies"
         self.create()
         self.add(self.b)
 
@@ -74,20 +79,32 @@ class NewHistory(BootstrapTest):
         report = json.loads(self.verify(records, "--since", since, "--json").stdout)
         return failures(report["findings"])
 
-    def begin_history(self, joiner, *command, stdin=""):
-        succeeded(self.keymoot(*command, "--config", self.a.config, stdin=stdin))
+    def wait_for_copy(self):
+        wait_until(lambda: self.heads(self.b).own in self.heads(self.a).copies, "a has b's log")
+
+    def back_up(self, name):
+        """Returns the shares."""
+        options = ["--out", name, "--quorum", "1", "--shares", "1"]
+        return backup.printed_shares(self.administer("operator", "backup", *options).stdout)
+
+    def run_on(self, server, *command, stdin=""):
+        return succeeded(self.keymoot(*command, "--config", server.config, stdin=stdin))
+
+    def begin_history(self, joiner):
         self.start(self.a)
         self.cluster.operator().list_tokens()
         self.add(joiner)
 
-    def restore(self, joiner, minutes, lag_s=0, keeps_audit=False):
-        """Restores a, `minutes` from now, and adds `joiner`. Returns the new records."""
-        options = ["--out", f"{minutes}.kmb", "--quorum", "1", "--shares", "1"]
-        shares = backup.printed_shares(self.administer("operator", "backup", *options).stdout)
+    def restore(self, joiner, minutes, lag_s=0, returns_audit=None):
+        """Restores a, `minutes` from now, and adds `joiner`. Returns the new records.
+
+        `returns_audit` puts a's audit directory back "before" or "after" the command.
+        """
+        shares = self.back_up(f"{minutes}.kmb")
         self.cluster.stop()
         data = self.a.directory / "data"
         lost = data.rename(data.with_name(f"lost-{minutes}"))
-        if keeps_audit:
+        if returns_audit == "before":
             data.mkdir(mode=0o700)
             (lost / "audit").rename(data / "audit")
         shutil.rmtree(joiner.directory, ignore_errors=True)
@@ -96,8 +113,12 @@ class NewHistory(BootstrapTest):
         Clock(self.a).set_offset(minutes * 60)
         Clock(joiner).set_offset(minutes * 60 - lag_s)
 
+        self.run_on(self.a, "restore", "--alone", "--from", f"{minutes}.kmb", stdin=shares)
+        if returns_audit == "after":
+            (lost / "audit").rename(data / "audit")
+
         n_old = len(self.records())
-        self.begin_history(joiner, "restore", "--alone", "--from", f"{minutes}.kmb", stdin=shares)
+        self.begin_history(joiner)
         return self.records()[n_old:]
 
     def test_a_server_reuses_an_id_after_a_restore(self):
@@ -198,14 +219,56 @@ class NewHistory(BootstrapTest):
         self.assertEqual(self.failures(a[1:] + b[1:], since), [])
         self.assertEqual(self.failures(old_b[-1:] + a[1:], since), [("missing", 2, 1, len(b))])
 
-    def test_a_copy_that_outlasts_the_restore_does_not_hide_the_new_log(self):
-        old_a, old_b, a, _ = self.restore_longer_logs(keeps_audit=True)
+    def test_each_restore_sets_aside_the_copies(self):
+        self.lengthen_logs(10)
+        self.wait_for_copy()
+        logs = [log_of(2, self.records())]
+
+        for minutes in (5, 10):
+            logs.append(log_of(2, self.restore(self.b, minutes, returns_audit="before")))
+            succeeded(self.verify())
+            self.wait_for_copy()
+
+        for name, log in zip(("2.old-1", "2.old-2", "2"), logs):
+            self.assertEqual(stored(self.copies / name)[: len(log)], log)
+
+    def test_all_members_are_restored_and_only_one_keeps_its_audit_directory(self):
+        self.wait_for_copy()
+        shares = self.back_up("all.kmb")
+        self.cluster.stop()
+        shutil.rmtree(self.a.directory / "data/raft")
+        shutil.rmtree(self.b.directory / "data")
+
+        heading = "\n[members]\n"
+        files = {s.config: s.config.read_text().split(heading) for s in (self.a, self.b)}
+        host, port = self.b.address
+        members = files[self.a.config][1] + f"2 = b b {host}:{port} {host}:{port + 50}\n"
+        for path, (settings, _) in files.items():
+            path.write_text(settings + heading + members)
+
+        command = ["restore", "--from", "all.kmb"]
+        self.assertIn("copies/2.old-1", self.run_on(self.a, *command, stdin=shares).stderr)
+
+        # This is the state after an interruption before the last step.
+        (self.a.directory / "data/raft").rename(self.a.directory / "data/raft.new-restore")
+        for server in (self.a, self.b):
+            self.run_on(server, *command, stdin=shares)
+            self.start(server)
+
+        for server in (self.a, self.b):
+            self.cluster.operator(server=server).list_tokens()
+        self.wait_for_copy()
+        self.extend_export()
+        succeeded(self.verify())
+        self.assertEqual({path.name for path in self.copies.iterdir()}, {"2", "2.old-1"})
+
+    def test_a_copy_that_is_put_back_after_the_restore_does_not_hide_the_new_log(self):
+        old_a, old_b, a, _ = self.restore_longer_logs(returns_audit="after")
         since = second_after(time.time())
 
         # The export takes the copy for b's log, and misses the new records.
         self.assertIn("FAILED", self.verify().stdout)
-        segments = sorted(self.b.directory.glob("data/audit/*.jsonl"))
-        b = parse("".join(path.read_text() for path in segments))
+        b = stored(self.b.directory / "data/audit")
         succeeded(self.verify(old_a + old_b + a + b))
 
         self.forget_checkpoints_of_b(time.time() * 1000)
@@ -247,8 +310,14 @@ class NewHistory(BootstrapTest):
 
     def test_a_server_gets_a_new_id_after_a_recovery(self):
         self.wait_for_commit()
+        self.wait_for_copy()
         self.cluster.stop()
         shutil.rmtree(self.b.directory)
-        self.begin_history(self.b, "recover", "--yes")
+
+        (self.copies / "3").mkdir()  # of a log whose head was never committed
+        self.run_on(self.a, "recover", "--yes")
+        self.assertEqual({path.name for path in self.copies.iterdir()}, {"2", "3.old-1"})
+
+        self.begin_history(self.b)
         succeeded(self.verify())
         self.assertEqual(self.members()["b"], (3, "voter"))
