@@ -45,6 +45,10 @@ static int compare_anchors(const void *left, const void *right)
     int order = memcmp(a->head.hash, b->head.hash, KM_AUDIT_HASH_LEN);
     if (order != 0)
         return order;
+
+    /* Put the log's own server first, so that no peer can backdate what that has signed. */
+    if (a->witness != b->witness && (a->witness == a->server || b->witness == b->server))
+        return a->witness == a->server ? -1 : 1;
     return compare_numbers(a->time_ms, b->time_ms);
 }
 

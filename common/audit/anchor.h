@@ -28,7 +28,7 @@ struct km_audit_anchor {
     uint64_t witness; /* a server's id */
     enum km_anchor_source source;
     uint8_t history[KM_AUDIT_HISTORY_LEN]; /* the history id of `witness`; zeros: unknown */
-    uint64_t first_known_ms;               /* the earliest `time_ms` of this head */
+    uint64_t first_known_ms;               /* when `server`, or else a peer, first had this head */
 };
 
 /* Starts as {0}. */
@@ -42,7 +42,7 @@ struct km_audit_anchors {
 enum km_err km_audit_anchors_add(struct km_audit_anchors *anchors,
                                  const struct km_audit_anchor *anchor) KM_CHECKED;
 
-/* Sorts the anchors by server, sequence number, hash and time, and sets `first_known_ms`. */
+/* Sorts the anchors by server, sequence number and hash, and sets `first_known_ms`. */
 void km_audit_anchors_sort(struct km_audit_anchors *anchors);
 
 /* Returns the index of the first sorted anchor that is not before this record, or anchors->n. */

@@ -9,6 +9,10 @@
  * must match in some generation of an export, and nothing else in the export excuses it. Anchors
  * are therefore judged at the end of the input.
  *
+ * Extra generations must not make room for forged records. An anchor therefore matches at most one
+ * generation, and a whole earlier one counts only if the log's own server has signed it. Records
+ * that it has not signed must be older than the next generation.
+ *
  * An anchor's history shows that a restore happened, and which generation a failure concerns. It
  * never excuses an anchor, because it does not identify a log: a recovery continues a log in a new
  * history, and a restored server may still hold a copy of an earlier generation.
@@ -29,10 +33,10 @@
 #include <sys/param.h>
 
 #define LOGS_MAX 1024
-#define FAILURES_MAX 100  /* reported for one log */
-#define GAPS_MAX 32       /* in one generation that are explained; further ones simply fail */
-#define RESTARTS_MAX 4096 /* of all logs; further ones fail */
-#define HISTORIES_MAX 32  /* that are remembered for one generation */
+#define FAILURES_MAX 100   /* reported for one log */
+#define GAPS_MAX 32        /* in one generation that are explained; further ones simply fail */
+#define GENERATIONS_MAX 32 /* of one log; further ones fail */
+#define HISTORIES_MAX 32   /* that are remembered for one generation */
 #define TEXT_MAX 512
 #define DELAY_MAX_MS 60000           /* from a record's time until it is in the log */
 #define CLOCK_ERROR_MS (3600 * 1000) /* between two clocks that date a drop */
@@ -59,9 +63,10 @@ struct generation {
     struct km_audit_chain last; /* of the current run; zeros before the first record */
     uint64_t first;
     uint64_t first_ms;
-    uint64_t last_ms;
+    uint64_t newest_ms; /* since the last record that the log's own server has signed */
     uint64_t highest;
     uint64_t covered;
+    uint64_t self_signed; /* the last record that the log's own server has signed */
     struct {
         uint64_t sequence; /* 0: all records are covered */
         uint64_t time_ms;
@@ -90,7 +95,6 @@ struct km_verifier {
     struct km_verifier_conf conf;
     struct anchor_state *states; /* one for each anchor */
     uint64_t newest_anchor_ms;
-    unsigned n_restarts;
     uint64_t n_lines;
     struct log *logs;
     struct log unknown; /* for lines that name no server */
@@ -420,9 +424,11 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log)
  * an earlier one, or 0. Those of other servers can be far behind. */
 static uint64_t last_signed_ms(const struct km_verifier *verifier, const struct log *log)
 {
-    /* A last generation that no checkpoint knows must be newer than all of them. */
-    bool follows_all = !log->now->next && log->now->n_histories == 0;
+    bool follows_all = true;
     uint64_t time_ms = 0;
+
+    for (const struct generation *each = log->now; each; each = each->next)
+        follows_all &= each->n_histories == 0;
 
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
         const struct km_audit_anchor *anchor = anchor_at(verifier, i);
@@ -430,7 +436,10 @@ static uint64_t last_signed_ms(const struct km_verifier *verifier, const struct 
 
         if (anchor->source != KM_ANCHOR_CHECKPOINT || anchor->witness != log->server)
             continue;
-        if (follows_all || (matched != 0 && matched <= log->now->number))
+
+        /* A head that matches nothing was left out, so it is earlier. The head of an empty log
+         * could be that of any generation that is signed later. */
+        if (follows_all || (anchor->head.sequence != 0 && matched <= log->now->number))
             time_ms = MAX(time_ms, anchor->time_ms);
     }
 
@@ -465,7 +474,7 @@ static void report_verified(struct km_verifier *verifier, struct log *log)
     if (log->anchors_begin == log->anchors_end)
         doubt = "this server may not exist";
     else if ((now->number > 1 || now->is_restore) && now->covered == 0)
-        doubt = "the restore that the first one claims may not have happened";
+        doubt = "the restore that would explain this new log may not have happened";
 
     if (now->covered != 0)
         report(verifier, log, KM_FINDING_INTACT, now->first, now->covered, "verified");
@@ -492,7 +501,11 @@ static void judge_restart(struct km_verifier *verifier, struct log *log,
         if (each->own_history && has_history(now, each->own_history))
             is_restored = false;
 
-    if (is_restored)
+    if (now->next && now->first == 1 && !now->own_history)
+        report(verifier, log, KM_FINDING_MISPLACED, 1, now->covered,
+               "only other servers have signed this earlier log; if it is real, verify the parts "
+               "before and after the restore with --until and --since");
+    else if (is_restored)
         report(verifier, log, KM_FINDING_RESTORED, 1, 1, "a restore began a new log at %s", time);
     else if (previous)
         report(verifier, log, KM_FINDING_MISPLACED, 1, 1,
@@ -627,6 +640,10 @@ static uint64_t match_anchors(struct km_verifier *verifier, struct log *log,
         if (!km_audit_chain_equal(&anchor->head, head))
             continue;
 
+        if (verifier->states[i].generation != 0 && verifier->states[i].generation != now->number)
+            report(verifier, log, KM_FINDING_MISPLACED, now->first, head->sequence,
+                   "repeated: the export has them before the log begins again");
+
         verifier->states[i].generation = now->number;
         time_ms = anchor->first_known_ms;
 
@@ -634,8 +651,10 @@ static uint64_t match_anchors(struct km_verifier *verifier, struct log *log,
             now->anchored_ms = time_ms;
         if (now->n_histories < HISTORIES_MAX && !has_history(now, anchor->history))
             now->histories[now->n_histories++] = anchor->history;
-        if (anchor->witness == log->server)
+        if (anchor->witness == log->server) {
             now->own_history = anchor->history;
+            now->self_signed = head->sequence;
+        }
     }
 
     return time_ms;
@@ -650,7 +669,10 @@ static void check_anchors(struct km_verifier *verifier, struct log *log,
         return;
 
     log->now->covered = record->sequence;
-    log->now->oldest_uncovered.sequence = 0;
+
+    /* Keep checking the dates in a new generation for as long as only peers have signed it. */
+    if (log->now->number == 1 || log->now->own_history)
+        log->now->oldest_uncovered.sequence = 0;
 
     for (size_t k = 0; k < log->now->n_gaps; k++) {
         struct gap *gap = &log->now->gaps[k];
@@ -661,16 +683,15 @@ static void check_anchors(struct km_verifier *verifier, struct log *log,
 }
 
 /* If this fails, the record stays in the current generation, where it is misplaced. */
-static void begin_generation(struct km_verifier *verifier, struct log *log)
+static void begin_generation(struct log *log)
 {
-    if (verifier->n_restarts == RESTARTS_MAX)
+    if (log->now->number == GENERATIONS_MAX)
         return;
 
     struct generation *next = calloc(1, sizeof(*next));
     if (!next)
         return;
 
-    verifier->n_restarts++;
     next->number = log->now->number + 1;
     log->now->next = next;
     log->now = next;
@@ -679,8 +700,8 @@ static void begin_generation(struct km_verifier *verifier, struct log *log)
 static void add_record(struct km_verifier *verifier, struct log *log,
                        const struct km_audit_link *link, const char *line, size_t len)
 {
-    if (link->self.sequence == 1 && log->now->highest != 0 && link->time_ms > log->now->last_ms)
-        begin_generation(verifier, log);
+    if (link->self.sequence == 1 && log->now->highest != 0 && link->time_ms > log->now->newest_ms)
+        begin_generation(log);
 
     struct generation *now = log->now;
 
@@ -696,7 +717,7 @@ static void add_record(struct km_verifier *verifier, struct log *log,
     }
 
     now->last = link->self;
-    now->last_ms = link->time_ms;
+    now->newest_ms = MAX(now->newest_ms, link->time_ms);
     now->highest = MAX(now->highest, link->self.sequence);
 
     if (now->oldest_uncovered.sequence == 0 || link->time_ms < now->oldest_uncovered.time_ms) {
@@ -706,6 +727,10 @@ static void add_record(struct km_verifier *verifier, struct log *log,
 
     check_content(verifier, log, link, line, len);
     check_anchors(verifier, log, &link->self);
+
+    /* Forget earlier times, so that a clock that was once fast does not rule out a restore. */
+    if (now->self_signed == link->self.sequence)
+        now->newest_ms = link->time_ms;
 }
 
 /* A changed line usually still shows which record it was. */

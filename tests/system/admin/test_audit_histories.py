@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The audit log verifies when servers join a cluster that was restored or recovered."""
 
+import base64
 import json
 import shutil
+import subprocess
 import time
 
 from fixture import backup, wait_until
@@ -18,6 +20,14 @@ def log_of(server, records):
 
 def stored(directory):
     return parse("".join(path.read_text() for path in sorted(directory.glob("*.jsonl"))))
+
+
+def chained(records):
+    return parse("".join(rechain(records)))
+
+
+def shifted(record, seconds):
+    return record | {"time_ms": record["time_ms"] + seconds * 1000}
 
 
 def second_after(time_s):
@@ -137,7 +147,7 @@ class NewHistory(BootstrapTest):
             report = self.verify(log_of(1, old)[:1] + log_of(2, old) + new).stdout
             self.assertRegex(report, "1 export .* before the restore is truncated")
 
-        forged = parse("".join(rechain([b[0] | {"identity": "client/other"}, *b[1:]])))
+        forged = chained([b[0] | {"identity": "client/other"}, *b[1:]])
         self.assertRegex(self.verify(old + forged + a).stdout, "2 export .* changed ")
         self.assertRegex(self.verify(forged + a, "--since", since).stdout, "2 export .* changed ")
 
@@ -307,6 +317,68 @@ class NewHistory(BootstrapTest):
         soon = restore | {"time_ms": old[-1]["time_ms"] + 60000}
         for rest in ([restore, *log_of(2, old)], [soon, *log_of(2, old)], [*log_of(2, old), soon]):
             self.assertRegex(self.verify(backdated + rest).stdout, "2 export .* misplaced ")
+
+    def sign_as_b(self, records, **members):
+        """Adds a checkpoint in which b names each of `records` as a head."""
+        path = self.cluster.directory / "checkpoints"
+        body = [each for each in parse(path.read_text()) if each["signer"] == 2][-1] | members
+        body["heads"] = [{name: r[name] for name in ("server", "seq", "hash")} for r in records]
+        certificates = body.pop("certificates")
+        del body["signature"]
+
+        signed = "keymoot audit checkpoint\0" + json.dumps(body, separators=(",", ":"))[:-1]
+        command = ["openssl", "dgst", "-sha256", "-sign", self.b.directory / "server/server.key"]
+        signature = base64.b64encode(subprocess.check_output(command, input=signed.encode()))
+        body |= {"signature": signature.decode(), "certificates": certificates}
+        path.write_text(path.read_text() + json.dumps(body, separators=(",", ":")) + "\n")
+
+    def assert_misplaced(self, server, records, *options):
+        self.assertRegex(self.verify(records, *options).stdout, f"{server} export .* misplaced ")
+
+    def test_a_peer_cannot_sign_a_log_before_the_real_one(self):
+        records = self.records()
+        forged = chained([shifted(log_of(1, records)[0], -10)])
+
+        self.sign_as_b(forged, history="ab" * 16)
+        self.assert_misplaced(1, forged + records)
+
+    def test_a_peer_cannot_backdate_records_in_a_log_after_the_real_one(self):
+        records = self.records()
+        first = log_of(1, records)[0]
+        forged = chained([shifted(first, DAY), first])
+
+        self.sign_as_b(forged[-1:], history="ab" * 16)
+        self.assert_misplaced(1, records + forged)
+
+    def test_a_peer_cannot_backdate_the_heads_that_a_server_has_signed(self):
+        records = self.records()
+
+        self.sign_as_b(log_of(1, records), time_ms=1000)
+        found = self.failures(log_of(2, records), second_after(time.time() - DAY))
+        self.assertEqual([row[:2] for row in found], [("missing", 1)])
+
+    def test_the_start_of_a_log_cannot_stand_for_an_earlier_log(self):
+        records = self.records()
+        first = log_of(1, records)[0]
+
+        self.sign_as_b([first])  # as an honest peer does that lags behind
+        succeeded(self.verify())
+        self.assert_misplaced(1, chained([first, shifted(first, -1)]) + records)
+
+    def test_records_before_a_restore_cannot_be_dated_after_it(self):
+        old = self.records()
+        new = self.restore(self.b, minutes=5)
+        a = log_of(1, old)
+
+        forged = chained([*a, shifted(a[-1], DAY), a[-1]])
+        self.assert_misplaced(1, forged + log_of(2, old) + new)
+
+    def test_further_invented_logs_excuse_nothing(self):
+        a, first = log_of(1, self.records()), log_of(2, self.records())[0]
+        since = ["--since", second_after(time.time())]
+
+        self.assert_misplaced(2, [*a, shifted(first, -DAY), shifted(first, DAY)], *since)
+        self.assert_misplaced(2, a + [shifted(first, DAY + n) for n in range(100)], *since)
 
     def test_a_server_gets_a_new_id_after_a_recovery(self):
         self.wait_for_commit()
