@@ -15,6 +15,33 @@
 
 #define DATE_LEN 10 /* of 2027-01-15 */
 
+/* A certificate has only a server's name, but the verifier trusts the id in a checkpoint. True if
+ * other servers list that name, and none of them with the id that `source` claims. */
+static bool has_false_id(const struct audit_cluster *cluster, const struct audit_source *source)
+{
+    bool is_listed = false;
+
+    for (size_t i = 0; i < cluster->n_sources; i++) {
+        const struct audit_source *other = &cluster->sources[i];
+
+        /* Include a server whose checkpoint was refused, or a liar could silence its accuser. */
+        if (other == source || !other->reply || other->code != CLI_OK)
+            continue;
+
+        for (size_t k = 0; k < other->reply->audit_heads->n_members; k++) {
+            const Kmw__Server *member = other->reply->audit_heads->members[k];
+
+            if (strcmp(member->name, source->server.name) != 0)
+                continue;
+            if (member->id == source->reply->audit_heads->own->server)
+                return false;
+            is_listed = true;
+        }
+    }
+
+    return is_listed;
+}
+
 /* One invalid line would make every later verification fail, so none is written. */
 static bool is_valid(struct audit_source *source, const struct km_client_conf *conf,
                      X509_STORE *trusted)
@@ -51,6 +78,9 @@ static enum cli_exit write_checkpoints(struct audit_cluster *cluster, FILE *file
     for (size_t i = 0; code == CLI_OK && i < cluster->n_sources; i++) {
         struct audit_source *source = &cluster->sources[i];
 
+        if (source->is_up && has_false_id(cluster, source))
+            audit_source_fail(source,
+                              "the other servers know it under another id; one may be compromised");
         if (source->is_up && is_valid(source, &conf, trusted))
             fwrite(source->reply->audit_heads->checkpoint.data, 1,
                    source->reply->audit_heads->checkpoint.len, file);

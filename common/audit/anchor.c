@@ -71,14 +71,15 @@ void km_audit_anchors_sort(struct km_audit_anchors *anchors)
 size_t km_audit_anchors_find(const struct km_audit_anchors *anchors, uint64_t server,
                              uint64_t sequence)
 {
-    const struct km_audit_anchor key = {.server = server, .head.sequence = sequence};
     size_t low = 0;
     size_t high = anchors->n;
 
     while (low < high) {
         size_t middle = low + (high - low) / 2;
+        const struct km_audit_anchor *anchor = &anchors->list[middle];
 
-        if (compare_anchors(&anchors->list[middle], &key) < 0)
+        if (anchor->server < server ||
+            (anchor->server == server && anchor->head.sequence < sequence))
             low = middle + 1;
         else
             high = middle;

@@ -501,8 +501,8 @@ static void judge_restart(struct km_verifier *verifier, struct log *log,
         if (each->own_history && has_history(now, each->own_history))
             is_restored = false;
 
-    if (now->next && now->first == 1 && !now->own_history)
-        report(verifier, log, KM_FINDING_MISPLACED, 1, now->covered,
+    if (now->next && !now->own_history && (now->first == 1 || !begins_in_time(verifier, now)))
+        report(verifier, log, KM_FINDING_MISPLACED, now->first, now->covered,
                "only other servers have signed this earlier log; if it is real, verify the parts "
                "before and after the restore with --until and --since");
     else if (is_restored)
@@ -647,11 +647,16 @@ static uint64_t match_anchors(struct km_verifier *verifier, struct log *log,
         verifier->states[i].generation = now->number;
         time_ms = anchor->first_known_ms;
 
-        if (now->n_histories == 0 || time_ms < now->anchored_ms)
+        /* Once the log's own server has signed, ignore the dates of its peers. */
+        const bool is_own = anchor->witness == log->server;
+        if (now->n_histories == 0 || (is_own && !now->own_history))
             now->anchored_ms = time_ms;
+        else if (is_own || !now->own_history)
+            now->anchored_ms = MIN(now->anchored_ms, time_ms);
+
         if (now->n_histories < HISTORIES_MAX && !has_history(now, anchor->history))
             now->histories[now->n_histories++] = anchor->history;
-        if (anchor->witness == log->server) {
+        if (is_own) {
             now->own_history = anchor->history;
             now->self_signed = head->sequence;
         }

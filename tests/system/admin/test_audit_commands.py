@@ -11,6 +11,7 @@ import time
 
 from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, made, mechanism, wait_until
 from fixture.audit import ALL_RECORDS, Auditor, encode, failures, parse, rechain
+from fixture.audit import sign_checkpoint
 from fixture.backup import restore, take_backup
 from fixture.impostor import Impostor
 from fixture.members import reissue, replace, wait_until_bound
@@ -401,6 +402,25 @@ class Searching(AuditTest):
         heads.checkpoint = b'{"checkpoint":1,"signature":"AAAA"}\n'
         self.auditor.checkpoint(status=3)
         self.assertEqual(len(parse(self.auditor.checkpoint_file.read_text())), 2)
+
+    def test_a_server_cannot_sign_a_checkpoint_under_another_id(self):
+        self.start()
+        c = self.cluster.servers[2]
+        request = {"wants_checkpoint": True}
+        heads = self.cluster.auditor(server=c).call(audit_heads=request).audit_heads
+        forged = json.loads(heads.checkpoint) | {"signer": 1}
+        heads.checkpoint = sign_checkpoint(forged, self.cluster.directory / "pki/c.key").encode()
+        heads.own.server = 1
+        for member in heads.members:
+            member.id = 4 - member.id
+
+        impostor = Impostor(self.cluster, c)
+        self.addCleanup(impostor.close)
+        impostor.reply = {"audit_heads": heads}
+
+        self.auditor.checkpoint(status=3)
+        lines = parse(self.auditor.checkpoint_file.read_text())
+        self.assertEqual([line["signer"] for line in lines], [1, 2])
 
     def test_only_auditors_and_officers_read_and_only_with_a_lease(self):
         self.start()

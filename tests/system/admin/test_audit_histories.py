@@ -1,14 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The audit log verifies when servers join a cluster that was restored or recovered."""
 
-import base64
 import json
 import shutil
-import subprocess
 import time
 
 from fixture import backup, wait_until
-from fixture.audit import encode, failures, parse, rechain
+from fixture.audit import encode, failures, parse, rechain, sign_checkpoint
 from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
 from fixture.enrollment import succeeded
@@ -322,15 +320,10 @@ class NewHistory(BootstrapTest):
         """Adds a checkpoint in which b names each of `records` as a head."""
         path = self.cluster.directory / "checkpoints"
         body = [each for each in parse(path.read_text()) if each["signer"] == 2][-1] | members
-        body["heads"] = [{name: r[name] for name in ("server", "seq", "hash")} for r in records]
-        certificates = body.pop("certificates")
-        del body["signature"]
-
-        signed = "keymoot audit checkpoint\0" + json.dumps(body, separators=(",", ":"))[:-1]
-        command = ["openssl", "dgst", "-sha256", "-sign", self.b.directory / "server/server.key"]
-        signature = base64.b64encode(subprocess.check_output(command, input=signed.encode()))
-        body |= {"signature": signature.decode(), "certificates": certificates}
-        path.write_text(path.read_text() + json.dumps(body, separators=(",", ":")) + "\n")
+        names = "server", "seq", "hash", "first"
+        body["heads"] = [{name: r[name] for name in names if name in r} for r in records]
+        line = sign_checkpoint(body, self.b.directory / "server/server.key")
+        path.write_text(path.read_text() + line)
 
     def assert_misplaced(self, server, records, *options):
         self.assertRegex(self.verify(records, *options).stdout, f"{server} export .* misplaced ")
@@ -341,6 +334,31 @@ class NewHistory(BootstrapTest):
 
         self.sign_as_b(forged, history="ab" * 16)
         self.assert_misplaced(1, forged + records)
+
+    def test_a_peer_cannot_sign_an_earlier_log_whose_start_has_expired(self):
+        records = self.records()
+        forged = chained([shifted(log_of(1, records)[0], -10)] * 3)
+
+        self.sign_as_b([forged[-1] | {"first": 2}], history="ab" * 16)
+        self.assert_misplaced(1, forged[1:] + records)
+
+    def test_a_peer_cannot_hide_the_records_before_the_first_own_head(self):
+        a = log_of(1, self.records())
+
+        self.sign_as_b(a[:1], time_ms=1000)
+        rest = [record for record in self.records() if record != a[0]]
+        found = self.failures(rest, second_after(time.time() - DAY))
+        self.assertEqual(found, [("missing", 1, 1, 1)])
+
+    def test_the_checkpoint_of_an_empty_log_dates_its_first_record(self):
+        records = self.records()
+        first = records[-1] | {"server": 3, "seq": 1, "prev": "0" * 64}
+
+        self.sign_as_b([{"server": 3, "seq": 0, "hash": "0" * 64}], signer=3,
+                       time_ms=first["time_ms"])
+        self.sign_as_b(records[-1:], time_ms=first["time_ms"] + 1000)
+        succeeded(self.verify([*records, first]))
+        self.assert_misplaced(3, [*records, shifted(first, -DAY)])
 
     def test_a_peer_cannot_backdate_records_in_a_log_after_the_real_one(self):
         records = self.records()
