@@ -235,7 +235,10 @@ static const struct km_audit_anchor *find_before_drop(const struct km_verifier *
  * verified period. */
 static bool begins_in_time(const struct km_verifier *verifier, const struct generation *generation)
 {
-    if (generation->covered != 0 && generation->first_ms < verifier->conf.since_ms)
+    /* Believe a peer about the first record's date only if the log's own server signed nothing. */
+    uint64_t trusted = generation->own_history ? generation->self_signed : generation->covered;
+
+    if (trusted >= generation->first && generation->first_ms < verifier->conf.since_ms)
         return true;
     return generation->n_histories > 0 && generation->anchored_ms < verifier->conf.since_ms;
 }

@@ -350,6 +350,17 @@ class NewHistory(BootstrapTest):
         found = self.failures(rest, second_after(time.time() - DAY))
         self.assertEqual(found, [("missing", 1, 1, 1)])
 
+    def test_a_peers_backdated_record_does_not_stand_for_the_log_before_it(self):
+        records = self.records()
+        own = parse((self.cluster.directory / "checkpoints").read_text())[0]["heads"][0]
+        self.assertEqual(own["server"], 1)
+        a = log_of(1, records)[: own["seq"]]
+        forged = chained([*a, shifted(a[-1], -2 * DAY)])[-1:]
+
+        self.sign_as_b(log_of(1, records) + forged, time_ms=1000)
+        found = self.failures(forged + log_of(2, records), second_after(time.time() - DAY))
+        self.assertEqual(found, [("missing", 1, 1, len(a))])
+
     def test_the_checkpoint_of_an_empty_log_dates_its_first_record(self):
         records = self.records()
         first = records[-1] | {"server": 3, "seq": 1, "prev": "0" * 64}
