@@ -627,6 +627,19 @@ static void check_content(struct km_verifier *verifier, struct log *log,
     json_decref(record);
 }
 
+/* An overflow is a failure, because invented histories could otherwise displace the real one. */
+static void add_history(struct km_verifier *verifier, struct log *log,
+                        const struct km_audit_anchor *anchor)
+{
+    if (log->now->n_histories < HISTORIES_MAX)
+        log->now->histories[log->now->n_histories++] = anchor->history;
+    else if (log->n_failures == 0)
+        report(
+            verifier, log, KM_FINDING_CHANGED, anchor->head.sequence, anchor->head.sequence,
+            "the checkpoints name more than %d histories for this log; a signer may be compromised",
+            HISTORIES_MAX);
+}
+
 /* Ties the anchors of `head` to the current generation. Returns the time of the earliest one, or
  * UINT64_MAX if there is none. */
 static uint64_t match_anchors(struct km_verifier *verifier, struct log *log,
@@ -657,8 +670,8 @@ static uint64_t match_anchors(struct km_verifier *verifier, struct log *log,
         else if (is_own || !now->own_history)
             now->anchored_ms = MIN(now->anchored_ms, time_ms);
 
-        if (now->n_histories < HISTORIES_MAX && !has_history(now, anchor->history))
-            now->histories[now->n_histories++] = anchor->history;
+        if (!has_history(now, anchor->history))
+            add_history(verifier, log, anchor);
         if (is_own) {
             now->own_history = anchor->history;
             now->self_signed = head->sequence;

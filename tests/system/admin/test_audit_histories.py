@@ -361,6 +361,11 @@ class NewHistory(BootstrapTest):
         found = self.failures(forged + log_of(2, records), second_after(time.time() - DAY))
         self.assertEqual(found, [("missing", 1, 1, len(a))])
 
+    def test_invented_histories_cannot_displace_the_real_one(self):
+        for n in range(33):
+            self.sign_as_b(log_of(1, self.records())[:1], history=f"{n:032x}")
+        self.assertRegex(self.verify().stdout, "1 export .* changed .* more than 32 histories")
+
     def test_the_checkpoint_of_an_empty_log_dates_its_first_record(self):
         records = self.records()
         first = records[-1] | {"server": 3, "seq": 1, "prev": "0" * 64}
