@@ -178,23 +178,22 @@ static const struct source {
     void (*offer)(void);
     const char *words[7];
 } sources[] = {
-    {"@(key|token) @(create|import) --?(label) LABEL", .offer = NULL}, /* a new name */
-    {"hsm *", .offer = NULL}, /* these take no client.conf */
+    {"@(key|token|cluster) @(create|import|invite) --?(label|server) *", .offer = NULL}, /* new */
+    {"@(hsm|pki) * @(LABEL|ROLE/NAME)", .offer = NULL}, /* these take no client.conf */
     {"* --?(to-)token *", .offer = offer_tokens},
     {"token * LABEL", .offer = offer_tokens},
-    {"* --@(label|key|to-key) @(LABEL|KEY)", .offer = offer_keys},
+    {"* --?(key|to-key) @(LABEL|KEY)", .offer = offer_keys},
     {"secret * -- *", .offer = offer_secrets},
     {"* --secret NAME", .offer = offer_secrets},
-    {"* --server NAME", .offer = offer_servers},
-    {"* --?(leader-)zone *", .offer = offer_zones},
-    {"* @(ROLE/NAME|IDENTITY)", .offer = offer_identities},
+    {"* SERVER", .offer = offer_servers},
+    {"* ZONE*", .offer = offer_zones},
+    {"* ROLE/NAME", .offer = offer_identities},
     {"approval * ID", .offer = offer_open_approvals},
     {"* --algorithm *", .offer = offer_algorithms},
     {"* --action *", .offer = offer_actions},
     {"* --consistency *", .words = {"lease", "strict"}},
     {"* --mode *", .words = {"transparent", "versioned", "staged"}},
     {"* --protection *", .words = {"hsm", "tpm", "none"}},
-    {"* --role *", .words = {"server", "client", "operator", "officer", "auditor", "custodian"}},
     {"* --usage *", .words = {"encrypt", "decrypt", "sign", "wrap", "derive"}},
 };
 
@@ -230,7 +229,7 @@ static void offer_options(const struct km_option *options)
     char name[WORD_SIZE];
 
     for (; options->target; options++) {
-        if (options->name) {
+        if (options->name && options->help) {
             snprintf(name, sizeof(name), "--%s", options->name);
             offer(name);
         }

@@ -706,6 +706,42 @@ const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint6
     return cluster_find(status, id);
 }
 
+static const Kmw__Server *find_last_selected(const struct cluster_selector *selector,
+                                             Kmw__Server *const *servers, size_t n)
+{
+    while (n-- > 0)
+        if (selector->name ? strcmp(servers[n]->name, selector->name) == 0
+                           : servers[n]->id == selector->id)
+            return servers[n];
+    return NULL;
+}
+
+enum cli_exit cluster_select(struct km_client *client, const struct cluster_selector *selector,
+                             Kmw__Reply **ret_reply, const Kmw__Server **ret)
+{
+    char id[16];
+
+    if (!selector->name == (selector->id == 0))
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "give either a server's name or --id; see `keymoot cluster status`");
+
+    enum cli_exit code = cluster_fetch_status(client, ret_reply);
+    if (code != CLI_OK)
+        return code;
+
+    const Kmw__ClusterStatusReply *status = (*ret_reply)->cluster_status;
+    *ret = find_last_selected(selector, status->servers, status->n_servers);
+    if (!*ret)
+        *ret = find_last_selected(selector, status->removed, status->n_removed);
+    if (*ret)
+        return CLI_OK;
+
+    snprintf(id, sizeof(id), "%u", selector->id);
+    return KM_LOG_FAILURE(CLI_REFUSED,
+                          "the cluster has no server %s%s; see `keymoot cluster status`",
+                          selector->name ? "named " : "", selector->name ? selector->name : id);
+}
+
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status)
 {
     unsigned level = status->n_servers > 0 ? status->servers[0]->feature_level : 0;

@@ -20,11 +20,18 @@
 
 #define CLUSTER_MALFORMED_REPLY "the server's reply is malformed; check its version"
 
+/* The arguments that select a server. */
+struct cluster_selector {
+    const char *name; /* or NULL */
+    unsigned id;      /* or 0 */
+};
+
 /* Rows for option tables. */
 /* clang-format off */
-#define CLUSTER_MEMBER_OPTION(target) \
-    {"id", KM_OPT_NUMBER, target, "ID", .help = "server id, as in `keymoot cluster status`", \
-     .is_required = true, .min = 1, .max = UINT_MAX}
+#define CLUSTER_MEMBER_OPTIONS(selector) \
+    {NULL, KM_OPT_TEXT, &(selector)->name, "SERVER", .help = "the server's name"}, \
+    {"id", KM_OPT_NUMBER, &(selector)->id, "ID", .min = 1, .max = UINT_MAX, \
+     .help = "select by id, which unlike the name is never used for another server"}
 #define CLUSTER_RECONFIGURE_OPTION(target) \
     {"timeout", KM_OPT_NUMBER, target, "SECONDS", \
      .help = "time to wait for the change (default: 30)", .min = 1, .max = 86400}
@@ -139,6 +146,12 @@ const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t 
 /* As cluster_find, but also finds removed servers. */
 const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id);
 
+/* Fetches the status, and points `*ret` at the selected server in it: a member or, so that its
+ * removal can be completed, the last such server that was removed. The caller frees `*ret_reply`,
+ * also after a failure. */
+enum cli_exit cluster_select(struct km_client *client, const struct cluster_selector *selector,
+                             Kmw__Reply **ret_reply, const Kmw__Server **ret);
+
 /* Returns the highest feature level that all members support, or 0 if one has not reported its
  * level. */
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);
@@ -172,6 +185,11 @@ void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusRep
  * lines for client.conf. `successor` is the server that replaces it, or NULL. */
 enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server,
                              Kmw__Server *successor, unsigned timeout_s);
+
+/* Calls cluster_select, cluster_print_removal and, after a confirmation, cluster_remove. */
+enum cli_exit cluster_confirm_and_remove(struct km_client *client,
+                                         const struct cluster_selector *selector,
+                                         unsigned timeout_s);
 
 /* A format, which takes the path of an encrypted master key file. */
 #define CLUSTER_BACKUP_ADVICE                                                       \

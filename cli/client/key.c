@@ -277,7 +277,7 @@ enum cli_exit key_find_one(struct login *login, const struct key_selector *selec
     struct key_selector by_key = *selector;
 
     if (!selector->id && !selector->label && !selector->object)
-        return KM_LOG_FAILURE(CLI_USAGE, "select a key with --label, --id or --object");
+        return KM_LOG_FAILURE(CLI_USAGE, "give the key's label, or --id or --object");
 
     by_key.is_by_key = !selector->object;
 

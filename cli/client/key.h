@@ -25,8 +25,7 @@ struct key_selector {
 
 /* clang-format off */
 #define KEY_NAME_OPTIONS(selector) \
-    {"label", KM_OPT_TEXT, &(selector)->label, "LABEL", .help = "select by CKA_LABEL", \
-     .is_operand = true}, \
+    {NULL, KM_OPT_TEXT, &(selector)->label, "LABEL", .alias = "label", .help = "the key's label"}, \
     {"id", KM_OPT_TEXT, &(selector)->id, "HEX", .help = "select by CKA_ID"}, \
     {"object", KM_OPT_TEXT, &(selector)->object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}

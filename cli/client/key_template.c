@@ -204,7 +204,7 @@ enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE ty
     *ret = (struct new_key){.options = options, .type = type};
 
     if (!km_is_printable(options->label))
-        return KM_LOG_FAILURE(CLI_USAGE, "--label takes UTF-8 without control characters");
+        return KM_LOG_FAILURE(CLI_USAGE, "a label takes UTF-8 without control characters");
     if (options->is_readable && km_key_type_is_asymmetric(type))
         return KM_LOG_FAILURE(CLI_USAGE, "--readable is only for secret keys, such as aes-256");
 

@@ -55,9 +55,6 @@ struct new_key_options {
 };
 
 /* clang-format off */
-#define NEW_KEY_LABEL_OPTION(options, as_operand) \
-    {"label", KM_OPT_TEXT, &(options)->label, "LABEL", .help = "the key's CKA_LABEL", \
-     .is_required = true, .is_operand = as_operand}
 #define NEW_KEY_OPTIONS(options) \
     {"usage", KM_OPT_TEXT, &(options)->usage, "USAGE", \
      .help = "the key's one purpose: encrypt, decrypt, wrap, sign or derive (default: by " \

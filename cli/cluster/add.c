@@ -237,9 +237,9 @@ enum cli_exit cli_cluster_move(void)
 {
     const char *address = NULL;
     const char *peer = NULL;
-    unsigned id = 0;
+    struct cluster_selector selector = {0};
     const struct km_option options[] = {
-        CLUSTER_MEMBER_OPTION(&id),
+        CLUSTER_MEMBER_OPTIONS(&selector),
         {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "new address for clients"},
         {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "new address for the other servers"},
         {0},
@@ -248,7 +248,7 @@ enum cli_exit cli_cluster_move(void)
         options,
         "The server keeps its id, its data and its certificate. After this command, change the "
         "addresses in its server.conf and restart it. The command is safe to repeat.",
-        "--id 3 --address 10.0.5.1:7000 --peer 10.0.5.1:7001",
+        "c --address 10.0.5.1:7000 --peer 10.0.5.1:7001",
     };
 
     cli_parse(&usage);
@@ -258,20 +258,10 @@ enum cli_exit cli_cluster_move(void)
         return CLI_USAGE;
 
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    const Kmw__Server *server = NULL;
 
-    struct km_client *client = cluster_connect();
-    enum cli_exit code = cluster_fetch_status(client, &reply);
-    if (code != CLI_OK)
-        return code;
-
-    const Kmw__Server *server = cluster_find(reply->cluster_status, id);
-    if (server)
-        code = move(client, server, address, peer);
-    else
-        code = KM_LOG_FAILURE(CLI_REFUSED,
-                              "the cluster has no server %u; see `keymoot cluster status`", id);
-
-    return code;
+    enum cli_exit code = cluster_select(cluster_connect(), &selector, &reply, &server);
+    return code == CLI_OK ? move(cluster_connect(), server, address, peer) : code;
 }
 
 /* Polls the status until server `id` is down, or DOWN_POLLS_MAX times. Returns the last status. */

@@ -46,8 +46,8 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
     if (err)
         return KM_LOG_FAILURE(
             KM_ERR_CONF,
-            "%s is not a custodian of cluster %s: %s; see `keymoot pki issue --role custodian`",
-            path, conf->cluster, error.reason);
+            "%s is not a custodian of cluster %s: %s; see `keymoot pki issue custodian/NAME`", path,
+            conf->cluster, error.reason);
 
     /* Refusing would stop scheduled backups. */
     if (X509_cmp_current_time(X509_get0_notAfter(ret->certificate)) < 0)
@@ -172,9 +172,10 @@ enum cli_exit cli_backup_share(void)
     const char *key = NULL;
     const char *ca = NULL;
     const struct km_option options[] = {
-        {"from", KM_OPT_TEXT, &from, "FILE", .help = "backup file", .is_required = true},
-        {"key", KM_OPT_TEXT, &key, "FILE", .help = "the custodian's private key",
+        {NULL, KM_OPT_TEXT, &from, "FILE", .alias = "from", .help = "backup file",
          .is_required = true},
+        {"key-file", KM_OPT_TEXT, &key, "FILE", .alias = "key",
+         .help = "the custodian's private key", .is_required = true},
         {"ca", KM_OPT_TEXT, &ca, "FILE",
          .help = "first check the backup's signer against this CA certificate"},
         {0},
@@ -183,7 +184,7 @@ enum cli_exit cli_backup_share(void)
         options,
         "Give the printed line to the operator who runs `keymoot restore` or "
         "`keymoot backup verify`.",
-        "--from monday.kmb --key alice.key --ca ca.crt",
+        "monday.kmb --key-file alice.key --ca ca.crt",
     };
     struct km_backup backup = {0};
     struct km_identity signer;

@@ -170,7 +170,7 @@ static bool parse_selection(struct adoption *adoption)
     const char *id = adoption->id_text;
 
     if (adoption->is_all == (adoption->label || id)) {
-        km_log(KM_LOG_ERROR, "select objects either with --label or --id, or with --all");
+        km_log(KM_LOG_ERROR, "select objects either with a label or --id, or with --all");
         return false;
     }
 
@@ -193,7 +193,7 @@ enum cli_exit cli_hsm_adopt(void)
         CLI_DEFAULT_SERVER_CONFIG_OPTION(&config),
         {"token", KM_OPT_TEXT, &token, "LABEL", .help = "keymoot token to add the objects to",
          .is_required = true},
-        {"label", KM_OPT_TEXT, &adoption.label, "LABEL",
+        {NULL, KM_OPT_TEXT, &adoption.label, "LABEL", .alias = "label",
          .help = "adopt the objects with this CKA_LABEL"},
         {"id", KM_OPT_TEXT, &adoption.id_text, "HEX", .help = "adopt the objects with this CKA_ID"},
         {"all", KM_OPT_FLAG, &adoption.is_all, NULL,
@@ -208,7 +208,7 @@ enum cli_exit cli_hsm_adopt(void)
         "Run this on one running server whose HSM has the objects. keymoot never changes or "
         "deletes them. Every user of the token can then use the keys. Repeat the command to see "
         "which servers hold each key.",
-        "--config /etc/keymoot/server.conf --token web --label www",
+        "www --token web",
     };
     struct hsm_objects objects;
 

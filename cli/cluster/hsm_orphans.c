@@ -108,7 +108,7 @@ enum cli_exit cli_hsm_orphans(void)
     bool removes = false;
     const struct km_option options[] = {
         CLI_DEFAULT_SERVER_CONFIG_OPTION(&config),
-        {"remove", KM_OPT_FLAG, &removes, NULL, .help = "destroy the orphans"},
+        {"destroy", KM_OPT_FLAG, &removes, NULL, .alias = "remove", .help = "destroy the orphans"},
         {"min-age", KM_OPT_NUMBER, &min_age_s, "SECONDS",
          .help = "keep keys younger than this (default: 3600)", .max = UINT_MAX},
         {0},
@@ -118,7 +118,7 @@ enum cli_exit cli_hsm_orphans(void)
         "Orphans are the transport keys of unfinished joins, and keys that keymoot generated in "
         "the HSM but no token refers to. Adopted keys, and keys from before a restore, are never "
         "orphans. The server must be running.",
-        "--config /etc/keymoot/server.conf",
+        "--server-config /etc/keymoot/server.conf",
     };
     struct hsm_objects objects;
 
@@ -130,7 +130,7 @@ enum cli_exit cli_hsm_orphans(void)
 
     size_t n_orphans = print_objects(&objects);
     printf("Orphans: %zu%s\n", n_orphans,
-           n_orphans > 0 && !removes ? "; --remove destroys them" : "");
+           n_orphans > 0 && !removes ? "; --destroy destroys them" : "");
     if (n_orphans == 0 || !removes)
         goto out;
 

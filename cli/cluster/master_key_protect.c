@@ -56,14 +56,14 @@ enum cli_exit cli_master_key_protect(void)
         "Run it as root on each server, which can keep running. If the file is encrypted already, "
         "the command tests that the hardware still decrypts it; with --protection, it also "
         "encrypts it anew. Repeat the command if it is interrupted.",
-        "--config /etc/keymoot/server.conf",
+        "--server-config /etc/keymoot/server.conf",
     };
     struct km_server_conf conf;
     struct km_error error = {0};
 
     cli_parse(&usage);
     if (km_server_conf_read(config, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s (--config takes a server.conf)", error.reason);
+        return KM_LOG_FAILURE(CLI_CONF, "%s (--server-config takes a server.conf)", error.reason);
 
     enum cli_exit code = cli_disable_core_dumps();
     if (code == CLI_OK)

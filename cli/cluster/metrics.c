@@ -111,7 +111,7 @@ enum cli_exit cli_cluster_metrics(void)
 {
     struct metrics_listing listing = {0};
     const struct km_option options[] = {
-        {"name", KM_OPT_LIST, &listing.names, "METRIC",
+        {NULL, KM_OPT_LIST, &listing.names, "METRIC...", .alias = "name",
          .help = "print only this metric; may be repeated"},
         {0},
     };
@@ -119,7 +119,7 @@ enum cli_exit cli_cluster_metrics(void)
         options,
         "The samples are those of each server's /metrics page. The command requires an operator, "
         "officer or auditor certificate. The exit status is 3 if a server does not answer.",
-        "--name keymoot_decryptions_total --config operator.conf",
+        "keymoot_decryptions_total --config operator.conf",
     };
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 

@@ -47,7 +47,7 @@ enum cli_exit cli_restore(void)
         "The command reads the shares from standard input, one per line, and tests every key "
         "before it writes anything. It never replaces a server's data. Repeat it if it is "
         "interrupted.",
-        "--alone --from monday.kmb --config /etc/keymoot/server.conf "
+        "monday.kmb --alone --server-config /etc/keymoot/server.conf "
         "--master-key /etc/keymoot/server/master.key"};
 
     return run_in_daemon(KM_OFFLINE_RESTORE, usage);
@@ -60,7 +60,7 @@ enum cli_exit cli_backup_verify(void)
         "The command reads the shares from standard input, one per line, and tests every key as "
         "`keymoot restore` does. It contacts no server and writes no file. It fails if a key does "
         "not work or could not be checked.",
-        "--from monday.kmb --config /etc/keymoot/spare.conf",
+        "monday.kmb --server-config /etc/keymoot/spare.conf",
     };
 
     return run_in_daemon(KM_OFFLINE_VERIFY, usage);
@@ -75,7 +75,7 @@ enum cli_exit cli_recover(void)
         "of one. Repeat it if it is interrupted.\n"
         "A log entry that cannot be applied is skipped only after the answer \"skip INDEX\" on "
         "standard input.",
-        "--config /etc/keymoot/server.conf",
+        "--server-config /etc/keymoot/server.conf",
     };
 
     return run_in_daemon(KM_OFFLINE_RECOVER, usage);
@@ -92,33 +92,33 @@ static const struct hsm_command {
      "it has created. Other objects are not changed. No cluster is needed: the file may "
      "consist of only an [hsm] section. The output has no secrets, so you can attach it to "
      "a bug report. This command never prompts; without --so-pin, it skips trusted keys.",
-     "--config hsm.conf"},
+     "--server-config hsm.conf"},
     {"init", KM_OFFLINE_HSM_INIT,
      "A key set is a group of keys inside the HSM that wrap and authenticate the "
      "applications' keys. Run this once per cluster, on the first server whose server.conf "
      "has an [hsm] section.",
-     "--config /etc/keymoot/server.conf"},
+     "--server-config /etc/keymoot/server.conf"},
     {"join", KM_OFFLINE_HSM_JOIN,
      "Run this twice. Without GRANT, it writes a request file and prints its fingerprint. "
      "Pass the request to `keymoot hsm sponsor` on a server whose HSM has the key sets. "
      "Then run this command again with the resulting grant.",
-     "--config /etc/keymoot/server.conf b.grant"},
+     "b.grant"},
     {"sponsor", KM_OFFLINE_HSM_SPONSOR,
      "The command asks for the fingerprint that `keymoot hsm join` printed on the joining "
      "server, and refuses a request that does not match it.",
-     "--config /etc/keymoot/server.conf b.request"},
+     "b.request"},
     {"discard", KM_OFFLINE_HSM_DISCARD,
      "Use this on an HSM on which `hsm init` or `hsm rotate` was run separately, or that "
      "has duplicate labels. Keys that the cluster uses are kept. The cluster must be "
      "running. Afterwards, run `keymoot hsm join`.",
-     "--config /etc/keymoot/server.conf --dry-run"},
+     "--server-config /etc/keymoot/server.conf --dry-run"},
     {"status", KM_OFFLINE_HSM_STATUS, "The server must be running.",
-     "--config /etc/keymoot/server.conf"},
+     "--server-config /etc/keymoot/server.conf"},
     {"rotate", KM_OFFLINE_HSM_ROTATE,
      "Copy the new key set to the other HSMs with `keymoot hsm join` and `sponsor`. This "
      "server then rewraps all keys while they stay in use; `keymoot hsm status` shows the "
      "progress. Repeating the command resumes an unfinished rotation.",
-     "--config /etc/keymoot/server.conf"},
+     "--server-config /etc/keymoot/server.conf"},
 };
 
 enum cli_exit cli_hsm(void)

@@ -176,7 +176,7 @@ enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server
 
     code = wait_for_revocation(client, &request, server->name, timeout_s, &reply);
     if (code == CLI_OK)
-        printf("server %" PRIu64 " was removed\n", server->id);
+        printf("server %s (%" PRIu64 ") was removed\n", server->name, server->id);
 
     const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
     if (removed && removed->tls_keys.len > 0) {
@@ -193,34 +193,16 @@ enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server
     return code;
 }
 
-enum cli_exit cli_cluster_remove(void)
+enum cli_exit cluster_confirm_and_remove(struct km_client *client,
+                                         const struct cluster_selector *selector,
+                                         unsigned timeout_s)
 {
-    unsigned id = 0;
-    unsigned timeout_s = CLUSTER_RECONFIGURE_S;
-    const struct km_option options[] = {
-        CLUSTER_MEMBER_OPTION(&id),
-        CLUSTER_RECONFIGURE_OPTION(&timeout_s),
-        {0},
-    };
-    const struct cli_usage usage = {
-        options,
-        "The server stops. Its id and the keys of its certificates can never be used again. "
-        "Repeat the command if it is interrupted. It requires an operator certificate.",
-        "--id 4",
-    };
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    const Kmw__Server *server = NULL;
 
-    cli_parse(&usage);
-
-    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
-    enum cli_exit code = cluster_fetch_status(client, &reply);
+    enum cli_exit code = cluster_select(client, selector, &reply, &server);
     if (code != CLI_OK)
         return code;
-
-    const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
-    if (!server)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "the cluster has no server %u; see `keymoot cluster status`", id);
 
     cluster_print_removal(client, reply->cluster_status, server);
     code = cli_confirm("Remove this server?");
@@ -228,4 +210,25 @@ enum cli_exit cli_cluster_remove(void)
         code = cluster_remove(client, server, NULL /* successor */, timeout_s);
 
     return code;
+}
+
+enum cli_exit cli_cluster_remove(void)
+{
+    struct cluster_selector selector = {0};
+    unsigned timeout_s = CLUSTER_RECONFIGURE_S;
+    const struct km_option options[] = {
+        CLUSTER_MEMBER_OPTIONS(&selector),
+        CLUSTER_RECONFIGURE_OPTION(&timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The server stops. Its id and the keys of its certificates can never be used again. "
+        "Repeat the command if it is interrupted. It requires an operator certificate.",
+        "d",
+    };
+
+    cli_parse(&usage);
+    return cluster_confirm_and_remove(cluster_connect_for_reconfigure(timeout_s), &selector,
+                                      timeout_s);
 }

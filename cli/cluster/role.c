@@ -8,6 +8,7 @@
 #include "common/util/log.h"
 
 #include <string.h>
+#include <inttypes.h>
 
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
@@ -21,25 +22,31 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
 
 static enum cli_exit assign(const char *role, const char *text)
 {
-    unsigned id = 0;
+    struct cluster_selector selector = {0};
     unsigned timeout_s = CLUSTER_RECONFIGURE_S;
     const struct km_option options[] = {
-        CLUSTER_MEMBER_OPTION(&id),
+        CLUSTER_MEMBER_OPTIONS(&selector),
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
         {0},
     };
-    const struct cli_usage usage = {options, text, "--id 4"};
+    const struct cli_usage usage = {options, text, "d"};
     Kmw__ClusterAssign assign = KMW__CLUSTER_ASSIGN__INIT;
     Kmw__Request request = cluster_request(&assign.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    const Kmw__Server *server = NULL;
 
     cli_parse(&usage);
-    assign.id = id;
-    assign.role = (char *)role;
 
     struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
-    enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of, &assign);
+    enum cli_exit code = cluster_select(client, &selector, &reply, &server);
+    if (code != CLI_OK)
+        return code;
+
+    assign.id = server->id;
+    assign.role = (char *)role;
+    code = cluster_reconfigure(client, &request, timeout_s, progress_of, &assign);
     if (code == CLI_OK)
-        printf("server %u is a %s\n", id, role);
+        printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, role);
     return code;
 }
 

@@ -35,10 +35,10 @@ enum cli_exit cli_cluster_set(void)
     unsigned election_ms = 0;
     unsigned lease_ms = 0;
     const struct km_option options[] = {
-        {"election-timeout", KM_OPT_DURATION, &election_ms, "TIME",
+        {"election-timeout", KM_OPT_DURATION, &election_ms, "DURATION",
          .help = "how long the leader may be silent before an election starts, such as 1500ms",
          .min = KM_ELECTION_MIN_MS, .max = KM_ELECTION_MAX_MS},
-        {"lease", KM_OPT_DURATION, &lease_ms, "TIME",
+        {"lease", KM_OPT_DURATION, &lease_ms, "DURATION",
          .help = "how long a server may use keys after losing the leader or the quorum, such as 5s",
          .min = KM_ELECTION_MIN_MS, .max = KM_LEASE_MAX_MS},
         {"leader-zone", KM_OPT_TEXT, &zone, "ZONE|none",

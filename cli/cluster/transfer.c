@@ -117,21 +117,21 @@ enum cli_exit cli_cluster_transfer(void)
     struct target target = {0};
     unsigned timeout_s = CLUSTER_RECONFIGURE_S;
     const struct km_option options[] = {
-        {"server", KM_OPT_TEXT, &target.name, "NAME", .help = "the next leader"},
+        {NULL, KM_OPT_TEXT, &target.name, "SERVER", .alias = "server", .help = "the next leader"},
         {"zone", KM_OPT_TEXT, &target.zone, "ZONE", .help = "the zone of the next leader"},
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "Give either --server or --zone. The next leader must be a voter that is serving. Changes "
+        "Give either SERVER or --zone. The next leader must be a voter that is serving. Changes "
         "wait while it catches up and is elected.",
         "--zone eu-west",
     };
 
     cli_parse(&usage);
     if (!target.name == !target.zone)
-        return KM_LOG_FAILURE(CLI_USAGE, "give either --server NAME or --zone ZONE");
+        return KM_LOG_FAILURE(CLI_USAGE, "give either a server's name or --zone ZONE");
 
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 

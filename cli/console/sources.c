@@ -38,9 +38,8 @@ static const struct source_row {
     /* The others run only while the first one succeeds. */
     {"status", {"cluster", "status", "--json"}, 3, 3, 120, 0},
     {"metrics",
-     {"cluster", "metrics", "--json", "--name=keymoot_time_seconds",
-      "--name=keymoot_requests_total", "--name=keymoot_request_duration_seconds",
-      "--name=keymoot_pin_lockouts"},
+     {"cluster", "metrics", "--json", "keymoot_time_seconds", "keymoot_requests_total",
+      "keymoot_request_duration_seconds", "keymoot_pin_lockouts"},
      3,
      3,
      120,

@@ -86,9 +86,6 @@ extern struct cli_options {
      .max = 86400}
 #define CLI_DRY_RUN_OPTION(target) \
     {"dry-run", KM_OPT_FLAG, target, NULL, .help = "show what would be done and change nothing"}
-#define CLI_SERVER_CONFIG_OPTION(target) \
-    {"config", KM_OPT_TEXT, target, "FILE", .help = "this server's server.conf", \
-     .is_required = true}
 
 /* The argument of km_protection_choose; `target` points to a const char *. */
 #define CLI_PROTECTION_OPTION(target) \

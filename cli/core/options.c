@@ -49,13 +49,11 @@ static const char *format_command(const struct cli_command *self, char ret[NAME_
     return ret;
 }
 
-/* Writes "--name VALUE", "[--name] VALUE", "--name" or "OPERAND" and returns `ret`. */
+/* Writes "--name VALUE", "--name" or "OPERAND" and returns `ret`. */
 static const char *format_option(const struct km_option *option, char ret[NAME_SIZE])
 {
     if (!option->name)
         snprintf(ret, NAME_SIZE, "%s", option->placeholder);
-    else if (option->is_operand)
-        snprintf(ret, NAME_SIZE, "[--%s] %s", option->name, option->placeholder);
     else if (!option->placeholder)
         snprintf(ret, NAME_SIZE, "--%s", option->name);
     else
@@ -101,6 +99,9 @@ static void print_synopsis(const char *command, const struct km_option *options)
         char name[NAME_SIZE];
         char item[NAME_SIZE + 2];
 
+        if (!option->help)
+            continue;
+
         snprintf(item, sizeof(item), option->is_required ? "%s" : "[%s]",
                  format_option(option, name));
         column = print_item(column, "\n         ", item, strlen(item));
@@ -144,7 +145,8 @@ static void print_help(const struct cli_command *self, const struct cli_usage *u
 
     printf("\nOptions:\n");
     for (const struct km_option *option = usage->options; option->target; option++)
-        print_option(format_option(option, name), option->help);
+        if (option->help)
+            print_option(format_option(option, name), option->help);
     print_option("--help", "print this help");
 
     printf("\nExample:\n");
@@ -153,10 +155,10 @@ static void print_help(const struct cli_command *self, const struct cli_usage *u
 
 static bool has_option(const struct km_option *options, const char *name)
 {
-    for (; options->target; options++)
-        if (options->name && strcmp(options->name, name) == 0)
-            return true;
-    return false;
+    char argument[NAME_SIZE];
+
+    snprintf(argument, sizeof(argument), "--%s", name);
+    return km_options_find(options, argument) != NULL;
 }
 
 /* Fills the zeroed `ret` with the command's `own` options and the shared ones that it takes. */
@@ -164,9 +166,17 @@ static void list_options(const struct km_option *own, struct km_option ret[KM_OP
 {
     size_t n = 0;
 
+    /* The object of a command comes first, unless it has to follow "--". */
+    const struct km_option *object = own ? km_options_operand(own) : NULL;
+    if (object && object->placeholder[0] == '-')
+        object = NULL;
+    if (object)
+        ret[n++] = *object;
+
     for (; own && own->target; own++) {
         assert(n < KM_OPTIONS_MAX);
-        ret[n++] = *own;
+        if (own != object)
+            ret[n++] = *own;
     }
 
     for (size_t i = 0; i < KM_COUNT(shared_options); i++) {

@@ -273,7 +273,7 @@ enum cli_exit cli_doctor(void)
          .help = "an administrator's or application's configuration (default: $KEYMOOT_CONF)"},
         {"dir", KM_OPT_TEXT, &doctor.dir, "DIR",
          .help = "where server.conf, client.conf and admin/ are (default: " CLI_CONF_DIR ")"},
-        {"user", KM_OPT_TEXT, &user, "NAME",
+        {"user", KM_OPT_TEXT, &user, "USER",
          .help = "the user that the server runs as (default: as for `keymootd --check`)"},
         {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
          .help = "time to wait for a server (default: 3)", .min = 1, .max = 600},

@@ -39,7 +39,7 @@ struct drill_options {
     const char *html;
 
     /* For faults. */
-    const char *target; /* --server or --zone */
+    const char *target; /* a server or a zone */
     const char *run;
     const char *start;
     const char *stop;

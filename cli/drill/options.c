@@ -26,7 +26,7 @@ struct table {
 /* `rows` ends with {0}. */
 static void add_rows(struct table *table, const struct km_option *rows)
 {
-    for (; rows->name; rows++) {
+    for (; rows->target; rows++) {
         assert(table->n < KM_OPTIONS_MAX);
         table->rows[table->n++] = *rows;
     }
@@ -42,11 +42,9 @@ static void add_report_options(struct table *table, struct drill_options *opt)
     add_rows(table, rows);
 }
 
-static void add_restore_options(struct table *table, struct drill_options *opt, bool is_required)
+static void add_restore_options(struct table *table, struct drill_options *opt)
 {
     const struct km_option rows[] = {
-        {"from", KM_OPT_TEXT, &opt->from, "FILE", .help = "backup file whose restore is rehearsed",
-         .is_required = is_required},
         {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
          .help = "master key file, if the backup does not include it"},
         {"server-config", KM_OPT_TEXT, &opt->server_config, "FILE",
@@ -162,19 +160,21 @@ void drill_parse_fault(const struct drill *drill, struct drill_options *ret)
 {
     static const char *const examples[] = {
         [TARGET_LEADER] = LOAD_EXAMPLE,
-        [TARGET_SERVER] = "--server b " LOAD_EXAMPLE,
-        [TARGET_ZONE] = "--zone b " LOAD_EXAMPLE,
+        [TARGET_SERVER] = "b " LOAD_EXAMPLE,
+        [TARGET_ZONE] = "b " LOAD_EXAMPLE,
         [TARGET_MAJORITY] = LOAD_EXAMPLE,
-        [TARGET_DISK] = "--server b " LOAD_EXAMPLE,
-        [TARGET_HSM] = "--server b " LOAD_EXAMPLE,
-        [TARGET_CERTIFICATE] = "--server b --ca-dir pki " LOAD_EXAMPLE,
+        [TARGET_DISK] = "b " LOAD_EXAMPLE,
+        [TARGET_HSM] = "b " LOAD_EXAMPLE,
+        [TARGET_CERTIFICATE] = "b --ca-dir pki " LOAD_EXAMPLE,
     };
     const struct km_option zone[] = {
-        {"zone", KM_OPT_TEXT, &ret->target, "NAME", .help = "zone to isolate", .is_required = true},
+        {NULL, KM_OPT_TEXT, &ret->target, "ZONE", .alias = "zone", .help = "zone to isolate",
+         .is_required = true},
         {0},
     };
     const struct km_option server[] = {
-        {"server", KM_OPT_TEXT, &ret->target, "NAME", .help = "target server", .is_required = true},
+        {NULL, KM_OPT_TEXT, &ret->target, "SERVER", .alias = "server", .help = "target server",
+         .is_required = true},
         {0},
     };
     const struct cli_usage usage = {
@@ -199,7 +199,9 @@ void drill_parse_fault(const struct drill *drill, struct drill_options *ret)
 
 void drill_parse_restore(struct drill_options *ret)
 {
-    const struct km_option offline[] = {
+    const struct km_option rows[] = {
+        {NULL, KM_OPT_TEXT, &ret->from, "FILE", .alias = "from", .help = "backup file",
+         .is_required = true},
         {"offline", KM_OPT_FLAG, &ret->is_offline, NULL,
          .help = "do not ask the cluster for its newer keys"},
         {0},
@@ -209,18 +211,19 @@ void drill_parse_restore(struct drill_options *ret)
                 "backup in memory and tests every key. It reports how long that took, the "
                 "backup's age, and the keys that the cluster has gained since. It changes nothing "
                 "in the cluster, and writes no key to a file.",
-        .example = "--from monday.kmb --config operator.conf --max-age 26h --html restore.html",
+        .example = "monday.kmb --config operator.conf --max-age 26h --html restore.html",
     };
     struct table table = {0};
 
-    add_restore_options(&table, ret, true /* is_required */);
-    add_rows(&table, offline);
+    add_rows(&table, rows);
+    add_restore_options(&table, ret);
     parse(&table, usage, ret);
 }
 
 void drill_parse_all(struct drill_options *ret)
 {
-    const struct km_option skip[] = {
+    const struct km_option rows[] = {
+        {"from", KM_OPT_TEXT, &ret->from, "FILE", .help = "backup file whose restore is rehearsed"},
         {"skip", KM_OPT_LIST, &ret->skip, "DRILL", .help = "leave this drill out; may be repeated"},
         {0},
     };
@@ -234,8 +237,8 @@ void drill_parse_all(struct drill_options *ret)
     struct table table = {0};
 
     add_fault_options(&table, ret, false /* is_outage */);
-    add_rows(&table, skip);
+    add_rows(&table, rows);
     add_certificate_options(&table, ret, false /* is_required */);
-    add_restore_options(&table, ret, false /* is_required */);
+    add_restore_options(&table, ret);
     parse(&table, usage, ret);
 }

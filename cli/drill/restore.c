@@ -70,7 +70,7 @@ static pid_t start_rehearsal(const struct drill_options *options, const char *ca
         {"--ca", ca},
         {"--fingerprint", options->fingerprint},
         {"--master-key", options->master_key},
-        {"--config", options->server_config},
+        {"--server-config", options->server_config},
     };
     const char *arguments[2 * KM_COUNT(values) + 3] = {"keymootd", "--rehearse"};
     size_t n = 2;

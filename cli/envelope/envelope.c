@@ -97,7 +97,7 @@ enum cli_exit cli_encrypt(void)
         options,
         "The data is encrypted on this machine with a new data key. The cluster encrypts that key "
         "with the current version of --key, and the result is stored in the file's header.",
-        "--token files --key backups --out db.sql.enc db.sql",
+        "db.sql --key backups --out db.sql.enc --token files",
     };
 
     cli_parse(&usage);

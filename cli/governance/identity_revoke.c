@@ -18,27 +18,14 @@ struct revoke_options {
     bool allows_lockout;
 };
 
-/* Returns the member with this name or, to complete its removal, the last former one; or NULL. */
-static const Kmw__Server *find_server(const Kmw__ClusterStatusReply *status, const char *name)
-{
-    for (size_t i = 0; i < status->n_servers; i++)
-        if (strcmp(status->servers[i]->name, name) == 0)
-            return status->servers[i];
-
-    for (size_t i = status->n_removed; i-- > 0;)
-        if (strcmp(status->removed[i]->name, name) == 0)
-            return status->removed[i];
-
-    return NULL;
-}
-
 static enum cli_exit revoke_server(const struct revoke_options *opt, const char *name)
 {
     unsigned timeout_s = cli_options.timeout_s != 0 ? cli_options.timeout_s : CLUSTER_RECONFIGURE_S;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    const struct cluster_selector selector = {.name = name};
 
     if (opt->key)
-        return KM_LOG_FAILURE(CLI_USAGE, "a server is revoked with all its keys; omit --key");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "a server is revoked with all its keys; omit --fingerprint");
 
     struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
     if (!cluster_has_role(client, KM_ROLE_OPERATOR))
@@ -47,23 +34,7 @@ static enum cli_exit revoke_server(const struct revoke_options *opt, const char 
                               "repeat this command with an operator's --config",
                               opt->who);
 
-    enum cli_exit code = cluster_fetch_status(client, &reply);
-    if (code != CLI_OK)
-        return code;
-
-    const Kmw__Server *server = find_server(reply->cluster_status, name);
-    if (!server)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "the cluster has no server %s, so it refuses that certificate "
-                              "already; see `keymoot cluster status`",
-                              name);
-
-    cluster_print_removal(client, reply->cluster_status, server);
-    code = cli_confirm("Remove this server?");
-    if (code == CLI_PROCEED)
-        code = cluster_remove(client, server, NULL /* successor */, timeout_s);
-
-    return code;
+    return cluster_confirm_and_remove(client, &selector, timeout_s);
 }
 
 /* The revocation does not depend on the list, which the policy may withhold. */
@@ -100,9 +71,9 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     const char *hex = opt->key && strncmp(opt->key, "sha256:", 7) == 0 ? opt->key + 7 : opt->key;
 
     if (hex && (strlen(hex) != 2 * sizeof(key) || !km_hex_decode(hex, key, sizeof(key))))
-        return KM_LOG_FAILURE(CLI_USAGE,
-                              "--key takes 64 hexadecimal digits, as `keymoot pki show` and "
-                              "`keymoot identity list --json` print them");
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "--fingerprint takes 64 hexadecimal digits, as `keymoot pki show` and "
+                       "`keymoot identity list --json` print them");
 
     body.who = (char *)opt->who;
     body.key = km_bytes(key, opt->key ? sizeof(key) : 0);
@@ -130,7 +101,7 @@ enum cli_exit cli_identity_revoke(void)
     struct revoke_options opt = {.reason = ""};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.who, "ROLE/NAME", .help = "the identity", .is_required = true},
-        {"key", KM_OPT_TEXT, &opt.key, "FINGERPRINT",
+        {"fingerprint", KM_OPT_TEXT, &opt.key, "HEX", .alias = "key",
          .help = "revoke only the certificates for this key, which the cluster has seen or the "
                  "policy pins"},
         {"reason", KM_OPT_TEXT, &opt.reason, "TEXT", .help = "for the list and the audit log"},

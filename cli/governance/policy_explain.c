@@ -53,15 +53,17 @@ static enum cli_exit complete_query(struct arguments *arguments)
     enum km_role role;
 
     if (!km_parse_who(query->who, &role))
-        return KM_LOG_FAILURE(CLI_USAGE, "--who: expected ROLE/NAME, such as client/web-1");
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "invalid caller '%s': expected ROLE/NAME, such as client/web-1", query->who);
     if (role == KM_ROLE_SERVER)
-        return KM_LOG_FAILURE(CLI_USAGE, "--who: servers are not subject to the rules");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "servers are not subject to the rules; name another caller");
     if (!km_parse_action(arguments->action, &query->action))
         return KM_LOG_FAILURE(CLI_USAGE, "--action: expected one action, such as sign or "
                                          "create-token; docs/policy.md lists them");
 
     if (arguments->from && !km_parse_address(arguments->from, arguments->address))
-        return KM_LOG_FAILURE(CLI_USAGE, "--from: expected one address, such as 192.0.2.7");
+        return KM_LOG_FAILURE(CLI_USAGE, "--source: expected one address, such as 192.0.2.7");
     if (arguments->from)
         query->address = arguments->address;
 
@@ -119,7 +121,7 @@ static const char *cause_of(enum km_condition condition, const struct km_query *
     };
 
     if (condition == KM_CONDITION_FROM && !query->address)
-        return "it needs a source address (see --from)";
+        return "it needs a source address (see --source)";
     if (condition == KM_CONDITION_CLASS && query->class && query->class[0] == '\0')
         return "it needs a class (see --class)";
     return causes[condition];
@@ -316,14 +318,16 @@ enum cli_exit cli_policy_explain(void)
     struct arguments arguments = {0};
     struct km_query *query = &arguments.query;
     const struct km_option options[] = {
-        {"who", KM_OPT_TEXT, &query->who, "ROLE/NAME", .help = "the caller", .is_required = true},
+        {NULL, KM_OPT_TEXT, &query->who, "ROLE/NAME", .alias = "who", .help = "the caller",
+         .is_required = true},
         {"action", KM_OPT_TEXT, &arguments.action, "ACTION",
          .help = "an action of the policy, such as sign", .is_required = true},
         {"token", KM_OPT_TEXT, &query->token, "LABEL",
          .help = "the token; required for actions on tokens and keys"},
         {"owner", KM_OPT_FLAG, &query->is_owner, NULL, .help = "the caller owns the token"},
         {"class", KM_OPT_TEXT, &query->class, "CLASS", .help = "the key's class (default: none)"},
-        {"from", KM_OPT_TEXT, &arguments.from, "ADDRESS", .help = "the source address"},
+        {"source", KM_OPT_TEXT, &arguments.from, "ADDRESS", .alias = "from",
+         .help = "the source address"},
         {"at", KM_OPT_TEXT, &arguments.at, "TIME",
          .help = "a UTC time such as 2027-01-15T18:00:00Z (default: now)"},
         {"file", KM_OPT_TEXT, &arguments.file, "FILE",
@@ -337,7 +341,7 @@ enum cli_exit cli_policy_explain(void)
         "roles, rules, waiting periods and approvals, but not algorithms, limits, PINs or the "
         "attributes and states of keys. It assumes that a token holds keys of each of its classes. "
         "The exit status is 0 for any decision.",
-        "--who client/web-1 --action sign --token web --from 192.0.2.7",
+        "client/web-1 --action sign --token web --source 192.0.2.7",
     };
 
     cli_parse(&usage);

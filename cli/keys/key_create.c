@@ -103,7 +103,8 @@ enum cli_exit cli_key_create(void)
 {
     struct new_key_options opt = {.algorithm = DEFAULT_ALGORITHM};
     const struct km_option options[] = {
-        NEW_KEY_LABEL_OPTION(&opt, true),
+        {NULL, KM_OPT_TEXT, &opt.label, "LABEL", .alias = "label", .help = "the key's label",
+         .is_required = true},
         {"algorithm", KM_OPT_TEXT, &opt.algorithm, "NAME",
          .help = "as in the policy, such as ec-p256 or rsa-3072 (default: " DEFAULT_ALGORITHM ")"},
         NEW_KEY_OPTIONS(&opt),

@@ -344,7 +344,8 @@ enum cli_exit cli_key_import(void)
     struct options opt = {.file = "-"};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.file, "FILE", .help = "the key (default: standard input)"},
-        NEW_KEY_LABEL_OPTION(&opt.key, false),
+        {"label", KM_OPT_TEXT, &opt.key.label, "LABEL", .help = "the label to give the key",
+         .is_required = true},
         {"algorithm", KM_OPT_TEXT, &opt.key.algorithm, "NAME",
          .help = "the input is the raw bytes of a secret key, such as aes-256"},
         {"passphrase-file", KM_OPT_TEXT, &opt.passphrase_file, "FILE",

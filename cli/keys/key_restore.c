@@ -479,7 +479,7 @@ static enum cli_exit run(struct job *job)
 
     if (names_key + (job->secret != NULL) + job->takes_all != 1)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "give either --label, --id or --object, or --secret, or --all");
+                              "give either a label, --id or --object, or --secret, or --all");
     if ((job->new_label[0] != '\0' && !names_key) || (job->version > 0 && job->takes_all))
         return KM_LOG_FAILURE(CLI_USAGE,
                               "--new-label needs one key, and --version one key or secret");

@@ -277,7 +277,7 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
     if (has_attributes + (selector->fingerprint != NULL) + (opt->secret != NULL) != 1)
         return KM_LOG_FAILURE(
             CLI_USAGE,
-            "select a key either with --id, --label or --object, or with --fingerprint alone, "
+            "select a key either with a label, --id or --object, or with --fingerprint alone, "
             "or a secret with --secret alone; see `keymoot key list`");
 
     if (opt->secret) {

@@ -122,7 +122,7 @@ static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo
     if (has_id && key->cka_id.len == 0)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u has no CKA_ID, so no URI names only that version; select "
-                              "the current version with --label alone",
+                              "the current version with its label alone",
                               key->key_version);
     if (opt->is_pem && key->class_ != CKO_PRIVATE_KEY)
         return KM_LOG_FAILURE(CLI_REFUSED, "--pem is for private keys, but this is a %s key",

@@ -12,7 +12,7 @@
 #define SECRET_NAME_OPERAND(target) \
     {NULL, KM_OPT_TEXT, target, "NAME", .help = "name of the secret", .is_required = true}
 #define SECRET_VERSION_OPTION(target, text) \
-    {"version", KM_OPT_NUMBER, target, "NUMBER", .help = text, .min = 1, .max = INT32_MAX}
+    {"version", KM_OPT_NUMBER, target, "N", .help = text, .min = 1, .max = INT32_MAX}
 /* clang-format on */
 
 /* Logs the failure of a function in secret.h, and returns the exit status. `name` may be NULL. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot secret history and delete, which both show the versions of a secret. Main thread.
+ * keymoot secret history and destroy, which both show the versions of a secret. Main thread.
  */
 #include "cli/client/key.h"
 #include "cli/client/key_request.h"
@@ -133,7 +133,7 @@ enum cli_exit cli_secret_delete(void)
     struct delete_options wanted = {0};
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&wanted.name),
-        SECRET_VERSION_OPTION(&wanted.version, "delete only this version (default: all)"),
+        SECRET_VERSION_OPTION(&wanted.version, "destroy only this version (default: all)"),
         {"cancel", KM_OPT_FLAG, &wanted.cancels, NULL,
          .help = "undo a deletion during its waiting period"},
         {0},

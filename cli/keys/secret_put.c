@@ -19,7 +19,7 @@
 
 /* clang-format off */
 #define EXPECTATION_OPTION(target) \
-    {"if-version", KM_OPT_NUMBER, target, "NUMBER", .min = 0, .max = INT32_MAX, \
+    {"if-version", KM_OPT_NUMBER, target, "N", .min = 0, .max = INT32_MAX, \
      .help = "fail unless this is the newest version; 0: unless the secret is new"}
 /* clang-format on */
 
@@ -134,7 +134,7 @@ enum cli_exit cli_secret_put(void)
         {"fields", KM_OPT_FLAG, &put.has_fields, NULL, .help = "the value is a JSON object"},
         {"generate", KM_OPT_TEXT, &put.alphabet, "FORMAT",
          .help = "let the cluster generate the value: hex, base64 or alphanumeric"},
-        {"length", KM_OPT_NUMBER, &put.len, "NUMBER", .min = KM_SECRET_RANDOM_MIN,
+        {"length", KM_OPT_NUMBER, &put.len, "N", .min = KM_SECRET_RANDOM_MIN,
          .max = KM_SECRET_RANDOM_MAX,
          .help = "random bytes to encode, or alphanumeric characters (default: 32)"},
         EXPECTATION_OPTION(&put.expected_version),

@@ -76,11 +76,11 @@ enum cli_exit cli_token_create(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.label, "LABEL", .help = "token label, at most 32 bytes",
          .is_required = true},
-        {"owner", KM_OPT_TEXT, &opt.owner, "IDENTITY", .help = "the application, as client/NAME",
+        {"owner", KM_OPT_TEXT, &opt.owner, "ROLE/NAME", .help = "the application, as client/NAME",
          .is_required = true},
         {"so-pin-file", KM_OPT_TEXT, &opt.so_pin_file, "FILE",
          .help = "file with the SO PIN (default: ask on the terminal)"},
-        {"user-pin-file", KM_OPT_TEXT, &opt.user_pin_file, "FILE",
+        {"pin-file", KM_OPT_TEXT, &opt.user_pin_file, "FILE", .alias = "user-pin-file",
          .help = "file with the user PIN (default: ask on the terminal)"},
         PIN_GENERATE_OPTION(&opt.generates),
         {0},
@@ -89,7 +89,7 @@ enum cli_exit cli_token_create(void)
         options,
         "The command requires an officer certificate. Give the application only the user PIN: the "
         "SO PIN can erase the token. The policy decides what the owner and others may do in it.",
-        "web --owner client/web-1 --generate --so-pin-file web.so-pin --user-pin-file web.pin",
+        "web --owner client/web-1 --generate --so-pin-file web.so-pin --pin-file web.pin",
     };
 
     cli_parse(&usage);

@@ -46,7 +46,7 @@ enum cli_exit cli_token_unlock(void)
     bool is_for_all = false;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &label, "LABEL", .help = "token label", .is_required = true},
-        {"identity", KM_OPT_TEXT, &identity, "IDENTITY",
+        {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME",
          .help = "the application to unlock, as client/NAME"},
         {"all", KM_OPT_FLAG, &is_for_all, NULL, .help = "unlock all identities"},
         {0},

@@ -31,8 +31,8 @@ enum cli_exit cli_pki_init(void)
     const struct km_option options[] = {
         {"dir", KM_OPT_TEXT, &dir, "DIR",
          .help = "directory for ca.crt and ca.key; created if necessary", .is_required = true},
-        {"cluster", KM_OPT_TEXT, &cluster, "NAME", .help = "cluster name: " KM_NAME_SYNTAX,
-         .is_required = true},
+        {NULL, KM_OPT_TEXT, &cluster, "CLUSTER", .alias = "cluster",
+         .help = "cluster name: " KM_NAME_SYNTAX, .is_required = true},
         {"force", KM_OPT_FLAG, &is_forced, NULL,
          .help = "replace an existing CA; all certificates must then be reissued"},
         {0},
@@ -41,7 +41,7 @@ enum cli_exit cli_pki_init(void)
         options,
         "The CA is valid for ten years. Keep ca.key where neither servers nor applications can "
         "read it.",
-        "--dir pki --cluster prod",
+        "prod --dir pki",
     };
     struct km_error error = {0};
     struct pki_paths paths;

@@ -105,8 +105,8 @@ static enum km_err choose_days(const struct km_issuer *ca, enum km_role role, un
                        "the CA expires on %s; use --days %d or fewer, or create a new CA", expiry,
                        days_left);
     return km_fail(error, KM_ERR_CONF,
-                   "the CA is valid only until %s; create a new one with `keymoot pki init --dir "
-                   "NEW_DIR --cluster NAME`, and install it as docs/certificates.md describes",
+                   "the CA is valid only until %s; create a new one with `keymoot pki init CLUSTER "
+                   "--dir NEW_DIR`, and install it as docs/certificates.md describes",
                    expiry);
 }
 
@@ -215,12 +215,13 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
 enum cli_exit cli_pki_issue(void)
 {
     struct issue_options opt = {0};
+    char role_name[32];
     const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &opt.name, "ROLE/NAME", .alias = "name",
+         .help = "the holder; ROLE is one of:" ROLES_TEXT, .is_required = true},
         {"dir", KM_OPT_TEXT, &opt.dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
          .is_required = true},
-        {"role", KM_OPT_TEXT, &opt.role, "ROLE", .help = "one of:" ROLES_TEXT, .is_required = true},
-        {"name", KM_OPT_TEXT, &opt.name, "NAME", .help = "name of the holder: " KM_NAME_SYNTAX,
-         .is_required = true},
+        {"role", KM_OPT_TEXT, &opt.role, "ROLE", .help = NULL},
         {"cluster", KM_OPT_TEXT, &opt.cluster, "NAME",
          .help = "cluster name; needed if the CA is not from `keymoot pki init`"},
         {"csr", KM_OPT_TEXT, &opt.csr, "FILE",
@@ -236,13 +237,24 @@ enum cli_exit cli_pki_issue(void)
         "Use the role server for keymootd and client for an application. An operator administers "
         "the servers, an officer governs policy, identities, tokens and keys, an auditor only "
         "reads, and a custodian holds a share of each backup's key.",
-        "--dir pki --role client --name web-1 --days 90",
+        "client/web-1 --dir pki --days 90",
     };
     struct km_error error = {0};
     struct km_issuer ca = {0};
     enum km_role role;
 
     cli_parse(&usage);
+
+    if (!opt.role) {
+        const char *slash = strchr(opt.name, '/');
+
+        if (!slash)
+            return KM_LOG_FAILURE(
+                CLI_USAGE, "'%s' has no role: expected ROLE/NAME, such as client/web-1", opt.name);
+        snprintf(role_name, sizeof(role_name), "%.*s", (int)(slash - opt.name), opt.name);
+        opt.role = role_name;
+        opt.name = slash + 1;
+    }
 
     if (km_role_parse(opt.role, &role) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "unknown role '%s': expected one of" ROLES_TEXT, opt.role);

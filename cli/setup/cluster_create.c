@@ -239,9 +239,9 @@ enum cli_exit cli_cluster_create(void)
     struct member_options member = {0};
     const char *cluster = NULL;
     const struct km_option options[] = {
-        {"cluster", KM_OPT_TEXT, &cluster, "NAME", .help = "name of the new cluster",
-         .is_required = true},
-        MEMBER_OPTIONS(&member, true),
+        {NULL, KM_OPT_TEXT, &cluster, "CLUSTER", .alias = "cluster",
+         .help = "name of the new cluster", .is_required = true},
+        MEMBER_OPTIONS(&member, "server", true),
         SETUP_OPTIONS(&setup.options),
         {0},
     };
@@ -251,7 +251,7 @@ enum cli_exit cli_cluster_create(void)
         "data directory, and configurations for an operator, an officer and an auditor in "
         "DIR/admin. It then starts keymootd.service, or prints how to start the server. Repeat the "
         "command if it is interrupted; it never replaces a CA, a master key or a server's data.",
-        "--cluster prod --name a --zone a --host 192.0.2.1",
+        "prod --server a --zone a --host 192.0.2.1",
     };
     Kmw__Server server;
 

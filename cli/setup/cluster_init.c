@@ -11,7 +11,8 @@ enum cli_exit cli_cluster_init(void)
     const char *config = NULL;
     bool is_join = false;
     const struct km_option options[] = {
-        CLI_SERVER_CONFIG_OPTION(&config),
+        {"server-config", KM_OPT_TEXT, &config, "FILE", .alias = "config",
+         .help = "this server's server.conf", .is_required = true},
         {"join", KM_OPT_FLAG, &is_join, NULL,
          .help = "prepare to join a running cluster with `keymoot cluster add`"},
         {0},
@@ -22,7 +23,7 @@ enum cli_exit cli_cluster_init(void)
         "server.conf, form a new cluster. Servers that are added later need --join.\n"
         "The command runs `keymootd --init`. It looks for the program in $KEYMOOTD, next to "
         "keymoot, and in PATH.",
-        "--config /etc/keymoot/server.conf",
+        "--server-config /etc/keymoot/server.conf",
     };
 
     cli_parse(&usage);

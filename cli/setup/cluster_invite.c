@@ -83,8 +83,8 @@ static enum cli_exit issue_certificate(struct invite *job, const char *dir, STAC
 
     if (!km_file_exists(dir))
         code = KM_LOG_FAILURE(
-            CLI_FAILED, "%s does not exist; name the CA's directory with --pki, or use --certified",
-            dir);
+            CLI_FAILED,
+            "%s does not exist; name the CA's directory with --ca-dir, or use --certified", dir);
     else if (pki_ca_read(dir, &ca, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     else
@@ -134,7 +134,7 @@ static enum cli_exit take_certificate(struct invite *job, const char *source,
                               "cluster %s would refuse %s.crt: %s; ask the CA for another",
                               conf->cluster, source, error.reason);
     if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is not the CA of cluster %s; check --pki", source,
+        return KM_LOG_FAILURE(CLI_FAILED, "%s is not the CA of cluster %s; check --ca-dir", source,
                               conf->cluster);
 
     job->draft.file.server_certificate = identity_bio_bytes(job->certificate);
@@ -309,15 +309,15 @@ enum cli_exit cli_cluster_invite(void)
 {
     struct invite job = {.valid_ms = INVITATION_VALID_DEFAULT_MS};
     const struct km_option options[] = {
-        MEMBER_OPTIONS(&job.member, false),
+        MEMBER_OPTIONS(&job.member, NULL /* the operand */, false),
         {"standby", KM_OPT_FLAG, &job.is_standby, NULL,
          .help = "invite a standby, which serves clients but does not vote"},
         INVITATION_OUT_OPTION(&job.out),
         INVITATION_VALID_OPTION(&job.valid_ms),
         {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace an existing file"},
         {"withdraw", KM_OPT_FLAG, &job.withdraws, NULL,
-         .help = "withdraw the invitation for --name instead"},
-        {"pki", KM_OPT_TEXT, &job.pki, "DIR",
+         .help = "withdraw the invitation for SERVER instead"},
+        {"ca-dir", KM_OPT_TEXT, &job.pki, "DIR", .alias = "pki",
          .help = "the CA's directory (default: pki, beside the configuration)"},
         {"certified", KM_OPT_TEXT, &job.pair, "PREFIX",
          .help = "give the server PREFIX.crt and PREFIX.key, instead of using the CA's key"},
@@ -334,7 +334,7 @@ enum cli_exit cli_cluster_invite(void)
         "so gets the master key. A new invitation withdraws the previous one for the same name. "
         "The command requires an operator certificate, the CA's key and the master key. It also "
         "lists the server in the administrators' configurations.",
-        "--name b --zone b --host 192.0.2.2",
+        "b --zone b --host 192.0.2.2",
     };
 
     cli_parse(&usage);

@@ -263,7 +263,7 @@ static enum cli_exit check_existing_protection(const struct setup *setup, const 
 
     return KM_LOG_FAILURE(CLI_FAILED,
                           "%s exists already and is %s; to change that, run `keymoot master-key "
-                          "protect --protection %s --config %s`",
+                          "protect --protection %s --server-config %s`",
                           path, km_protection_text(storage.protection), setup->options.protection,
                           setup_path(setup, "server.conf").text);
 }

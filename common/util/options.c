@@ -40,6 +40,11 @@ static enum km_err fail_option(const struct km_option *option, const char *probl
     return km_fail(error, KM_ERR_ARG, "%s%s %s", dashes_of(option), name_of(option), problem);
 }
 
+static bool is_name(const char *text, size_t len, const char *name)
+{
+    return name && strlen(name) == len && strncmp(name, text, len) == 0;
+}
+
 const struct km_option *km_options_find(const struct km_option *options, const char *argument)
 {
     if (strcmp(argument, "-o") == 0)
@@ -51,7 +56,7 @@ const struct km_option *km_options_find(const struct km_option *options, const c
     size_t len = strcspn(name, "=");
 
     for (const struct km_option *option = options; option->target; option++)
-        if (option->name && strlen(option->name) == len && strncmp(option->name, name, len) == 0)
+        if (is_name(name, len, option->name) || is_name(name, len, option->alias))
             return option;
     return NULL;
 }
@@ -59,7 +64,7 @@ const struct km_option *km_options_find(const struct km_option *options, const c
 const struct km_option *km_options_operand(const struct km_option *options)
 {
     for (const struct km_option *option = options; option->target; option++)
-        if (!option->name || option->is_operand)
+        if (!option->name)
             return option;
     return NULL;
 }
@@ -194,8 +199,7 @@ static enum km_err take_argument(struct parser *parser, int result, const char *
     if (!option)
         return fail_unknown(parser->options, argument, error);
     if (result == MISSING_VALUE)
-        return km_fail(error, KM_ERR_ARG, "--%s needs a value: %s", option->name,
-                       option->placeholder);
+        return km_fail(error, KM_ERR_ARG, "%s needs a value: %s", argument, option->placeholder);
     if (result == INVALID_OPTION)
         return fail_option(option, "takes no value", error);
 
@@ -232,13 +236,15 @@ static void convert_table(const struct km_option *options, struct option *ret)
         assert(option - options < KM_OPTIONS_MAX);
         if (option->name)
             *ret++ = (struct option){.name = option->name, .has_arg = has_arg};
+        if (option->alias)
+            *ret++ = (struct option){.name = option->alias, .has_arg = has_arg};
     }
 }
 
 enum km_err km_options_parse(const struct km_option *options, int argc, char **argv,
                              struct km_error *error)
 {
-    struct option long_options[KM_OPTIONS_MAX + 1] = {0};
+    struct option long_options[2 * KM_OPTIONS_MAX + 1] = {0};
     struct parser parser = {.options = options};
     enum km_err err = KM_OK;
 

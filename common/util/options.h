@@ -34,9 +34,9 @@ struct km_option {
     enum km_option_kind kind;
     void *target;            /* left unchanged if the option is not given */
     const char *placeholder; /* the value's name in messages ("FILE"); NULL for flags */
-    const char *help;
+    const char *help;        /* NULL hides the option from the help and from completion */
     bool is_required;
-    bool is_operand; /* its value may also be given without the name */
+    const char *alias; /* a former name, which is accepted but never shown; may be NULL */
     unsigned min;
     unsigned max;
 };

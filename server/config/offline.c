@@ -32,7 +32,8 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
         struct km_option option;
     } rows[] = {
         {FOR_BACKUPS,
-         {"from", KM_OPT_TEXT, &opt->from, "FILE", .help = "backup file", .is_required = true}},
+         {NULL, KM_OPT_TEXT, &opt->from, "FILE", .alias = "from", .help = "backup file",
+          .is_required = true}},
         {FOR_BACKUPS,
          {"ca", KM_OPT_TEXT, &opt->ca, "FILE",
           .help = "CA certificate of the backup's signer (default: ca in server.conf)"}},
@@ -41,8 +42,8 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
           .help = "trust the backup with this fingerprint, regardless of its signer"}},
 
         {FOR(RESTORE),
-         {"config", KM_OPT_TEXT, &opt->config, "FILE", .help = "this server's server.conf",
-          .is_required = true}},
+         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
+          .help = "this server's server.conf", .is_required = true}},
         {FOR(RESTORE),
          {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
           .help = "master key file; written from the backup if it does not exist"}},
@@ -60,7 +61,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
           .help = "restore even if some keys do not work on this server"}},
 
         {FOR(VERIFY) | FOR(REHEARSE),
-         {"config", KM_OPT_TEXT, &opt->config, "FILE",
+         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
           .help = "server.conf that names the CA, master key and HSM to use"}},
         {FOR(VERIFY) | FOR(REHEARSE),
          {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
@@ -75,7 +76,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
          {"parent", KM_OPT_NUMBER, &opt->parent, "PID", .is_required = true, .max = INT_MAX}},
 
         {FOR(RECOVER),
-         {"config", KM_OPT_TEXT, &opt->config, "FILE",
+         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
           .help = "server.conf of the surviving server, which must be stopped",
           .is_required = true}},
         {FOR(RECOVER),
@@ -87,7 +88,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
               "also return to the starter policy, if no officer can change the policy any more"}},
 
         {FOR_HSMS,
-         {"config", KM_OPT_TEXT, &opt->config, "FILE",
+         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
           .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}},
         {FOR(HSM_JOIN),
          {NULL, KM_OPT_TEXT, &opt->in, "GRANT", .help = "grant file from `keymoot hsm sponsor`"}},

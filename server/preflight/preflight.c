@@ -187,7 +187,7 @@ static enum km_err check_protection(struct km_preflight *preflight, struct km_er
         if (storage.protection == KM_PROTECTION_NONE && best != KM_PROTECTION_NONE)
             return km_fail(error, KM_ERR_CONF,
                            "%s is a plain file, although it could be %s; keymoot master-key "
-                           "protect --config %s",
+                           "protect --server-config %s",
                            path, km_protection_text(best), conf->path);
     }
 

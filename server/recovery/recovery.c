@@ -34,7 +34,7 @@ static enum km_err run(const struct km_server_conf *conf, const struct km_offlin
     if (options->command == KM_OFFLINE_REHEARSE)
         return km_rehearse_restore(conf, options);
 
-    assert(conf); /* the other commands require --config */
+    assert(conf); /* the other commands require --server-config */
     if (options->command == KM_OFFLINE_RESTORE)
         return km_restore(conf, options);
 
@@ -54,7 +54,7 @@ int km_recovery_run(const struct km_offline_options *options)
         return EXIT_FAILURE;
 
     if (options->config && km_server_conf_read(options->config, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(EXIT_CONF, "%s (--config takes a server.conf)", error.reason);
+        return KM_LOG_FAILURE(EXIT_CONF, "%s (--server-config takes a server.conf)", error.reason);
 
     km_storage_configure(NULL, options->config);
 

@@ -91,8 +91,8 @@ static enum km_err authenticate(const struct job *job)
     }
 
     if (!options->ca && !job->conf)
-        return KM_LOG_FAILURE(KM_ERR_ARG,
-                              "cannot check the signer; give --config, --ca or --fingerprint");
+        return KM_LOG_FAILURE(
+            KM_ERR_ARG, "cannot check the signer; give --server-config, --ca or --fingerprint");
 
     enum km_err err =
         km_backup_check_signer(&job->backup, options->ca ? options->ca : job->conf->ca, &signer);

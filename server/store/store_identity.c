@@ -332,7 +332,7 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
         if (!entry)
             return km_refuse(ret, CKR_ARGUMENTS_BAD,
                              "the cluster has not seen this key for this identity; check `keymoot "
-                             "identity list --json`, or omit --key to revoke the name");
+                             "identity list --json`, or omit --fingerprint to revoke the name");
         if (!entry->revocation)
             entry->revocation = &revocation;
         return draft_commit(state, &draft);

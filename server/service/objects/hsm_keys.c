@@ -95,7 +95,7 @@ static void destroy_key(struct km_service *service, const Kml__Object *object)
     if (hsm && km_hsm_destroy(hsm, object, &error) != KM_BE_OK)
         KM_LOG_LIMITED(KM_LOG_WARN,
                        "an unused key may stay in this server's HSM until `keymoot hsm orphans "
-                       "--remove`: %s",
+                       "--destroy`: %s",
                        error.reason);
 }
 

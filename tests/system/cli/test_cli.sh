@@ -97,10 +97,11 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "did you mean \`keymoot cluster transfer-leader\`?" cluster transfer
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
     expect 2 "--dir is missing" pki init --cluster prod
-    expect 2 "--dir, --role and --name are missing" pki issue
-    expect 2 "--label and --token are missing" key create
-    expect 2 "--label is given twice" key destroy www --label mail --token web
-    expect 2 "(did you mean --cluster?)" pki init --culster=prod
+    expect 2 "SERVER, --client-config, --token and --pin-file are missing" drill kill-server
+    expect 2 "'web-1' has no role" pki issue web-1 --dir "$pki"
+    expect 2 "LABEL and --token are missing" key create
+    expect 2 "LABEL is given twice" key destroy www --label mail --token web
+    expect 2 "(did you mean --cluster?)" pki issue --culster=prod
     expect 2 "(did you mean --out?)" pki master-key -out x
     expect 2 "--out is given twice" pki master-key -o a --out b
     expect 2 "ID takes a number" alerts clear first
@@ -108,8 +109,8 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "--dir is empty" pki init --cluster prod --dir ''
     expect 2 "--dir is given twice" pki init --cluster prod --dir a --dir=b
     expect 2 "--force takes no value" pki init --force=yes
-    expect 2 "unexpected argument 'extra'" pki init extra
-    expect 2 "unexpected argument '--force'" pki init -- --force
+    expect 2 "unexpected argument 'extra'" pki master-key extra
+    expect 2 "unexpected argument '--force'" pki master-key -- --force
     expect 2 "unknown option '-f'" pki init -f
     expect 2 "FILE is missing" pki show
     expect 2 "FILE is given twice" pki show a --json b

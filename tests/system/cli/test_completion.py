@@ -88,6 +88,8 @@ class CompletionTest(ClusterTest):
             ("secret history", "", ["db/password"]),
             ("token delete", "", ["pay", "web"]),
             ("cluster transfer-leader", "--server ", [self.cluster.servers[0].name]),
+            ("cluster remove", "", [self.cluster.servers[0].name]),
+            ("cluster invite", "", []),
             ("policy explain", "--action si", ["sign"]),
         ]:
             line = f"keymoot {command} {self.options} {rest}"

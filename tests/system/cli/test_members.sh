@@ -90,8 +90,11 @@ a_follower_and_then_the_leader_are_removed() {
     leader=$(current_leader)
     [ "$leader" != a ] || follower=b
 
-    expect 0 "was removed" cluster remove --yes --id "$(member "$follower" id)"
+    expect 4 "the cluster has no server named 1" cluster remove 1 --yes
+    expect 2 "either a server's name or --id" cluster remove b --id 1 --yes
+    expect 0 "was removed" cluster remove "$follower" --yes
     wait_until not prints . member "$follower" id
+    expect 0 "Already removed" cluster remove "$follower" --yes
     expect 0 "was removed" cluster remove --yes --id "$(member "$leader" id)"
     cluster_wait "$c"
     wait_until not prints . member "$leader" id

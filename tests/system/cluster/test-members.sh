@@ -72,8 +72,8 @@ a_standby_replaces_a_lost_voter() {
     load_stop_without_errors
     ops status | grep 'target of 3 voters'
     ops auto-promote --voters 0 | contains 'promotion is off'
-    ops promote --id "$(member "$victim" id)" | contains 'is a voter'
-    ops demote --id 4 | contains 'server 4 is a standby'
+    ops promote "$victim" | contains 'is a voter'
+    ops demote --id 4 | contains 'server d (4) is a standby'
 }
 
 a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {

@@ -96,7 +96,7 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
     if (covers(call->in->identity_revoke, call->identity->who, call->identity->tls_key))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "this would revoke your own certificate; use another officer's, or get a "
-                          "new one and revoke only the old key (--key)");
+                          "new one and revoke only the old key (--fingerprint)");
 
     if (call->operation != KM_OPERATION_OFFICER_REVOKE ||
         call->in->identity_revoke->allows_lockout || !km_call_is_changeable(call, call->policy))
