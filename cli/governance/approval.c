@@ -6,21 +6,20 @@
 #include "cli/client/cluster.h"
 #include "cli/core/diff.h"
 
-#include "common/util/hex.h"
 #include "common/util/log.h"
 
-#include <endian.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define ID_DIGITS 16
+#define ID_DIGITS_MIN 6 /* so that a mistyped id is unlikely to select another approval */
 #define ID_FORMAT "%016" PRIx64
 
 /* clang-format off */
 #define ID_OPERAND(target) \
-    {NULL, KM_OPT_TEXT, target, "ID", .help = "the approval, from `keymoot approval list`", \
-     .is_required = true}
+    {NULL, KM_OPT_TEXT, target, "ID", .is_required = true, \
+     .help = "the id from `keymoot approval list`, or at least its first 6 digits"}
 /* clang-format on */
 
 /* --- requests --- */
@@ -42,17 +41,46 @@ static enum cli_exit call(Kmw__Request__OpCase op, uint64_t id, Kmw__Reply **ret
     return code;
 }
 
+/* Extends the `n_digits` hexadecimal digits in `*id` to the one id that begins with them. */
+static enum cli_exit complete_id(const char *text, size_t n_digits, uint64_t *id)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    const uint64_t prefix = *id;
+    size_t n = 0;
+
+    enum cli_exit code = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    for (size_t i = 0; i < reply->approvals->n_approvals; i++) {
+        uint64_t each = reply->approvals->approvals[i]->id;
+
+        if (each != 0 && each >> 4 * (ID_DIGITS - n_digits) == prefix) {
+            *id = each;
+            n++;
+        }
+    }
+
+    if (n != 1)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "%s approval's id begins with %s; see `keymoot approval list --all`",
+                              n == 0 ? "no" : "more than one", text);
+    return CLI_OK;
+}
+
 static enum cli_exit run(const char *text, enum cli_exit (*action)(uint64_t id))
 {
-    uint64_t id = 0;
+    size_t n_digits = strspn(text, "0123456789abcdefABCDEF");
+    uint64_t id = strtoull(text, NULL, 16);
 
-    if (strlen(text) != ID_DIGITS || !km_hex_decode(text, (uint8_t *)&id, sizeof(id)) || id == 0)
+    if (text[n_digits] != '\0' || n_digits < ID_DIGITS_MIN || n_digits > ID_DIGITS || id == 0)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "'%s' is not an approval's id, which has 16 hexadecimal digits; see "
+                              "'%s' is not an approval's id; give 6 to 16 hexadecimal digits from "
                               "`keymoot approval list`",
                               text);
 
-    return action(be64toh(id));
+    enum cli_exit code = n_digits < ID_DIGITS ? complete_id(text, n_digits, &id) : CLI_OK;
+    return code == CLI_OK ? action(id) : code;
 }
 
 /* --- output --- */
@@ -92,6 +120,7 @@ static struct cli_table *table_of(Kmw__ApprovalInfo *const *approvals, size_t n,
     };
     struct cli_table *table = cli_table_new("approvals", columns, is_json);
 
+    cli_table_set_optional(table, "REQUESTED,MISSING");
     for (size_t i = 0; i < n; i++) {
         const Kmw__ApprovalInfo *approval = approvals[i];
 

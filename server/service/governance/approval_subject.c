@@ -77,8 +77,11 @@ void km_subject_describe_arguments(struct km_subject *subject)
     const struct km_call *call = subject->call;
     const char *operation = km_operation_name(call->operation);
 
+    /* Lists show only the first line, so it names the token or else the first argument. */
     if (call->has_token)
         km_subject_say(subject, "%s in token '%s'", operation, call->token.label);
+    else if (call->n_args > 0 && call->args[0].text)
+        km_subject_say(subject, "%s (%s: %s)", operation, call->args[0].name, call->args[0].text);
     else
         km_subject_say(subject, "%s", operation);
 

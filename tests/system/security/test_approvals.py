@@ -41,6 +41,19 @@ class Votes(ApprovalTest):
         self.assertEqual(self.states(), ["void", "used", "void"])
         self.assert_refused(self.vote("officer/ana", earlier), "ACTION_PROHIBITED", "void")
 
+    def test_the_list_says_who_is_invited_and_an_id_may_be_shortened(self):
+        self.start(entry("enroll"))
+        invite = ["identity", "invite", "client/new", "--out", self.cluster.directory / "new"]
+        approval = id_in(self.keymoot("officer/ana", *invite).stderr)
+        self.assertIn("client/new", self.succeeds("officer/ben", "approval", "list"))
+
+        for text, status in (approval[:5], 2), (f"{int(approval[:8], 16) ^ 1:08x}", 4):
+            process = self.keymoot("officer/ben", "approval", "approve", text, "--yes")
+            self.assertEqual(process.returncode, status)
+
+        self.succeeds("officer/ben", "approval", "approve", approval[:6], "--yes")
+        self.assertEqual(self.show(approval)["votes_missing"], 1)
+
     def test_rollback_and_report_only_mode_need_approval(self):
         self.start(entry("policy"))
         path = self.cluster.directory / "new.yaml"
