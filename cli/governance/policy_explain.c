@@ -3,6 +3,7 @@
  * keymoot policy explain: decides a hypothetical request with the servers' code, and shows why the
  * rules that come close do not match. Main thread.
  */
+#include "cli/client/key.h"
 #include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
 
@@ -19,15 +20,18 @@
 
 #define NEAR_RULES_MAX 10
 #define CAUSES_SIZE 512
+#define CLASS_SIZE 256
 
 struct arguments {
     const char *action;
     const char *from;
     const char *at;
     const char *file;
+    const char *key;
 
     struct km_query query;
     uint8_t address[KM_ADDRESS_LEN];
+    char class[CLASS_SIZE]; /* of `key` */
 };
 
 /* A rule that does not decide, although one might expect it to. */
@@ -45,6 +49,34 @@ struct explanation {
 };
 
 /* --- the query --- */
+
+/* Asks the cluster for the class of --key and for the owner of its token. */
+static enum cli_exit look_up_key(struct arguments *arguments)
+{
+    const struct key_selector selector = {.label = arguments->key};
+    struct km_query *query = &arguments->query;
+    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
+    Kmw__TokenInfo *token = NULL;
+    struct key_list found = {0};
+
+    if (!query->token || query->class)
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "--key finds the key's class; give it with --token and without --class");
+
+    cli_options.token = query->token;
+    enum cli_exit code = cluster_find_token(cluster_connect(), query->token, &tokens, &token);
+    if (code == CLI_OK)
+        code = key_find_one(login_connect(), &selector, &found);
+
+    if (code == CLI_OK) {
+        snprintf(arguments->class, CLASS_SIZE, "%s", found.keys[0]->key_class);
+        query->class = arguments->class;
+        query->is_owner |= strcmp(token->owner, query->who) == 0;
+    }
+
+    key_list_free(&found);
+    return code;
+}
 
 static enum cli_exit complete_query(struct arguments *arguments)
 {
@@ -70,6 +102,10 @@ static enum cli_exit complete_query(struct arguments *arguments)
     query->now_ms = km_utc_ms();
     if (arguments->at && !km_parse_time(arguments->at, &query->now_ms))
         return KM_LOG_FAILURE(CLI_USAGE, "--at: expected " KM_TIME_SYNTAX);
+
+    enum cli_exit code = arguments->key ? look_up_key(arguments) : CLI_OK;
+    if (code != CLI_OK)
+        return code;
 
     if (km_query_complete(query, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
@@ -324,6 +360,8 @@ enum cli_exit cli_policy_explain(void)
          .help = "an action of the policy, such as sign", .is_required = true},
         {"token", KM_OPT_TEXT, &query->token, "LABEL",
          .help = "the token; required for actions on tokens and keys"},
+        {"key", KM_OPT_TEXT, &arguments.key, "LABEL",
+         .help = "take --class and --owner from this key in the cluster"},
         {"owner", KM_OPT_FLAG, &query->is_owner, NULL, .help = "the caller owns the token"},
         {"class", KM_OPT_TEXT, &query->class, "CLASS", .help = "the key's class (default: none)"},
         {"source", KM_OPT_TEXT, &arguments.from, "ADDRESS", .alias = "from",

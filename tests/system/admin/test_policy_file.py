@@ -252,6 +252,11 @@ class Online(ClusterTest):
         self.assertEqual(explain("encrypt", "--class", "card")["decision"], "allow")
         self.assert_ok(user.encrypt(card, GCM_NEW_IV))
 
+        # A label supplies the key's class and the token's owner.
+        by_label = "policy explain client/app --token shared --key card-1 --json --action".split()
+        for action, rule in ("destroy", "keep"), ("create", "own"):
+            self.assertEqual(json.loads(cluster.run(*by_label, action))["rule"], rule)
+
         for explanation, reply, rule in [
             (explain("encrypt"), user.encrypt(plain), "default-deny"),
             (explain("destroy", "--class", "card"), user.destroy(card), "keep"),
