@@ -145,17 +145,27 @@ function* checkMetrics({ metrics, status, tokens }) {
   if (server) yield* checkPins(server, tokens);
 }
 
+// The number of keys whose only violation is that their algorithm retires in more than a year.
+function countDistantRetirements({ counts }) {
+  const limit = Date.now() + 365 * 24 * 3600 * 1000;
+  return Object.entries(counts.reason)
+    .filter(([reason]) => Date.parse(/^\S+ retires on (\S+)$/.exec(reason)?.[1]) > limit)
+    .reduce((sum, [, n]) => sum + n, 0);
+}
+
 function* checkGovernance({ violations, verification, approvals }) {
   if (verification.data?.passed === false) {
     yield problem("critical", "audit", "The audit log failed verification",
       "Records were changed, removed or damaged.",
       "Treat this as a security incident. `keymoot audit verify` names the records.");
   }
-  if (violations.data?.total > 0) {
-    yield problem("warning", "policy",
-      `${count(violations.data.total, "key violates", "keys violate")} the policy`,
-      "A rotation is overdue, or an algorithm is retiring or no longer allowed.",
-      "Run `keymoot key rotate` for each, or replace it.");
+
+  const due = violations.data && violations.data.total - countDistantRetirements(violations.data);
+  if (due > 0) {
+    yield problem("warning", "policy", `${count(due, "key violates", "keys violate")} the policy`,
+      "A rotation is overdue, or an algorithm retires within a year or is no longer allowed.",
+      "The Policy page gives each reason. Rotation keeps a key's algorithm, so replace a key of " +
+      "such an algorithm with `keymoot key create`.");
   }
   if (total(approvals, "approvals") > 0) {
     yield problem("info", "approvals",

@@ -186,12 +186,14 @@ class Page(ClusterTest):
         self.cluster.new_token("__proto__").generate_aes(LABEL=b"card-1")
         keys = [user.generate_aes(LABEL=label) for label in HOSTILE_LABELS]
         user.generate_aes(LABEL=b"<i>old</i>", VALUE_LEN=16)
+        user.generate_aes(LABEL=b"retires-much-later", VALUE_LEN=24)
 
         certificate = self.cluster.directory / "pki/officer.crt"
         shown = subprocess.check_output([BUILD / "keymoot", "pki", "show", certificate], text=True)
         self.cluster.apply_policy(
             f"""{RULES}{CLASSES}
-algorithms: {{allow: [default], retiring: [{{name: aes-128, until: 2099-01-01}}]}}
+algorithms:
+  retiring: [{{name: aes-128, until: 2020-01-01}}, {{name: aes-192, until: 2099-01-01}}]
 approvers: {{officer/officer: "{re.search("sha256:[0-9a-f]{64}", shown)[0]}"}}
 approvals: [{{id: one, action: [destroy], by: officer/*, need: 1}}]
 alerts: [{{id: leak, when: export}}]
@@ -206,7 +208,7 @@ alerts: [{{id: leak, when: export}}]
         page.open("keys", *HOSTILE_LABELS.values(), "<b>&amp;</b>", "__proto__")
         page.find("#key-summary a[href*='__proto__']").click()
         page.wait_for("1–1 of 1")
-        page.open("policy", "<i>old</i>", "aes-128", "in force")
+        page.open("policy", "<i>old</i>", "aes-128", "retires-much-later", "in force")
         page.open("approvals", "1 vote missing", "client/app")
         page.open("alerts", "leak", "<b>&amp;</b>")
         page.open("audit", "Verified", "evil<U+202E>gnp.exe", "a<U+001B>[2J<U+000A>", "ключ-鍵")
