@@ -93,7 +93,7 @@ def test_commands_and_their_options_exist():
 def test_commands_for_a_server_need_no_config_option():
     for command in COMMANDS:
         if command.startswith(("hsm ", "master-key ")):
-            assert "[--config FILE]" in synopsis_of(command), command
+            assert re.search(r"\[--(server-)?config FILE]", synopsis_of(command)), command
 
 
 def test_systemd_units_are_installed_and_support_their_commands():

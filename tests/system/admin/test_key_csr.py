@@ -144,7 +144,7 @@ class Uris(KeyTest):
         self.ok("rotate", "--label", "k", "--mode", "staged")
         self.ok("promote", "--label", "k")
 
-        remedy = "that version; select the current version with --label alone\n"
+        remedy = "that version; select the current version with its label alone\n"
         self.assert_fails(EXIT_REFUSED, remedy, "uri", "--label", "k", "--version", "1")
 
     def test_out_replaces_only_a_file_of_the_same_kind(self):

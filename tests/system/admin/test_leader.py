@@ -32,7 +32,7 @@ class Transfer(LeaderTest):
         self.assertEqual(self.cluster.status(server).term, term)
 
         self.assert_exits(self.transfer("--zone", "x"), 4, "no zone 'x'; the servers are a (zone")
-        self.assert_exits(self.transfer(), 2, "either --server")
+        self.assert_exits(self.transfer(), 2, "either a server's name")
 
     def test_the_leader_stays_if_the_target_cannot_lead(self):
         standby, dead = self.followers

@@ -42,7 +42,7 @@ class Votes(ApprovalTest):
         self.assert_refused(self.vote("officer/ana", earlier), "ACTION_PROHIBITED", "void")
 
     def test_the_list_says_who_is_invited_and_an_id_may_be_shortened(self):
-        self.start(entry("enroll"))
+        self.start(entry("invite"))
         invite = ["identity", "invite", "client/new", "--out", self.cluster.directory / "new"]
         approval = id_in(self.keymoot("officer/ana", *invite).stderr)
         self.assertIn("client/new", self.succeeds("officer/ben", "approval", "list"))
