@@ -13,7 +13,7 @@
 struct arguments {
     struct envelope_io_options io;
     const char *key;
-    const char *context;
+    const char *aad;
 };
 
 /* Does the work of a command between opening and closing its files. If it fails without a reason in
@@ -51,10 +51,10 @@ static enum cli_exit create_header(const struct arguments *arguments, struct env
 
     if (code == CLI_OK)
         code = envelope_find_key(&token, arguments->key, &key, error);
-    if (code == CLI_OK && envelope_create(arguments->context, ret, &data_key, ret_state, error))
+    if (code == CLI_OK && envelope_create(arguments->aad, ret, &data_key, ret_state, error))
         code = CLI_FAILED;
     if (code == CLI_OK)
-        code = envelope_wrap(&token, &key, arguments->context, &data_key, ret, error);
+        code = envelope_wrap(&token, &key, arguments->aad, &data_key, ret, error);
 
     km_secret_free(&data_key);
     login_close(token.login);
@@ -86,7 +86,7 @@ enum cli_exit cli_encrypt(void)
     const struct km_option options[] = {
         {"key", KM_OPT_TEXT, &arguments.key, "LABEL", .help = "label of an AES key",
          .is_required = true},
-        {"context", KM_OPT_TEXT, &arguments.context, "TEXT",
+        {"associated-data", KM_OPT_TEXT, &arguments.aad, "TEXT",
          .help = "text that `keymoot decrypt` must be given too; it is not stored"},
         ENVELOPE_IO_OPTIONS(&arguments.io),
         {NULL, KM_OPT_TEXT, &arguments.io.input, "FILE",
@@ -139,7 +139,7 @@ static enum cli_exit unwrap(const struct arguments *arguments, const struct enve
         code = envelope_choose_key(header, token.label, arguments->key ? &required : NULL, &key,
                                    error);
     if (code == CLI_OK)
-        code = envelope_unwrap(&token, &key, arguments->context, header, ret_data_key, error);
+        code = envelope_unwrap(&token, &key, arguments->aad, header, ret_data_key, error);
 
     login_close(token.login);
     return code;
@@ -172,7 +172,7 @@ enum cli_exit cli_decrypt(void)
         {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
          .help = "token label; required with a PIN file, and with --key"},
         {"key", KM_OPT_TEXT, &arguments.key, "LABEL", .help = "refuse a file of any other key"},
-        ENVELOPE_CONTEXT_OPTION(&arguments.context),
+        ENVELOPE_AAD_OPTION(&arguments.aad),
         ENVELOPE_IO_OPTIONS(&arguments.io),
         {NULL, KM_OPT_TEXT, &arguments.io.input, "FILE",
          .help = "file to decrypt (default: standard input)"},

@@ -48,7 +48,7 @@ enum km_err envelope_new_secret(struct km_secret *ret, size_t len, struct km_err
     return KM_OK;
 }
 
-enum km_err envelope_create(bool has_context, struct envelope_header *ret_header,
+enum km_err envelope_create(bool has_aad, struct envelope_header *ret_header,
                             struct km_secret *ret_data_key, struct km_secret *ret_state,
                             struct km_error *error)
 {
@@ -56,7 +56,7 @@ enum km_err envelope_create(bool has_context, struct envelope_header *ret_header
         envelope_new_secret(ret_state, crypto_secretstream_xchacha20poly1305_statebytes(), error))
         return KM_ERR_NOMEM;
 
-    *ret_header = (struct envelope_header){.format = FORMAT, .has_context = has_context};
+    *ret_header = (struct envelope_header){.format = FORMAT, .has_aad = has_aad};
     memcpy(ret_header->magic, MAGIC, sizeof(ret_header->magic));
 
     crypto_secretstream_xchacha20poly1305_keygen(ret_data_key->data);
@@ -85,7 +85,7 @@ enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_
             header.format);
 
     /* In a request, version 0 would leave the choice to the server. */
-    if (header.has_context > 1 || envelope_get_key(&header).version == 0)
+    if (header.has_aad > 1 || envelope_get_key(&header).version == 0)
         return km_fail(error, KM_ERR_CORRUPT, "its header is damaged; use another copy");
 
     *ret = header;

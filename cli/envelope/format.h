@@ -24,7 +24,7 @@
 struct envelope_header {
     uint8_t magic[8];
     uint8_t format;
-    uint8_t has_context;
+    uint8_t has_aad;
     uint8_t token[ENVELOPE_TOKEN_LEN];
     uint8_t label[ENVELOPE_LABEL_LEN];
     uint8_t series[ENVELOPE_SERIES_LEN];
@@ -66,7 +66,7 @@ enum km_err envelope_new_secret(struct km_secret *ret, size_t len,
 /* Generates the data key of a new file, and the cipher state for envelope_encrypt. Fills in the
  * header except for the cluster key and the wrapped key. The caller frees both secrets, also after
  * a failure. Errors: KM_ERR_NOMEM. */
-enum km_err envelope_create(bool has_context, struct envelope_header *ret_header,
+enum km_err envelope_create(bool has_aad, struct envelope_header *ret_header,
                             struct km_secret *ret_data_key, struct km_secret *ret_state,
                             struct km_error *error) KM_CHECKED;
 

@@ -16,7 +16,7 @@ static const struct cli_column columns[] = {
     {"TOKEN", "token"},
     {"KEY", "key"},
     {"VERSION", "version"},
-    {"CONTEXT", "has_context"},
+    {"AAD", "has_aad"},
     {"OBJECT", "object"},
     {0},
 };
@@ -30,7 +30,7 @@ static void add_row(struct cli_table *table, const char *path, const struct enve
     cli_table_cell(table, "%s", key.token);
     cli_table_cell(table, "%s", key.label);
     cli_table_number(table, key.version);
-    cli_table_bool(table, header->has_context);
+    cli_table_bool(table, header->has_aad);
     cli_table_cell(table, "%s", km_hex_encode(key.series, sizeof(key.series), id, sizeof(id)));
 }
 

@@ -165,19 +165,19 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
 
 /* --- using keys --- */
 
-/* Returns the header's fields followed by the context. The caller frees the data. */
+/* Returns the header's fields followed by `aad`. The caller frees the data. */
 static ProtobufCBinaryData new_associated_data(const struct envelope_header *header,
-                                               const char *context)
+                                               const char *aad)
 {
-    size_t context_len = context ? strlen(context) : 0;
-    uint8_t *data = malloc(ENVELOPE_ASSOCIATED_LEN + context_len);
+    size_t aad_len = aad ? strlen(aad) : 0;
+    uint8_t *data = malloc(ENVELOPE_ASSOCIATED_LEN + aad_len);
 
     cli_check_allocation(data != NULL);
     memcpy(data, header, ENVELOPE_ASSOCIATED_LEN);
-    if (context)
-        memcpy(data + ENVELOPE_ASSOCIATED_LEN, context, context_len);
+    if (aad)
+        memcpy(data + ENVELOPE_ASSOCIATED_LEN, aad, aad_len);
 
-    return km_bytes(data, ENVELOPE_ASSOCIATED_LEN + context_len);
+    return km_bytes(data, ENVELOPE_ASSOCIATED_LEN + aad_len);
 }
 
 static void explain_failed_use(const struct envelope_key *key, struct km_error *error)
@@ -188,13 +188,13 @@ static void explain_failed_use(const struct envelope_key *key, struct km_error *
 }
 
 enum cli_exit envelope_wrap(const struct envelope_token *token, const struct envelope_key *key,
-                            const char *context, const struct km_secret *data_key,
+                            const char *aad, const struct km_secret *data_key,
                             struct envelope_header *header, struct km_error *error)
 {
     struct wrapping_key wrapping = {.key = reference_to(key)};
 
     envelope_set_key(header, key);
-    wrapping.aad = new_associated_data(header, context);
+    wrapping.aad = new_associated_data(header, aad);
 
     enum cli_exit code =
         key_request_wrap(token->login, &wrapping, data_key, &header->wrapped_key, error);
@@ -208,13 +208,13 @@ enum cli_exit envelope_wrap(const struct envelope_token *token, const struct env
     return code;
 }
 
-static enum cli_exit check_context(const struct envelope_header *header, const char *context,
-                                   struct km_error *error)
+static enum cli_exit check_aad(const struct envelope_header *header, const char *aad,
+                               struct km_error *error)
 {
-    if (header->has_context && !context)
-        km_error_set(error, "it was encrypted with a context; add --context");
-    else if (!header->has_context && context)
-        km_error_set(error, "it was encrypted without a context, so --context does not match");
+    if (header->has_aad && !aad)
+        km_error_set(error, "it was encrypted with associated data; add --associated-data");
+    else if (!header->has_aad && aad)
+        km_error_set(error, "it was encrypted without associated data; omit --associated-data");
     else
         return CLI_OK;
 
@@ -226,24 +226,24 @@ static const char *explain_wrong_tag(const struct envelope_header *header,
 {
     if (memcmp(header->series, key->series, sizeof(key->series)) != 0)
         return "it needs another key with the same label as --key";
-    if (header->has_context)
-        return "--context is wrong, or the header was modified";
+    if (header->has_aad)
+        return "--associated-data is wrong, or the header was modified";
     return "its header was modified; use another copy";
 }
 
 enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct envelope_key *key,
-                              const char *context, const struct envelope_header *header,
+                              const char *aad, const struct envelope_header *header,
                               struct km_secret *ret, struct km_error *error)
 {
     struct wrapping_key wrapping = {.key = reference_to(key)};
-    enum cli_exit code = check_context(header, context, error);
+    enum cli_exit code = check_aad(header, aad, error);
 
     if (code != CLI_OK)
         return code;
     if (envelope_new_secret(ret, ENVELOPE_KEY_LEN, error) != KM_OK)
         return CLI_FAILED;
 
-    wrapping.aad = new_associated_data(header, context);
+    wrapping.aad = new_associated_data(header, aad);
     code = key_request_unwrap(token->login, &wrapping, &header->wrapped_key, ret, error);
     free(wrapping.aad.data);
     if (code == CLI_OK)

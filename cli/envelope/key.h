@@ -2,7 +2,7 @@
  *
  * Wraps and unwraps the data keys of encrypted files with keys of the cluster. Functions return
  * CLI_OK or the exit status. `error` is as for login_try_call, and does not name the file.
- * `context` is NULL if there is none. Main thread only.
+ * `aad` is the text of --associated-data, or NULL. Main thread only.
  */
 #ifndef KM_CLI_ENVELOPE_KEY_H
 #define KM_CLI_ENVELOPE_KEY_H
@@ -11,8 +11,9 @@
 #include "cli/envelope/format.h"
 
 /* clang-format off */
-#define ENVELOPE_CONTEXT_OPTION(target) \
-    {"context", KM_OPT_TEXT, target, "TEXT", .help = "the text that was given to `keymoot encrypt`"}
+#define ENVELOPE_AAD_OPTION(target) \
+    {"associated-data", KM_OPT_TEXT, target, "TEXT", \
+     .help = "the text that was given to `keymoot encrypt`"}
 /* clang-format on */
 
 /* A token with its login. */
@@ -52,13 +53,13 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
 
 /* Encrypts `data_key` with `key`, and stores the result and the name of `key` in `header`. */
 enum cli_exit envelope_wrap(const struct envelope_token *token, const struct envelope_key *key,
-                            const char *context, const struct km_secret *data_key,
+                            const char *aad, const struct km_secret *data_key,
                             struct envelope_header *header, struct km_error *error);
 
-/* Decrypts the data key in `header` with `key`, which authenticates the header and the context. The
+/* Decrypts the data key in `header` with `key`, which authenticates the header and `aad`. The
  * caller frees `ret`. */
 enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct envelope_key *key,
-                              const char *context, const struct envelope_header *header,
+                              const char *aad, const struct envelope_header *header,
                               struct km_secret *ret, struct km_error *error);
 
 #endif

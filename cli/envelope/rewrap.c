@@ -31,7 +31,7 @@ struct rewrap {
     const char *to_pin_file;
     struct side from;
     struct side to;
-    const char *context;
+    const char *aad;
     bool is_header_only;
     bool is_quiet;
     bool is_forced;
@@ -92,7 +92,7 @@ static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move
     if (code != CLI_OK)
         return code;
 
-    return envelope_unwrap(move->old_token, &move->old_key, rewrap->context, &move->old_header,
+    return envelope_unwrap(move->old_token, &move->old_key, rewrap->aad, &move->old_header,
                            &move->data_key, error);
 }
 
@@ -123,11 +123,11 @@ static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
 
     move->new_header = move->old_header;
 
-    enum cli_exit code = envelope_wrap(new_token, &move->new_key, rewrap->context, &move->data_key,
+    enum cli_exit code = envelope_wrap(new_token, &move->new_key, rewrap->aad, &move->data_key,
                                        &move->new_header, error);
     if (code == CLI_OK)
-        code = envelope_unwrap(new_token, &move->new_key, rewrap->context, &move->new_header,
-                               &check, error);
+        code = envelope_unwrap(new_token, &move->new_key, rewrap->aad, &move->new_header, &check,
+                               error);
 
     km_secret_free(&check);
     return code;
@@ -376,7 +376,7 @@ enum cli_exit cli_rewrap(void)
     const struct km_option options[] = {
         {"key", KM_OPT_TEXT, &rewrap.from.key_label, "LABEL",
          .help = "refuse files of any other key"},
-        ENVELOPE_CONTEXT_OPTION(&rewrap.context),
+        ENVELOPE_AAD_OPTION(&rewrap.aad),
         {"to-key", KM_OPT_TEXT, &rewrap.to.key_label, "LABEL",
          .help = "the new key (default: each file keeps its key)"},
         {"to-token", KM_OPT_TEXT, &rewrap.to_token, "LABEL",

@@ -54,7 +54,7 @@ class Encryption(EnvelopeCase):
 
     def test_a_program_that_follows_the_protocol_document_can_decrypt(self):
         self.start()
-        file = self.encrypt("--context", "row 7")
+        file = self.encrypt("--associated-data", "row 7")
         self.assertEqual(file[:10], b"KMCIPHER\2\1")
         self.assertEqual(file[147:167], self.key.id + (1).to_bytes(4, "little"))
 
@@ -74,14 +74,14 @@ class Encryption(EnvelopeCase):
         self.assertEqual(plaintext, DATA)
 
     def check_context(self):
-        path = self.encrypt_to("with", "--context", "tenant 1")
-        self.assert_decrypts(path, "--context", "tenant 1")
-        self.refuse("--context is wrong", "decrypt", path, "--context", "tenant 2")
-        self.refuse("add --context", "decrypt", path)
-        self.refuse("without a context", "decrypt", "--context", "x", stdin=self.encrypt())
+        path = self.encrypt_to("with", "--associated-data", "tenant 1")
+        self.assert_decrypts(path, "--associated-data", "tenant 1")
+        self.refuse("--associated-data is wrong", "decrypt", path, "--associated-data", "tenant 2")
+        self.refuse("add --associated-data", "decrypt", path)
+        self.refuse("without associated", "decrypt", "--associated-data", "x", stdin=self.encrypt())
 
         self.assertNotIn(b"tenant 1", path.read_bytes())
-        self.assertTrue(self.inspect(path)["has_context"])
+        self.assertTrue(self.inspect(path)["has_aad"])
 
     def test_the_context_must_match(self):
         self.start()

@@ -40,23 +40,24 @@ class WithBackups(EnvelopeCase):
 class Rewrap(EnvelopeCase):
     def check_new_version(self, mode):
         key = self.new_key(mode)
-        path = self.encrypt_to(mode, "--context", "c", key=mode)
+        path = self.encrypt_to(mode, "--associated-data", "c", key=mode)
         path.chmod(0o604)
         if os.getuid() == 0:
             os.chown(path, 12, 34)
 
         before, old = path.stat(), path.read_bytes()
         self.rotate(key, mode)
-        output = self.succeed("rewrap", "--context", "c", mode)
+        output = self.succeed("rewrap", "--associated-data", "c", mode)
         self.assertEqual(output.decode(), f"{mode}: moved to version 2 of key '{mode}'\n")
 
         after, new = path.stat(), path.read_bytes()
         self.assertEqual(after[:7], before[:7])  # mode, inode, device, links, owner, group, size
         self.assertEqual(new[HEADER_LEN:], old[HEADER_LEN:])
         self.assert_uses(path, mode, 2)
-        self.assert_decrypts(path, "--context", "c")
+        self.assert_decrypts(path, "--associated-data", "c")
 
-        self.assertIn(b"already at version 2", self.succeed("rewrap", "--context", "c", path))
+        output = self.succeed("rewrap", "--associated-data", "c", path)
+        self.assertIn(b"already at version 2", output)
         self.assertEqual(path.read_bytes(), new)
         return key, path
 
@@ -65,7 +66,7 @@ class Rewrap(EnvelopeCase):
         first, path = self.check_new_version("VERSIONED")
 
         self.assert_ok(self.user.destroy(first))
-        self.assert_decrypts(path, "--context", "c")
+        self.assert_decrypts(path, "--associated-data", "c")
 
     def test_a_file_moves_to_the_current_version(self):
         self.start()

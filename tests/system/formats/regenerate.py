@@ -74,7 +74,7 @@ def add_keys(cluster, user):
     cluster.run_as_owner(token, "key", "create", "--label", "files")
     cluster.run_as_owner(token, "key", "rotate", "--label", "files")
     if token == sample.PARTS[0]:
-        options = ["--key", "files", "--context", sample.CONTEXT]
+        options = ["--key", "files", "--associated-data", sample.CONTEXT]
         options += ["--out", cluster.directory / "file.enc"]
         cluster.run_as_owner(token, "encrypt", *options, stdin=sample.PLAINTEXT)
     cluster.run_as_owner(token, "key", "rotate", "--label", "files")

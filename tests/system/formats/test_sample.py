@@ -97,7 +97,7 @@ def test_the_backup_restores():
 def test_the_encrypted_file_decrypts():
     with sample_server() as cluster:
         cluster.start()
-        arguments = ["decrypt", "--context", sample.CONTEXT, SAMPLE / "file.enc"]
+        arguments = ["decrypt", "--associated-data", sample.CONTEXT, SAMPLE / "file.enc"]
         assert cluster.run_as_owner(sample.PARTS[0], *arguments) == sample.PLAINTEXT
 
 
