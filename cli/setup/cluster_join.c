@@ -30,6 +30,7 @@ struct join {
     struct km_client *client;
     struct setup_path claim_path;
     uint8_t claim[CLAIM_LEN];
+    bool awaits_start; /* wait even if somebody else has to start the server */
 };
 
 /* --- the claim --- */
@@ -278,6 +279,11 @@ static enum cli_exit join(struct join *job)
         code = create_files(job);
     if (code == CLI_OK)
         code = setup_start(setup, &is_started);
+    if (code == CLI_OK && !is_started && !job->awaits_start)
+        return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                              "server %s is set up, but cannot join while it is not running; start "
+                              "it, and repeat this command",
+                              setup->self->name);
     if (code == CLI_OK && !is_started)
         fprintf(stderr, "Waiting %u s for it; you can also start it and repeat this command.\n",
                 setup->options.timeout_s);
@@ -312,11 +318,12 @@ enum cli_exit cli_cluster_join(void)
         "Run it as root on the new server. It writes the certificate, the master key, server.conf "
         "and the data directory, and starts keymootd.service or prints how to start the server. "
         "The server gets its vote once it is running and has caught up. Repeat the command if it "
-        "is interrupted.",
+        "is interrupted. It waits for a server that you start yourself only with --timeout.",
         "b.invitation",
     };
 
     cli_parse(&usage);
+    job.awaits_start = job.setup.options.timeout_s != 0;
 
     enum cli_exit code =
         invitation_read(source, true /* is_for_server */, &job.invitation, &holder);

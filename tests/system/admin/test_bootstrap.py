@@ -220,6 +220,16 @@ class Interruptions(BootstrapTest):
         expected = {"a": (1, "voter"), "b": (2, "standby"), "c": (3, "voter")}
         self.assertEqual(self.members(), expected)
 
+    def test_a_join_does_not_wait_for_a_server_that_nobody_starts(self):
+        def pipeline():
+            invitation = succeeded(self.try_invite(self.b, "--out", "-")).stdout
+            return self.keymoot("cluster", "join", "-", *self.machine(self.b), stdin=invitation)
+
+        self.create()
+        self.assert_fails(pipeline(), "start it, and repeat this command")
+        self.b.start()
+        self.assertIn("is a voter", succeeded(pipeline()).stdout)
+
     def test_a_new_invitation_completes_an_unfinished_join(self):
         self.create()
         self.assert_fails(self.try_join(self.b, self.invite(self.b)), "is not running")
