@@ -15,6 +15,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "cli/client/server_list.h"
 
 #include <errno.h>
 #include <pwd.h>
@@ -271,6 +272,34 @@ static bool conf_fits(const struct enrollment *job)
     return fits;
 }
 
+/* Makes [servers] in an existing client.conf that of the invitation. The servers are added first,
+ * so that an interruption never leaves the list empty. */
+static void replace_servers(const struct enrollment *job)
+{
+    const Kmw__InvitationFile *invitation = job->invitation;
+    struct km_client_conf old;
+
+    if (km_client_conf_read(job->paths[CONFIG], &old, NULL) != KM_OK)
+        return;
+
+    for (size_t i = 0; i < invitation->n_servers; i++) {
+        struct km_client_server server = cluster_address_of(invitation->servers[i]);
+
+        server_list_set(job->paths[CONFIG], server.name, &server);
+    }
+
+    for (size_t i = 0; i < old.n_servers; i++) {
+        bool is_member = false;
+
+        for (size_t j = 0; j < invitation->n_servers; j++)
+            is_member |= strcmp(old.servers[i].name, invitation->servers[j]->name) == 0;
+        if (!is_member)
+            server_list_set(job->paths[CONFIG], old.servers[i].name, NULL);
+    }
+
+    km_client_conf_fini(&old);
+}
+
 /* Returns the text of client.conf. Free it with BIO_free. */
 static BIO *format_conf(const struct enrollment *job)
 {
@@ -327,6 +356,8 @@ static enum cli_exit write_files(const struct enrollment *job)
         err = install(job->paths[CA], 0644, job->invitation->ca, &error);
 
     bool keeps_conf = !err && (was_finished || conf_fits(job));
+    if (keeps_conf && !was_finished)
+        replace_servers(job);
     if (!err && !keeps_conf)
         err = install(job->paths[CONFIG], 0644, identity_bio_bytes(conf), &error);
 
@@ -341,7 +372,7 @@ static enum cli_exit write_files(const struct enrollment *job)
            "  configuration: %s%s\n"
            "  private key:   %s (%s%s)\n",
            job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
-           job->paths[CONFIG], keeps_conf ? " (unchanged)" : "", job->paths[KEY],
+           job->paths[CONFIG], keeps_conf ? " (settings kept)" : "", job->paths[KEY],
            job->user ? "owned by " : "the application's user must be able to read it; see --user",
            job->user ? job->user : "");
 

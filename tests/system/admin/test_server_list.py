@@ -51,6 +51,13 @@ class ServerList(BootstrapTest):
         self.wait_for(self.a.directory, "admin/officer.conf", ["b", "c"], ["a"])
         succeeded(self.keymoot("token", "list", "--config", config, "--timeout", "100"))
 
+        # A new enrollment corrects the list too.
+        config.write_text(config.read_text().replace("\nb = ", "\ngone = "))
+        invite = ["identity", "invite", "client/web", "--replace", "--force"]
+        succeeded(self.administer("officer", *invite))
+        succeeded(self.keymoot("enroll", "web.invitation", "--dir", web, "--force"))
+        self.assertEqual(sections(config), (["b", "c"], ["a"]))
+
         self.assertEqual(self.renew(web), "")
         self.assertIn("# the owner's note\n", config.read_text())
         self.assertEqual(config.stat().st_mode & 0o777, 0o640)
