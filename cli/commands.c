@@ -4,6 +4,7 @@
  */
 #include "cli/commands.h"
 
+#include "cli/client/context.h"
 #include "common/util/log.h"
 
 #include <string.h>
@@ -16,6 +17,7 @@ enum {
     JSON = CLI_TAKES_JSON,
     CONFIRM = CLI_TAKES_CONFIRM,
     HIDDEN = CLI_IS_HIDDEN,
+    MACHINE = CLI_IS_FOR_MACHINE,
 };
 
 const struct cli_command cli_commands[] = {
@@ -35,6 +37,8 @@ static const char overview[] =
     "\n"
     "Use keys and secrets:\n"
     "  enroll, renew      Obtain and renew an application's certificate\n"
+    "  context            Remember and choose a cluster, identity and token\n"
+    "  whoami, status     Show who you are, and which servers serve you\n"
     "  key                Create, import, show, rotate, disable and destroy keys\n"
     "  secret             Store, read and rotate passwords and other secrets\n"
     "  exec               Run a program with secrets as in-memory files\n"
@@ -96,6 +100,7 @@ enum cli_exit cli_run_command(const struct cli_command *command, int n, char **w
     cli_invocation.argc = n - n_skipped;
     cli_invocation.argv = words + n_skipped;
     cli_invocation.usage_status = CLI_USAGE;
+    cli_invocation.apply_defaults = context_apply_defaults;
     return command->run();
 }
 

@@ -8,6 +8,7 @@
 
 #include "cli/commands.h"
 
+#include "cli/client/context.h"
 #include "cli/client/key_template.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/policy/policy.h"
@@ -49,6 +50,11 @@ static Kmw__Reply *fetch(ProtobufCMessage *body)
     if (code != CLI_OK)
         cli_exit(code);
     return reply;
+}
+
+static void offer_contexts(void)
+{
+    context_each(offer_name);
 }
 
 static void offer_tokens(void)
@@ -179,6 +185,7 @@ static const struct source {
     const char *words[7];
 } sources[] = {
     {"@(key|token|cluster) @(create|import|invite) --?(label|server) *", .offer = NULL}, /* new */
+    {"@(* --context|context @(use|delete) --) NAME", .offer = offer_contexts},
     {"@(hsm|pki) * @(LABEL|ROLE/NAME)", .offer = NULL}, /* these take no client.conf */
     {"* --?(to-)token *", .offer = offer_tokens},
     {"token * LABEL", .offer = offer_tokens},
@@ -216,6 +223,8 @@ static void offer_values(const struct km_option *option)
 
     if (!source)
         return;
+    if (source->offer != offer_contexts)
+        context_apply(!(cli_invocation.command->flags & CLI_IS_FOR_MACHINE));
     if (source->offer)
         source->offer();
     for (const char *const *word = source->words; *word; word++)

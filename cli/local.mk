@@ -71,6 +71,9 @@ keymoot_SOURCES = \
 	cli/audit/verify.c \
 	cli/client/cluster.c \
 	cli/client/cluster.h \
+	cli/client/context.c \
+	cli/client/context.h \
+	cli/client/defaults.c \
 	cli/client/key.c \
 	cli/client/key.h \
 	cli/client/key_request.c \
@@ -105,6 +108,7 @@ keymoot_SOURCES = \
 	cli/cluster/status.h \
 	cli/cluster/transfer.c \
 	cli/cluster/upgrade.c \
+	cli/cluster/whoami.c \
 	cli/commands.c \
 	cli/commands.h \
 	cli/complete.c \
@@ -218,6 +222,7 @@ keymoot_SOURCES = \
 	cli/setup/cluster_init.c \
 	cli/setup/cluster_invite.c \
 	cli/setup/cluster_join.c \
+	cli/setup/context_commands.c \
 	cli/setup/enroll.c \
 	cli/setup/renew.c \
 	cli/setup/setup.c \

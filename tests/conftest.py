@@ -55,6 +55,7 @@ def pytest_configure(config):
             os.environ.pop(name, None)
         for name, options in SANITIZER_OPTIONS.items():
             os.environ[name] = f"{options} {os.environ.get(name, '')}"
+        os.environ["KEYMOOT_CONTEXT_DIR"] = ""  # no contexts, unless a test sets a directory
         os.environ["KEYMOOT_BUILD"] = str(BUILD)
         os.environ["PATH"] += ":/usr/sbin"
 

@@ -7,7 +7,7 @@ test_library_ldflags = $(AM_LDFLAGS) -module -avoid-version -shared -rpath /nowh
 run_test = KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests
 
 # `make check` runs the tests that start no server. pytest runs these and all others (tests/run).
-AM_TESTS_ENVIRONMENT = export KEYMOOT_BUILD='$(abs_top_builddir)' CC='$(CC)';
+AM_TESTS_ENVIRONMENT = export KEYMOOT_BUILD='$(abs_top_builddir)' CC='$(CC)' KEYMOOT_CONTEXT_DIR=;
 
 # A test that hangs fails after this timeout.
 LOG_COMPILER = timeout

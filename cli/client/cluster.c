@@ -17,6 +17,7 @@
 #include <string.h>
 #include <time.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #define DEFAULT_CONFIG CLI_CONF_DIR "/client.conf"
 #define POLL_INTERVAL_NS (200 * 1000 * 1000)
@@ -118,7 +119,15 @@ const char *cluster_find_config(const char *config)
 
     if (config)
         return config;
-    return from_environment && from_environment[0] != '\0' ? from_environment : DEFAULT_CONFIG;
+    if (from_environment && from_environment[0] != '\0')
+        return from_environment;
+
+    /* No `cluster` command works with an application's certificate. */
+    bool prefers_operator =
+        strcmp(cli_invocation.command->group, "cluster") == 0 || !km_file_exists(DEFAULT_CONFIG);
+    if (prefers_operator && access(CLI_OPERATOR_CONF, R_OK) == 0)
+        return CLI_OPERATOR_CONF;
+    return DEFAULT_CONFIG;
 }
 
 enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
@@ -128,10 +137,8 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
     if (km_client_conf_read(cluster_find_config(config), ret, &error) == KM_OK)
         return CLI_OK;
 
-    const char *example = ", such as " CLI_OPERATOR_CONF " or officer.conf beside it";
-    km_log(KM_LOG_ERROR, "%s%s%s", error.reason,
-           config ? "" : "; name another file with --config or KEYMOOT_CONF",
-           !config && km_file_exists(CLI_OPERATOR_CONF) ? example : "");
+    km_log(KM_LOG_ERROR, "%s%s", error.reason,
+           config ? "" : "; name another file with --config or KEYMOOT_CONF, or use --context");
     return CLI_CONF;
 }
 
@@ -224,7 +231,7 @@ static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *
     }
 
     if (reply->is_wrong_role)
-        advice = "; use --config with a certificate of the required role";
+        advice = "; use --context or --config with a certificate of the required role";
 
     km_error_set(error, "request %s: %.300s (%s)%s", code == CLI_REFUSED ? "refused" : "failed",
                  reply->reason[0] != '\0' ? reply->reason : "no reason given", name, advice);

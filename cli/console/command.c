@@ -8,8 +8,9 @@
 
 #include "cli/console/console.h"
 
-#include "common/util/array.h"
+#include "cli/client/cluster.h"
 #include "cli/core/process.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
 
@@ -152,10 +153,10 @@ static pid_t spawn(const struct console *console, const char *const *arguments, 
 
     snprintf(timeout, sizeof(timeout), "--timeout=%u", console->timeout_s);
     argv[n++] = timeout;
-    if (cli_options.config) {
-        argv[n++] = "--config";
-        argv[n++] = cli_options.config;
-    }
+
+    /* Always name the file, because the current context can change while the console runs. */
+    argv[n++] = "--config";
+    argv[n++] = cluster_find_config(cli_options.config);
 
     return cli_spawn(argv, (struct cli_streams){CLI_DEV_NULL, out_fd, err_fd}, error);
 }

@@ -36,12 +36,14 @@ enum cli_exit {
 
 /* Which shared options a command takes, and whether it is listed. */
 enum cli_flag {
-    CLI_TAKES_CLUSTER = 1 << 0, /* --config and --timeout */
+    CLI_TAKES_CLUSTER = 1 << 0, /* --context, --config and --timeout */
     CLI_TAKES_TOKEN = 1 << 1,   /* --token */
     CLI_TAKES_PIN = 1 << 2,     /* --pin-file */
     CLI_TAKES_JSON = 1 << 3,    /* --json */
     CLI_TAKES_CONFIRM = 1 << 4, /* --yes and --dry-run */
     CLI_IS_HIDDEN = 1 << 5,     /* a newer command replaces it, so only the manual lists it */
+
+    CLI_IS_FOR_MACHINE = 1 << 6, /* it ignores the current context */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */
@@ -68,13 +70,18 @@ extern struct cli_invocation {
 
     /* If this is set, cli_parse passes the options to it instead of parsing them, and exits. */
     void (*complete)(const struct km_option *options);
+
+    /* cli_parse calls this last, with the command's own options or NULL. It may exit. */
+    void (*apply_defaults)(const struct km_option *own);
 } cli_invocation;
 
 /* The values of the shared options, or NULL or 0. Any thread may read them after cli_parse. */
 extern struct cli_options {
+    const char *context;
     const char *config;
     unsigned timeout_s;
-    const char *token; /* label */
+    const char *token;   /* label */
+    bool is_token_given; /* on the command line */
     const char *pin_file;
     bool is_json;
     struct km_confirm_options confirm;

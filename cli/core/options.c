@@ -24,17 +24,21 @@ static const struct {
     struct km_option option;
 } shared_options[] = {
     {CLI_TAKES_TOKEN,
-     {"token", KM_OPT_TEXT, &cli_options.token, "LABEL", .help = "token label",
-      .is_required = true}},
+     {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
+      .help = "token label (default: $KEYMOOT_TOKEN, the context's, or the only one)"}},
     {CLI_TAKES_PIN,
      {"pin-file", KM_OPT_TEXT, &cli_options.pin_file, "FILE",
-      .help = "user PIN of the token, for clients (default: $KEYMOOT_PIN_FILE, or a prompt)"}},
+      .help = "user PIN, for clients (default: the context's, $KEYMOOT_PIN_FILE, or a prompt)"}},
     {CLI_TAKES_CONFIRM,
      {"yes", KM_OPT_FLAG, &cli_options.confirm.yes, NULL, .help = "do not ask for confirmation"}},
     {CLI_TAKES_CONFIRM, CLI_DRY_RUN_OPTION(&cli_options.confirm.dry_run)},
     {CLI_TAKES_CLUSTER,
+     {"context", KM_OPT_TEXT, &cli_options.context, "NAME",
+      .help = "take the configuration, token and PIN file from this context"}},
+    {CLI_TAKES_CLUSTER,
      {"config", KM_OPT_TEXT, &cli_options.config, "FILE",
-      .help = "client configuration (default: $KEYMOOT_CONF, or /etc/keymoot/client.conf)"}},
+      .help = "client configuration (default: $KEYMOOT_CONF, the context's, or "
+              "/etc/keymoot/client.conf)"}},
     {CLI_TAKES_CLUSTER,
      CLI_TIMEOUT_OPTION("time to wait for a reply (default: timeout_ms in client.conf)")},
     {CLI_TAKES_JSON,
@@ -216,6 +220,8 @@ void cli_parse(const struct cli_usage *usage)
                format_command(cli_invocation.command, command));
         exit(cli_invocation.usage_status);
     }
+
+    cli_invocation.apply_defaults(usage->options);
 }
 
 void cli_exit(enum cli_exit code)

@@ -7,6 +7,7 @@
 
 #include "cli/doctor/doctor.h"
 
+#include "cli/client/context.h"
 #include "cli/setup/setup.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
@@ -218,15 +219,16 @@ static const char *in_dir(const struct doctor *doctor, const char *name, char re
 }
 
 /* Returns false if this machine has no configuration file. */
-static bool find_views(struct doctor *doctor, const char *config)
+static bool find_views(struct doctor *doctor)
 {
     static const char *const admins[] = {"admin/operator.conf", "admin/auditor.conf",
                                          "admin/officer.conf"};
+    const char *config = cli_options.config ? cli_options.config : getenv("KEYMOOT_CONF");
     char path[PATH_MAX];
 
     if (km_file_exists(in_dir(doctor, "server.conf", path)))
         doctor_view_read(&doctor->views[DOCTOR_SERVER], path, true /* is_server */);
-    if (config)
+    if (config && config[0] != '\0')
         add_client(doctor, config, DOCTOR_ADMIN);
     if (km_file_exists(in_dir(doctor, "client.conf", path)))
         add_client(doctor, path, DOCTOR_APPLICATION);
@@ -265,11 +267,10 @@ static enum cli_exit examine(struct doctor *doctor, const char *user, unsigned t
 enum cli_exit cli_doctor(void)
 {
     static struct doctor doctor = {.dir = CLI_CONF_DIR};
-    const char *config = getenv("KEYMOOT_CONF");
     const char *user = NULL;
     unsigned timeout_s = DEFAULT_TIMEOUT_S;
     const struct km_option options[] = {
-        {"config", KM_OPT_TEXT, &config, "FILE",
+        {"config", KM_OPT_TEXT, &cli_options.config, "FILE",
          .help = "an administrator's or application's configuration (default: $KEYMOOT_CONF)"},
         {"dir", KM_OPT_TEXT, &doctor.dir, "DIR",
          .help = "where server.conf, client.conf and admin/ are (default: " CLI_CONF_DIR ")"},
@@ -292,7 +293,15 @@ enum cli_exit cli_doctor(void)
 
     /* The libraries' warnings would repeat the results. */
     km_log_set_level(KM_LOG_ERROR);
-    if (!find_views(&doctor, config && config[0] != '\0' ? config : NULL))
+
+    /* An administrator's machine may have nothing but a context. */
+    bool has_views = find_views(&doctor);
+    if (!has_views && strcmp(doctor.dir, CLI_CONF_DIR) == 0) {
+        context_apply(true /* uses_current */);
+        has_views = find_views(&doctor);
+    }
+
+    if (!has_views)
         return KM_LOG_FAILURE(
             CLI_CONF,
             "%s has neither server.conf nor client.conf; use --dir or --config, or first run "

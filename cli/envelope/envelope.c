@@ -6,6 +6,7 @@
 #include "cli/envelope/io.h"
 #include "cli/envelope/key.h"
 
+#include "cli/client/context.h"
 #include "common/util/log.h"
 
 #include <stdlib.h>
@@ -106,21 +107,6 @@ enum cli_exit cli_encrypt(void)
 
 /* --- decrypt --- */
 
-/* A file must not choose where a stored PIN is sent: wrong PINs lock the caller out of a token. A
- * prompt names the token, so there the user decides. */
-static enum cli_exit check_token(const struct envelope_key *named, struct km_error *error)
-{
-    if (!cli_options.token && login_pin_file(cli_options.pin_file)) {
-        km_error_set(error,
-                     "it needs a key of token '%s'; add --token to say which token the PIN file "
-                     "is for",
-                     named->token);
-        return CLI_USAGE;
-    }
-
-    return CLI_OK;
-}
-
 static enum cli_exit unwrap(const struct arguments *arguments, const struct envelope_header *header,
                             struct km_secret *ret_data_key, struct km_error *error)
 {
@@ -128,11 +114,9 @@ static enum cli_exit unwrap(const struct arguments *arguments, const struct enve
     struct envelope_token token = {0};
     struct envelope_key required;
     struct envelope_key key;
-    enum cli_exit code = check_token(&named, error);
 
-    if (code == CLI_OK)
-        code = envelope_open_token(cli_options.token ? cli_options.token : named.token,
-                                   cli_options.pin_file, &token);
+    enum cli_exit code = envelope_open_token(cli_options.token ? cli_options.token : named.token,
+                                             cli_options.pin_file, &token);
     if (code == CLI_OK && arguments->key)
         code = envelope_find_key(&token, arguments->key, &required, error);
     if (code == CLI_OK)
@@ -170,7 +154,7 @@ enum cli_exit cli_decrypt(void)
     struct arguments arguments = {.io.reads_ciphertext = true};
     const struct km_option options[] = {
         {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
-         .help = "token label; required with a PIN file, and with --key"},
+         .help = "token label (default: as for `keymoot encrypt`; at a PIN prompt, the file's)"},
         {"key", KM_OPT_TEXT, &arguments.key, "LABEL", .help = "refuse a file of any other key"},
         ENVELOPE_AAD_OPTION(&arguments.aad),
         ENVELOPE_IO_OPTIONS(&arguments.io),
@@ -187,8 +171,11 @@ enum cli_exit cli_decrypt(void)
     };
 
     cli_parse(&usage);
-    if (arguments.key && !cli_options.token)
-        return KM_LOG_FAILURE(CLI_USAGE, "--key needs --token; see `keymoot decrypt --help`");
+
+    /* A file must not choose where a stored PIN is sent: wrong PINs lock the caller out of a token.
+     * A prompt names the token, so there the user decides. */
+    if (arguments.key || login_pin_file(cli_options.pin_file))
+        context_require_token();
 
     return run("decrypt", decrypt_file, &arguments);
 }

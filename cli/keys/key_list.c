@@ -242,7 +242,7 @@ enum cli_exit cli_key_list(void)
     struct listing listing = {0};
     const struct km_option options[] = {
         {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
-         .help = "token label (default: all visible tokens)"},
+         .help = "token label (default: a client's default token, or all visible ones)"},
         KEY_NAME_OPTIONS(&listing.selector),
         {"versions", KM_OPT_FLAG, &listing.has_all_versions, NULL,
          .help = "list every version, not only the current one"},
@@ -262,5 +262,10 @@ enum cli_exit cli_key_list(void)
     };
 
     cli_parse(&usage);
+
+    /* A default token must not narrow an administrator's check of all keys. */
+    if (!cli_options.is_token_given && !cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))
+        cli_options.token = NULL;
+
     return run(&listing);
 }

@@ -6,6 +6,7 @@
 #include "cli/pki/invitation.h"
 #include "cli/setup/setup.h"
 
+#include "cli/client/context.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -15,6 +16,8 @@
 #include <string.h>
 
 #define ADMIN_NAME "admin"
+
+static const char *const roles[] = {"operator", "officer", "auditor"};
 
 static bool exists(const struct setup *setup, const char *name)
 {
@@ -115,7 +118,6 @@ static enum km_err create_server_keys(const struct setup *setup, const struct km
 
 static enum cli_exit create_credentials(const struct setup *setup, const struct km_issuer *ca)
 {
-    static const char *const roles[] = {"operator", "officer", "auditor"};
     struct km_error error = {0};
     BIO *ca_text = identity_certificate_pem(ca->cert);
 
@@ -186,6 +188,18 @@ static enum cli_exit create_files(struct setup *setup)
     return code == CLI_OK ? setup_finish(setup, NULL, 0) : code;
 }
 
+static void add_contexts(const struct setup *setup)
+{
+    for (size_t i = 0; i < KM_COUNT(roles); i++) {
+        char name[32];
+
+        snprintf(name, sizeof(name), "admin/%s.conf", roles[i]);
+        struct setup_path config = setup_path(setup, name);
+        if (km_file_exists(config.text))
+            context_set_up(setup->cluster, roles[i], &(struct context){.config = config.text});
+    }
+}
+
 static void print_advice(const struct setup *setup)
 {
     struct setup_path key = setup_path(setup, "server/master.key");
@@ -229,6 +243,7 @@ static enum cli_exit create(struct setup *setup)
 
     if (n_members > 0)
         printf("Server %s serves at %s.\n", setup->self->name, setup->self->address);
+    add_contexts(setup);
     print_advice(setup);
     return CLI_OK;
 }

@@ -324,8 +324,6 @@ enum cli_exit cli_cluster_invite(void)
         {"master-key", KM_OPT_TEXT, &job.master_key_source, "FILE",
          .help = "the master key (default: ../server/master.key, from the configuration)"},
         CLI_KEY_CONFIG_OPTION(&job.server_config),
-        {"config", KM_OPT_TEXT, &cli_options.config, "FILE",
-         .help = "client configuration (default: $KEYMOOT_CONF, or " CLI_OPERATOR_CONF ")"},
         {0},
     };
     const struct cli_usage usage = {
@@ -339,10 +337,7 @@ enum cli_exit cli_cluster_invite(void)
 
     cli_parse(&usage);
 
-    if (!cli_options.config)
-        cli_options.config = getenv("KEYMOOT_CONF");
-    if (!cli_options.config || cli_options.config[0] == '\0')
-        cli_options.config = CLI_OPERATOR_CONF;
+    cli_options.config = cluster_find_config(cli_options.config);
 
     return job.withdraws ? withdraw(&job) : invite(&job);
 }

@@ -10,12 +10,13 @@
 
 #include "cli/pki/invitation.h"
 
+#include "cli/client/context.h"
+#include "cli/client/server_list.h"
 #include "cli/setup/setup.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
-#include "cli/client/server_list.h"
 
 #include <errno.h>
 #include <pwd.h>
@@ -385,6 +386,13 @@ static enum cli_exit write_files(const struct enrollment *job)
     return CLI_OK;
 }
 
+static void add_context(const struct enrollment *job)
+{
+    struct context context = {.config = job->paths[CONFIG]};
+
+    context_set_up(job->invitation->cluster, job->identity.name, &context);
+}
+
 /* A mistyped zone works, but the application then prefers no server. */
 static void check_zone(const struct enrollment *job)
 {
@@ -460,6 +468,8 @@ enum cli_exit cli_enroll(void)
         code = request_certificate(&job);
     if (code == CLI_OK)
         code = write_files(&job);
+    if (code == CLI_OK)
+        add_context(&job);
     if (code == CLI_OK && job.zone)
         check_zone(&job);
 

@@ -17,6 +17,7 @@ host_preload=$(ldd "$module" 2>/dev/null | awk '/lib[at]san/ {print $3}')
 . "$src/contrib/cluster.sh"
 
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/keymoot-test.XXXXXX")
+export KEYMOOT_CONTEXT_DIR=  # neither read nor write the user's contexts
 PIN=userPin7 SO_PIN=soPinXy9 # not digits, which a search for leaks would find in hashes and times
 passed=0 failed=0 skipped=0
 

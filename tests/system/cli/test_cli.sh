@@ -99,7 +99,7 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "--dir is missing" pki init --cluster prod
     expect 2 "SERVER, --client-config, --token and --pin-file are missing" drill kill-server
     expect 2 "'web-1' has no role" pki issue web-1 --dir "$pki"
-    expect 2 "LABEL and --token are missing" key create
+    expect 2 "LABEL is missing" key create
     expect 2 "LABEL is given twice" key destroy www --label mail --token web
     expect 2 "(did you mean --cluster?)" pki issue --culster=prod
     expect 2 "(did you mean --out?)" pki master-key -out x

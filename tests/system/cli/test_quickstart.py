@@ -93,7 +93,7 @@ def test_its_subcommands_work(quickstart):
     quickstart.run()
 
     names = re.findall(r"(?m)^export KEYMOOT_(\w+)=.", quickstart.run("env"))
-    assert names == ["CONF", "MODULE", "TOKEN", "PIN", "PIN_FILE", "SO_PIN", "DATA"]
+    assert names == ["CONF", "MODULE", "TOKEN", "PIN", "PIN_FILE", "SO_PIN", "DATA", "CONTEXT_DIR"]
     quickstart.shell(
         'pkcs11-tool --module "$KEYMOOT_MODULE" --token-label "$KEYMOOT_TOKEN" --session-rw '
         '--login --login-type so --so-pin "$KEYMOOT_SO_PIN" --list-objects'

@@ -1,0 +1,281 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Stores contexts. Each is a file NAME.context in the syntax of the configuration files, and the
+ * file `current` holds one name. They contain paths, never a key or a PIN. Main thread.
+ */
+#include "config.h"
+
+#include "cli/client/context.h"
+
+#include "common/util/conf.h"
+#include "common/util/file.h"
+#include "common/util/hex.h"
+#include "common/util/sanitize.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <libgen.h>
+#include <openssl/pem.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define SUFFIX ".context"
+#define CA_SIZE KM_HEX_SIZE(SHA256_DIGEST_LENGTH)
+#define AT(field) .offset = offsetof(struct context, field)
+
+static const struct km_conf_row rows[] = {
+    {"default", "config", KM_CONF_PATH, AT(config), .is_required = true},
+    {"default", "token", KM_CONF_STRING, AT(token)},
+    {"default", "pin_file", KM_CONF_PATH, AT(pin_file)},
+    {"default", "cluster", KM_CONF_STRING, AT(cluster), .is_required = true},
+    {"default", "ca", KM_CONF_STRING, AT(ca), .is_required = true},
+    {0},
+};
+
+/* Returns the directory of the caller's contexts, or "" if the caller can have none. */
+static const char *find_directory(void)
+{
+    static char dir[PATH_MAX];
+    const char *chosen = getenv("KEYMOOT_CONTEXT_DIR");
+    const char *home = getenv("HOME");
+    struct stat status;
+
+    if (chosen)
+        return chosen;
+
+    /* sudo can keep $HOME. Another user must not choose the files that root reads and sends. */
+    if (home && stat(home, &status) == 0 && status.st_uid == geteuid())
+        snprintf(dir, sizeof(dir), "%s/.config/keymoot", home);
+    return dir;
+}
+
+static enum km_err find_path(const char *name, const char *suffix, char ret[PATH_MAX],
+                             struct km_error *error)
+{
+    const char *dir = find_directory();
+
+    if (snprintf(ret, PATH_MAX, "%s/%s%s", dir, name, suffix) >= PATH_MAX || dir[0] == '\0')
+        return km_fail(error, KM_ERR_CONF,
+                       "this user has no directory for contexts; set KEYMOOT_CONTEXT_DIR");
+    if (!km_is_name(name))
+        return km_fail(error, KM_ERR_ARG, "invalid context '%s': expected " KM_NAME_SYNTAX, name);
+    return KM_OK;
+}
+
+static enum km_err find_existing(const char *name, char ret[PATH_MAX], struct km_error *error)
+{
+    enum km_err err = find_path(name, SUFFIX, ret, error);
+
+    if (!err && !km_file_exists(ret))
+        return km_fail(error, KM_ERR_NOT_FOUND,
+                       "there is no context '%s'; see `keymoot context list`", name);
+    return err;
+}
+
+static enum km_err write_file(const char *name, const char *suffix, const char *text,
+                              struct km_error *error)
+{
+    char path[PATH_MAX];
+    char dir[PATH_MAX];
+
+    snprintf(dir, sizeof(dir), "%s", find_directory());
+
+    enum km_err err = find_path(name, suffix, path, error);
+    if (!err)
+        err = km_directory_create(dirname(dir), error);
+    if (!err)
+        err = km_directory_create(find_directory(), error);
+    return err ? err : km_file_write(path, 0600, text, strlen(text), KM_FILE_REPLACE, error);
+}
+
+/* Writes the fingerprint of the first CA in the file `path` that has the fingerprint `wanted`, or
+ * of the very first if that is NULL. Returns false if there is none. */
+static bool find_ca(const char *path, const char *wanted, char ret[CA_SIZE])
+{
+    BIO *file = BIO_new_file(path, "re");
+    bool is_found = false;
+    X509 *cert;
+
+    while (file && !is_found && (cert = PEM_read_bio_X509_AUX(file, NULL, NULL, NULL))) {
+        uint8_t digest[SHA256_DIGEST_LENGTH];
+
+        cli_check_allocation(X509_pubkey_digest(cert, EVP_sha256(), digest, NULL) == 1);
+        km_hex_encode(digest, sizeof(digest), ret, CA_SIZE);
+        is_found = !wanted || strcmp(ret, wanted) == 0;
+        X509_free(cert);
+    }
+
+    BIO_free(file);
+    return is_found;
+}
+
+enum km_err context_read(const char *name, struct context *ret, struct km_error *error)
+{
+    char path[PATH_MAX];
+    enum km_err err = find_existing(name, path, error);
+
+    return err ? err : km_conf_read(path, rows, ret, error);
+}
+
+void context_fini(struct context *context)
+{
+    km_conf_fini(rows, context);
+}
+
+enum km_err context_check(const struct context *context, struct km_error *error)
+{
+    struct km_client_conf conf;
+    char ca[CA_SIZE];
+
+    enum km_err err = km_client_conf_read(context->config, &conf, error);
+    if (err)
+        return err;
+
+    /* Two clusters can have one name, so tie a token and its PIN to the CA as well. */
+    if (strcmp(conf.cluster, context->cluster) != 0 ||
+        (context->token && !find_ca(conf.ca, context->ca, ca)))
+        err = km_fail(error, KM_ERR_CONF, "%s now has another cluster or CA", context->config);
+
+    km_client_conf_fini(&conf);
+    return err;
+}
+
+static void print_setting(FILE *out, const char *key, const char *value)
+{
+    if (!value)
+        return;
+
+    fprintf(out, "%s = \"", key);
+    for (; *value != '\0'; value++)
+        fprintf(out, strchr("\"\\'`", *value) ? "\\%c" : "%c", *value);
+    fputs("\"\n", out);
+}
+
+enum km_err context_write(const char *name, const struct context *context, struct km_error *error)
+{
+    struct km_client_conf conf;
+    char config[PATH_MAX];
+    char pin_file[PATH_MAX];
+    char ca[CA_SIZE] = "";
+    char *text = NULL;
+    size_t len = 0;
+
+    if (!km_path_absolute(context->config, config) ||
+        (context->pin_file && !km_path_absolute(context->pin_file, pin_file)))
+        return km_fail(error, KM_ERR_IO, "cannot make a path absolute: %s", strerror(errno));
+
+    enum km_err err = km_client_conf_read(config, &conf, error);
+    if (err)
+        return err;
+    if (!find_ca(conf.ca, NULL, ca))
+        err = km_fail(error, KM_ERR_CONF, "cannot read a CA from %s; correct %s", conf.ca, config);
+
+    FILE *out = open_memstream(&text, &len);
+    cli_check_allocation(out != NULL);
+    print_setting(out, "config", config);
+    print_setting(out, "token", context->token);
+    print_setting(out, "pin_file", context->pin_file ? pin_file : NULL);
+    print_setting(out, "cluster", conf.cluster);
+    print_setting(out, "ca", ca);
+    cli_check_allocation(fclose(out) == 0);
+
+    if (!err)
+        err = write_file(name, SUFFIX, text, error);
+
+    free(text);
+    km_client_conf_fini(&conf);
+    return err;
+}
+
+enum km_err context_delete(const char *name, struct km_error *error)
+{
+    char path[PATH_MAX];
+    bool is_current = strcmp(name, context_current()) == 0;
+
+    enum km_err err = is_current ? context_use("", error) : KM_OK;
+    if (!err)
+        err = find_existing(name, path, error);
+    if (!err && unlink(path) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot remove %s: %s", path, strerror(errno));
+    return err;
+}
+
+enum km_err context_use(const char *name, struct km_error *error)
+{
+    return write_file("current", "", name, error);
+}
+
+const char *context_current(void)
+{
+    static char name[KM_NAME_MAX + 1];
+    char path[PATH_MAX];
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    if (find_path("current", "", path, NULL) || km_file_read(path, sizeof(name), &text, &len, NULL))
+        return "";
+
+    snprintf(name, sizeof(name), "%.*s", (int)strcspn((char *)text, "\n"), (char *)text);
+    free(text);
+    return name;
+}
+
+void context_each(void (*visit)(const char *name))
+{
+    struct dirent **entries = NULL;
+    int n = scandir(find_directory(), &entries, NULL, alphasort);
+
+    for (int i = 0; i < n; i++) {
+        char *suffix = strrchr(entries[i]->d_name, '.');
+
+        if (suffix && strcmp(suffix, SUFFIX) == 0) {
+            *suffix = '\0';
+            visit(entries[i]->d_name);
+        }
+        free(entries[i]);
+    }
+
+    free(entries);
+}
+
+/* True if `path` leads to an existing file other than `config`. */
+static bool is_other_file(const char *path, const char *config)
+{
+    return km_file_stamp(path) != 0 && km_file_stamp(path) != km_file_stamp(config);
+}
+
+void context_set_up(const char *cluster, const char *name, const struct context *context)
+{
+    struct km_error error = {0};
+    struct context old = {0};
+    char full[KM_NAME_MAX + 1];
+    enum km_err err = KM_OK;
+
+    if (find_directory()[0] == '\0')
+        return;
+
+    snprintf(full, sizeof(full), "%.31s-%.32s", cluster, name);
+    bool exists = context_read(full, &old, NULL) == KM_OK && context_check(&old, NULL) == KM_OK;
+
+    /* Keep the token of an existing context, unless there is a new one. */
+    if (exists && is_other_file(old.config, context->config))
+        err = km_fail(&error, KM_ERR_EXISTS, "it stands for %s", old.config);
+    else if (!exists || context->token)
+        err = context_write(full, context, &error);
+
+    if (!err && context_current()[0] == '\0' &&
+        !is_other_file(cluster_find_config(NULL), context->config))
+        err = context_use(full, &error);
+
+    fflush(stdout);
+    if (err)
+        fprintf(stderr, "Context %s was not set up: %s; see `keymoot context add --help`.\n", full,
+                error.reason);
+    else if (strcmp(full, context_current()) == 0)
+        fprintf(stderr, "The current context is %s.\n", full);
+    else
+        fprintf(stderr, "To act as %s, add --context %s.\n", name, full);
+    context_fini(&old);
+}

@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Contexts: a user's names for a client configuration, with a token and its PIN file. Main thread.
+ */
+#ifndef KM_CLI_CLIENT_CONTEXT_H
+#define KM_CLI_CLIENT_CONTEXT_H
+
+#include "cli/client/cluster.h"
+
+struct context {
+    const char *config;
+    const char *token;    /* or NULL */
+    const char *pin_file; /* of `token`, or NULL */
+    const char *cluster;  /* that `config` was for when the context was written */
+    const char *ca;       /* likewise: SHA-256 of the first CA's public key, in hexadecimal */
+};
+
+/* Reads the context `name` into the zeroed `ret`. Free it with context_fini. */
+enum km_err context_read(const char *name, struct context *ret, struct km_error *error) KM_CHECKED;
+
+/* Frees what context_read has allocated. */
+void context_fini(struct context *context);
+
+/* Checks that the configuration still leads to the context's cluster. */
+enum km_err context_check(const struct context *context, struct km_error *error) KM_CHECKED;
+
+/* Creates or replaces the context `name`. Its cluster and CA are taken from the configuration. */
+enum km_err context_write(const char *name, const struct context *context,
+                          struct km_error *error) KM_CHECKED;
+
+/* Removes the context `name`, but none of the files that it names. */
+enum km_err context_delete(const char *name, struct km_error *error) KM_CHECKED;
+
+/* Makes `name` the current context. */
+enum km_err context_use(const char *name, struct km_error *error) KM_CHECKED;
+
+/* Returns the name of the current context (static storage), or "". */
+const char *context_current(void);
+
+/* Calls `visit` with the name of each context, in alphabetical order. */
+void context_each(void (*visit)(const char *name));
+
+/* Adds the context CLUSTER-NAME for a configuration that was just written, and reports that on
+ * standard error. It becomes current unless that would redirect the caller's commands. */
+void context_set_up(const char *cluster, const char *name, const struct context *context);
+
+/* --- defaults.c; after an error, these log it and exit --- */
+
+/* Fills in the configuration, token and PIN file that the command line has left out. Only
+ * --context counts unless `uses_current`. Sends no request. */
+void context_apply(bool uses_current);
+
+/* Sets cli_options.token, if it is NULL, to the only token that the caller sees. */
+void context_require_token(void);
+
+/* The function for cli_invocation.apply_defaults. */
+void context_apply_defaults(const struct km_option *own);
+
+#endif

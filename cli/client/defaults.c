@@ -1,0 +1,129 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Chooses the configuration, token and PIN file that a command line leaves out. A context's token
+ * is used only with its configuration, and its PIN only with its token, because wrong PINs lock the
+ * caller out. Main thread.
+ */
+#include "cli/client/context.h"
+
+#include "common/util/log.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+/* `exec` has one status for all its own failures. */
+static _Noreturn void give_up(enum cli_exit code)
+{
+    exit(cli_invocation.usage_status == CLI_USAGE ? code : cli_invocation.usage_status);
+}
+
+/* Returns NULL for an empty variable too. */
+static const char *get_variable(const char *name)
+{
+    const char *value = getenv(name);
+
+    return value && value[0] != '\0' ? value : NULL;
+}
+
+void context_apply(bool uses_current)
+{
+    static struct context context; /* cli_options borrows from it */
+    struct km_error error = {0};
+
+    if (cli_options.context && cli_options.config)
+        give_up(KM_LOG_FAILURE(CLI_USAGE, "give either --context or --config"));
+
+    /* The variables may be meant for another cluster than that of --context. */
+    if (cli_options.context)
+        unsetenv("KEYMOOT_PIN_FILE");
+    else if (!cli_options.token)
+        cli_options.token = get_variable("KEYMOOT_TOKEN");
+
+    bool is_chosen = cli_options.context || cli_options.config || get_variable("KEYMOOT_CONF");
+    if (!is_chosen && uses_current && context_current()[0] != '\0')
+        cli_options.context = context_current();
+    if (!cli_options.context)
+        return;
+
+    if (context_read(cli_options.context, &context, &error) != KM_OK)
+        give_up(KM_LOG_FAILURE(CLI_CONF, "%s", error.reason));
+    if (context_check(&context, &error) != KM_OK)
+        give_up(KM_LOG_FAILURE(CLI_CONF,
+                               "cannot use context %s: %s; run `keymoot context delete %s`, and "
+                               "add it again if you need it",
+                               cli_options.context, error.reason, cli_options.context));
+
+    cli_options.config = context.config;
+    if (!cli_options.token)
+        cli_options.token = context.token;
+    if (!cli_options.pin_file && context.token && strcmp(cli_options.token, context.token) == 0)
+        cli_options.pin_file = context.pin_file;
+}
+
+void context_require_token(void)
+{
+    static Kmw__Reply *reply; /* cli_options borrows from it */
+    struct km_client *client = NULL;
+
+    if (cli_options.token)
+        return;
+
+    enum cli_exit code = cluster_open(cli_options.config, cli_options.timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_list_tokens(client, &reply);
+    km_client_free(client);
+    if (code != CLI_OK)
+        give_up(code);
+
+    if (reply->token_list->n_tokens == 0)
+        give_up(KM_LOG_FAILURE(CLI_REFUSED, "this identity sees no token; ask an officer for one"));
+    if (reply->token_list->n_tokens > 1)
+        give_up(KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens; add --token with a "
+                                          "label from `keymoot token list`"));
+
+    cli_options.token = reply->token_list->tokens[0]->label;
+}
+
+static bool is_command_of_unit(void)
+{
+    const char *pid = get_variable("SYSTEMD_EXEC_PID");
+
+    return pid && strtol(pid, NULL, 10) == getpid();
+}
+
+/* --context once named the associated data, and always came with --token. Refuse that form even if
+ * a context has the name, because the file would silently lack its associated data. */
+static void refuse_former_encrypt(const struct km_option *own)
+{
+    if (cli_invocation.command->run == cli_encrypt && cli_options.context && cli_options.token &&
+        !*(const char **)km_options_find(own, "--associated-data")->target)
+        give_up(KM_LOG_FAILURE(CLI_USAGE,
+                               "--context no longer ties a file to a text; use --associated-data "
+                               "for that, or name a context that has the token and omit --token"));
+}
+
+void context_apply_defaults(const struct km_option *own)
+{
+    const unsigned flags = cli_invocation.command->flags;
+    const bool names_context = cli_options.context != NULL;
+
+    if (!(flags & CLI_TAKES_CLUSTER))
+        return;
+
+    refuse_former_encrypt(own);
+    cli_options.is_token_given = cli_options.token != NULL;
+    context_apply(!(flags & CLI_IS_FOR_MACHINE) && !is_command_of_unit());
+
+    /* A command with a --token of its own decides what its absence means. */
+    if (!(flags & CLI_TAKES_TOKEN) || (own && km_options_find(own, "--token")))
+        return;
+
+    bool is_named = cli_options.is_token_given || (names_context && cli_options.token);
+    if (!is_named && cli_options.confirm.yes)
+        give_up(KM_LOG_FAILURE(CLI_USAGE, "--yes does not apply to a default token; add --token"));
+
+    context_require_token();
+    if (!is_named && (flags & CLI_TAKES_CONFIRM))
+        fprintf(stderr, "Using token '%s'.\n", cli_options.token);
+}

@@ -1,0 +1,134 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot whoami and keymoot status, which work with a certificate of any role. Main thread.
+ */
+#include "cli/client/login.h"
+
+#include "common/util/array.h"
+#include "common/util/log.h"
+
+static const struct cli_column columns[] = {
+    {"SERVER", "name"}, {"ZONE", "zone"},       {"ADDRESS", "address"},
+    {"UP", "up"},       {"SERVING", "serving"}, {0},
+};
+
+/* Sends no request, so that it also works during an outage. */
+static enum cli_exit read_identity(struct km_identity *ret)
+{
+    struct km_client *client =
+        cluster_open_server(cli_options.config, &(struct km_client_server){0}, 1 /* timeout_ms */,
+                            true /* is_pinned */);
+    if (!client)
+        return CLI_CONF;
+
+    struct km_tls *tls = km_client_tls(client);
+    cli_check_allocation(tls != NULL);
+    *ret = *km_tls_self(tls);
+
+    km_tls_unref(tls);
+    km_client_free(client);
+    return CLI_OK;
+}
+
+/* Prints who the caller is. JSON also gets `servers`, unless that is NULL. */
+static void print_caller(const struct km_identity *self, json_t *servers)
+{
+    char expiry[CLI_TIME_SIZE];
+    const struct {
+        const char *heading;
+        const char *json_name;
+        const char *value;
+    } fields[] = {
+        {"Identity:", "identity", self->who},
+        {"Cluster:", "cluster", self->cluster},
+        {"Expires:", "expires", cli_format_time((uint64_t)self->not_after * 1000, expiry)},
+        {"Context:", "context", cli_options.context},
+        {"Config:", "config", cluster_find_config(cli_options.config)},
+        {"Token:", "token", cli_options.token},
+        {"PIN file:", "pin_file", login_pin_file(cli_options.pin_file)},
+    };
+    json_t *object = cli_options.is_json ? json_pack("{s:O*}", "servers", servers) : NULL;
+
+    for (size_t i = 0; i < KM_COUNT(fields); i++) {
+        if (cli_options.is_json)
+            json_object_set_new(object, fields[i].json_name, json_pack("s?", fields[i].value));
+        else if (fields[i].value)
+            printf("%-10s%s\n", fields[i].heading, fields[i].value);
+    }
+
+    if (cli_options.is_json)
+        cli_json_print(object);
+}
+
+enum cli_exit cli_whoami(void)
+{
+    struct km_identity self;
+
+    cli_parse(&(struct cli_usage){NULL, "It asks no server.", "--context prod-officer"});
+
+    enum cli_exit code = read_identity(&self);
+    if (code == CLI_OK)
+        print_caller(&self, NULL);
+    return code;
+}
+
+/* Asks `server` about itself. Returns true if it accepts key operations. */
+static bool add_server(struct cli_table *table, const Kmw__Server *server)
+{
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+
+    bool is_up = cluster_try_call_server(server, &request, &reply, NULL) == CLI_OK;
+    bool is_serving = is_up && reply->server_list->is_serving;
+
+    cli_table_cell(table, "%s", server->name);
+    cli_table_cell(table, "%s", server->zone);
+    cli_table_cell(table, "%s", server->address);
+    cli_table_bool(table, is_up);
+    cli_table_bool(table, is_serving);
+    return is_serving;
+}
+
+enum cli_exit cli_status(void)
+{
+    const struct cli_usage usage = {
+        NULL /* options */,
+        "The exit status is 3 if no server serves keys to this machine. Administrators get more "
+        "from `keymoot cluster status`.",
+        "--json",
+    };
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = cluster_request(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct km_identity self;
+    bool is_serving = false;
+
+    cli_parse(&usage);
+
+    /* Only a server with a lease lists the members. Listing the tokens fails over to one. */
+    enum cli_exit code = read_identity(&self);
+    if (code == CLI_OK)
+        code = cluster_list_tokens(cluster_connect(), NULL);
+    if (code == CLI_OK)
+        code = cluster_call(cluster_connect(), &request, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    struct cli_table *table = cli_table_new("servers", columns, cli_options.is_json);
+    for (size_t i = 0; i < reply->server_list->n_servers; i++)
+        is_serving |= add_server(table, reply->server_list->servers[i]);
+
+    if (cli_options.is_json) {
+        print_caller(&self, cli_table_get_json(table));
+    } else {
+        print_caller(&self, NULL);
+        putchar('\n');
+        cli_table_print(table);
+    }
+
+    cli_table_free(table);
+    if (!is_serving)
+        return KM_LOG_FAILURE(CLI_UNREACHABLE, "found no server that serves; run `keymoot doctor`");
+    return CLI_OK;
+}

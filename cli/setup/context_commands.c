@@ -1,0 +1,137 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot context add, use, delete and list. Each prints the resulting list. Main thread.
+ */
+#include "cli/client/context.h"
+
+#include "common/util/log.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+/* clang-format off */
+#define NAME_OPTION(target) \
+    {NULL, KM_OPT_TEXT, target, "NAME", .help = "name of the context", .is_required = true}
+/* clang-format on */
+
+static const struct cli_column columns[] = {
+    {"NAME", "name"},
+    {"CURRENT", "is_current"},
+    {"CLUSTER", "cluster"},
+    {"TOKEN", "token"},
+    {"CONFIG", "config"},
+    {NULL, "pin_file"},
+    {0},
+};
+
+static struct cli_table *table;
+
+static void add_row(const char *name)
+{
+    struct km_error error = {0};
+    struct context context = {0};
+
+    if (context_read(name, &context, &error) != KM_OK) {
+        km_log(KM_LOG_WARN, "%s", error.reason);
+        return;
+    }
+
+    cli_table_cell(table, "%s", name);
+    cli_table_bool(table, strcmp(name, context_current()) == 0);
+    cli_table_cell(table, "%s", context.cluster);
+    cli_table_cell(table, "%s", context.token ? context.token : "");
+    cli_table_cell(table, "%s", context.config);
+    cli_table_cell(table, "%s", context.pin_file ? context.pin_file : "");
+    context_fini(&context);
+}
+
+static enum cli_exit print_list(void)
+{
+    const char *config = getenv("KEYMOOT_CONF");
+
+    if (config && config[0] != '\0' && context_current()[0] != '\0')
+        km_log(KM_LOG_WARN, "KEYMOOT_CONF overrides the current context; unset it");
+
+    table = cli_table_new("contexts", columns, cli_options.is_json);
+    cli_table_set_optional(table, "CONFIG");
+    context_each(add_row);
+    cli_table_print(table);
+    cli_table_free(table);
+    return CLI_OK;
+}
+
+enum cli_exit cli_context_list(void)
+{
+    cli_parse(&(struct cli_usage){.example = "--json"});
+    return print_list();
+}
+
+enum cli_exit cli_context_add(void)
+{
+    struct km_error error = {0};
+    struct context context = {0};
+    struct context old = {0};
+    const char *name = NULL;
+    bool is_forced = false;
+    const struct km_option options[] = {
+        NAME_OPTION(&name),
+        {"config", KM_OPT_TEXT, &context.config, "FILE",
+         .help = "client configuration, with the cluster and the certificate", .is_required = true},
+        {"token", KM_OPT_TEXT, &context.token, "LABEL", .help = "the default token"},
+        {"pin-file", KM_OPT_TEXT, &context.pin_file, "FILE", .help = "user PIN of that token"},
+        {"force", KM_OPT_FLAG, &is_forced, NULL, .help = "replace an existing context"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The context is stored in ~/.config/keymoot, and refers to the files without copying them. "
+        "Select it with --context, or with `keymoot context use`.",
+        "web --config client.conf --token web --pin-file web.pin",
+    };
+
+    cli_parse(&usage);
+
+    /* The message leaves out the value, which may be the PIN itself. */
+    if (context.pin_file && (!context.token || access(context.pin_file, R_OK) != 0))
+        return KM_LOG_FAILURE(CLI_USAGE, "--pin-file takes a readable file, and needs --token");
+
+    if (!is_forced && context_read(name, &old, NULL) == KM_OK) {
+        context_fini(&old);
+        return KM_LOG_FAILURE(CLI_FAILED, "context %s exists; add --force to replace it", name);
+    }
+
+    if (context_write(name, &context, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    return print_list();
+}
+
+enum cli_exit cli_context_use(void)
+{
+    struct km_error error = {0};
+    const struct km_option options[] = {NAME_OPTION(&cli_options.context), {0}};
+    const struct cli_usage usage = {
+        options,
+        "It applies to your commands without --context, --config and $KEYMOOT_CONF, in all shells. "
+        "The PKCS#11 module, `renew`, `agent` and the commands of systemd units ignore it.",
+        "prod-officer",
+    };
+
+    cli_parse(&usage);
+    context_apply(false /* uses_current */); /* exits unless the context is usable */
+    if (context_use(cli_options.context, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    return print_list();
+}
+
+enum cli_exit cli_context_delete(void)
+{
+    struct km_error error = {0};
+    const char *name = NULL;
+    const struct km_option options[] = {NAME_OPTION(&name), {0}};
+
+    cli_parse(&(struct cli_usage){options, "The files that it names are kept.", "prod-officer"});
+    if (context_delete(name, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    return print_list();
+}
