@@ -5,17 +5,96 @@
  */
 #include "cli/pki/invitation.h"
 
+#include "cli/core/process.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
+#include "server/backend/secret_source.h"
+
+#include <string.h>
+#include <unistd.h>
+
+#define ARGUMENT_SIZE 64
 
 struct invite_options {
     const char *who;
     const char *out;
+    const char *token;
+    const char *pin_file;
+    bool creates_token;
     unsigned valid_ms;
     unsigned days;
     bool may_replace;
     bool is_forced;
 };
+
+/* Its messages go to standard error, because the invitation may go to standard output. */
+static enum cli_exit run_token_create(const struct invite_options *opt)
+{
+    struct km_error error = {0};
+    char so_pin_file[ARGUMENT_SIZE];
+    char timeout[ARGUMENT_SIZE];
+
+    /* clang-format off */
+    const char *const arguments[] = {
+        "keymoot", "token", "create", opt->token, "--owner", opt->who, "--generate",
+        "--so-pin-file", so_pin_file, "--user-pin-file", opt->pin_file,
+        "--config", cluster_find_config(cli_options.config),
+        cli_options.timeout_s ? timeout : NULL, NULL,
+    };
+    /* clang-format on */
+
+    snprintf(so_pin_file, sizeof(so_pin_file), "%s.so-pin", opt->token);
+    snprintf(timeout, sizeof(timeout), "--timeout=%u", cli_options.timeout_s);
+
+    pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
+    if (pid < 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    int status = cli_wait(pid);
+    return status < 0 ? CLI_FAILED : (enum cli_exit)status;
+}
+
+/* Checks that the token exists, or creates it. A repeated command finds its own token. */
+static enum cli_exit provide_token(const struct invite_options *opt, struct km_client *client)
+{
+    struct km_error error = {0};
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__TokenInfo *token = NULL;
+
+    enum cli_exit code = cluster_try_find_token(client, opt->token, &reply, &token, &error);
+    if (code == CLI_REFUSED && error.rv == 0 && opt->creates_token)
+        return run_token_create(opt);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "%s", error.reason);
+
+    if (opt->creates_token &&
+        (strcmp(token->owner, opt->who) != 0 || !km_file_exists(opt->pin_file)))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "token '%s' exists already; choose another label, or replace "
+                              "--create-token with --pin-file",
+                              opt->token);
+    return CLI_OK;
+}
+
+/* `file` borrows from `ret_pin`, which the caller frees. */
+static enum cli_exit add_token(const struct invite_options *opt, Kmw__InvitationFile *file,
+                               struct km_secret *ret_pin)
+{
+    struct km_error error = {0};
+    char source[PATH_MAX + 8];
+
+    file->token = (char *)opt->token;
+    if (!opt->pin_file)
+        return CLI_OK;
+
+    snprintf(source, sizeof(source), "file:%s", opt->pin_file);
+    if (km_pin_read(source, ret_pin, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    file->pin = km_bytes(ret_pin->data, ret_pin->len);
+    return cli_disable_core_dumps();
+}
 
 static enum cli_exit certify_key(const struct invite_options *opt, struct km_client *client,
                                  EVP_PKEY *key, X509 **ret)
@@ -42,10 +121,15 @@ static enum cli_exit run(const struct invite_options *opt, const char *name)
 {
     struct invitation_draft draft;
     char duration[KM_DURATION_TEXT_MAX];
+    struct km_secret pin = KM_SECRET_EMPTY;
     EVP_PKEY *key = NULL;
     X509 *cert = NULL;
 
     enum cli_exit code = invitation_draft_open(&draft, name, opt->out, opt->is_forced);
+    if (code == CLI_OK && opt->token)
+        code = provide_token(opt, draft.client);
+    if (code == CLI_OK && opt->token)
+        code = add_token(opt, &draft.file, &pin);
     if (code == CLI_OK)
         code = invitation_draft_pending_key(&draft, &key);
     if (code == CLI_OK)
@@ -61,6 +145,7 @@ static enum cli_exit run(const struct invite_options *opt, const char *name)
         printf("Copy %s to the application's machine, and run `keymoot enroll` with it there.\n",
                draft.out);
 
+    km_secret_free(&pin);
     X509_free(cert);
     EVP_PKEY_free(key);
     invitation_draft_close(&draft);
@@ -73,6 +158,11 @@ enum cli_exit cli_identity_invite(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.who, "client/NAME", .help = "the application's identity",
          .is_required = true},
+        {"token", KM_OPT_TEXT, &opt.token, "LABEL", .help = "the application's default token"},
+        {"pin-file", KM_OPT_TEXT, &opt.pin_file, "FILE",
+         .help = "deliver that token's user PIN (default with --create-token: LABEL.pin)"},
+        {"create-token", KM_OPT_FLAG, &opt.creates_token, NULL,
+         .help = "create the token, with random PINs in LABEL.pin and LABEL.so-pin"},
         INVITATION_OUT_OPTION(&opt.out),
         INVITATION_VALID_OPTION(&opt.valid_ms),
         {"days", KM_OPT_NUMBER, &opt.days, "DAYS",
@@ -87,11 +177,22 @@ enum cli_exit cli_identity_invite(void)
         "Whoever has the file can become this identity, once, with `keymoot enroll`. A new "
         "invitation withdraws the previous one for the same name. A revoked name can be invited; "
         "its earlier keys stay revoked. The command requires an officer certificate.",
-        "client/web-1 --config officer.conf",
+        "client/web-1 --token web --create-token --context prod-officer",
     };
     struct km_identity identity;
+    char pin_file[ARGUMENT_SIZE];
 
     cli_parse(&usage);
+    if (!opt.token && (opt.pin_file || opt.creates_token))
+        return KM_LOG_FAILURE(CLI_USAGE, "--pin-file and --create-token need --token");
+    if (opt.token && (opt.token[0] == '-' || !km_invitation_is_label_valid(opt.token)))
+        return KM_LOG_FAILURE(CLI_USAGE, "--token names a file here; give at most 32 printable "
+                                         "bytes, without a slash or a leading hyphen");
+
+    if (opt.creates_token && !opt.pin_file) {
+        snprintf(pin_file, sizeof(pin_file), "%s.pin", opt.token);
+        opt.pin_file = pin_file;
+    }
 
     enum cli_exit code = identity_parse(opt.who, &identity);
     if (code != CLI_OK)

@@ -48,11 +48,6 @@ static void add_row(const char *name)
 
 static enum cli_exit print_list(void)
 {
-    const char *config = getenv("KEYMOOT_CONF");
-
-    if (config && config[0] != '\0' && context_current()[0] != '\0')
-        km_log(KM_LOG_WARN, "KEYMOOT_CONF overrides the current context; unset it");
-
     table = cli_table_new("contexts", columns, cli_options.is_json);
     cli_table_set_optional(table, "CONFIG");
     context_each(add_row);
@@ -121,6 +116,10 @@ enum cli_exit cli_context_use(void)
     context_apply(false /* uses_current */); /* exits unless the context is usable */
     if (context_use(cli_options.context, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    const char *config = getenv("KEYMOOT_CONF");
+    if (config && config[0] != '\0')
+        km_log(KM_LOG_WARN, "KEYMOOT_CONF overrides the current context; unset it");
     return print_list();
 }
 

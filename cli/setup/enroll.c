@@ -47,7 +47,8 @@ struct enrollment {
     Kmw__InvitationFile *invitation;
     struct km_identity identity; /* of the invitation */
     char paths[N_FILES][PATH_MAX];
-    char pending[PATH_MAX]; /* the new key, until all files are written */
+    char pending[PATH_MAX];  /* the new key, until all files are written */
+    char pin_file[PATH_MAX]; /* empty if the invitation has no PIN */
     EVP_PKEY *key;
     bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
     X509 *cert;
@@ -133,8 +134,21 @@ static bool has_content(const char *path, ProtobufCBinaryData expected)
     bool is_equal = km_file_read(path, FILE_MAX, &data, &len, NULL) == KM_OK &&
                     len == expected.len && memcmp(data, expected.data, len) == 0;
 
+    km_wipe(data, len);
     free(data);
     return is_equal;
+}
+
+/* Not even --force replaces a PIN file, which may be the only copy of another cluster's PIN. */
+static enum cli_exit choose_pin_file(struct enrollment *job)
+{
+    snprintf(job->pin_file, PATH_MAX, "%.*s/%.32s.pin", DIR_MAX, job->dir, job->invitation->token);
+    if (km_file_exists(job->pin_file) && !has_content(job->pin_file, job->invitation->pin))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s differs from the invitation's PIN; move the file away, and "
+                              "repeat this command",
+                              job->pin_file);
+    return CLI_OK;
 }
 
 static enum cli_exit refuse_to_replace(const char *path)
@@ -320,17 +334,19 @@ static BIO *format_conf(const struct enrollment *job)
     });
 }
 
-/* Gives the key to the application's user. The other files are public. */
-static enum km_err give_key(const struct enrollment *job, struct km_error *error)
+/* Installs the key or the PIN for the application's user. The other files are public. */
+static enum km_err install_private(const struct enrollment *job, const char *path,
+                                   ProtobufCBinaryData content, struct km_error *error)
 {
     struct km_file_edit edit;
 
-    if (!job->user)
-        return KM_OK;
+    enum km_err err = install(path, 0600, content, error);
+    if (err || !job->user)
+        return err;
 
-    enum km_err err = open_file(job->paths[KEY], &edit, error);
+    err = open_file(path, &edit, error);
     if (!err && fchown(edit.fd, job->uid, job->gid) != 0)
-        err = km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", job->paths[KEY], job->user,
+        err = km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", path, job->user,
                       strerror(errno));
 
     km_file_edit_end(&edit);
@@ -348,9 +364,9 @@ static enum cli_exit write_files(const struct enrollment *job)
     /* What a finished run wrote may have been edited since. */
     bool was_finished = job->is_retry && !km_file_exists(job->pending);
 
-    enum km_err err = install(job->paths[KEY], 0600, identity_bio_bytes(key), &error);
-    if (!err)
-        err = give_key(job, &error);
+    enum km_err err = install_private(job, job->paths[KEY], identity_bio_bytes(key), &error);
+    if (!err && job->pin_file[0] != '\0')
+        err = install_private(job, job->pin_file, job->invitation->pin, &error);
     if (!err)
         err = install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), &error);
     if (!err && !was_finished && !has_content(job->paths[CA], job->invitation->ca))
@@ -376,6 +392,8 @@ static enum cli_exit write_files(const struct enrollment *job)
            job->paths[CONFIG], keeps_conf ? " (settings kept)" : "", job->paths[KEY],
            job->user ? "owned by " : "the application's user must be able to read it; see --user",
            job->user ? job->user : "");
+    if (job->pin_file[0] != '\0')
+        printf("  user PIN:      %s (delete any copy of the invitation)\n", job->pin_file);
 
     if (strcmp(job->dir, CLI_CONF_DIR) == 0)
         printf("keymoot-renew.timer renews the certificate. Without it, run `keymoot renew` "
@@ -389,6 +407,11 @@ static enum cli_exit write_files(const struct enrollment *job)
 static void add_context(const struct enrollment *job)
 {
     struct context context = {.config = job->paths[CONFIG]};
+
+    if (job->invitation->token[0] != '\0')
+        context.token = job->invitation->token;
+    if (job->pin_file[0] != '\0')
+        context.pin_file = job->pin_file;
 
     context_set_up(job->invitation->cluster, job->identity.name, &context);
 }
@@ -438,7 +461,7 @@ enum cli_exit cli_enroll(void)
         {"zone", KM_OPT_TEXT, &job.zone, "ZONE",
          .help = "this machine's zone, whose servers are preferred"},
         {"user", KM_OPT_TEXT, &job.user, "USER",
-         .help = "the application's user, who gets the private key (default: the caller)"},
+         .help = "the application's user, who gets the key and the PIN (default: the caller)"},
         {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace existing files"},
         {"timeout", KM_OPT_NUMBER, &job.timeout_s, "SECONDS",
          .help = "time to wait for a reply (default: 15)", .min = 1, .max = 86400},
@@ -447,8 +470,8 @@ enum cli_exit cli_enroll(void)
     const struct cli_usage usage = {
         options,
         "Run it on the application's machine. It creates a private key, has the cluster certify "
-        "it, and writes client.key, client.crt, ca.crt and client.conf. Repeat the command if it "
-        "is interrupted.",
+        "it, and writes client.key, client.crt, ca.crt, client.conf and any TOKEN.pin. It adds "
+        "a context for them. Repeat the command if it is interrupted.",
         "web-1.invitation --zone a",
     };
 
@@ -462,6 +485,8 @@ enum cli_exit cli_enroll(void)
             invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity);
     if (code == CLI_OK)
         code = prepare_directory(&job);
+    if (code == CLI_OK && job.invitation->pin.len > 0)
+        code = choose_pin_file(&job);
     if (code == CLI_OK)
         code = choose_key(&job);
     if (code == CLI_OK)

@@ -16,6 +16,7 @@
 
 #define PEM_NAME "KEYMOOT INVITATION"
 #define SERVERS_MAX 32
+#define LABEL_MAX 32
 
 enum km_err km_invitation_encode(const Kmw__InvitationFile *invitation, BIO *out)
 {
@@ -47,6 +48,11 @@ static bool is_invited_valid(const Kmw__InvitationFile *invitation)
            invitation->sealed.len > 0;
 }
 
+bool km_invitation_is_label_valid(const char *label)
+{
+    return strlen(label) <= LABEL_MAX && km_is_printable(label) && !strchr(label, '/');
+}
+
 static bool is_valid(const Kmw__InvitationFile *invitation)
 {
     if (!km_is_name(invitation->cluster) || invitation->n_servers == 0 ||
@@ -56,6 +62,8 @@ static bool is_valid(const Kmw__InvitationFile *invitation)
     for (size_t i = 0; i < invitation->n_servers; i++)
         if (!is_server_valid(invitation->servers[i]))
             return false;
+    if (!km_invitation_is_label_valid(invitation->token))
+        return false;
     if (invitation->invited && !is_invited_valid(invitation))
         return false;
 
@@ -97,5 +105,6 @@ void km_invitation_free(Kmw__InvitationFile *invitation)
         return;
 
     km_wipe(invitation->key.data, invitation->key.len);
+    km_wipe(invitation->pin.data, invitation->pin.len);
     kmw__invitation_file__free_unpacked(invitation, NULL);
 }

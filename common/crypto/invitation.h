@@ -9,6 +9,7 @@
 #include "common/wire/wire.pb-c.h"
 
 #include <openssl/bio.h>
+#include <stdbool.h>
 
 #define KM_INVITATION_TEXT_MAX (1024 * 1024) /* bytes */
 
@@ -23,5 +24,8 @@ enum km_err km_invitation_decode(const void *text, size_t len,
 
 /* Wipes and frees a decoded invitation. NULL is allowed. */
 void km_invitation_free(Kmw__InvitationFile *invitation);
+
+/* True if an invitation can carry this token label, which becomes part of a file's name. */
+bool km_invitation_is_label_valid(const char *label);
 
 #endif
