@@ -11,7 +11,7 @@ import subprocess
 import pytest
 
 from fixture import BUILD, backup, master_key, wait_until, wire
-from fixture.bootstrap import BootstrapTest, contents
+from fixture.bootstrap import BootstrapTest, contents, place
 from fixture.enrollment import connect_with, read_invitation, succeeded
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
@@ -37,23 +37,27 @@ def master_key_of(server):
 
 
 class FirstDeployment(BootstrapTest):
-    def test_three_servers_and_an_application_sign_within_twelve_commands(self):
-        web = self.cluster.directory / "web"
-        token = ["--token", "web", "--pin-file", "web.pin", "--config", web / "client.conf"]
-        pins = ["--generate", "--so-pin-file", "web.so-pin", "--user-pin-file", "web.pin"]
+    def test_three_servers_and_an_application_sign_within_nine_commands(self):
+        def invite(group, *options):
+            return succeeded(self.keymoot(group, "invite", *options, "--out", "-")).stdout
 
+        token = ["--token", "web", "--create-token", "--context", "prod-officer"]
+        key = ["tls"]
+
+        self.log_in_to("a")
         self.assertIn("Back up the master key", self.create().stdout)
-        self.assertIn("invite a third", self.join(self.b, self.invite(self.b)))
-        self.join(self.c, "-", stdin=succeeded(self.try_invite(self.c, "--out", "-")).stdout)
-        invited = self.administer("officer", "identity", "invite", "client/web-1", "--out", "-")
-        succeeded(self.keymoot("enroll", "-", "--dir", web, stdin=succeeded(invited).stdout))
-        owner = ["--owner", "client/web-1"]
-        succeeded(self.administer("officer", "token", "create", "web", *owner, *pins))
-        key = [*token, "--label", "tls"]
+        joined = self.join(self.b, "-", stdin=invite("cluster", *place(self.b)))
+        self.assertIn("invite a third", joined)
+        self.join(self.c, "-", stdin=invite("cluster", *place(self.c)))
+        invitation = invite("identity", "client/web-1", *token)
+
+        self.log_in_to("web")
+        succeeded(self.keymoot("enroll", "--dir", "web", stdin=invitation))
         succeeded(self.keymoot("key", "create", *key, "--algorithm", "ec-p256"))
         request = succeeded(self.keymoot("key", "csr", *key, "--subject", "/CN=web")).stdout
 
-        self.assertEqual(len(self.commands), 10)
+        self.assertEqual(len(self.commands), 9)
+        self.assertNotIn("--config", str(self.commands))
         verify = ["openssl", "req", "-verify", "-noout"]
         checked = subprocess.run(verify, input=request, capture_output=True, text=True, check=True)
         self.assertIn("verify OK", checked.stdout + checked.stderr)

@@ -31,6 +31,7 @@ class GovernanceGuide(GuideTest):
         self.cluster = Quickstart()
         self.addCleanup(self.cluster.close)
         self.cluster.run()
+        self.variables = {"KEYMOOT_CONTEXT_DIR": str(self.cluster.directory / "contexts")}
         self.events = []
 
         self.run_guide("docs/governance.md", self.cause)

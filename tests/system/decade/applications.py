@@ -7,7 +7,7 @@ import re
 
 from fixture.environment import wait_until
 
-from .site import GUIDE, OFFICER
+from .site import GUIDE
 
 ROTATION_DAYS = 365  # as for the class `tls` in production.yaml
 
@@ -33,8 +33,8 @@ class Application:
 
     def invite(self, machine, name, options=""):
         options += f" --days {self._certificate_days}"
-        command = "keymoot identity invite client/{} --config {}"
-        self.site.officer.follow(GUIDE, command, name, OFFICER, options=options)
+        command = "keymoot identity invite client/{}"
+        self.site.officer.follow(GUIDE, command, name, options=options)
         self.site.officer.shell(f"scp -p {name}.invitation {machine.name}:")
 
     def enroll(self, name, token):
@@ -42,7 +42,7 @@ class Application:
         machine = self.site.machines.boot(name)
         machine.variables["KEYMOOT_PIN_FILE"] = f"{token}.pin"
         self.invite(machine, name)
-        machine.follow(GUIDE, "keymoot enroll {}", f"{name}.invitation")
+        machine.follow("identities.md", "keymoot enroll {}", f"{name}.invitation")
         return machine
 
     def create_token(self, label, machine):
@@ -86,7 +86,7 @@ class Nginx(Application):
         self.web = site.machines["web"]
         if certificate_days != 30:
             self.invite(self.web, "web-1", "--replace")
-            self.web.follow(GUIDE, "keymoot enroll {}", "web-1.invitation", options="--force")
+            self.web.follow("identities.md", "keymoot enroll web-1.invitation", options="--force")
 
         # pkcs11-provider would load the module with RTLD_DEEPBIND, which bypasses libfaketime.
         self.web.variables["LD_PRELOAD"] += ":/usr/lib/keymoot/keymoot-pkcs11.so"

@@ -95,6 +95,7 @@ class Machines:
         libraries = list(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
         assert libraries, "libfaketime is not installed; run contrib/install-deps tests"
         self.variables = {
+            "HOME": "/root",
             "LD_PRELOAD": str(libraries[0]),
             "FAKETIME_NO_CACHE": 1,
             "FAKETIME_DONT_FAKE_MONOTONIC": 1,

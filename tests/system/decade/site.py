@@ -268,12 +268,12 @@ class Site:
         self.a.follow("master-key.md", retire, OPERATOR, options="--yes")
 
     def pass_key_sets(self, sponsor, server):
-        join = f"keymoot hsm join --config {SERVER}"
+        join = "keymoot hsm join"
         fingerprint = FINGERPRINT.search(server.follow(GUIDE, join).stdout)[0]
         request, grant = f"{server.name}.request", f"{server.name}.grant"
 
         sponsor.shell(f"scp {server.name}:{request} .")
-        command = f"keymoot hsm sponsor --config {SERVER} --so-pin file:hsm.so-pin {{}}"
+        command = "keymoot hsm sponsor --so-pin file:hsm.so-pin {}"
         sponsor.follow(GUIDE, command, request, stdin=fingerprint)
         sponsor.shell(f"scp {grant} {server.name}:")
         server.follow(GUIDE, join + " {}", grant)
@@ -316,8 +316,8 @@ class Site:
             old.shell(f"scp -rp {ADMIN} {inviter.name}:/etc/keymoot")
 
         old.follow(GUIDE, "systemctl stop keymootd")
-        remove = "keymoot cluster remove --id {} --config {} --yes"
-        self.with_approval(inviter, GUIDE, remove, member["id"], OPERATOR)
+        remove = "keymoot cluster remove --id {} --yes"
+        self.with_approval(inviter, GUIDE, remove, member["id"])
         self.removed_servers.append(old)
 
         new = self.machines.boot(name)

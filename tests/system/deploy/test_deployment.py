@@ -16,7 +16,7 @@ from fixture.guide import FINGERPRINT, HOST_STEP, Result
 
 GUIDE = (SOURCE / "docs/deployment.md").read_text()
 SERVERS = ["a", "b", "c"]
-BOOTSTRAP_COMMANDS_MAX = 12
+BOOTSTRAP_COMMANDS_MAX = 9
 
 # Only a failing test waits this long. An alert takes more than a minute.
 TIMEOUT_S = 300
@@ -28,7 +28,7 @@ READS_ONLY = re.compile(r"promtool query|keymoot (hsm|cluster) status")
 SHELL = """
 set -o pipefail
 [ ! -f /run/variables ] || . /run/variables
-trap 'declare -p backup KEYMOOT_PIN_FILE >/run/variables 2>/dev/null' EXIT
+trap 'declare -p backup >/run/variables 2>/dev/null' EXIT
 """
 
 MOVE_DATA_TO_A_SMALL_DISK = """
@@ -150,10 +150,10 @@ class Deployment(unittest.TestCase):
         self.assertEqual(commands[0][:3], ["keymoot", "cluster", "create"])
         self.assertEqual(commands[-1][:3], ["keymoot", "key", "csr"])
 
-        # No file is edited.
+        # No file is edited, and no configuration is named.
         for words in commands:
             self.assertIn(words[0], ["keymoot", "ssh", "scp"])
-            self.assertNotRegex(" ".join(words), "[<>]")
+            self.assertNotRegex(" ".join(words), "[<>]|--config")
 
     @pytest.mark.minutes
     @pytest.mark.namespaces

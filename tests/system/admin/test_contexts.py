@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Contexts, the default token, `whoami`, `status`, and invitations with a token."""
+
+import base64
+import json
+import os
+
+from fixture.bootstrap import BootstrapTest
+from fixture.enrollment import read_invitation, succeeded
+from fixture.remedy import advised
+
+AS_UNIT = ["sh", "-c", 'SYSTEMD_EXEC_PID=$$ exec "$@"', "sh"]
+INVITE = "identity invite client/web --context prod-officer --force"
+
+
+class Contexts(BootstrapTest):
+    def attempt(self, line, **variables):
+        return self.keymoot(*line.split(), env=os.environ | variables, start_new_session=True)
+
+    def succeed(self, line, **variables):
+        return succeeded(self.attempt(line, **variables)).stdout
+
+    def refuse(self, text, line, **variables):
+        process = self.attempt(line, **variables)
+        self.assert_fails(process, text)
+        return process.stderr
+
+    def whoami(self, options="", **variables):
+        shown = json.loads(self.succeed(f"whoami --json {options}", **variables))
+        return shown["identity"], shown["token"], shown["pin_file"]
+
+    def test_a_context_is_used_only_where_it_belongs(self):
+        self.directory = self.cluster.directory
+        self.pin = self.directory / "web/web.pin"
+        self.application = ("client/web", "web", str(self.pin))
+        self.log_in_to("a")
+        self.create()
+
+        self.check_the_invitation()
+        self.check_the_commands()
+        self.check_the_default_token()
+        self.check_that_services_are_not_redirected()
+        self.check_that_the_pin_stays_with_its_token()
+        self.check_that_the_pin_stays_with_its_cluster()
+
+        self.a.stop()
+        self.assertEqual(self.whoami("--context prod-auditor")[0], "auditor/admin")
+        self.assertEqual(self.attempt("status --context prod-auditor --timeout 1").returncode, 3)
+
+    def check_the_invitation(self):
+        self.refuse("no token 'web'", f"{INVITE} --token web")
+        for _ in range(2):
+            self.succeed(f"{INVITE} --token web --create-token")
+        self.refuse("exists already", f"{INVITE} --token web --create-token --pin-file new.pin")
+
+        forged = read_invitation(self.directory / "web.invitation")
+        forged.token = "../web"
+        text = base64.encodebytes(forged.SerializeToString()).decode()
+        text = f"-----BEGIN KEYMOOT INVITATION-----\n{text}-----END KEYMOOT INVITATION-----\n"
+        self.assert_fails(self.keymoot("enroll", "--dir", "web", stdin=text), "not a complete")
+
+        self.pin.parent.mkdir()
+        self.pin.write_text("another PIN")
+        self.refuse("move the file away", "enroll web.invitation --dir web --force")
+        self.pin.unlink()
+        self.succeed("enroll web.invitation --dir web")
+        self.assertEqual(self.pin.stat().st_mode & 0o777, 0o600)
+
+        # Neither of these enrollments changes a context.
+        self.succeed(f"{INVITE} --replace")
+        message = succeeded(self.attempt("enroll web.invitation --dir second")).stderr
+        succeeded(self.keymoot(*advised(message, "context add")))
+        self.succeed(f"{INVITE} --replace")
+        self.succeed("enroll web.invitation --dir web --force")
+        self.assertEqual(self.whoami(), ("operator/admin", None, None))
+        self.assertEqual(self.whoami("--context prod-web"), self.application)
+
+    def check_the_commands(self):
+        label = "a'\"#$\\"
+        add = f"context add odd --config web/client.conf --token {label}"
+        self.succeed(add)
+        self.refuse("--force", add)
+        self.assertEqual(self.whoami("--context odd")[1], label)
+        self.refuse("no context 'none'", "context use none")
+        self.refuse("invalid context", "context delete ../odd")
+
+        self.succeed("context use prod-web")
+        listed = json.loads(self.succeed("context list --json"))["contexts"]
+        self.assertEqual([each["name"] for each in listed if each["is_current"]], ["prod-web"])
+        for line in "context use", "key list --context":
+            self.assertEqual(self.succeed(f"--complete {line} prod-w"), "prod-web\n")
+
+        (server,) = json.loads(self.succeed("status --json"))["servers"]
+        self.assertTrue(server["serving"])
+        self.assertIn("auditor/admin", self.succeed("status --context prod-auditor"))
+
+    def check_the_default_token(self):
+        self.succeed("key create files --algorithm aes-256 --context prod-officer")
+        self.succeed("encrypt --key files --out file")
+        self.succeed("decrypt file --config web/client.conf --pin-file web.pin")
+        self.refuse("--associated-data", "encrypt --token web --key files --context prod-web")
+
+        self.refuse("Using token 'web'", "key destroy files")
+        self.refuse("add --token", "key destroy files --yes")
+        self.refuse("add --token", "key destroy files --yes --context prod-officer")
+        self.succeed("key destroy files --yes --dry-run --context prod-web")
+
+        self.succeed(f"{INVITE} --replace --token other --create-token")
+        officer = f"--config {self.admin}/officer.conf"
+        self.refuse("several tokens", f"key show files {officer}")
+        self.succeed(f"key show files {officer}", KEYMOOT_TOKEN="web")
+        self.assertIn("files", self.succeed(f"key list {officer}", KEYMOOT_TOKEN="other"))
+        self.assertIn("files", self.succeed("key list"))
+
+    def check_that_services_are_not_redirected(self):
+        self.assertNotIn("prod-web", self.keymoot("whoami", launcher=AS_UNIT).stdout)
+        self.succeed("renew --dir web")
+
+    def check_that_the_pin_stays_with_its_token(self):
+        other = {"KEYMOOT_TOKEN": "other", "KEYMOOT_PIN_FILE": "other.pin"}
+
+        self.refuse("name a PIN file", "key list --token other")
+        self.refuse("name a PIN file", "key list", KEYMOOT_TOKEN="other")
+        self.refuse("name a PIN file", "rewrap --to-token other --to-key new file")
+        self.succeed("key list", **other)
+        self.assertEqual(self.whoami("--context prod-web", **other), self.application)
+        self.assertIsNone(self.whoami("--context odd", **other)[2])
+
+        tokens = self.cluster.operator().list_tokens().tokens
+        self.assertEqual([list(token.pin_failures) for token in tokens], [[], []])
+
+    def check_that_the_pin_stays_with_its_cluster(self):
+        self.assertEqual(self.whoami("--config web/client.conf")[1:], (None, None))
+        self.assertEqual(self.whoami(KEYMOOT_CONF="web/client.conf")[1:], (None, None))
+        self.refuse("either", "whoami --context prod-web --config web/client.conf")
+
+        self.succeed("pki init --dir namesake --cluster prod")
+        (self.directory / "namesake/ca.crt").replace(self.directory / "web/ca.crt")
+        message = self.refuse("another cluster or CA", "key list")
+        succeeded(self.keymoot(*advised(message, "context delete")))
+        self.assertNotIn("yes", self.succeed("context list").split())
+        self.assertTrue(self.pin.exists())
