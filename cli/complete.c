@@ -185,7 +185,7 @@ static const struct source {
     const char *words[7];
 } sources[] = {
     {"@(key|token|cluster) @(create|import|invite) --?(label|server) *", .offer = NULL}, /* new */
-    {"@(* --context|context @(use|delete) --) NAME", .offer = offer_contexts},
+    {"@(* --context|context @(use|remove) --) NAME", .offer = offer_contexts},
     {"@(hsm|pki) * @(LABEL|ROLE/NAME)", .offer = NULL}, /* these take no client.conf */
     {"* --?(to-)token *", .offer = offer_tokens},
     {"token * LABEL", .offer = offer_tokens},

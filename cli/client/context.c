@@ -189,7 +189,7 @@ enum km_err context_write(const char *name, const struct context *context, struc
     return err;
 }
 
-enum km_err context_delete(const char *name, struct km_error *error)
+enum km_err context_remove(const char *name, struct km_error *error)
 {
     char path[PATH_MAX];
     bool is_current = strcmp(name, context_current()) == 0;

@@ -29,7 +29,7 @@ enum km_err context_write(const char *name, const struct context *context,
                           struct km_error *error) KM_CHECKED;
 
 /* Removes the context `name`, but none of the files that it names. */
-enum km_err context_delete(const char *name, struct km_error *error) KM_CHECKED;
+enum km_err context_remove(const char *name, struct km_error *error) KM_CHECKED;
 
 /* Makes `name` the current context. */
 enum km_err context_use(const char *name, struct km_error *error) KM_CHECKED;

@@ -50,7 +50,7 @@ void context_apply(bool uses_current)
         give_up(KM_LOG_FAILURE(CLI_CONF, "%s", error.reason));
     if (context_check(&context, &error) != KM_OK)
         give_up(KM_LOG_FAILURE(CLI_CONF,
-                               "cannot use context %s: %s; run `keymoot context delete %s`, and "
+                               "cannot use context %s: %s; run `keymoot context remove %s`, and "
                                "add it again if you need it",
                                cli_options.context, error.reason, cli_options.context));
 
@@ -92,17 +92,6 @@ static bool is_command_of_unit(void)
     return pid && strtol(pid, NULL, 10) == getpid();
 }
 
-/* --context once named the associated data, and always came with --token. Refuse that form even if
- * a context has the name, because the file would silently lack its associated data. */
-static void refuse_former_encrypt(const struct km_option *own)
-{
-    if (cli_invocation.command->run == cli_encrypt && cli_options.context && cli_options.token &&
-        !*(const char **)km_options_find(own, "--associated-data")->target)
-        give_up(KM_LOG_FAILURE(CLI_USAGE,
-                               "--context no longer ties a file to a text; use --associated-data "
-                               "for that, or name a context that has the token and omit --token"));
-}
-
 void context_apply_defaults(const struct km_option *own)
 {
     const unsigned flags = cli_invocation.command->flags;
@@ -111,7 +100,6 @@ void context_apply_defaults(const struct km_option *own)
     if (!(flags & CLI_TAKES_CLUSTER))
         return;
 
-    refuse_former_encrypt(own);
     cli_options.is_token_given = cli_options.token != NULL;
     context_apply(!(flags & CLI_IS_FOR_MACHINE) && !is_command_of_unit());
 

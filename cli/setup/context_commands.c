@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot context add, use, delete and list. Each prints the resulting list. Main thread.
+ * keymoot context add, use, remove and list. Each prints the resulting list. Main thread.
  */
 #include "cli/client/context.h"
 
@@ -123,14 +123,14 @@ enum cli_exit cli_context_use(void)
     return print_list();
 }
 
-enum cli_exit cli_context_delete(void)
+enum cli_exit cli_context_remove(void)
 {
     struct km_error error = {0};
     const char *name = NULL;
     const struct km_option options[] = {NAME_OPTION(&name), {0}};
 
     cli_parse(&(struct cli_usage){options, "The files that it names are kept.", "prod-officer"});
-    if (context_delete(name, &error) != KM_OK)
+    if (context_remove(name, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
     return print_list();
 }

@@ -82,7 +82,7 @@ class Contexts(BootstrapTest):
         self.refuse("--force", add)
         self.assertEqual(self.whoami("--context odd")[1], label)
         self.refuse("no context 'none'", "context use none")
-        self.refuse("invalid context", "context delete ../odd")
+        self.refuse("invalid context", "context remove ../odd")
 
         self.succeed("context use prod-web")
         listed = json.loads(self.succeed("context list --json"))["contexts"]
@@ -98,7 +98,7 @@ class Contexts(BootstrapTest):
         self.succeed("key create files --algorithm aes-256 --context prod-officer")
         self.succeed("encrypt --key files --out file")
         self.succeed("decrypt file --config web/client.conf --pin-file web.pin")
-        self.refuse("--associated-data", "encrypt --token web --key files --context prod-web")
+        self.refuse("no context", "encrypt --token web --key files --context invoices")
 
         self.refuse("Using token 'web'", "key destroy files")
         self.refuse("add --token", "key destroy files --yes")
@@ -137,6 +137,6 @@ class Contexts(BootstrapTest):
         self.succeed("pki init --dir namesake --cluster prod")
         (self.directory / "namesake/ca.crt").replace(self.directory / "web/ca.crt")
         message = self.refuse("another cluster or CA", "key list")
-        succeeded(self.keymoot(*advised(message, "context delete")))
+        succeeded(self.keymoot(*advised(message, "context remove")))
         self.assertNotIn("yes", self.succeed("context list").split())
         self.assertTrue(self.pin.exists())
