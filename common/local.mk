@@ -89,10 +89,14 @@ common_libkmtools_la_SOURCES = \
 	common/util/arena.h \
 	common/util/array.h \
 	common/util/bytes.h \
+	common/util/confirm.c \
+	common/util/confirm.h \
 	common/util/log_limiter.c \
 	common/util/log_limiter.h \
 	common/util/options.c \
-	common/util/options.h
+	common/util/options.h \
+	common/util/result.c \
+	common/util/result.h
 
 common_libkmcommon_la_SOURCES = \
 	common/client/attempt.c \
@@ -158,8 +162,6 @@ common_libkmcommon_la_SOURCES = \
 	common/util/clock.h \
 	common/util/conf.c \
 	common/util/conf.h \
-	common/util/confirm.c \
-	common/util/confirm.h \
 	common/util/duration.c \
 	common/util/duration.h \
 	common/util/error.c \

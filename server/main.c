@@ -23,6 +23,7 @@
 #include "common/util/log.h"
 #include "common/util/options.h"
 #include "server/tools/storage_key.h"
+#include "common/util/result.h"
 
 #include <config.h>
 #include <signal.h>
@@ -75,7 +76,7 @@ static const char usage[] =
     "  --check        check everything that a start needs, change nothing, and exit\n"
     "  --user NAME    with --check as root: check as this user (default: keymoot for\n"
     "                 /etc/keymoot/server.conf, otherwise the owner of data_dir)\n"
-    "  --json         with --check: print the results as JSON\n"
+    "  --json         with --check or --init: print the results as JSON\n"
     "  --init         create the data directory and exit; the servers listed under\n"
     "                 [members] form a new cluster\n"
     "  --join         with --init: prepare to join a running cluster instead\n"
@@ -273,6 +274,8 @@ static int init(const struct km_server_conf *conf, bool is_join)
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
 
+    km_result_set("data_dir=%s server=%s id=%u is_new=%d", conf->data_dir, conf->name, conf->id,
+                  !is_repeat);
     printf("%s: %sinitialized for server %u (%s)", conf->data_dir, is_repeat ? "already " : "",
            conf->id, conf->name);
     if (is_join)
@@ -293,8 +296,8 @@ static enum km_err check_arguments(const struct arguments *args, struct km_error
         return km_fail(error, KM_ERR_ARG, "--dir and --port require --dev");
     if (args->check && args->init)
         return km_fail(error, KM_ERR_ARG, "--check cannot be combined with --init");
-    if (!args->check && (args->user || args->json))
-        return km_fail(error, KM_ERR_ARG, "--user and --json require --check");
+    if (!args->check && (args->user || (args->json && !args->init)))
+        return km_fail(error, KM_ERR_ARG, "--user requires --check, and --json --check or --init");
     if (args->join && !args->init)
         return km_fail(error, KM_ERR_ARG, "--join requires --init");
     return KM_OK;
@@ -337,6 +340,8 @@ static int run_offline(enum km_offline_command command, int argc, char **argv)
         return EXIT_USAGE;
     }
 
+    if (options.is_json)
+        km_result_open();
     if (command >= KM_OFFLINE_HSM_CHECK)
         return km_ceremony_run(&options);
     return km_recovery_run(&options);
@@ -345,7 +350,7 @@ static int run_offline(enum km_offline_command command, int argc, char **argv)
 /* Turns a write error on standard output, such as a full disk, into a failure. */
 static int check_output(int code)
 {
-    if (fflush(stdout) == 0 && !ferror(stdout))
+    if (km_result_close(code))
         return code;
 
     fputs("keymootd: cannot write to standard output\n", stderr);
@@ -386,6 +391,8 @@ int main(int argc, char **argv)
     if (args.dev)
         return km_dev_run(&args.dev_options);
 
+    if (args.json)
+        km_result_open();
     if (args.check) {
         raise_limits();
         return check_output(km_check_main(args.config, args.user, args.json));

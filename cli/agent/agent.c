@@ -106,6 +106,8 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
 
     printf("Serving token '%s' at http://%s/v1/%s.\n", agent->mount, settings->address,
            agent->mount);
+    km_result_set("token=%s address=%s", agent->mount, settings->address);
+    km_result_close(CLI_OK);
     sd_notify(0, "READY=1");
 
     run_until(&signals, agent);

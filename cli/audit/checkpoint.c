@@ -112,6 +112,7 @@ static enum cli_exit append_checkpoints(struct audit_cluster *cluster, const cha
         return CLI_FAILED;
 
     enum cli_exit code = write_checkpoints(cluster, file, path);
+    km_result_set("file=%s", path);
     fclose(file);
     return code;
 }
@@ -141,8 +142,8 @@ enum cli_exit cli_audit_checkpoint(void)
 
     enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK)
-        code =
-            path ? append_checkpoints(&cluster, path) : write_checkpoints(&cluster, stdout, NULL);
+        code = path ? append_checkpoints(&cluster, path)
+                    : write_checkpoints(&cluster, km_result_stream(), NULL);
 
     return audit_cluster_close(&cluster, code);
 }

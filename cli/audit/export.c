@@ -22,6 +22,7 @@ struct export
     const char *cursor_path;
     FILE *file;
     struct audit_cursor cursor;
+    size_t n_written;
     bool is_broken;
 };
 
@@ -66,7 +67,7 @@ static bool begin(struct export *export)
     struct stat status;
     enum km_err err = KM_ERR_NOT_FOUND;
 
-    export->file = export->path ? audit_file_open(export->path, "{\"seq\":") : stdout;
+    export->file = export->path ? audit_file_open(export->path, "{\"seq\":") : km_result_stream();
     if (!export->file)
         return false;
 
@@ -109,6 +110,7 @@ static void write_record(struct export *export, const struct audit_record *recor
     }
 
     fwrite(record->line, 1, record->len, export->file);
+    export->n_written++;
     *position = *link;
 }
 
@@ -157,8 +159,10 @@ enum cli_exit cli_audit_export(void)
     if (code == CLI_OK)
         code = begin(&export) ? export_records(&export, &cluster) : CLI_FAILED;
 
-    if (export.file && export.file != stdout)
+    if (export.file && export.path) {
+        km_result_set("file=%s records=%zu", export.path, export.n_written);
         fclose(export.file);
+    }
     audit_cursor_fini(&export.cursor);
     return audit_cluster_close(&cluster, code);
 }

@@ -76,10 +76,10 @@ FILE *audit_file_open(const char *path, const char *start)
 
 bool audit_file_sync(FILE *file, const char *path)
 {
-    if (fflush(file) == 0 && !ferror(file) && (file == stdout || fsync(fileno(file)) == 0))
+    if (fflush(file) == 0 && !ferror(file) && (!path || fsync(fileno(file)) == 0))
         return true;
 
-    return KM_LOG_FAILURE(false, "cannot write %s: %s", file == stdout ? "the output" : path,
+    return KM_LOG_FAILURE(false, "cannot write %s: %s", path ? path : "the output",
                           strerror(errno));
 }
 

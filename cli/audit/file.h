@@ -11,7 +11,7 @@
  * Refuses a file that does not begin with `start`. The caller closes the result; NULL: failure. */
 FILE *audit_file_open(const char *path, const char *start);
 
-/* Flushes `file` and, unless it is standard output, makes it durable. */
+/* Flushes `file` and, unless `path` is NULL for standard output, makes it durable. */
 bool audit_file_sync(FILE *file, const char *path);
 
 /* Receives a line with its newline, if it has one, and its number in the file `path`. A line of

@@ -101,7 +101,7 @@ static void print_matches(struct audit_cluster *cluster, Kmw__AuditFilter *filte
     struct audit_merge merge = audit_merge_of(cluster, filter);
     const struct audit_record *record;
 
-    while (!ferror(stdout) && (record = audit_merge_next(&merge)))
+    while (!ferror(km_result_stream()) && (record = audit_merge_next(&merge)))
         audit_print(record, is_json);
     audit_merge_fini(&merge);
 }

@@ -128,7 +128,7 @@ void audit_print(const struct audit_record *record, bool is_json)
     char who[KM_AUDIT_FIELD_MAX];
 
     if (is_json) {
-        fwrite(record->line, 1, record->len, stdout);
+        fwrite(record->line, 1, record->len, km_result_stream());
         return;
     }
 

@@ -218,6 +218,7 @@ static enum cli_exit describe_failure(enum km_err err, struct km_error *error)
 static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *error)
 {
     char name[32];
+    char approval[17];
     const char *advice = "";
     enum cli_exit code = CLI_REFUSED;
 
@@ -230,6 +231,8 @@ static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *
         }
     }
 
+    if (sscanf(reply->reason, "approval %16[0-9a-f] is pending %c", approval, &(char){0}) == 2)
+        km_result_set("pending_approval=%s", approval);
     if (reply->is_wrong_role)
         advice = "; use --context or --config with a certificate of the required role";
 

@@ -17,6 +17,7 @@
 #include "common/util/secret.h"
 #include "common/wire/message.h"
 #include "common/wire/timers.h"
+#include "cli/core/diff.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -499,8 +500,9 @@ enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const cha
     struct km_error error = {0};
     enum km_err err = KM_OK;
 
+    km_result_set("file=%s", path);
     if (!path)
-        fwrite(pem.data, 1, pem.len, stdout);
+        cli_print_document("pem", pem);
     else if (km_file_exists(path))
         err = replace_pem(path, pem, type, &error);
     else

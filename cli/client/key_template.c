@@ -260,11 +260,8 @@ void new_key_print(const struct new_key *key, const char *verb, const char *algo
 
     km_hex_encode(key->id, key->id_len, id, sizeof(id));
 
-    if (cli_options.is_json)
-        cli_json_print(json_pack("{s:s, s:s, s:s, s:s, s:s}", "token", cli_options.token, "label",
-                                 options->label, "id", id, "algorithm", algorithm, "usage",
-                                 key->purpose->name));
-    else
-        printf("%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
-               cli_options.token, algorithm, key->purpose->name, id);
+    km_result_set("token=%s label=%s id=%s algorithm=%s usage=%s", cli_options.token,
+                  options->label, id, algorithm, key->purpose->name);
+    printf("%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
+           cli_options.token, algorithm, key->purpose->name, id);
 }

@@ -145,6 +145,7 @@ static enum cli_exit add(struct km_client *client, Kmw__Server *server, uint64_t
 
     add.server = server;
     add.replaces = replaces;
+    km_result_set("server=%s id=%" PRIu64 " role=%s", server->name, server->id, server->role);
 
     char last_message[MESSAGE_SIZE] = "";
     enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of,
@@ -224,6 +225,8 @@ static enum cli_exit move(struct km_client *client, const Kmw__Server *server, c
     body.id = server->id;
     body.address = address ? (char *)address : server->address;
     body.peer_address = peer ? (char *)peer : server->peer_address;
+    km_result_set("server=%s id=%" PRIu64 " address=%s peer_address=%s", server->name, server->id,
+                  body.address, body.peer_address);
 
     enum cli_exit code = cluster_call(client, &request, NULL);
     if (code == CLI_OK)
@@ -377,6 +380,7 @@ enum cli_exit cli_cluster_replace(void)
     cluster_print_removal(client, reply->cluster_status, old);
     printf("To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
            new.address, new.peer_address);
+    km_result_set("server=%s id=%" PRIu64 " role=%s", new.name, new.id, new.role);
     code = cli_confirm("Replace this server?");
     if (code == CLI_PROCEED)
         code = replace(client, old, &new, timeout_s);

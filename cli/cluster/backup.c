@@ -322,8 +322,19 @@ static bool is_output_discarded(void)
     struct stat output;
     struct stat null;
 
-    return fstat(STDOUT_FILENO, &output) == 0 && stat("/dev/null", &null) == 0 &&
+    return fstat(fileno(km_result_stream()), &output) == 0 && stat("/dev/null", &null) == 0 &&
            S_ISCHR(output.st_mode) && output.st_rdev == null.st_rdev;
+}
+
+static bool print_share(unsigned number, const char *text)
+{
+    char name[32];
+
+    if (!cli_options.is_json)
+        return printf("share %u: %s\n", number, text) > 0 && fflush(stdout) == 0;
+
+    snprintf(name, sizeof(name), "share_%u", number);
+    return km_result_write_secret(name, text, strlen(text));
 }
 
 /* Generates the key, and puts its shares into the header or on standard output. */
@@ -331,6 +342,7 @@ static enum km_err distribute_shares(struct job *job)
 {
     struct km_secret shares = KM_SECRET_EMPTY;
     char text[KM_SHARE_TEXT_SIZE];
+    bool is_printed = true;
 
     if (!job->custodian_paths && is_output_discarded())
         return KM_LOG_FAILURE(KM_ERR_IO,
@@ -355,7 +367,7 @@ static enum km_err distribute_shares(struct job *job)
                 km_share_seal(job->custodians[i].certificate, share->number, value, &share->sealed);
         } else {
             km_share_format(share->number, value, KM_SHARE_LEN, text);
-            printf("share %u: %s\n", share->number, text);
+            is_printed = is_printed && print_share(share->number, text);
         }
     }
 
@@ -368,8 +380,8 @@ static enum km_err distribute_shares(struct job *job)
 
     if (err || job->custodian_paths)
         return err;
-    if (fflush(stdout) != 0 || ferror(stdout) ||
-        (fsync(STDOUT_FILENO) != 0 && errno != EINVAL && errno != EROFS))
+    if (!is_printed ||
+        (fsync(fileno(km_result_stream())) != 0 && errno != EINVAL && errno != EROFS))
         return KM_LOG_FAILURE(KM_ERR_IO, "cannot print the shares: %s; no backup was written",
                               strerror(errno));
 
@@ -499,6 +511,7 @@ static enum cli_exit save_snapshot(struct job *job)
 
     if (!err) {
         km_contents_print_header(&backup);
+        km_result_set("file=%s", job->out);
         printf("objects:     %" PRIu64 "\n", backup.header->objects);
         printf("%s: any %u of %u shares restore it%s\n", job->out, job->quorum, job->n_shares,
                job->master_key_path ? "" : ", with the master key, which is NOT in it");

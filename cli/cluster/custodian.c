@@ -133,7 +133,11 @@ static bool print_share(const Kmw__BackupShare *entry, unsigned len, EVP_PKEY *k
 
     if (is_open) {
         km_share_format(number, share, len, text);
-        puts(text);
+        km_result_set("number=%u", number);
+        if (!cli_options.is_json)
+            puts(text);
+        else if (!km_result_write_secret("share", text, strlen(text)))
+            cli_exit(KM_LOG_FAILURE(CLI_FAILED, "cannot write to standard output"));
     }
 
     km_wipe(text, sizeof(text));

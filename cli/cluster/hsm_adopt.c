@@ -219,6 +219,8 @@ enum cli_exit cli_hsm_adopt(void)
         return CLI_FAILED;
 
     adoption.body.dry_run = dry_run;
+    if (dry_run)
+        km_result_set("dry_run=%d", true);
 
     enum cli_exit code = hsm_objects_open(config, 0, &objects);
     if (code == CLI_OK)

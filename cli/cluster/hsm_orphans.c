@@ -60,6 +60,7 @@ static size_t print_objects(const struct hsm_objects *objects)
 
     if (!is_empty)
         cli_table_print(table);
+    km_result_merge(json_pack("{s:O}", "objects", cli_table_get_json(table)));
     cli_table_free(table);
 
     for (size_t i = 0; i < N_CATEGORIES; i++) {
@@ -98,6 +99,7 @@ static enum cli_exit remove_orphans(const struct hsm_objects *objects, unsigned 
     }
 
     printf("Orphans destroyed: %zu\n", n_removed);
+    km_result_set("destroyed=%zu", n_removed);
     return result;
 }
 
@@ -130,7 +132,8 @@ enum cli_exit cli_hsm_orphans(void)
 
     size_t n_orphans = print_objects(&objects);
     printf("Orphans: %zu%s\n", n_orphans,
-           n_orphans > 0 && !removes ? "; --destroy destroys them" : "");
+           n_orphans > 0 && !removes ? "; add --destroy to destroy them" : "");
+    km_result_set("orphans=%zu destroyed=%u", n_orphans, 0u);
     if (n_orphans == 0 || !removes)
         goto out;
 

@@ -32,6 +32,7 @@ static enum cli_exit run(const char *help,
         return code;
     if (!reply->hsm_survey->listed)
         return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
+    km_result_merge(json_pack("{s:[]}", "key_sets"));
     if (reply->hsm_survey->listed->n_sets > 0)
         return action(reply->hsm_survey);
 
@@ -73,6 +74,8 @@ static bool print_old_sets(const Kmw__HsmSurveyReply *survey)
 
             printf("Destroy key set %u in the HSM of server %s.\n", set->number,
                    survey->hsms[j]->server);
+            km_result_append("key_sets", "number=%u server=%s", set->number,
+                             survey->hsms[j]->server);
             is_any = true;
         }
     }
@@ -148,6 +151,7 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
 
     body.step = KMW__HSM_RETIRE__STEP__CHECK;
     body.current = listed->sets[listed->n_sets - 1]->number;
+    km_result_set("current=%u", body.current);
 
     enum cli_exit code = needs_commit ? cluster_call(cluster_connect(), &request, NULL) : CLI_OK;
     if (code != CLI_OK)
@@ -199,8 +203,10 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
                 listed->sets[i]->records, listed->sets[i]->number);
     }
 
-    for (size_t i = 0; i < listed->n_sets; i++)
+    for (size_t i = 0; i < listed->n_sets; i++) {
         printf("Remove key set %u from the log.\n", listed->sets[i]->number);
+        km_result_append("key_sets", "number=%u", listed->sets[i]->number);
+    }
     printf(
         "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
 

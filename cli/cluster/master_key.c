@@ -218,14 +218,9 @@ static void print_status(const struct survey *survey, bool is_json)
         km_log(KM_LOG_WARN, "no server has a lease, so this may be out of date");
 
     if (is_json) {
-        /* clang-format off */
-        cli_json_print(json_pack("{s:s, s:b, s:I, s:I, s:O}",
-                                 "master_key", format_check(state->check).text,
-                                 "resealing", state->is_resealing,
-                                 "records_left", (json_int_t)state->records_left,
-                                 "old_keys", (json_int_t)state->n_old_keys,
-                                 "servers", cli_table_get_json(table)));
-        /* clang-format on */
+        km_result_set("master_key=%s resealing=%d records_left=%" PRIu64 " old_keys=%zu",
+                      format_check(state->check).text, state->is_resealing, state->records_left,
+                      state->n_old_keys);
     } else {
         printf("Master key: %s\n", format_check(state->check).text);
         print_old_keys(state);
@@ -233,9 +228,9 @@ static void print_status(const struct survey *survey, bool is_json)
             printf("Resealing:  %" PRIu64 " records left\n", state->records_left);
 
         putchar('\n');
-        cli_table_print(table);
     }
 
+    cli_table_print(table);
     cli_table_free(table);
 }
 
@@ -473,6 +468,7 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
 
     printf("The master key is %s %s.\n", is_repeated ? "already" : "now",
            format_check(target).text);
+    km_result_set("master_key=%s is_new=%d", format_check(target).text, !is_repeated);
 
     code = wait_for_resealing(stall_s);
     if (code != CLI_OK)
@@ -529,6 +525,8 @@ static enum cli_exit retire(const struct survey *survey)
 {
     enum cli_exit code;
 
+    km_result_set("master_key=%s retired_keys=%zu", format_check(survey->state->check).text,
+                  survey->state->n_old_keys);
     if (survey->state->n_old_keys > 0) {
         print_old_keys(survey->state);
         puts("Retiring destroys the session keys that applications made under these keys.\n"

@@ -37,6 +37,8 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
 
     const char *path = conf->master_key + strlen("file:");
     printf("The master key %s is %s.\n", path, km_protection_text(protection));
+    km_result_set("file=%s encrypted=%d was_plain=%d", path, protection != KM_PROTECTION_NONE,
+                  was_plain);
     if (protection != KM_PROTECTION_NONE)
         printf(CLUSTER_BACKUP_ADVICE, path);
     if (was_plain)

@@ -76,6 +76,8 @@ void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusRep
            server->id, server->role, server->address);
     printf("Other voters: %zu, of which %zu up%s\n", n_voters, n_up,
            2 * n_up > n_voters ? "" : ": NOT A MAJORITY");
+    km_result_set("removed_server=%s removed_id=%" PRIu64 " other_voters=%zu other_voters_up=%zu",
+                  server->name, server->id, n_voters, n_up);
     print_hsms(client, server);
 
     if (server->tls_keys.len == 0)

@@ -44,6 +44,8 @@ static enum cli_exit assign(const char *role, const char *text)
 
     assign.id = server->id;
     assign.role = (char *)role;
+    km_result_set("id=%" PRIu64 " name=%s role=%s", server->id, server->name, role);
+
     code = cluster_reconfigure(client, &request, timeout_s, progress_of, &assign);
     if (code == CLI_OK)
         printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, role);
@@ -87,6 +89,7 @@ enum cli_exit cli_cluster_auto_promote(void)
     cli_parse(&usage);
     keep.voters = voters;
     keep.after_s = voters > 0 ? after_s : 0;
+    km_result_set("voters=%u after_s=%u", keep.voters, keep.after_s);
 
     enum cli_exit code = cluster_call(cluster_connect(), &request, NULL);
 

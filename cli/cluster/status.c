@@ -562,6 +562,7 @@ void cluster_print_settings(const Kmw__ClusterSettings *settings)
     char election[KM_DURATION_TEXT_MAX];
     char lease[KM_DURATION_TEXT_MAX];
 
+    km_result_merge(settings_json(settings));
     printf("election timeout %s, lease %s", km_duration_text(settings->election_ms, election),
            km_duration_text(settings->lease_ms, lease));
     if (settings->leader_zone[0] != '\0')

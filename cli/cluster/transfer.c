@@ -8,6 +8,7 @@
 #include "common/util/log.h"
 
 #include <string.h>
+#include <inttypes.h>
 
 /* The next leader, as the operator named it. Exactly one field is set. */
 struct target {
@@ -94,6 +95,7 @@ static enum cli_exit transfer_to(struct km_client *client, const Kmw__Server *se
     Kmw__Request request = cluster_request(&transfer.base);
 
     transfer.id = server->id;
+    km_result_set("server=%s id=%" PRIu64 " zone=%s", server->name, server->id, server->zone);
 
     enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of, &transfer);
     if (code == CLI_OK)

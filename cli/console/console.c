@@ -83,6 +83,13 @@ static void read_chart_library(struct console *console)
 /* Browsers do not send a URL's fragment, neither in a request nor in Referer. */
 static bool print_address(const struct console *console)
 {
+    km_result_set("cluster=%s identity=%s address=%s", console->identity.cluster,
+                  console->identity.who, console->http.authority);
+    if (cli_options.is_json)
+        return km_result_write_secret("access_token", console->bearer_token.data,
+                                      console->bearer_token.len) &&
+               km_result_close(CLI_OK);
+
     printf("Read-only console for cluster %s, as %s. Open this address:\n\n"
            "    http://%s/#token=%.*s\n\n"
            "It contains the access token, so do not share it. Press Ctrl-C to stop.\n",

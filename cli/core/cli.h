@@ -9,6 +9,7 @@
 #include "common/util/confirm.h"
 #include "common/util/error.h"
 #include "common/util/options.h"
+#include "common/util/result.h"
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -39,7 +40,7 @@ enum cli_flag {
     CLI_TAKES_CLUSTER = 1 << 0, /* --context, --config and --timeout */
     CLI_TAKES_TOKEN = 1 << 1,   /* --token */
     CLI_TAKES_PIN = 1 << 2,     /* --pin-file */
-    CLI_TAKES_JSON = 1 << 3,    /* --json */
+    CLI_PRINTS_DATA = 1 << 3,   /* no --json, because standard output is the user's data */
     CLI_TAKES_CONFIRM = 1 << 4, /* --yes and --dry-run */
     CLI_IS_HIDDEN = 1 << 5,     /* a newer command replaces it, so only the manual lists it */
 
@@ -123,8 +124,8 @@ void cli_parse(const struct cli_usage *usage);
 /* Calls km_confirm. Returns CLI_PROCEED if the command may proceed, or the exit status. */
 enum cli_exit cli_confirm(const char *question);
 
-/* Exits with `code`. A write error on standard output, such as a full disk, makes that a failure.
- */
+/* Prints the JSON result and exits with `code`. A write error on standard output, such as a full
+ * disk, makes that a failure. */
 _Noreturn void cli_exit(enum cli_exit code);
 
 /* Keeps the secrets in this process's memory out of core dumps, until it executes a program. */
@@ -184,13 +185,13 @@ void cli_table_print(const struct cli_table *table);
 /* Prints each row of a JSON table as one line. */
 void cli_table_print_lines(const struct cli_table *table);
 
-/* Returns the rows of a JSON table as an array (borrowed), to embed in a larger object. */
+/* Returns the rows as an array (borrowed). A text table has one only with --json, or else NULL. */
 json_t *cli_table_get_json(const struct cli_table *table);
 
 /* Frees the table. NULL is fine. */
 void cli_table_free(struct cli_table *table);
 
-/* Prints `value` to standard output and releases it. NULL counts as a failed allocation. */
+/* Calls km_result_merge, so that cli_exit prints the object. NULL counts as a failed allocation. */
 void cli_json_print(json_t *value);
 
 /* The reason for a failure of km_secret_new. */

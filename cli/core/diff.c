@@ -41,6 +41,14 @@ void cli_print_text(FILE *out, ProtobufCBinaryData text)
     free(copy);
 }
 
+void cli_print_document(const char *name, ProtobufCBinaryData text)
+{
+    if (cli_options.is_json)
+        cli_json_print(json_pack("{s:o?}", name, json_stringn((char *)text.data, text.len)));
+    else
+        cli_print_text(stdout, text);
+}
+
 /* Returns a memory file that child processes inherit, and its path. NULL: see errno. */
 static FILE *open_text(ProtobufCBinaryData text, char *ret_path, size_t path_size)
 {

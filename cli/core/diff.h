@@ -19,6 +19,9 @@ struct cli_text {
 /* Writes `text` to `out`. Exits the process if memory runs out. */
 void cli_print_text(FILE *out, ProtobufCBinaryData text);
 
+/* Prints `text` to standard output like that or, with --json, makes it the field `name`. */
+void cli_print_document(const char *name, ProtobufCBinaryData text);
+
 /* Prints a unified diff to standard output, using diff(1). Prints nothing if the texts are equal.
  * Returns CLI_OK, or logs the cause and returns CLI_FAILED. */
 enum cli_exit cli_print_diff(struct cli_text old, struct cli_text new);

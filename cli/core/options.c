@@ -41,8 +41,6 @@ static const struct {
               "/etc/keymoot/client.conf)"}},
     {CLI_TAKES_CLUSTER,
      CLI_TIMEOUT_OPTION("time to wait for a reply (default: timeout_ms in client.conf)")},
-    {CLI_TAKES_JSON,
-     {"json", KM_OPT_FLAG, &cli_options.is_json, NULL, .help = "print the result as JSON"}},
 };
 
 /* Writes "keymoot GROUP NAME" and returns `ret`. */
@@ -191,6 +189,10 @@ static void list_options(const struct km_option *own, struct km_option ret[KM_OP
         assert(n < KM_OPTIONS_MAX);
         ret[n++] = shared_options[i].option;
     }
+
+    assert(n < KM_OPTIONS_MAX);
+    if (!(cli_invocation.command->flags & CLI_PRINTS_DATA) && !has_option(ret, "json"))
+        ret[n] = (struct km_option)KM_JSON_OPTION(&cli_options.is_json);
 }
 
 void cli_parse(const struct cli_usage *usage)
@@ -221,12 +223,14 @@ void cli_parse(const struct cli_usage *usage)
         exit(cli_invocation.usage_status);
     }
 
+    if (cli_options.is_json)
+        km_result_open();
     cli_invocation.apply_defaults(usage->options);
 }
 
 void cli_exit(enum cli_exit code)
 {
-    if (fflush(stdout) == 0 && !ferror(stdout))
+    if (km_result_close(code))
         exit(code);
 
     km_log(KM_LOG_ERROR, "cannot write to standard output");

@@ -39,7 +39,7 @@ struct cli_table {
     const char *optional;       /* may be NULL */
     size_t widths[COLUMNS_MAX]; /* of the widest cells, without the headings */
 
-    /* For JSON; NULL for text. */
+    /* For JSON; NULL for text, unless the command has --json. */
     json_t *rows;
     json_t *row;
 };
@@ -52,11 +52,7 @@ void cli_out_of_memory(void)
 void cli_json_print(json_t *value)
 {
     cli_check_allocation(value != NULL);
-
-    /* main() reports write errors. */
-    json_dumpf(value, stdout, JSON_INDENT(2) | JSON_REAL_PRECISION(15));
-    putchar('\n');
-    json_decref(value);
+    km_result_merge(value);
 }
 
 struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, bool is_json)
@@ -67,11 +63,11 @@ struct cli_table *cli_table_new(const char *name, const struct cli_column *colum
     table->name = name;
     table->columns = columns;
 
-    if (is_json)
+    if (is_json || cli_options.is_json)
         table->rows = json_array();
-    else
+    if (!is_json)
         table->text = scols_new_table();
-    cli_check_allocation(table->rows || table->text);
+    cli_check_allocation(table->text || (is_json && table->rows));
 
     for (const struct cli_column *column = columns; column->json_name; column++) {
         table->n_columns++;
@@ -90,7 +86,8 @@ static size_t advance(struct cli_table *table)
     if (column == 0 && table->rows) {
         table->row = json_object();
         cli_check_allocation(json_array_append_new(table->rows, table->row) == 0);
-    } else if (column == 0) {
+    }
+    if (column == 0 && table->text) {
         table->line = scols_table_new_line(table->text, NULL);
         cli_check_allocation(table->line != NULL);
     }
@@ -122,9 +119,10 @@ static void add_cell(struct cli_table *table, const char *text, json_t *value)
     size_t i = advance(table);
     const struct cli_column *column = &table->columns[i];
 
-    if (table->rows) {
+    if (table->rows)
         cli_check_allocation(json_object_set(table->row, column->json_name, value) == 0);
-    } else if (column->heading) {
+
+    if (table->text && column->heading) {
         size_t width = width_of(text);
 
         assert(i < COLUMNS_MAX);
@@ -337,7 +335,7 @@ void cli_table_print(const struct cli_table *table)
     struct winsize terminal = {0};
     size_t limit = SIZE_MAX;
 
-    if (table->rows) {
+    if (!table->text) {
         cli_json_print(json_pack("{s:O}", table->name, table->rows));
         return;
     }
@@ -362,8 +360,8 @@ void cli_table_print(const struct cli_table *table)
 void cli_table_print_lines(const struct cli_table *table)
 {
     for (size_t i = 0; i < json_array_size(table->rows); i++) {
-        json_dumpf(json_array_get(table->rows, i), stdout, JSON_COMPACT);
-        putchar('\n');
+        json_dumpf(json_array_get(table->rows, i), km_result_stream(), JSON_COMPACT);
+        fputc('\n', km_result_stream());
     }
 }
 

@@ -143,6 +143,9 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
 
     drill_print_commands(&fault);
     code = confirm(&session->options, "Run the drill?");
+    for (size_t i = 0; code != CLI_PROCEED && i < fault.n_targets; i++)
+        km_result_append("targets", "server=%s zone=%s", fault.targets[i]->name,
+                         fault.targets[i]->zone);
     if (code != CLI_PROCEED)
         return code;
 
@@ -361,6 +364,9 @@ static enum cli_exit run_all(struct session *session)
     make_plan(session, &plan);
 
     code = confirm(&session->options, "Run these drills?");
+    for (size_t i = 0; code != CLI_PROCEED && i < plan.report.n; i++)
+        km_result_append("plan", "drill=%s skipped=%s", plan.report.results[i].drill,
+                         plan.report.results[i].skipped);
     if (code == CLI_PROCEED) {
         catch_signals();
         run_plan(session, &plan);

@@ -239,6 +239,8 @@ static enum cli_exit rewrap_open_file(const struct rewrap *rewrap, const char *p
     }
 
     warn_if_compromised(path, &move);
+    km_result_append("files", "file=%s key=%s version=%u moved=%d", path, move.new_key.label,
+                     move.new_key.version, !is_up_to_date(&move));
     if (!rewrap->is_quiet)
         print_result(path, &move);
     return CLI_OK;
@@ -317,6 +319,8 @@ static enum cli_exit check_usage(const struct rewrap *rewrap, const struct km_op
         return fail_usage("--to-token needs --to-pin-file; $KEYMOOT_PIN_FILE is for --token");
     if (rewrap->is_header_only && paths->n == 0)
         return fail_usage("--header-only needs a FILE");
+    if (cli_options.is_json && paths->n == 0)
+        return fail_usage("--json needs a FILE");
     return CLI_PROCEED;
 }
 

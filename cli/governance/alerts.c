@@ -108,6 +108,7 @@ enum cli_exit cli_alerts_clear(void)
 
     cli_parse(&usage);
     clear.id = id;
+    km_result_set("id=%u", id);
 
     enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
     if (code == CLI_OK)

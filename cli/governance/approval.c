@@ -291,9 +291,9 @@ static enum cli_exit show(uint64_t id)
     if (code != CLI_OK)
         return code;
 
-    if (cli_options.is_json)
-        print_json(reply->approvals->approvals[0]);
-    else
+    /* An officer must see the change before confirming a vote. */
+    print_json(reply->approvals->approvals[0]);
+    if (!cli_options.is_json || (cli_invocation.command->flags & CLI_TAKES_CONFIRM))
         code = print_text(reply->approvals->approvals[0]);
 
     return code;
@@ -335,6 +335,7 @@ static enum cli_exit approve(uint64_t id)
     const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
     unsigned missing = votes_missing(approval);
 
+    print_json(reply->approvals->approvals[0]);
     printf("\napproval " ID_FORMAT " is %s", id, approval->state);
     if (missing > 0)
         printf("; it needs %u more vote%s", missing, missing == 1 ? "" : "s");
@@ -369,6 +370,7 @@ static enum cli_exit reject(uint64_t id)
     if (code != CLI_OK)
         return code;
 
+    print_json(reply->approvals->approvals[0]);
     if (strcmp(reply->approvals->approvals[0]->state, "used") == 0)
         code = KM_LOG_FAILURE(CLI_REFUSED,
                               "approval " ID_FORMAT " was already used; it now allows no retries, "

@@ -203,5 +203,6 @@ enum cli_exit cli_identity_invite(void)
                               "from the offline CA (`keymoot pki issue`), and servers from "
                               "`keymoot cluster invite`");
 
+    km_result_set("identity=%s valid_ms=%u", opt.who, opt.valid_ms);
     return run(&opt, identity.name);
 }

@@ -79,6 +79,7 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     body.key = km_bytes(key, opt->key ? sizeof(key) : 0);
     body.reason = (char *)opt->reason;
     body.allows_lockout = opt->allows_lockout;
+    km_result_set("identity=%s key=%s", opt->who, hex);
 
     struct km_client *client = cluster_connect();
     enum cli_exit code = show_and_confirm(client, opt, &is_listed);

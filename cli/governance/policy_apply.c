@@ -90,6 +90,8 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
 {
     uint64_t version = change->in_force->policy->version;
 
+    km_result_set("version=%" PRIu64 " differs=%d report_only=%d", version,
+                  !is_in_force(change, text.data), change->is_report_only);
     if (is_in_force(change, text.data)) {
         printf("This policy is already in force, as version %" PRIu64 ".\n", version);
         return CLI_OK;
@@ -110,6 +112,7 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     if (code != CLI_OK)
         return code;
 
+    km_result_set("version=%" PRIu64, change->is_report_only ? version : version + 1);
     if (change->is_report_only)
         printf("The policy is in report-only mode, and version %" PRIu64 " stays in force.\n"
                "`keymoot audit search --would-deny` lists the requests that it would deny.\n",
@@ -141,6 +144,9 @@ enum cli_exit cli_policy_diff(void)
         code = begin(&change);
     if (code == CLI_OK)
         code = print_diff(&change, text);
+    if (code == CLI_OK)
+        km_result_set("version=%" PRIu64 " differs=%d", change.in_force->policy->version,
+                      !is_in_force(&change, text.data));
     if (code == CLI_OK && !is_in_force(&change, text.data))
         code = CLI_FAILED;
 
@@ -185,6 +191,7 @@ enum cli_exit cli_policy_apply(void)
 
 static enum cli_exit end_report_only(const struct change *change)
 {
+    km_result_set("version=%" PRIu64 " report_only=%d", change->in_force->policy->version, false);
     if (!change->in_force->policy->report_only) {
         puts("No policy is in report-only mode.");
         return CLI_OK;

@@ -80,6 +80,8 @@ static enum cli_exit check(const char *path, const struct km_policy *policy)
     size_t n_tests = km_policy_count_tests(policy);
     size_t n_warnings = policy_warn(path, policy);
 
+    km_result_set("file=%s rules=%zu tests=%zu warnings=%zu", path, policy->n_rules, n_tests,
+                  n_warnings);
     if (policy_check(path, policy) != CLI_OK)
         return CLI_FAILED;
 

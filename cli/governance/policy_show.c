@@ -9,6 +9,7 @@
 #include "common/util/log.h"
 
 #include <string.h>
+#include <inttypes.h>
 
 enum cli_exit policy_fetch(struct km_client *client, unsigned version, Kmw__Reply **ret)
 {
@@ -45,8 +46,10 @@ enum cli_exit cli_policy_show(void)
 
     enum cli_exit code =
         policy_fetch(cluster_connect(), is_report_only ? POLICY_REPORT_ONLY : version, &reply);
-    if (code == CLI_OK)
-        cli_print_text(stdout, reply->policy->text);
+    if (code == CLI_OK) {
+        km_result_set("version_in_force=%" PRIu64, reply->policy->version);
+        cli_print_document("policy", reply->policy->text);
+    }
 
     return code;
 }

@@ -81,9 +81,13 @@ static void print_selected(const struct options *opt, const Kmw__KeyShowReply *s
 {
     struct cli_table *table = key_versions_new(false /* is_json */);
 
-    for (size_t i = 0; i < show->n_versions; i++)
-        if (is_selected(opt, show->versions[i]))
-            key_versions_add(table, show->versions[i], false /* is_json */);
+    for (size_t i = 0; i < show->n_versions; i++) {
+        if (!is_selected(opt, show->versions[i]))
+            continue;
+
+        key_versions_add(table, show->versions[i], false /* is_json */);
+        km_result_append("versions", "version=%u", show->versions[i]->key_version);
+    }
 
     cli_table_print(table);
     cli_table_free(table);
@@ -182,6 +186,7 @@ static enum cli_exit print_remaining(struct login *login, const struct options *
                                : is_copy(opt, target, list.keys[i]))
             list.keys[n++] = list.keys[i];
 
+    km_result_set(wants_certificates ? "certificates_left=%zu" : "copies_left=%zu", n);
     if (n > 0) {
         puts(wants_certificates
                  ? "\nThese certificates remain. Remove them with a PKCS#11 tool, such as\n"
@@ -258,6 +263,7 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     if (code != CLI_OK)
         return code;
 
+    km_result_set("erase_at=%s", cli_format_time(erase_ms, time));
     if (erase_ms == 0)
         printf("Destroyed %s.\n", target->name);
     else
@@ -308,6 +314,7 @@ static enum cli_exit cancel(struct login *login, const struct options *opt,
 {
     uint64_t erase_ms;
 
+    km_result_set("canceled=%zu", count_versions(opt, target->show).waiting);
     if (count_versions(opt, target->show).waiting == 0) {
         printf("No destruction of %s is scheduled.\n", target->name);
         return CLI_OK;

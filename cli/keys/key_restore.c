@@ -389,6 +389,7 @@ static void print_missing(const struct job *job)
 
     printf("This restores to token '%s':\n\n", cli_options.token);
     cli_table_print(table);
+    km_result_merge(json_pack("{s:O}", "objects", cli_table_get_json(table)));
     puts("\nThey get the attributes that they had in the backup, without later restrictions.");
     if (job->new_label[0] != '\0')
         printf("Their label will be '%s'.\n", job->new_label);
@@ -455,6 +456,7 @@ static enum cli_exit restore_missing(struct job *job)
     enum cli_exit check = send_all(job, true /* is_dry_run */);
     size_t n = count_missing(job->objects, job->n);
 
+    km_result_set("token=%s missing=%zu restored=%u", cli_options.token, n, 0u);
     if (check == CLI_OK && n == 0)
         printf("Token '%s' has these objects already.\n", cli_options.token);
     if (n == 0 || (check != CLI_OK && check != CLI_REFUSED))
@@ -466,6 +468,7 @@ static enum cli_exit restore_missing(struct job *job)
         code = send_all(job, false /* is_dry_run */);
 
     size_t n_restored = n - count_missing(job->objects, job->n);
+    km_result_set("restored=%zu", n_restored);
     if (n_restored > 0)
         printf("Restored %zu of %zu objects. Keep %s until you have a newer backup.\n", n_restored,
                n, job->from);

@@ -141,6 +141,7 @@ static enum cli_exit confirm_replacement(const struct command *command)
             "new version. This cannot be undone.\n",
             command->version);
     warn_of_derivation(command);
+    km_result_merge(json_pack("{s:{s:I}}", "revoked", "version", (json_int_t)command->version));
     return cli_confirm("Revoke and replace this version?");
 }
 
@@ -209,21 +210,14 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
                                       ? key_find_version(command->after->key_show, command->version)
                                       : NULL;
 
-    if (!cli_options.is_json) {
-        print_new_version(command, version);
-        if (revoked)
-            print_revoked_version(revoked);
-        return;
+    print_new_version(command, version);
+    cli_json_print(version_json(command, version));
+    km_result_set("is_new=%d", !key_find_version(command->before->key_show, version->key_version));
+
+    if (revoked) {
+        print_revoked_version(revoked);
+        cli_json_print(json_pack("{s:o}", "revoked", version_json(command, revoked)));
     }
-
-    json_t *result = version_json(command, version);
-    bool is_new = !key_find_version(command->before->key_show, version->key_version);
-
-    cli_check_allocation(json_object_set_new(result, "is_new", json_boolean(is_new)) == 0);
-    if (revoked)
-        cli_check_allocation(
-            json_object_set_new(result, "revoked", version_json(command, revoked)) == 0);
-    cli_json_print(result);
 }
 
 static enum cli_exit rotate(struct command *command)
@@ -338,9 +332,8 @@ static enum cli_exit promote(struct command *command)
 
     uint32_t previous = command->before->key_show->key->key_version;
 
-    if (cli_options.is_json)
-        cli_json_print(version_json(command, version));
-    else if (previous == command->version)
+    cli_json_print(version_json(command, version));
+    if (previous == command->version)
         printf("Version %u is already the current version.\n", previous);
     else
         printf("Version %u is now the current version. Version %u is unchanged; retire it when "
@@ -383,6 +376,7 @@ static enum cli_exit confirm_retirement(const struct command *command)
             command->version,
             version->last_use_ms > 0 ? cli_format_time(version->last_use_ms, time) : "none");
     warn_of_derivation(command);
+    km_result_set("version=%u", command->version);
     return cli_confirm("Retire this version?");
 }
 
@@ -411,11 +405,9 @@ static enum cli_exit retire(struct command *command)
     if (code != CLI_OK)
         return code;
 
-    if (cli_options.is_json)
-        cli_json_print(version_json(command, version));
-    else
-        printf("Version %u is deactivated.%s\n", command->version,
-               version->may_process ? " It still decrypts, unwraps and verifies." : "");
+    cli_json_print(version_json(command, version));
+    printf("Version %u is deactivated.%s\n", command->version,
+           version->may_process ? " It still decrypts, unwraps and verifies." : "");
     return CLI_OK;
 }
 

@@ -129,6 +129,7 @@ static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo
                               object_class_name(key->class_));
 
     char *uri = format_uri(cli_options.token, key, has_id, pin_path);
+    km_result_set("uri=%s", uri);
     if (opt->is_pem)
         code = write_pem(opt->out, uri);
     else

@@ -13,6 +13,7 @@
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
+#include <openssl/evp.h>
 
 struct get_options {
     const char *name;
@@ -37,6 +38,22 @@ static bool is_safe_for_terminal(const char *data, size_t len)
     return is_safe;
 }
 
+static enum cli_exit write_json(const char *data, size_t len)
+{
+    struct km_secret base64 = KM_SECRET_EMPTY;
+
+    if (km_secret_new(&base64, EVP_ENCODE_LENGTH(len)) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+
+    int n = EVP_EncodeBlock(base64.data, (const uint8_t *)data, (int)len);
+    bool is_written = km_result_write_secret("value_base64", base64.data, (size_t)n);
+    km_secret_free(&base64);
+
+    if (is_written && is_safe_for_terminal(data, len))
+        is_written = km_result_write_secret("value", data, len);
+    return is_written ? CLI_OK : KM_LOG_FAILURE(CLI_FAILED, "cannot write to standard output");
+}
+
 static enum cli_exit write_standard_output(const char *data, size_t len)
 {
     bool is_terminal = isatty(STDOUT_FILENO);
@@ -57,7 +74,7 @@ static enum cli_exit write_value(const char *path, const char *data, size_t len)
     struct stat st;
 
     if (!path)
-        return write_standard_output(data, len);
+        return cli_options.is_json ? write_json(data, len) : write_standard_output(data, len);
 
     if (lstat(path, &st) == 0 && !S_ISREG(st.st_mode))
         return KM_LOG_FAILURE(CLI_FAILED, "cannot replace %s: not a regular file", path);
@@ -114,6 +131,7 @@ static enum cli_exit get(struct login *login, const struct get_options *options)
     if (err)
         return secret_log_failure(options->name, err, &error);
 
+    km_result_set("name=%s version=%u file=%s", options->name, value.version, options->out);
     if (options->field)
         code = select_field(options, &value);
     else

@@ -97,6 +97,7 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
                               options->name, options->version);
     } else {
         print_versions(reply->key_show, options->version, false /* is_json */);
+        print_versions(reply->key_show, options->version, true /* is_json */);
         code = cli_confirm("Delete the versions shown?");
     }
 
@@ -118,6 +119,8 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
     if (options->version != 0)
         snprintf(subject, sizeof(subject), "version %u", options->version);
 
+    km_result_set("name=%s canceled=%d erase_at=%s", options->name, options->cancels,
+                  cli_format_time(erase_ms, time));
     if (options->cancels)
         printf("Canceled the deletion; see `keymoot secret history`.\n");
     else if (erase_ms == 0)

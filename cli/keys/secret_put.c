@@ -114,12 +114,10 @@ static enum cli_exit store(struct login *login, const struct put_options *option
         return secret_log_failure(options->name, err, &error);
 
     bool awaits_backup = object->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION;
-    if (cli_options.is_json)
-        cli_json_print(json_pack("{ss sI sb}", "name", options->name, "version",
-                                 (json_int_t)object->key_version, "awaits_backup", awaits_backup));
-    else
-        printf("Stored version %u of secret '%s'.%s\n", object->key_version, options->name,
-               awaits_backup ? " It becomes current after the next `keymoot backup`." : "");
+    km_result_set("name=%s version=%u awaits_backup=%d", options->name, object->key_version,
+                  awaits_backup);
+    printf("Stored version %u of secret '%s'.%s\n", object->key_version, options->name,
+           awaits_backup ? " It becomes current after the next `keymoot backup`." : "");
 
     return CLI_OK;
 }

@@ -40,6 +40,9 @@ static enum cli_exit send_request(struct km_client *client, const struct options
     else
         code = KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
+    if (code == CLI_OK)
+        km_result_set("token=%s owner=%s slot=%" PRIu64, opt->label, opt->owner,
+                      reply->token_init->token->slot);
     if (code == CLI_OK && reply->token_init->is_owner_revoked)
         km_log(KM_LOG_WARN,
                "%s is revoked, and cannot use the token until it has enrolled again; see `keymoot "

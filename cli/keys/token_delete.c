@@ -20,6 +20,8 @@ static enum cli_exit show(struct km_client *client, const char *label, const Kmw
     printf("Token '%s' in slot %" PRIu64 " has %" PRIu64 " object%s, of which %zu %s.\n", label,
            token->slot, token->objects, token->objects == 1 ? "" : "s", list.n,
            list.n == 1 ? "is a key" : "are keys");
+    km_result_set("token=%s slot=%" PRIu64 " objects=%" PRIu64 " keys=%zu", label, token->slot,
+                  token->objects, list.n);
 
     code = key_find_in(client, token->id, &(struct key_selector){.wants_secrets = true}, &list);
     if (code != CLI_OK) {

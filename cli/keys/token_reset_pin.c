@@ -25,6 +25,7 @@ static enum cli_exit reset(struct km_client *client, const struct options *opt,
 
     printf("This logs out every application that uses the %s of token '%s'. The keys are kept.\n",
            name, opt->label);
+    km_result_set("token=%s is_so=%d pin_file=%s", opt->label, opt->is_so, opt->pin_file);
 
     enum cli_exit code = cli_confirm("Reset the PIN?");
     if (code != CLI_PROCEED)

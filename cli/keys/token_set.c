@@ -56,6 +56,7 @@ enum cli_exit cli_token_set(void)
 
     set.is_strict = is_strict;
     request.token = token->id;
+    km_result_set("token=%s consistency=%s", cli_options.token, consistency);
 
     code = cluster_call_once(client, &request, NULL);
     if (code == CLI_OK)

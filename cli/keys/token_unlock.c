@@ -31,6 +31,8 @@ static enum cli_exit unlock(struct km_client *client, const char *label,
     if (code != CLI_OK)
         return code;
 
+    km_result_set("token=%s identity=%s had_failures=%d", label, identity,
+                  has_failures(token, identity));
     if (has_failures(token, identity))
         printf("Cleared the failed attempts of %s on token '%s'.\n", whose, label);
     else

@@ -104,9 +104,11 @@ static enum km_err write_chain(const struct job *job, X509 *cert, const char *ca
     else if (!err)
         err = km_file_edit_commit(&edit, text.data, text.len, error);
 
-    if (!err)
+    if (!err) {
         printf("Installed %s, valid until %s.\n", path,
                pki_format_time(X509_get0_notAfter(cert), expiry));
+        km_result_append("installed", "certificate=%s expires=%s", path, expiry);
+    }
 
     km_wipe(old, len);
     free(old);
@@ -223,8 +225,10 @@ static enum km_err configure(const struct job *job, const struct km_identity *id
         err = copy_file(pending, path, error);
     remove(pending);
 
-    if (!err)
+    if (!err) {
         printf("To act as %s:\n  export KEYMOOT_CONF=%s\n", id->who, path);
+        km_result_append("configurations", "identity=%s config=%s", id->who, path);
+    }
     return err;
 }
 
@@ -368,6 +372,7 @@ enum cli_exit cli_pki_install(void)
 
     cli_parse(&usage);
 
+    km_result_merge(json_pack("{s:[], s:[]}", "installed", "configurations"));
     read_answers(&job);
     enum cli_exit code = credentials_read(&job.list);
     if (code == CLI_OK)

@@ -127,6 +127,7 @@ static enum cli_exit fetch_servers(struct invitation_draft *draft)
 static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBinaryData text,
                               struct km_error *error)
 {
+    km_result_set("file=%s", is_to_stdout(draft) ? "" : draft->out);
     if (!is_to_stdout(draft)) {
         enum km_err err =
             km_file_write(draft->pending, 0600, text.data, text.len, KM_FILE_REPLACE, error);
@@ -136,7 +137,7 @@ static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBin
 
     if (unlink(draft->pending) != 0)
         return km_fail(error, KM_ERR_IO, "cannot remove %s: %s", draft->pending, strerror(errno));
-    if (!km_file_write_all(STDOUT_FILENO, text.data, text.len))
+    if (!km_result_write_secret("invitation", text.data, text.len))
         return km_fail(error, KM_ERR_IO, "cannot write to standard output: %s", strerror(errno));
     return KM_OK;
 }

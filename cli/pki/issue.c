@@ -202,6 +202,9 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
     if (!err)
         printf("Issued %s, valid until %s.\n  certificate: %s\n", id.uri,
                pki_format_time(X509_get0_notAfter(cert), expiry), paths.cert);
+    if (!err)
+        km_result_set("identity=%s expires=%s certificate=%s key=%s", id.who, expiry, paths.cert,
+                      opt->csr ? "" : paths.key);
     if (!err && !opt->csr)
         printf("  private key: %s (keep it secret)\n", paths.key);
     if (!err && opt->csr)
@@ -363,6 +366,8 @@ static enum km_err renew(const char *path, unsigned wanted_days, const struct km
     if (!err)
         printf("Renewed %s with the same key, valid until %s.\n  certificate: %s\n", id.uri,
                pki_format_time(X509_get0_notAfter(cert), expiry), path);
+    if (!err)
+        km_result_set("identity=%s expires=%s certificate=%s", id.who, expiry, path);
 
     X509_free(cert);
     X509_free(old.cert);

@@ -33,5 +33,6 @@ enum cli_exit cli_pki_master_key(void)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     printf("Created the master key %s. Keep it secret, and keep a copy in a safe place.\n", out);
+    km_result_set("file=%s", out);
     return CLI_OK;
 }

@@ -12,6 +12,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/wire/revocation.h"
+#include "cli/core/diff.h"
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
@@ -137,6 +138,7 @@ static void print_new_request(const struct km_identity *id, X509_REQ *request, c
            "  private key: %s (keep it secret)\n"
            "The key's fingerprint is:\n  sha256:%s\n",
            id->uri, path, key_path, km_hex_encode(digest, sizeof(digest), hex, sizeof(hex)));
+    km_result_set("identity=%s request=%s key=%s fingerprint=%s", id->who, path, key_path, hex);
 }
 
 static enum cli_exit request_new(const char *cluster, const char *who, const char *dir)
@@ -269,6 +271,7 @@ static enum cli_exit save_request(const struct collection *job, const char *sour
 
     cli_check_allocation(json_object_set_new(job->written, strrchr(path, '/'), json_true()) == 0);
     printf("Wrote %s\n", path);
+    km_result_append("requests", "identity=%s request=%s", id.who, path);
     return CLI_OK;
 }
 
@@ -309,7 +312,7 @@ static enum cli_exit request_existing(const struct credentials *list, const char
     cli_check_allocation(text && job.written);
     bool is_complete = format_requests(list, text) == CLI_OK;
     if (strcmp(out, "-") == 0)
-        fwrite(identity_bio_bytes(text).data, 1, identity_bio_bytes(text).len, stdout);
+        cli_print_document("pem", identity_bio_bytes(text));
     else
         is_complete &= save_requests(&job, list->dir, text) == CLI_OK;
 

@@ -241,6 +241,7 @@ static enum cli_exit create(struct setup *setup)
     if (code != CLI_OK)
         return code;
 
+    km_result_set("started=%d", is_started);
     if (n_members > 0)
         printf("Server %s serves at %s.\n", setup->self->name, setup->self->address);
     add_contexts(setup);

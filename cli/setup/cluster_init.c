@@ -10,11 +10,13 @@ enum cli_exit cli_cluster_init(void)
 {
     const char *config = NULL;
     bool is_join = false;
+    bool is_json = false;
     const struct km_option options[] = {
         {"server-config", KM_OPT_TEXT, &config, "FILE", .alias = "config",
          .help = "this server's server.conf", .is_required = true},
         {"join", KM_OPT_FLAG, &is_join, NULL,
          .help = "prepare to join a running cluster with `keymoot cluster add`"},
+        KM_JSON_OPTION(&is_json), /* keymootd prints the result */
         {0},
     };
     const struct cli_usage usage = {
@@ -28,8 +30,13 @@ enum cli_exit cli_cluster_init(void)
 
     cli_parse(&usage);
 
-    char *arguments[] = {
-        "keymootd", "--init", "--config", (char *)config, is_join ? "--join" : NULL, NULL};
+    char *arguments[7] = {"keymootd", "--init", "--config", (char *)config};
+    size_t n = 4;
+
+    if (is_join)
+        arguments[n++] = "--join";
+    if (is_json)
+        arguments[n] = "--json";
     cli_exec_daemon(arguments);
     return CLI_FAILED;
 }

@@ -252,6 +252,8 @@ static enum cli_exit invite(struct invite *job)
         return code;
 
     job->server.role = job->is_standby ? "standby" : "voter";
+    km_result_set("server=%s role=%s valid_ms=%u", job->server.name, job->server.role,
+                  job->valid_ms);
     code = invitation_draft_open(draft, job->server.name, job->out, job->is_forced);
     if (code == CLI_OK)
         code = cli_disable_core_dumps();
@@ -293,6 +295,7 @@ static enum cli_exit withdraw(struct invite *job)
     enum cli_exit code = cluster_call_once(client, &request, NULL);
     if (code == CLI_OK) {
         printf("Withdrew the invitation of server %s.\n", job->server.name);
+        km_result_set("server=%s withdrawn=%d", job->server.name, true);
         code = cluster_fetch_status(client, &status);
     }
 

@@ -248,6 +248,7 @@ static void print_outcome(const struct setup *setup, size_t n_members)
 
     printf("Server %s (%" PRIu64 ") is a %s and serves at %s.\n", self->name, self->id, self->role,
            self->address);
+    km_result_set("role=%s members=%zu", self->role, n_members);
     if (n_members == 2)
         printf("Two servers do not survive the loss of a voter; invite a third.\n");
     if (setup->options.hsm_library)

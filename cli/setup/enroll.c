@@ -394,6 +394,9 @@ static enum cli_exit write_files(const struct enrollment *job)
            job->user ? job->user : "");
     if (job->pin_file[0] != '\0')
         printf("  user PIN:      %s (delete any copy of the invitation)\n", job->pin_file);
+    km_result_set("identity=%s expires=%s config=%s certificate=%s key=%s pin_file=%s",
+                  job->identity.who, expiry, job->paths[CONFIG], job->paths[CERTIFICATE],
+                  job->paths[KEY], job->pin_file);
 
     if (strcmp(job->dir, CLI_CONF_DIR) == 0)
         printf("keymoot-renew.timer renews the certificate. Without it, run `keymoot renew` "

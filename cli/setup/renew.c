@@ -76,6 +76,8 @@ static enum cli_exit install(struct renewal *renewal, X509 *cert)
 
     printf("Renewed %s with the same key, valid until %s.\n", renewal->identity.who,
            pki_format_time(X509_get0_notAfter(cert), expiry));
+    km_result_append("renewed", "identity=%s expires=%s certificate=%s", renewal->identity.who,
+                     expiry, renewal->path);
     return CLI_OK;
 }
 
@@ -195,5 +197,6 @@ enum cli_exit cli_renew(void)
     if (dir && renewal.config)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --config or --dir");
 
+    km_result_merge(json_pack("{s:[]}", "renewed"));
     return dir ? renew_directory(&renewal, dir) : renew(&renewal);
 }

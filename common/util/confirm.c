@@ -4,6 +4,7 @@
  * another purpose is never taken for consent.
  */
 #include "common/util/confirm.h"
+#include "common/util/result.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -16,6 +17,7 @@ enum km_confirmation km_confirm(const struct km_confirm_options *options, const 
     fflush(stdout);
     if (options->dry_run) {
         fputs("Dry run: nothing was changed.\n", stderr);
+        km_result_set("dry_run=%d", true);
         return KM_DRY_RUN;
     }
 
@@ -25,6 +27,7 @@ enum km_confirmation km_confirm(const struct km_confirm_options *options, const 
         fputs("Nothing was changed: there is no terminal to ask for confirmation; add --yes to "
               "proceed.\n",
               stderr);
+        km_result_set("declined=%d", true);
         return KM_DECLINED;
     }
 
@@ -33,5 +36,6 @@ enum km_confirmation km_confirm(const struct km_confirm_options *options, const 
         return KM_CONFIRMED;
 
     fputs("Nothing was changed.\n", stderr);
+    km_result_set("declined=%d", true);
     return KM_DECLINED;
 }

@@ -6,6 +6,7 @@
 
 #include "common/util/array.h"
 #include "server/backend/storage_key.h"
+#include "common/util/result.h"
 
 #include <assert.h>
 #include <limits.h>
@@ -125,7 +126,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
          {"dry-run", KM_OPT_FLAG, &opt->confirm.dry_run, NULL,
           .help = "show what would be done and change nothing"}},
     };
-    static_assert(KM_COUNT(rows) < KM_OPTIONS_MAX, "every selection of rows fits the table");
+    static_assert(KM_COUNT(rows) + 1 < KM_OPTIONS_MAX, "every selection of rows fits the table");
 
     *opt = (struct km_offline_options){.command = command};
     if (command >= KM_OFFLINE_HSM_CHECK)
@@ -134,5 +135,6 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
     for (size_t i = 0; i < KM_COUNT(rows); i++)
         if (rows[i].commands & (1u << command))
             *ret_table++ = rows[i].option;
+    *ret_table++ = (struct km_option)KM_JSON_OPTION(&opt->is_json);
     *ret_table = (struct km_option){0};
 }

@@ -34,6 +34,7 @@ struct km_offline_options {
     const char *config;
     const char *fingerprint;
     struct km_confirm_options confirm;
+    bool is_json;
 
     /* For server/recovery. */
     const char *from;

@@ -13,6 +13,7 @@
 #include "server/config/service_user.h"
 #include "server/preflight/ports.h"
 #include "server/preflight/preflight.h"
+#include "common/util/result.h"
 
 #include <jansson.h>
 #include <pwd.h>
@@ -211,12 +212,9 @@ static void print_summary(const char *path, const struct km_server_conf *conf,
 static void print_json(const struct report *report)
 {
     json_t *running = report->has_run_checks ? json_boolean(report->is_running) : json_null();
-    json_t *policy = json_pack("{s:s, s:o, s:o}", "user", km_preflight_user(), "running", running,
-                               "results", report->results);
 
-    json_dumpf(policy, stdout, JSON_INDENT(2));
-    putchar('\n');
-    json_decref(policy);
+    km_result_merge(json_pack("{s:s, s:o, s:o}", "user", km_preflight_user(), "running", running,
+                              "results", report->results));
 }
 
 int km_check_main(const char *path, const char *user, bool is_json)

@@ -12,6 +12,7 @@
 #include "server/backend/backend.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
+#include "common/util/result.h"
 
 #include <inttypes.h>
 #include <limits.h>
@@ -145,6 +146,11 @@ void km_contents_print_header(const struct km_backup *backup)
     printf("taken:       %s (index %" PRIu64 ")\n", km_utc_format_readable(header->time_ms, time),
            header->index);
     printf("fingerprint: %s\n", backup->fingerprint);
+    km_result_set("cluster=%s history=%s taken=%s index=%" PRIu64 " fingerprint=%s",
+                  header->cluster, hex, km_utc_format(header->time_ms, time), header->index,
+                  backup->fingerprint);
+    km_result_set("objects=%" PRIu64 " quorum=%u shares=%zu has_master_key=%d", header->objects,
+                  header->quorum, header->n_shares, header->has_master_key);
     printf("master key:  %s (%s)\n",
            km_hex_encode(header->master_key_check.data, header->master_key_check.len, hex,
                          sizeof(hex)),

@@ -17,6 +17,7 @@
 #include "server/object/metadata.h"
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
+#include "common/util/result.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -131,6 +132,8 @@ static void print_key(const char *verdict, struct km_store *store, const struct 
              reason[0] != '\0' ? reason : "its record cannot be decrypted");
     km_sanitize_text(line);
     puts(line);
+    km_result_append("problems", "verdict=%s token=%s label=%s object=%s reason=%s", verdict,
+                     token.label, label_text, id, reason);
 
     kml__metadata__free_unpacked(metadata, NULL);
 }

@@ -19,6 +19,7 @@
 #include "server/disk/disk_load.h"
 #include "server/disk/old_log.h"
 #include "server/store/store_policy.h"
+#include "common/util/result.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -217,6 +218,7 @@ static void print_losses(struct recovery *recovery)
     const struct km_disk_state *disk = &recovery->disk;
     uint64_t last_index = disk->start_index + disk->n_entries - 1;
 
+    km_result_set("last_index=%" PRIu64 " skipped_entries=%zu", last_index, recovery->n_skipped);
     printf("Recovery discards:\n");
     printf("  - any change after index %" PRIu64 " that only other servers have\n", last_index);
 
@@ -254,6 +256,7 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
     printf("%s: %s as server %u (%s) in a cluster of 1; start keymootd\n"
            "The previous state is in %s.\n",
            conf->data_dir, outcome, conf->id, conf->name, recovery->dir.old_log);
+    km_result_set("old_log=%s", recovery->dir.old_log);
 
     if (km_old_log_is_superseded(conf->data_dir))
         printf("The server removes it as soon as it is in service; move it elsewhere first to keep "
@@ -318,6 +321,7 @@ static enum km_err finish(struct recovery *recovery)
 {
     if (recovery->options->confirm.dry_run) {
         printf("An interrupted recovery would be completed. Dry run: nothing was changed.\n");
+        km_result_set("dry_run=%d", true);
         return KM_OK;
     }
 
@@ -338,6 +342,7 @@ static enum km_err run(struct recovery *recovery)
         .origin = KM_ORIGIN_RECOVER, .source = "", .members = &self, .n_members = 1};
     bool is_done = false;
 
+    km_result_set("data_dir=%s server=%s id=%u", conf->data_dir, conf->name, conf->id);
     if (km_data_dir_is_half_recovered(&recovery->dir))
         return finish(recovery);
 

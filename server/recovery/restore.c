@@ -19,6 +19,7 @@
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
+#include "common/util/result.h"
 
 #include <errno.h>
 #include <jansson.h>
@@ -102,6 +103,7 @@ static enum km_err authenticate(const struct job *job)
                  "with --ca, or the fingerprint that `keymoot backup` printed with --fingerprint");
 
     printf("signed by:   %s\n", signer.uri);
+    km_result_set("signer=%s", signer.who);
     return KM_OK;
 }
 
@@ -474,6 +476,8 @@ static enum km_err check_contents(struct job *job)
 
     printf("%s\nkeys and private objects: %zu working, %zu unusable, %zu not checked\n",
            job->summary, job->keys.working, job->keys.unusable, job->keys.unchecked);
+    km_result_set("working=%zu unusable=%zu unchecked=%zu", job->keys.working, job->keys.unusable,
+                  job->keys.unchecked);
     if (job->keys.unusable > 0 && !job->options->allow_unusable_keys && !job->is_rehearsal)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
                               "the keys listed as unusable would not work here; " OVERRIDE_HINT);
@@ -652,6 +656,8 @@ static void print_result(struct job *job, bool is_repeat)
     printf("%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir,
            is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name,
            job->n_members);
+    km_result_set("data_dir=%s server=%s id=%u members=%zu is_new=%d", conf->data_dir, conf->name,
+                  conf->id, job->n_members, !is_repeat);
     if (job->options->alone)
         puts("Do not restore or start the other servers; add them with `keymoot cluster invite` "
              "and `join`.");

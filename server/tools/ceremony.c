@@ -17,6 +17,7 @@
 #include "common/util/log.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/service/state/peer_hsm_check.h"
+#include "common/util/result.h"
 
 #include <assert.h>
 #include <ctype.h>
@@ -147,6 +148,7 @@ static int init(struct work *w)
     if (km_hsm_init(&w->conf.hsm.conf, &existing, &w->error))
         return failed("%s", w->error.reason);
 
+    km_result_set("key_set=%u is_new=%d", existing > 0 ? existing : 1, existing == 0);
     if (existing > 0) {
         printf("Nothing to do: this HSM already has key set %u of cluster %s.\n", existing,
                w->conf.cluster);
@@ -186,6 +188,7 @@ static int request(struct work *w)
            "2. Copy the resulting grant back, and run here:\n"
            "       keymoot hsm join --config %s %s.grant\n",
            path, fingerprint, path, w->options->config, w->conf.name);
+    km_result_set("request=%s fingerprint=%s", path, fingerprint);
     return EXIT_SUCCESS;
 }
 
@@ -202,6 +205,7 @@ static int join(struct work *w)
         return failed("%s", w->error.reason);
 
     notify_server(w);
+    km_result_set("imported_key_sets=%u", sets);
     if (sets > 0)
         printf("%u key set%s now in the token %s. Server %s can use the cluster's HSM keys.\n",
                sets, sets == 1 ? " is" : "s are", w->conf.hsm.token, w->conf.name);
@@ -299,6 +303,7 @@ static int sponsor(struct work *w)
                    "Copy it to that server, and run there:\n"
                    "    keymoot hsm join --config SERVER.CONF %s\n",
                    path, info.server, path);
+            km_result_set("grant=%s server=%s", path, info.server);
             code = EXIT_SUCCESS;
         }
     }
@@ -372,6 +377,7 @@ static int rotate(struct work *w)
         return failed("%s", w->error.reason);
 
     notify_server(w);
+    km_result_set("key_set=%u", number);
     printf(
         "Key set %u is in the token %s.\n"
         "1. Join every spare HSM FIRST (keymoot hsm join): once keys move, new backups need this "
@@ -431,6 +437,13 @@ static int status(struct work *w)
     km_keyset_list_decode(hsm->key_sets, &held);
     if (w->is_online)
         km_cluster_keysets_print(&w->cluster, &held);
+
+    km_result_set("server=%s state=%s reason=%s token=%s serial=%s model=%s mode=%s", w->conf.name,
+                  hsm->state, hsm->reason, hsm->token, hsm->serial, hsm->model, hsm->mode);
+    km_result_set("newest_key_set=%u keys_to_rewrap=%" PRIu64 " keys_loaded=%" PRIu64,
+                  hsm->newest_set, hsm->records_to_rewrap, hsm->keys_loaded);
+    km_result_set("restarts=%u peers_up=%u peers_unavailable=%u min_hsms=%u", hsm->restarts,
+                  hsm->peers_up, hsm->peers_unavailable, hsm->min_hsms);
 
     if (hsm->peers_up + hsm->peers_unavailable == 0)
         printf("others   none: new keys are not checked on a second HSM, and are lost if this one "

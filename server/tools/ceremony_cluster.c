@@ -8,6 +8,7 @@
 
 #include "common/wire/revocation.h"
 #include "common/wire/sp.h"
+#include "common/util/result.h"
 
 #include <inttypes.h>
 #include <netdb.h>
@@ -145,6 +146,9 @@ void km_cluster_keysets_print(const struct km_cluster_keysets *cluster,
         printf("set %-4u %s %s, %" PRIu64 " keys", set->number,
                km_keyset_fingerprint(set, fingerprint), set->is_retired ? "retired" : status,
                set->records);
+        km_result_append("key_sets", "number=%u fingerprint=%s state=%s is_held=%d keys=%" PRIu64,
+                         set->number, fingerprint, set->is_retired ? "retired" : status,
+                         km_keyset_list_has(held, set), set->records);
         print_holders(cluster, held, set);
     }
 

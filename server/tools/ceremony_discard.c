@@ -7,6 +7,7 @@
 #include "server/tools/ceremony_cluster.h"
 
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
+#include "common/util/result.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -226,6 +227,8 @@ bool km_ceremony_discard(const struct km_server_conf *conf,
         return false;
 
     enum km_err err = make_plan(conf, &plan, error);
+    if (err == KM_OK)
+        km_result_set("token=%s conflicting_keys=%zu", conf->hsm.token, plan.n_selected);
     if (err == KM_OK && plan.n_selected == 0) {
         printf("No key in the token %s is known to conflict with the cluster's key sets.\n",
                conf->hsm.token);

@@ -12,6 +12,7 @@
 #include "common/util/array.h"
 #include "common/util/sanitize.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
+#include "common/util/result.h"
 
 #include <openssl/sha.h>
 #include <signal.h>
@@ -93,6 +94,7 @@ void km_hsm_check_print(const char *result, const char *name, const char *text)
 
     snprintf(copy, sizeof(copy), "%.*s", (int)strcspn(text, ";"), text);
     km_sanitize_text(copy);
+    km_result_append("results", "status=%s check=%s message=%s", result, name, copy);
 
     int column = printf("%-8s%-*s", result, TEXT_COLUMN - 8, name);
     for (char *word = strtok_r(copy, " ", &rest); word; word = strtok_r(NULL, " ", &rest)) {
@@ -119,9 +121,14 @@ static void print_settings(const struct check *check, const char *title)
             printf("    %.*s = %s\n", (int)len, *quirk, *quirk + len + 1);
     }
 
-    for (size_t i = 0; i < N_ALTERNATIVES; i++)
-        if (check->is_applied[i])
-            printf("    %s = %s\n", alternatives[i].name, alternatives[i].value);
+    for (size_t i = 0; i < N_ALTERNATIVES; i++) {
+        if (!check->is_applied[i])
+            continue;
+
+        printf("    %s = %s\n", alternatives[i].name, alternatives[i].value);
+        km_result_append("changed_settings", "name=%s value=%s", alternatives[i].name,
+                         alternatives[i].value);
+    }
     putchar('\n');
 }
 

@@ -1,0 +1,151 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Collects the fields of a command's JSON result. Secrets bypass Jansson and stdio, whose buffers
+ * are neither locked nor wiped, so they are the first fields of the printed object.
+ */
+#include "common/util/result.h"
+
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+static _Thread_local json_t *result; /* NULL: fields are ignored */
+static _Thread_local bool needs_exit_status;
+static FILE *stream;
+static bool has_secrets;
+
+static void require(bool has_succeeded)
+{
+    if (!has_succeeded)
+        exit(KM_LOG_FAILURE(EXIT_FAILURE, "cannot write JSON: %s", strerror(errno)));
+}
+
+void km_result_open(void)
+{
+    result = json_object();
+    stream = fdopen(fcntl(STDOUT_FILENO, F_DUPFD_CLOEXEC, 0), "w");
+    require(result && stream && dup2(STDERR_FILENO, STDOUT_FILENO) >= 0);
+    setvbuf(stdout, NULL, _IOLBF, 0);
+}
+
+FILE *km_result_stream(void)
+{
+    return stream ? stream : stdout;
+}
+
+static json_t *text_value(const char *text)
+{
+    if (!text || text[0] == '\0')
+        return json_null();
+
+    char *copy = strdup(text);
+    require(copy != NULL);
+    km_sanitize_text(copy);
+
+    json_t *value = json_string(copy);
+    free(copy);
+    return value;
+}
+
+static json_t *format_fields(const char *format, va_list args)
+{
+    json_t *fields = json_object();
+    char name[32];
+    char type[4];
+
+    for (int len = 0; sscanf(format, " %31[^=]=%%%3s%n", name, type, &len) == 2; format += len) {
+        json_t *value = NULL;
+
+        if (strcmp(type, "s") == 0)
+            value = text_value(va_arg(args, const char *));
+        else if (strcmp(type, "d") == 0)
+            value = json_boolean(va_arg(args, int));
+        else if (strcmp(type, "u") == 0)
+            value = json_integer(va_arg(args, unsigned));
+        else if (strcmp(type, "zu") == 0)
+            value = json_integer((json_int_t)va_arg(args, size_t));
+        else if (strcmp(type, PRIu64) == 0)
+            value = json_integer((json_int_t)va_arg(args, uint64_t));
+        require(json_object_set_new(fields, name, value) == 0);
+    }
+
+    /* The fields may describe a change that then fails, which must not look like a success. */
+    needs_exit_status = true;
+    assert(format[0] == '\0');
+    return fields;
+}
+
+void km_result_merge(json_t *fields)
+{
+    require(!result || json_object_update(result, fields) == 0);
+    json_decref(fields);
+}
+
+void km_result_set(const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    km_result_merge(format_fields(format, args));
+    va_end(args);
+}
+
+void km_result_append(const char *list, const char *format, ...)
+{
+    va_list args;
+
+    if (!result)
+        return;
+    if (!json_object_get(result, list))
+        km_result_merge(json_pack("{s:[]}", list));
+
+    va_start(args, format);
+    require(json_array_append_new(json_object_get(result, list), format_fields(format, args)) == 0);
+    va_end(args);
+}
+
+bool km_result_write_secret(const char *name, const void *text, size_t len)
+{
+    if (!stream)
+        return km_file_write_all(STDOUT_FILENO, text, len);
+
+    const unsigned char *bytes = text;
+    const int fd = fileno(stream);
+    bool is_written = dprintf(fd, "%c\n  \"%s\": \"", has_secrets ? ',' : '{', name) > 0;
+
+    has_secrets = true;
+    for (size_t i = 0; i < len && is_written; i++) {
+        if (bytes[i] < ' ' || bytes[i] == '"' || bytes[i] == '\\')
+            is_written = dprintf(fd, "\\u%04x", bytes[i]) > 0;
+        else
+            is_written = km_file_write_all(fd, &bytes[i], 1);
+    }
+
+    return is_written && km_file_write_all(fd, "\"", 1);
+}
+
+bool km_result_close(int exit_status)
+{
+    FILE *out = km_result_stream();
+
+    if (exit_status != 0 && (needs_exit_status || has_secrets))
+        km_result_set("exit_status=%u", (unsigned)exit_status);
+
+    if (json_object_size(result) > 0) {
+        fputc(has_secrets ? ',' : '{', out);
+        json_dumpf(result, out, JSON_EMBED | JSON_INDENT(2) | JSON_REAL_PRECISION(15));
+        fputs("}\n", out);
+    }
+
+    json_decref(result);
+    result = NULL;
+    return fflush(out) == 0 && !ferror(out);
+}

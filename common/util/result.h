@@ -1,0 +1,44 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The result of a command for --json: one object, which is printed when the command ends. A command
+ * prints its text and states its fields whether or not the option was given. Only the thread that
+ * has called km_result_open records fields. The process exits if memory runs out.
+ */
+#ifndef KM_COMMON_UTIL_RESULT_H
+#define KM_COMMON_UTIL_RESULT_H
+
+#include <jansson.h>
+#include <stdbool.h>
+#include <stdio.h>
+
+/* A row of an option table; `target` points to a bool. */
+#define KM_JSON_OPTION(target) {"json", KM_OPT_FLAG, target, .help = "print the result as JSON"}
+
+/* Reserves standard output for JSON. What this process and its children print there then goes to
+ * standard error, which may be a log: print secrets only with km_result_write_secret. */
+void km_result_open(void);
+
+/* Returns the original standard output, for JSON lines. */
+FILE *km_result_stream(void);
+
+/* Sets fields, as in "name=%s id=%u is_new=%d". %s is sanitized text, or null if it is empty or
+ * NULL; %d is a boolean; %u, %zu and PRIu64 are numbers. */
+void km_result_set(const char *format, ...) __attribute__((format(printf, 1, 2)));
+
+/* Appends an object with such fields to the array in the field `list`. */
+void km_result_append(const char *list, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* Sets all fields of the object `fields`, and releases it. */
+void km_result_merge(json_t *fields);
+
+/* Writes a field with `len` bytes of UTF-8 at once, without copying them. The result must get
+ * another field too. Without km_result_open, it writes only the bytes. Returns false, with errno,
+ * after a write error. */
+bool km_result_write_secret(const char *name, const void *text, size_t len);
+
+/* Prints the result unless it is empty, and ignores later fields. Also without km_result_open, it
+ * flushes standard output and returns false after a write error. */
+bool km_result_close(int exit_status);
+
+#endif
