@@ -400,7 +400,8 @@ int main(int argc, char **argv)
 
     enum km_err err = km_server_conf_read(args.config, &daemon.conf, &error);
     if (err) {
-        fprintf(stderr, "keymootd: %s\n", error.reason);
+        fprintf(stderr, "keymootd: %s%s\n", error.reason,
+                km_file_exists(args.config) ? "" : "; --config takes a server.conf");
         return EXIT_CONF;
     }
 

@@ -138,7 +138,9 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
         return CLI_OK;
 
     km_log(KM_LOG_ERROR, "%s%s", error.reason,
-           config ? "" : "; name another file with --config or KEYMOOT_CONF, or use --context");
+           config && km_file_exists(config)
+               ? ""
+               : "; name another file with --config or KEYMOOT_CONF, or use --context");
     return CLI_CONF;
 }
 

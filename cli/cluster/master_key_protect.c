@@ -65,7 +65,7 @@ enum cli_exit cli_master_key_protect(void)
 
     cli_parse(&usage);
     if (km_server_conf_read(config, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s (--server-config takes a server.conf)", error.reason);
+        return KM_LOG_FAILURE(CLI_CONF, "%s; --server-config takes a server.conf", error.reason);
 
     enum cli_exit code = cli_disable_core_dumps();
     if (code == CLI_OK)

@@ -54,7 +54,7 @@ int km_recovery_run(const struct km_offline_options *options)
         return EXIT_FAILURE;
 
     if (options->config && km_server_conf_read(options->config, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(EXIT_CONF, "%s (--server-config takes a server.conf)", error.reason);
+        return KM_LOG_FAILURE(EXIT_CONF, "%s; --server-config takes a server.conf", error.reason);
 
     km_storage_configure(NULL, options->config);
 
