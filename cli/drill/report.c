@@ -10,6 +10,7 @@
 #include <assert.h>
 #include <stdarg.h>
 #include <string.h>
+#include <unistd.h>
 
 const char *const drill_outcome_names[] = {"passed", "FAILED", "skipped"};
 const char *const drill_kind_names[DRILL_KINDS] = {"Signatures", "Changes"};
@@ -187,8 +188,13 @@ static void print_result(const struct drill_result *result)
     for (size_t i = 0; i < result->n_objectives; i++) {
         const struct drill_objective *objective = &result->objectives[i];
 
-        printf("  %-26s %-8s %-10s %s\n", objective->name, objective->is_met ? "met" : "NOT MET",
-               objective->limit, objective->measured);
+        int column = printf("  %-26s %-8s %-10s", objective->name,
+                            objective->is_met ? "met" : "NOT MET", objective->limit);
+        if (isatty(STDOUT_FILENO))
+            cli_print_wrapped(column, "\n                                                 ",
+                              objective->measured);
+        else
+            printf(" %s\n", objective->measured);
     }
 
     if (result->end_ns != 0)
