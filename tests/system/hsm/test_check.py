@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`keymoot hsm check`."""
 
+import json
 import os
 import re
 import signal
@@ -23,15 +24,21 @@ class CheckTest(VendorTest):
 
         self.assertEqual(process.returncode, status)
         self.assertNotRegex(output, "hsm discard|Sanitizer|runtime error")
-        self.assertNotRegex(process.stdout, ".{80}")
+        if "--json" in options:
+            self.result = json.loads(process.stdout)
+        else:
+            self.assertNotRegex(process.stdout, ".{80}|\x1b")
         return output
 
     def assert_recommends(self, *settings):
         before = object_files(self.first)
-        output = self.run_check(status=1)
+        output = self.run_check("--json", status=1)
         recommended = re.findall(r"(?m)^    (\w+ = .*)", output.partition("Use in [hsm]:")[2])
 
         self.assertCountEqual(recommended[1:], settings)
+        self.assertEqual(self.result["results"][0]["check"], "login")
+        for setting in self.result["changed_settings"]:
+            self.assertIn("{name} = {value}".format(**setting), settings)
         self.assertEqual(object_files(self.first), before)
 
 

@@ -1,0 +1,379 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs every command of commands.def, once for a script and once in a terminal.
+
+A new command needs a step in Walk.
+"""
+
+import base64
+import contextlib
+import json
+import os
+import pty
+import re
+import shutil
+import subprocess
+import termios
+from pathlib import Path
+
+import pytest
+
+from fixture import BUILD, ClusterTest, keyset, wait_until
+from fixture.approval import POLICY, entry, id_in
+from fixture.bootstrap import CALLER, place
+from fixture.cluster import SANITIZER_REPORT, Server
+from fixture.environment import TIMEOUT_S
+from fixture.remedy import COMMANDS
+
+ALL = COMMANDS - {"keymootd"}
+PRINT_DATA = {"encrypt", "decrypt", "exec"}
+PRINT_LINES = {"audit tail", "audit search", "audit export", "audit checkpoint"}
+SERVE = {"agent", "console"}
+COLUMNS = 80
+
+OPERATOR = "--config operator.conf"
+OFFICER = "--config officer.conf"
+SERVER = "--config a/server.conf"
+CLIENT = "--token web --pin-file web.pin --config app/client.conf"
+HOSTILE_TEXT = 'a "quoted" \\ päss\n'
+
+
+def run(words, stdin="", **options):
+    options = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True} | options
+    return subprocess.run([BUILD / "keymoot", *words], input=stdin, timeout=TIMEOUT_S, **options)
+
+
+def assert_one_error_with_a_remedy(words):
+    process = run(words)
+    is_one_line = re.fullmatch(r"keymoot.*: .+; .+\n", process.stderr)
+    if process.returncode <= 0 or process.stdout or not is_one_line:
+        raise AssertionError(f"status {process.returncode}: {process.stdout}{process.stderr}")
+
+
+def test_a_usage_error_is_one_line_with_a_remedy():
+    for command in ALL:
+        assert_one_error_with_a_remedy([*command.split(), "--no-such-option"])
+
+
+class Walk:
+    """The life of one cluster. A subclass says in check() how to run and judge a command."""
+
+    def step(self, line, fields="", status=0, stdin=""):
+        """Returns the output. `fields` has NAME or NAME=JSON for what the result must contain."""
+        words = line.split()
+        command = " ".join(words[:2]) if " ".join(words[:2]) in ALL else words[0]
+        output = ""
+        with self.noting_failure(line):
+            output = self.check(command, words, fields, status, stdin)
+            self.assertNotRegex(output, SANITIZER_REPORT)
+        self.walked.add(command)
+        return output
+
+    @contextlib.contextmanager
+    def noting_failure(self, line):
+        """Lets the walk continue, so that one run names all commands that break a rule."""
+        try:
+            yield
+        except (AssertionError, KeyError, ValueError) as error:
+            self.failures.append(f"keymoot {line!a}:\n{error}")
+
+    def tearDown(self):
+        if self.failures:
+            self.fail("\n".join(self.failures))
+
+    def start(self, words, stdin, output, errors):
+        home = str(self.cluster.directory)
+        variables = {"NO_COLOR": "1", "TERM": "xterm", "HOME": home, "XDG_CONFIG_HOME": home}
+        command = ["timeout", "--foreground", str(TIMEOUT_S), BUILD / "keymoot", *words]
+        streams = {"stdin": subprocess.PIPE, "stdout": output, "stderr": errors}
+        process = subprocess.Popen(command, env=os.environ | variables, text=True, **streams)
+        self.addCleanup(process.terminate)
+        with process.stdin:
+            process.stdin.write(stdin)
+        return process
+
+    def test_every_command(self):
+        self.failures = []
+        self.cluster = self.start_cluster(3, hsm=True)
+        self.enterContext(contextlib.chdir(self.cluster.directory))
+        self.host = self.cluster.servers[0].address[0]
+        self.walked = {"hsm check"}  # it is slow, so tests/system/hsm/test_check.py checks it
+
+        self.step(f"hsm reset --dry-run {OPERATOR}", "key_sets dry_run=true")
+        self.certificates()
+        self.applications()
+        self.keys()
+        self.secrets_and_files()
+        self.backups()
+        self.drills()
+        self.monitoring()
+        self.hsms_and_master_key()
+        self.governance()
+        self.members()
+        self.disasters()
+
+        self.assertEqual(ALL - self.walked, set(), "these commands need a step")
+
+    def certificates(self):
+        self.step("pki init --dir ca --cluster other", 'certificate="ca/ca.crt"')
+        self.step("pki init --dir ca --cluster other --force", "declined=true", status=1)
+        self.step("pki issue --dir pki --role custodian --name kim", 'key="pki/kim.key" expires')
+        self.step("pki renew pki/kim.crt --dir pki", 'identity="custodian/kim"')
+        self.step("pki master-key --out k\udcff", 'file="k?"')
+        self.step("pki request officer/ana --cluster quickstart --dir ana", "request fingerprint")
+        self.step("pki issue --dir pki --role officer --name ana --csr ana/ana.csr", "key=null")
+        trust = "--ca pki/ca.crt --server a=%s:%d" % self.cluster.servers[0].address
+        self.step(f"pki install pki/ana.crt --dir ana {trust}", "installed configurations")
+        self.step("pki request --dir ana --out -", "pem")
+        self.step("pki show pki/ana.crt", "certificates")
+
+    def applications(self):
+        self.step(f"identity invite client/web --out - {OFFICER}", "invitation file=null")
+        self.step(f"identity invite client/web {OFFICER}", 'file="web.invitation"')
+        self.step("enroll web.invitation --dir app", 'identity="client/web" config')
+        self.step("renew --config app/client.conf", "renewed=[]")
+        self.step("renew --force --config app/client.conf", "renewed")
+        self.step(f"identity list {OFFICER}", "identities")
+        self.step(f"identity revoke client/old --yes {OFFICER}", 'identity="client/old"')
+
+        pins = "--generate --so-pin-file web.so-pin --user-pin-file old.pin"
+        self.step(f"token create web --owner client/web {pins} {OFFICER}", "slot")
+        self.step(f"token reset-pin web --generate --pin-file web.pin --yes {OFFICER}", "pin_file")
+        self.step(f"token set web --consistency strict {OFFICER}", 'consistency="strict"')
+        self.step(f"token unlock web --all {OFFICER}", "had_failures=false")
+        self.step(f"token list {OFFICER}", "tokens")
+
+    def keys(self):
+        self.step(f"key create www --algorithm ec-p256 {CLIENT}", 'label="www" id')
+        self.step(f"key import ca/ca.key --label old {CLIENT}", "id")
+        self.step(f"key csr www --subject /CN=www {CLIENT}", "pem")
+        self.step(f"key uri www {CLIENT}", "uri")
+        self.step(f"key rotate www {CLIENT}", "version=2 is_new=true")
+        self.step(f"key promote www {CLIENT}", "is_current=true")
+        self.step(f"key retire www --version 1 --dry-run {CLIENT}", "version=1 dry_run=true")
+        self.step(f"key show www {CLIENT}", "versions")
+        self.step(f"key list {CLIENT}", "keys")
+        for verb in "suspend", "resume", "revoke --dry-run", "revoke --yes":
+            self.step(f"key {verb} old --token web {OFFICER}", "keys")
+
+    def secrets_and_files(self):
+        self.step(f"secret put db --generate hex {CLIENT}", "version=1")
+        self.step(f"secret rotate db {CLIENT}", "version=2")
+        self.step(f"secret get db {CLIENT}", "value value_base64 version=2")
+        self.step(f"secret list {CLIENT}", "secrets")
+        self.step(f"secret history db {CLIENT}", "versions")
+        self.step(f"secret delete db --version 1 --yes {CLIENT}", "versions erase_at=null")
+        self.step(f"exec --secret DB=db {CLIENT} -- true")
+
+        self.step(f"key create files --algorithm aes-256 {CLIENT}", "id")
+        self.step(f"encrypt --key files --out data.enc {CLIENT}", stdin="data")
+        self.step(f"decrypt data.enc {CLIENT}")
+        self.step(f"rewrap data.enc {CLIENT}", "files")
+        self.step("inspect data.enc", "files")
+        listen = f"--listen {self.host}:6490"
+        self.step(f"agent --bearer-file bearer --generate {listen} {CLIENT}", "address")
+
+    def backups(self):
+        options = f"--quorum 1 --master-key pki/master.key {OPERATOR}"
+        self.step(f"backup --out 1.kmb --shares 2 {options}", "share_1 share_2 shares=2")
+        self.step(f"backup create --out 2.kmb --custodians pki/kim.crt {options}", "fingerprint")
+        line = "backup share --from 2.kmb --key pki/kim.key"
+        self.share = run(line.split()).stdout
+        self.assertIn(self.share.strip(), self.step(line, "share number=1"))
+
+        self.step(f"backup verify --from 2.kmb {SERVER}", "working unusable=0", stdin=self.share)
+        self.step(f"key destroy files --yes {CLIENT}", "versions erase_at=null")
+        line = f"key restore files --token web --from 2.kmb --yes {OFFICER}"
+        self.step(line, "objects restored=1", stdin=self.share)
+
+    def drills(self):
+        line = f"drill restore --from 2.kmb --server-config a/server.conf {OPERATOR}"
+        self.step(line, "met=true", stdin=self.share)
+
+        load = "--client-config app/client.conf --token web --pin-file web.pin"
+        self.step(f"drill all {load} --dry-run {OPERATOR}", "plan dry_run=true")
+        for drill in (
+            "kill-leader",
+            "kill-server --server b",
+            "stop-server --server b",
+            "pause-server --server b",
+            "fill-disk --server b",
+            "stall-hsm --server b",
+            "expire-cert --server b --ca-dir pki",
+            "lose-quorum",
+        ):
+            self.step(f"drill {drill} {load} --dry-run {OPERATOR}", "targets dry_run=true")
+
+        # This is refused because the servers share a machine.
+        self.step(f"drill partition-zone --zone b {load} --dry-run {OPERATOR}", status=4)
+
+    def monitoring(self):
+        self.step(f"cluster status {OPERATOR}", "servers")
+        self.step(f"cluster metrics {OPERATOR}", "servers")
+        self.step(f"doctor --dir a {OPERATOR}", "results", status=7)
+        self.step(f"console {OFFICER}", "address access_token")
+        for verb in "tail", "search --key www", "export":
+            self.step(f"audit {verb} {OFFICER}", "seq")
+        self.step(f"audit search --key www --summary {OFFICER}", "matches")
+        self.step(f"audit export --out audit.jsonl {OFFICER}", "file records")
+        self.step(f"audit checkpoint {OFFICER}", "signature")
+        self.step(f"audit verify {OFFICER}", "passed=true")
+
+    def hsms_and_master_key(self):
+        so_pin = " ".join(keyset.so_pin(self.cluster.servers[0]))
+        self.step(f"hsm init {SERVER}", "key_set=1 is_new=false")
+        self.step(f"hsm retire --dry-run {OPERATOR}", "current=1 key_sets=[]")
+        self.step(f"hsm discard --dry-run {SERVER}", "conflicting_keys=0")
+        self.step(f"hsm rotate {so_pin} {SERVER}", "key_set=2")
+        output = self.step("hsm join --config b/server.conf", 'request="b.request" fingerprint')
+        self.step("hsm orphans --config b/server.conf", "objects destroyed=0")
+        fingerprint = re.search(r"\d{5}(-\d{5}){7}", output)[0]
+        self.step(f"hsm sponsor b.request {so_pin} {SERVER}", "grant", stdin=fingerprint)
+        self.step("hsm join b.grant --config b/server.conf", "imported_key_sets=1")
+        self.step(f"hsm status {SERVER}", "state key_sets")
+        key = ["--keypairgen", "--key-type", "EC:prime256v1", "--usage-sign", "--id", "01"]
+        keyset.pkcs11_tool(self.cluster.servers[0], *key)
+        self.step(f"hsm adopt --token web --all --dry-run {SERVER}", "objects dry_run=true")
+
+        self.step(f"master-key protect --protection none {SERVER}", "encrypted=false")
+        self.step("pki master-key --out pki/master.key.next", "file")
+        self.step(f"master-key rotate {OPERATOR}", "master_key is_new=true")
+        self.step(f"master-key status {OPERATOR}", "servers old_keys=1")
+        self.step(f"master-key retire --yes {OPERATOR}", "retired_keys=1")
+
+    def governance(self):
+        approver = re.search(r"approver( .*)", run(["pki", "show", "pki/ana.crt"]).stdout)[1]
+        policy = POLICY.format(approvers=approver, approvals=entry("destroy", need=1))
+        Path("new.yaml").write_text(policy + "alerts:\n  - {id: any, when: denials, rate: 1/m}\n")
+        self.step("policy check new.yaml", "rules=2")
+        self.step(f"policy diff new.yaml {OFFICER}", "differs=true", status=1)
+        self.step(f"policy apply new.yaml --yes {OFFICER}", "version=1")
+        self.step(f"policy show {OFFICER}", "policy version_in_force=1")
+        self.step(f"policy history {OFFICER}", "policies")
+        self.step(f"policy explain --who operator/ops --action backup {OFFICER}", "decision")
+
+        line = f"token delete web --yes {OFFICER}"
+        approval = id_in(self.step(line, "pending_approval exit_status=4", status=4))
+        self.step(f"approval list {OFFICER}", "approvals")
+        self.step(f"approval show {approval} {OFFICER}", "votes_missing=1")
+        line = f"approval approve {approval} --yes --config ana/ana.conf"
+        self.assertRegex(self.step(line, "votes_missing=0"), "requester +officer/officer")
+        self.step(f"approval reject {approval} {OFFICER}", 'state="rejected"')
+
+        for _ in range(3):
+            self.cluster.connect().call(cluster_status={})
+        wait_until(lambda: self.cluster.status().open_alerts, "an alert is open")
+        self.step(f"alerts {OFFICER}", "alerts")
+        self.step(f"alerts list {OFFICER}", "alerts")
+        self.step(f"alerts clear 1 {OFFICER}", "id=1")
+        self.step(f"policy rollback 0 --yes {OFFICER}", "version=2")
+
+    def members(self):
+        new = Server(self.cluster.directory, self.host, 4)
+        self.addCleanup(new.stop)
+        where = " ".join(place(new))
+        machine = f"--user {CALLER} --protection none"
+        self.step(f"cluster create --cluster other {where} --dir other {machine}", "id=1 config")
+        keys = "--pki pki --master-key pki/master.key.next"
+        self.step(f"cluster invite {where} {keys} --standby {OPERATOR}", 'file="d.invitation"')
+        self.step(f"cluster join d.invitation --dir d {machine} --timeout 1", "id=4", status=3)
+        new.start()
+        self.step(f"cluster join d.invitation --dir d {machine}", 'role="standby" members=4')
+
+        addresses = f"--address {self.host}:6404 --peer {self.host}:6454"
+        line = f"cluster add --id 4 --name d --zone d {addresses} --standby {OPERATOR}"
+        self.step(f"{line} --certificate d/server/server.crt", "id=4")
+        self.step(f"cluster promote --id 4 {OPERATOR}", 'role="voter"')
+        self.step(f"cluster demote --id 4 {OPERATOR}", 'role="standby"')
+        self.step(f"cluster move --id 4 {addresses} {OPERATOR}", "peer_address")
+        self.step(f"cluster replace --id 4 --by 5 --name e --dry-run {OPERATOR}", "id=5")
+        self.step(f"cluster remove --id 4 --dry-run {OPERATOR}", "removed_id=4 dry_run=true")
+        self.step(f"cluster transfer-leader --zone a {OPERATOR}", "id=1")
+        self.step(f"cluster set --leader-zone a {OPERATOR}", 'leader_zone="a"')
+        self.step(f"cluster auto-promote --voters 3 {OPERATOR}", "voters=3")
+        self.step(f"cluster upgrade --yes {OPERATOR}", "feature_level")
+        new.stop()
+
+    def disasters(self):
+        self.cluster.stop()
+        self.step(f"recover --dry-run {SERVER}", "last_index dry_run=true")
+        self.step(f"recover --yes {SERVER}", "old_log")
+        for name in "ab":
+            shutil.rmtree(f"{name}/data")
+        line = f"restore --alone --from 2.kmb {SERVER}"
+        self.step(line, "working members=1", stdin=self.share)
+        self.step("cluster init --join --config b/server.conf", "id=2 is_new=true")
+
+
+@pytest.mark.program("pkcs11-tool")
+class ForScripts(Walk, ClusterTest):
+    def check(self, command, words, fields, status, stdin):
+        # These two make a missing configuration a finding of their report.
+        if "--config" in words and command not in self.walked | {"doctor", "drill restore"}:
+            wrong = words.copy()
+            wrong[words.index("--config") + 1] = "missing.conf"
+            with self.noting_failure(" ".join(wrong)):
+                assert_one_error_with_a_remedy(wrong)
+        if command in PRINT_DATA:
+            self.assertEqual(run(words, stdin).returncode, status)
+            return ""
+
+        output = ""
+        with open("errors", "w") as errors:
+            with self.start([*words, "--json"], stdin, subprocess.PIPE, errors) as process:
+                for line in process.stdout:
+                    output += line
+                    if command in SERVE and line == "}\n":
+                        process.terminate()
+        errors = Path("errors").read_text(errors="replace")
+        self.assertEqual(process.returncode, status, output + errors)
+
+        is_stream = command in PRINT_LINES and not {"--out", "--summary"} & set(words)
+        result, *_ = map(json.loads, output.splitlines() if is_stream else [output or "{}"])
+        for name, _, value in (field.partition("=") for field in fields.split()):
+            if value:
+                self.assertEqual(json.dumps(result[name]), value, name)
+            else:
+                self.assertTrue(result.get(name), f"no {name} in {result}")
+        for name in {"invitation", "share", "share_1", "value", "access_token"} & set(result):
+            self.assertNotIn(result[name], errors)
+        return output + errors
+
+    def secrets_and_files(self):
+        super().secrets_and_files()
+        for value, text in (HOSTILE_TEXT.encode(), HOSTILE_TEXT), (bytes(range(256)) * 256, None):
+            run(f"secret put any {CLIENT}".split(), value, text=False, check=True)
+            result = json.loads(run(f"secret get any --json {CLIENT}".split()).stdout)
+            self.assertEqual(base64.b64decode(result["value_base64"]), value)
+            self.assertEqual(result.get("value"), text)
+        assert_one_error_with_a_remedy(f"rewrap --json {CLIENT}".split())
+
+    def backups(self):
+        super().backups()
+        line = f"backup create --out lost.kmb --quorum 1 --shares 1 --json {OPERATOR}"
+        for device in "/dev/null", "/dev/full":
+            with open(device, "w") as output:
+                self.assertIn("shares", run(line.split(), stdout=output).stderr)
+            self.assertFalse(Path("lost.kmb").exists())
+
+
+@pytest.mark.program("pkcs11-tool")
+class InATerminal(Walk, ClusterTest):
+    def check(self, command, words, fields, status, stdin):
+        screen, terminal = pty.openpty()
+        termios.tcsetwinsize(terminal, (24, COLUMNS))
+        process = self.start(words, stdin, terminal, terminal)
+        os.close(terminal)
+
+        output = ""
+        with open(screen, errors="replace") as lines, contextlib.suppress(OSError):  # at the end
+            for line in lines:
+                output += line
+                if command in SERVE and "http://" in line:
+                    process.terminate()
+        self.assertEqual(process.wait(), status, output)
+        self.assertNotIn("\x1b", output)
+
+        # A table is a heading in capitals, and the lines after it that have padding.
+        for table in re.findall(r"(?m)^ *[A-Z]{2,} +[A-Z]{2}.*\n(?:.*  .*\n)*", output):
+            self.assertLessEqual(max(map(len, table.splitlines())), COLUMNS, table)
+        return output
