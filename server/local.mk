@@ -557,10 +557,10 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_snapshot.c \
 	server/store/store_state.c \
 	server/store/store_state.h \
+	server/store/store_state_entry.c \
 	server/store/store_table.c \
 	server/store/store_table.h \
 	server/store/store_token.c \
-	server/store/store_tombstone.c \
 	server/store/store_tree.c \
 	server/store/store_tree.h \
 	server/store/store_version.c \

@@ -130,7 +130,7 @@ bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km
 const struct km_record *km_fingerprint_public_key(const struct km_token_state *token,
                                                   const struct km_record *key);
 
-/* Returns the most restrictive state among the token's keys and tombstones with this
+/* Returns the most restrictive state among the token's keys and state entries with this
  * fingerprint, or active if there are none. */
 Kml__KeyStatus km_fingerprint_status(const struct km_state *state,
                                      const struct km_token_state *token,
@@ -156,11 +156,11 @@ void km_usage_free_all(struct km_state *state);
 bool km_quota_allows_token(const struct km_state *state, const char *owner, const char *officer,
                            struct km_outcome *ret);
 
-/* Returns true if the current command's quota allows `body` to give the token a tombstone for
+/* Returns true if the current command's quota allows `body` to give the token a state entry for
  * `fingerprint`; else refuses. */
-bool km_quota_allows_tombstone(const struct km_state *state, const struct km_token_state *token,
-                               struct km_fingerprint fingerprint, const Kml__KeyState *body,
-                               struct km_outcome *ret);
+bool km_quota_allows_state_entry(const struct km_state *state, const struct km_token_state *token,
+                                 struct km_fingerprint fingerprint, const Kml__KeyState *body,
+                                 struct km_outcome *ret);
 
 /* Returns true if the current command's quota allows storing `n` records in place of `old` (may
  * be NULL); else refuses. Leaves the state unchanged. */
@@ -175,7 +175,7 @@ enum km_count {
     KM_COUNT_MASTER_KEY_SEALS, /* the master key's check value */
     KM_COUNT_KEY_SET_SEALS,    /* the set's number, as a uint32_t */
     KM_COUNT_IDENTITIES,       /* the officer who revoked the name or a key; no key: nobody did */
-    KM_COUNT_TOMBSTONES,       /* km_tombstone_key.set */
+    KM_COUNT_STATE_ENTRIES,    /* km_state_entry_key.set */
 };
 
 /* Returns a count. */

@@ -20,7 +20,7 @@ bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_L
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret);
 
-/* Records a change of a whole key's state: in is_suspended, and in a tombstone of `token`. A
+/* Records a change of a whole key's state: in is_suspended, and in a state entry of `token`. A
  * version that is restored later gets `status` if it was made before `since_ms`, and is suspended
  * otherwise. */
 void km_series_set_status(struct km_state *state, struct km_token_state *token,

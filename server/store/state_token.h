@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tokens, with their PINs and tombstones.
+ * Tokens, with their PINs and state entries.
  * Private to server/store; see store_state.h for the locking rules.
  */
 #ifndef KM_STORE_STATE_TOKEN_H
@@ -20,7 +20,7 @@ struct km_token_state {
     struct km_tree_node by_id;
     struct km_tree_node by_slot;
     struct km_token token;
-    uint64_t tombstone_set;
+    uint64_t entry_set;
     struct km_class_index *classes;
     size_t n_classes;
     struct km_tree_node *by_cka_id;
@@ -68,7 +68,7 @@ bool km_pin_attempts_are_valid(ProtobufCBinaryData key, const Kml__Attempts *att
 
 /* --- store_erasure.c --- */
 
-/* Removes all objects and PIN attempts. Tombstones remain, since the keys may still exist in an
+/* Removes all objects and PIN attempts. State entries remain, since the keys may still exist in an
  * HSM. The caller then drops the token or increments its instance. */
 void km_token_clear(struct km_state *state, struct km_token_state *token);
 
@@ -82,40 +82,41 @@ bool km_erasure_is_pending(const struct km_state *state, const struct km_token *
 /* Frees the next objects of erased tokens, if there are any. */
 void km_erasure_continue(struct km_state *state);
 
-/* --- store_tombstone.c --- */
+/* --- store_state_entry.c --- */
 
-struct km_tombstone_key {
+struct km_state_entry_key {
     uint64_t set;                            /* big-endian */
-    uint8_t fingerprint[KM_FINGERPRINT_LEN]; /* see also km_tombstone_name and km_series_status */
+    uint8_t fingerprint[KM_FINGERPRINT_LEN]; /* see also km_state_entry_name and km_series_status */
 };
 
-#define KM_TOMBSTONE_SET_LEN offsetof(struct km_tombstone_key, fingerprint)
+#define KM_ENTRY_SET_LEN offsetof(struct km_state_entry_key, fingerprint)
 
-/* Returns the token's tombstone for this fingerprint (borrowed until it changes), or NULL. */
-const Kml__KeyStatus *km_tombstone_find(const struct km_state *state,
-                                        const struct km_token_state *token,
-                                        struct km_fingerprint fingerprint);
+/* Returns the token's state entry for this fingerprint (borrowed until it changes), or NULL. */
+const Kml__KeyStatus *km_state_entry_find(const struct km_state *state,
+                                          const struct km_token_state *token,
+                                          struct km_fingerprint fingerprint);
 
-/* Sets the tombstone for `fingerprint`, which is not empty. The active state removes it. */
-void km_tombstone_put(struct km_state *state, struct km_token_state *token,
-                      struct km_fingerprint fingerprint, const Kml__KeyStatus *status);
+/* Sets the state entry for `fingerprint`, which is not empty. The active state removes it. */
+void km_state_entry_put(struct km_state *state, struct km_token_state *token,
+                        struct km_fingerprint fingerprint, const Kml__KeyStatus *status);
 
-/* Returns the number of tombstones in a set. */
-uint64_t km_tombstones_count(const struct km_state *state, uint64_t set);
+/* Returns the number of state entries in a set. */
+uint64_t km_state_entries_count(const struct km_state *state, uint64_t set);
 
-/* Returns true if one command can give `token` the tombstones of `label`; else refuses. */
-bool km_tombstones_check_label(const struct km_state *state, const struct km_token_state *token,
-                               const char *label, struct km_outcome *ret);
+/* Returns true if one command can give `token` the state entries of `label`; else refuses. */
+bool km_state_entries_check_label(const struct km_state *state, const struct km_token_state *token,
+                                  const char *label, struct km_outcome *ret);
 
-/* Keeps the tombstones of a token that is being deleted under its label. */
-void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token);
+/* Keeps the state entries of a token that is being deleted under its label. */
+void km_state_entries_set_aside(struct km_state *state, struct km_token_state *token);
 
-/* Moves the tombstones of a deleted token with the same label to `token`, which has no objects.
+/* Moves the state entries of a deleted token with the same label to `token`, which has no objects.
  * The caller then saves the token. */
-void km_tombstones_inherit(struct km_state *state, struct km_token_state *token);
+void km_state_entries_inherit(struct km_state *state, struct km_token_state *token);
 
-/* Returns true, and fills `ret`, if a deleted token has left a tombstone for `fingerprint`. */
-bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
-                                  struct km_key_location *ret);
+/* Returns true, and fills `ret`, if a deleted token has left a state entry for `fingerprint`. */
+bool km_state_entries_locate_deleted(const struct km_state *state,
+                                     struct km_fingerprint fingerprint,
+                                     struct km_key_location *ret);
 
 #endif

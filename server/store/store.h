@@ -412,10 +412,10 @@ Kml__KeyStatus km_object_status(const struct km_object *object);
 bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *body,
                             struct km_error *error);
 
-/* Returns the name under which a tombstone keeps the state of the object `id`: its fingerprint or,
- * if it has none, as for a secret, that id. */
-struct km_fingerprint km_tombstone_name(const uint8_t id[KM_ID_LEN],
-                                        struct km_fingerprint fingerprint);
+/* Returns the name under which a state entry keeps the state of the object `id`: its fingerprint
+ * or, if it has none, as for a secret, that id. */
+struct km_fingerprint km_state_entry_name(const uint8_t id[KM_ID_LEN],
+                                          struct km_fingerprint fingerprint);
 
 /* A token that contains a given key, or has suspended or revoked it. */
 struct km_key_location {

@@ -101,8 +101,8 @@ void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinary
         const char *revoker = revoker_of(value);
 
         add(state, KM_COUNT_IDENTITIES, revoker, strlen(revoker), delta);
-    } else if (table == KM_TABLE_TOMBSTONES) {
-        add(state, KM_COUNT_TOMBSTONES, key.data, KM_TOMBSTONE_SET_LEN, delta);
+    } else if (table == KM_TABLE_STATE_ENTRIES) {
+        add(state, KM_COUNT_STATE_ENTRIES, key.data, KM_ENTRY_SET_LEN, delta);
     }
 }
 

@@ -138,7 +138,7 @@ static void erase(struct km_state *state, struct km_token_state *token,
         /* Importing a revoked key again must not reactivate it. */
         Kml__KeyStatus status = km_fingerprint_status(state, token, record->object.fingerprint);
         if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
-            km_tombstone_put(state, token, record->object.fingerprint, &status);
+            km_state_entry_put(state, token, record->object.fingerprint, &status);
 
         km_table_remove(state, KM_TABLE_DESTRUCTIONS, ids[i].data, ids[i].len);
         km_table_remove(state, KM_TABLE_LAST_USES, ids[i].data, ids[i].len);

@@ -100,13 +100,13 @@ Kml__KeyStatus km_fingerprint_status(const struct km_state *state,
                                      struct km_fingerprint fingerprint)
 {
     const struct km_record *worst = next_with_fingerprint(token, fingerprint, NULL);
-    const Kml__KeyStatus *tombstone = km_tombstone_find(state, token, fingerprint);
+    const Kml__KeyStatus *entry = km_state_entry_find(state, token, fingerprint);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
     if (worst)
         status = km_object_status(&worst->object);
-    if (tombstone && km_status_is_stricter(tombstone, &status))
-        status = *tombstone;
+    if (entry && km_status_is_stricter(entry, &status))
+        status = *entry;
     return status;
 }
 
@@ -210,7 +210,7 @@ bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fin
 {
     bool is_found = false;
 
-    if (km_tombstones_locate_deleted(state, fingerprint, ret))
+    if (km_state_entries_locate_deleted(state, fingerprint, ret))
         return true;
 
     for (const struct km_token_state *token = km_token_next(state, NULL); token;

@@ -16,23 +16,23 @@ static bool is_transition_allowed(Kml__KeyStatus__State now, Kml__KeyStatus__Sta
     return now <= KML__KEY_STATUS__STATE__SUSPENDED || next >= now;
 }
 
-/* A key's new state supersedes the tombstone for its fingerprint. This is how a key that was
+/* A key's new state supersedes the state entry for its fingerprint. This is how a key that was
  * destroyed while suspended is resumed. */
-static void supersede_tombstone(struct km_state *state, struct km_token_state *token,
-                                const struct km_object *key, bool is_by_client)
+static void supersede_state_entry(struct km_state *state, struct km_token_state *token,
+                                  const struct km_object *key, bool is_by_client)
 {
-    const struct km_fingerprint name = km_tombstone_name(key->id, key->fingerprint);
+    const struct km_fingerprint name = km_state_entry_name(key->id, key->fingerprint);
     const Kml__KeyStatus status = km_object_status(key);
     const Kml__KeyStatus active = KML__KEY_STATUS__INIT;
-    const Kml__KeyStatus *tombstone = km_tombstone_find(state, token, name);
+    const Kml__KeyStatus *entry = km_state_entry_find(state, token, name);
 
-    if (tombstone && is_transition_allowed(tombstone->state, key->state))
-        km_tombstone_put(state, token, name, &active);
+    if (entry && is_transition_allowed(entry->state, key->state))
+        km_state_entry_put(state, token, name, &active);
 
     /* A secret has no fingerprint for the command to list. Record its state here, so that it does
      * not return from a backup as active. A client's retirement leaves it readable anyway. */
     if (key->class == CKO_DATA && key->state != KML__KEY_STATUS__STATE__ACTIVE && !is_by_client)
-        km_tombstone_put(state, token, name, &status);
+        km_state_entry_put(state, token, name, &status);
 }
 
 /* True for a key without a series that is from a backup, and so may have versions in a newer one.
@@ -79,8 +79,8 @@ static bool check_fingerprints(const struct km_state *state, const struct km_tok
             return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key fingerprint must have 16 bytes");
         if (!check_transition(km_fingerprint_status(state, token, fingerprint), body, ret))
             return false;
-        if (!km_tombstone_find(state, token, fingerprint) &&
-            !km_quota_allows_tombstone(state, token, fingerprint, body, ret))
+        if (!km_state_entry_find(state, token, fingerprint) &&
+            !km_quota_allows_state_entry(state, token, fingerprint, body, ret))
             return false;
     }
 
@@ -122,7 +122,7 @@ static Kml__KeyStatus next_status(const struct km_state *state, Kml__KeyStatus n
     return next;
 }
 
-/* Records the state in tombstones, so that it applies to any object with these fingerprints. */
+/* Records the state in state entries, so that it applies to any object with these fingerprints. */
 static void change_fingerprints(struct km_state *state, struct km_token_state *token,
                                 const Kml__KeyState *body)
 {
@@ -131,7 +131,7 @@ static void change_fingerprints(struct km_state *state, struct km_token_state *t
         Kml__KeyStatus before = km_fingerprint_status(state, token, fingerprint);
         Kml__KeyStatus status = next_status(state, before, *body->status);
 
-        km_tombstone_put(state, token, fingerprint, &status);
+        km_state_entry_put(state, token, fingerprint, &status);
     }
 }
 
@@ -181,7 +181,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         Kml__KeyStatus before = km_object_status(&records[i]->object);
         Kml__KeyStatus status = next_status(state, before, *body->status);
         struct km_record *record = km_record_with_status(records[i], &status);
-        supersede_tombstone(state, token, &record->object, body->is_by_client);
+        supersede_state_entry(state, token, &record->object, body->is_by_client);
 
         /* The request may mean the whole key or only this version, so merely suspend the others. */
         if (may_have_lost_versions(state, records[i]))

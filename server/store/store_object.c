@@ -216,13 +216,13 @@ static Kml__KeyStatus tighten(Kml__KeyStatus a, Kml__KeyStatus b)
     return later;
 }
 
-/* Returns the state in which an object returns, and keeps it in a tombstone. The backup's state
+/* Returns the state in which an object returns, and keeps it in a state entry. The backup's state
  * counts too, because a cluster that was itself restored may have lost a revocation. */
 static Kml__KeyStatus restore_status(struct km_state *state, struct km_token_state *token,
                                      const struct km_record *record, const Kml__Restoration *from)
 {
     const struct km_fingerprint name =
-        km_tombstone_name(record->object.id, record->object.fingerprint);
+        km_state_entry_name(record->object.id, record->object.fingerprint);
     const Kml__KeyStatus known = km_fingerprint_status(state, token, name);
     Kml__KeyStatus status = tighten(known, km_series_status(state, token, record, from));
 
@@ -231,7 +231,7 @@ static Kml__KeyStatus restore_status(struct km_state *state, struct km_token_sta
                          !km_fingerprint_has_copy(token, &record->object)))
         status = tighten(status, *from->status);
     if (km_status_is_stricter(&status, &known))
-        km_tombstone_put(state, token, name, &status);
+        km_state_entry_put(state, token, name, &status);
     return status;
 }
 

@@ -124,9 +124,9 @@ bool km_quota_allows_token(const struct km_state *state, const char *owner, cons
     return is_within(owned + 1, quota->tokens_per_identity, "tokens_per_identity", ret);
 }
 
-bool km_quota_allows_tombstone(const struct km_state *state, const struct km_token_state *token,
-                               struct km_fingerprint fingerprint, const Kml__KeyState *body,
-                               struct km_outcome *ret)
+bool km_quota_allows_state_entry(const struct km_state *state, const struct km_token_state *token,
+                                 struct km_fingerprint fingerprint, const Kml__KeyState *body,
+                                 struct km_outcome *ret)
 {
     const Kml__Quota *quota = state->command->quota;
     const struct km_token_state *other = NULL;
@@ -147,7 +147,7 @@ bool km_quota_allows_tombstone(const struct km_state *state, const struct km_tok
     while ((other = km_token_next(state, other)))
         if (strcmp(other->token.owner, token->token.owner) == 0 ||
             (counts_officer && strcmp(other->token.officer, token->token.officer) == 0))
-            n += km_tombstones_count(state, other->tombstone_set);
+            n += km_state_entries_count(state, other->entry_set);
 
     if (body->is_by_client)
         return is_within(n + 1, quota->objects_per_identity,

@@ -98,7 +98,7 @@ void km_token_save(struct km_state *state, struct km_token_state *token)
     entry.user = &user;
     entry.version = from->version;
     entry.is_strict = from->is_strict;
-    entry.tombstone_set = token->tombstone_set;
+    entry.entry_set = token->entry_set;
     entry.officer = from->officer;
 
     assert(km_token_find(state, from->id, KM_ID_LEN) == token);
@@ -187,7 +187,7 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
 
 bool km_token_restore(struct km_state *state, ProtobufCBinaryData id, const Kml__Token *from)
 {
-    struct km_token_state token = {.tombstone_set = from->tombstone_set};
+    struct km_token_state token = {.entry_set = from->entry_set};
 
     if (km_bytes_cmp(id, from->id) != 0 || !fill_token(&token.token, from))
         return false;
@@ -277,7 +277,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     struct km_token_state *token = km_xcalloc(sizeof(*token));
     memcpy(token->token.id, body->id.data, KM_ID_LEN);
     token->token.slot = state->next_slot++;
-    token->tombstone_set = token->token.slot;
+    token->entry_set = token->token.slot;
     token->token.instance = 1;
     token->token.so_generation = 1;
     km_verifier_set(state, &token->token.so_verifier, body->so->verifier);
@@ -293,7 +293,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     }
 
     token_add(state, token);
-    km_tombstones_inherit(state, token);
+    km_state_entries_inherit(state, token);
     km_token_note_change(state, token);
     km_outcome_add_id(ret, token->token.id);
     return true;
@@ -319,7 +319,7 @@ static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, str
     if (body->so->generation != 0 && body->so->generation != token->token.so_generation + 1)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the SO PIN was changed concurrently");
     if (!is_label_free(state, body->label, token, ret) ||
-        !km_tombstones_check_label(state, token, body->label, ret))
+        !km_state_entries_check_label(state, token, body->label, ret))
         return false;
 
     km_token_clear(state, token);
@@ -331,7 +331,7 @@ static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, str
     km_verifier_set(state, &token->token.so_verifier, body->so->verifier);
     set_label(&token->token, body->label);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
-    km_tombstones_inherit(state, token);
+    km_state_entries_inherit(state, token);
     km_token_note_change(state, token);
     km_outcome_add_id(ret, token->token.id);
     return true;
@@ -359,7 +359,7 @@ bool km_apply_token_delete(struct km_state *state, const Kml__TokenDelete *body,
         return false;
 
     km_token_clear(state, token);
-    km_tombstones_set_aside(state, token);
+    km_state_entries_set_aside(state, token);
     token_drop(state, token);
     return true;
 }

@@ -182,11 +182,12 @@ static void hash_secret_name(const char *token_label, const struct km_record *se
     km_xsha256(input, sizeof(input), ret);
 }
 
-/* Returns the name of the tombstone for a whole series, of which `record` (or NULL) is a version. A
- * secret goes by its name and its token's label, because the id of its series changes with the
+/* Returns the name of the state entry for a whole series, of which `record` (or NULL) is a version.
+ * A secret goes by its name and its token's label, because the id of its series changes with the
  * token. */
-static struct km_fingerprint tombstone_name(const struct km_token_state *token,
-                                            ProtobufCBinaryData id, const struct km_record *record)
+static struct km_fingerprint state_entry_name(const struct km_token_state *token,
+                                              ProtobufCBinaryData id,
+                                              const struct km_record *record)
 {
     uint8_t digest[KM_DIGEST_LEN];
 
@@ -199,10 +200,10 @@ static struct km_fingerprint tombstone_name(const struct km_token_state *token,
 
 /* Records the state of a whole key. A recorded revocation is never replaced by a less strict state,
  * whereas a recorded suspension is replaced by any state. */
-static void update_tombstone(struct km_state *state, struct km_token_state *token,
-                             struct km_fingerprint name, Kml__KeyStatus status)
+static void update_state_entry(struct km_state *state, struct km_token_state *token,
+                               struct km_fingerprint name, Kml__KeyStatus status)
 {
-    const Kml__KeyStatus *old = km_tombstone_find(state, token, name);
+    const Kml__KeyStatus *old = km_state_entry_find(state, token, name);
 
     if (old && old->state > KML__KEY_STATUS__STATE__SUSPENDED &&
         km_status_is_stricter(old, &status)) {
@@ -215,14 +216,14 @@ static void update_tombstone(struct km_state *state, struct km_token_state *toke
         status = *old;
         status.may_process = had_right && may_process;
         status.is_processing_suspended = had_right && !may_process && is_suspension;
-        km_tombstone_put(state, token, name, &status);
+        km_state_entry_put(state, token, name, &status);
         return;
     }
 
     if (old && old->state > KML__KEY_STATUS__STATE__SUSPENDED)
         status.since_ms = MAX(status.since_ms, old->since_ms);
 
-    km_tombstone_put(state, token, name, &status);
+    km_state_entry_put(state, token, name, &status);
 }
 
 void km_series_set_status(struct km_state *state, struct km_token_state *token,
@@ -235,7 +236,7 @@ void km_series_set_status(struct km_state *state, struct km_token_state *token,
 
     status.since_ms = since_ms;
     if (id.len == KM_ID_LEN)
-        update_tombstone(state, token, tombstone_name(token, id, record), status);
+        update_state_entry(state, token, state_entry_name(token, id, record), status);
     if (!old)
         return;
 
@@ -553,7 +554,7 @@ bool km_series_check_restorations(const struct km_state *state, const Kml__Objec
     return true;
 }
 
-static bool has_tombstone_anywhere(const struct km_state *state, struct km_fingerprint name)
+static bool has_state_entry_anywhere(const struct km_state *state, struct km_fingerprint name)
 {
     struct km_key_location location;
 
@@ -563,8 +564,8 @@ static bool has_tombstone_anywhere(const struct km_state *state, struct km_finge
 Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_token_state *token,
                                 const struct km_record *record, const Kml__Restoration *restoration)
 {
-    const struct km_fingerprint name = tombstone_name(token, restoration->place->series, record);
-    const Kml__KeyStatus *tombstone = km_tombstone_find(state, token, name);
+    const struct km_fingerprint name = state_entry_name(token, restoration->place->series, record);
+    const Kml__KeyStatus *entry = km_state_entry_find(state, token, name);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
     /* The result applies to all keys with this value, so neither a public key nor a mere doubt may
@@ -572,22 +573,22 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
     bool has_copy = km_fingerprint_has_copy(token, &record->object);
     if (has_copy && record->object.class == CKO_PUBLIC_KEY)
         return status;
-    if (tombstone && restoration->created_ms < tombstone->since_ms)
-        return *tombstone;
+    if (entry && restoration->created_ms < entry->since_ms)
+        return *entry;
     if (has_copy)
         return status;
 
     /* Suspend the doubtful cases, so that an officer decides. A later date may be from a wrong
-     * clock, a token keeps its tombstones when it is initialized with another label, and the key
+     * clock, a token keeps its state entries when it is initialized with another label, and the key
      * may be the copy of a revoked key's destroyed version. */
-    bool is_doubtful = has_tombstone_anywhere(state, name);
+    bool is_doubtful = has_state_entry_anywhere(state, name);
     for (size_t i = 0; i < restoration->place->n_series_of_copies && !is_doubtful; i++)
-        is_doubtful = has_tombstone_anywhere(
+        is_doubtful = has_state_entry_anywhere(
             state, km_fingerprint_from(restoration->place->series_of_copies[i]));
 
     if (is_doubtful) {
         status.state = KML__KEY_STATUS__STATE__SUSPENDED;
-        status.may_process = tombstone && tombstone->may_process;
+        status.may_process = entry && entry->may_process;
         status.since_ms = state->time_ms;
     }
 

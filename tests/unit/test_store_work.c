@@ -218,7 +218,7 @@ static uint64_t slot_of_revoked(struct fixture *f, unsigned n)
     return location.token.slot;
 }
 
-static void tombstones_pass_to_the_next_token_without_being_visited(void **state)
+static void state_entries_pass_to_the_next_token_without_being_visited(void **state)
 {
     struct fixture *f = *state;
 
@@ -244,7 +244,7 @@ static void tombstones_pass_to_the_next_token_without_being_visited(void **state
         assert_int_equal(slot_of_revoked(f, n), 3);
 }
 
-static void of_two_merged_tombstones_the_stricter_stays(void **state)
+static void of_two_merged_state_entries_the_stricter_stays(void **state)
 {
     struct fixture *f = *state;
 
@@ -267,7 +267,7 @@ static void of_two_merged_tombstones_the_stricter_stays(void **state)
     }
 }
 
-static void a_new_token_visits_no_series_or_tombstones_of_others(void **state)
+static void a_new_token_visits_no_series_or_state_entries_of_others(void **state)
 {
     struct fixture *f = *state;
     struct km_key_location location;
@@ -441,9 +441,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(an_erased_token_is_empty_at_once_and_is_freed_in_steps),
         TEST(a_secret_continues_the_numbers_of_a_token_that_is_being_freed),
-        TEST(tombstones_pass_to_the_next_token_without_being_visited),
-        TEST(of_two_merged_tombstones_the_stricter_stays),
-        TEST(a_new_token_visits_no_series_or_tombstones_of_others),
+        TEST(state_entries_pass_to_the_next_token_without_being_visited),
+        TEST(of_two_merged_state_entries_the_stricter_stays),
+        TEST(a_new_token_visits_no_series_or_state_entries_of_others),
         TEST(a_backup_activates_versions_in_steps),
         TEST(the_keys_that_a_backup_lacks_are_counted_in_steps),
         TEST(a_clock_jump_visits_no_destructions_and_few_sessions),

@@ -110,7 +110,7 @@ def add_destructions(cluster, user):
     require_ok(user.put_secret("deleted", b"a deleted secret"))
     cluster.run_as_owner(token, "secret", "delete", "deleted", "--yes")
 
-    # A revoked key leaves a tombstone, which outlasts its token.
+    # A revoked key leaves a state entry, which outlasts its token.
     for owner in (user, cluster.new_token(f"{token}-deleted")):
         revoked = owner.generate_aes(LABEL=b"revoked")
         require_ok(cluster.officer(owner.token).set_state("KEY_COMPROMISED", revoked))

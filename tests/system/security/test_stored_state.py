@@ -43,7 +43,7 @@ class StoredState(ClusterTest):
         self.assert_refused(refusal, "DEVICE_MEMORY", "objects_per_identity = 25")
         self.assert_ok(cluster.connect("client/other", user.token).create(**DATA))
 
-    def test_a_client_cannot_leave_more_tombstones_than_the_quota(self):
+    def test_a_client_cannot_leave_more_state_entries_than_the_quota(self):
         cluster = self.start_cluster(policy=TEST_POLICY + "quotas: {objects_per_identity: 4}\n")
         user = cluster.new_token()
 
@@ -60,7 +60,7 @@ class StoredState(ClusterTest):
         self.assert_refused(user.retire(key, 1), "DEVICE_MEMORY", "revoked keys")
         self.assert_ok(cluster.officer(user.token).retire(key, 1))
 
-    def test_invented_fingerprints_do_not_use_up_the_quota_of_tombstones(self):
+    def test_invented_fingerprints_do_not_use_up_the_quota_of_state_entries(self):
         cluster = self.start_cluster(policy=TEST_POLICY + "quotas: {objects_per_identity: 4}\n")
         user = cluster.new_token()
         operator, officer = cluster.operator(user.token), cluster.officer(user.token)
@@ -79,7 +79,7 @@ class StoredState(ClusterTest):
         self.assertEqual(count_accepted(officer, "KEY_COMPROMISED"), 5)
         self.assert_ok(operator.set_state("KEY_SUSPENDED", key))
 
-    def test_invented_owners_do_not_multiply_the_quota_of_tombstones(self):
+    def test_invented_owners_do_not_multiply_the_quota_of_state_entries(self):
         cluster = self.start_cluster(policy=TEST_POLICY + "quotas: {objects_per_identity: 2}\n")
         officer = cluster.officer()
 

@@ -256,11 +256,12 @@ static void effects_of_restore(struct km_call *call, struct km_effects *effects)
 
 /* --- check --- */
 
-/* A token keeps its tombstones when it is initialized with another label, so look in all tokens. */
+/* A token keeps its state entries when it is initialized with another label, so look in all tokens.
+ */
 static bool is_revoked_elsewhere(const struct km_call *call, const struct item *item)
 {
     const struct km_fingerprint name =
-        km_tombstone_name(item->metadata->id.data, item->fingerprint);
+        km_state_entry_name(item->metadata->id.data, item->fingerprint);
     struct km_key_location location;
 
     return item->is_from_erased_token &&

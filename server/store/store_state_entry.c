@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A tombstone records that a key fingerprint is suspended or revoked, independently of any
+ * A state entry records that a key fingerprint is suspended or revoked, independently of any
  * object, so that importing or unwrapping the same key does not make it usable again. A token
  * has at most one for each fingerprint. A quota limits those that clients cause by retiring
  * versions.
  *
- * When a token is deleted, its tombstones wait for the next token with the same label. They are
+ * When a token is deleted, its state entries wait for the next token with the same label. They are
  * stored under the number of a set, so that they can change hands without being rewritten. A new
  * set is numbered like its token's slot, which is never used again.
  *
@@ -24,17 +24,17 @@
 #include <string.h>
 #include <sys/param.h>
 
-struct km_fingerprint km_tombstone_name(const uint8_t id[KM_ID_LEN],
-                                        struct km_fingerprint fingerprint)
+struct km_fingerprint km_state_entry_name(const uint8_t id[KM_ID_LEN],
+                                          struct km_fingerprint fingerprint)
 {
     if (fingerprint.len > 0)
         return fingerprint;
     return km_fingerprint_from(km_bytes(id, KM_ID_LEN));
 }
 
-static struct km_tombstone_key key_of(uint64_t set, struct km_fingerprint fingerprint)
+static struct km_state_entry_key key_of(uint64_t set, struct km_fingerprint fingerprint)
 {
-    struct km_tombstone_key key = {.set = htobe64(set)};
+    struct km_state_entry_key key = {.set = htobe64(set)};
 
     assert(fingerprint.len == KM_FINGERPRINT_LEN);
     memcpy(key.fingerprint, fingerprint.data, KM_FINGERPRINT_LEN);
@@ -47,33 +47,33 @@ static const Kml__KeyStatus *find_in_set(const struct km_state *state, uint64_t 
     if (fingerprint.len == 0)
         return NULL;
 
-    const struct km_tombstone_key key = key_of(set, fingerprint);
-    return km_table_get(state, KM_TABLE_TOMBSTONES, &key, sizeof(key));
+    const struct km_state_entry_key key = key_of(set, fingerprint);
+    return km_table_get(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key));
 }
 
-const Kml__KeyStatus *km_tombstone_find(const struct km_state *state,
-                                        const struct km_token_state *token,
-                                        struct km_fingerprint fingerprint)
+const Kml__KeyStatus *km_state_entry_find(const struct km_state *state,
+                                          const struct km_token_state *token,
+                                          struct km_fingerprint fingerprint)
 {
-    return find_in_set(state, token->tombstone_set, fingerprint);
+    return find_in_set(state, token->entry_set, fingerprint);
 }
 
-void km_tombstone_put(struct km_state *state, struct km_token_state *token,
-                      struct km_fingerprint fingerprint, const Kml__KeyStatus *status)
+void km_state_entry_put(struct km_state *state, struct km_token_state *token,
+                        struct km_fingerprint fingerprint, const Kml__KeyStatus *status)
 {
-    const struct km_tombstone_key key = key_of(token->tombstone_set, fingerprint);
+    const struct km_state_entry_key key = key_of(token->entry_set, fingerprint);
 
     if (status->state == KML__KEY_STATUS__STATE__ACTIVE)
-        km_table_remove(state, KM_TABLE_TOMBSTONES, &key, sizeof(key));
+        km_table_remove(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key));
     else
-        km_table_put(state, KM_TABLE_TOMBSTONES, &key, sizeof(key), &status->base);
+        km_table_put(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key), &status->base);
 }
 
-uint64_t km_tombstones_count(const struct km_state *state, uint64_t set)
+uint64_t km_state_entries_count(const struct km_state *state, uint64_t set)
 {
     const uint64_t key = htobe64(set);
 
-    return km_count(state, KM_COUNT_TOMBSTONES, &key, sizeof(key));
+    return km_count(state, KM_COUNT_STATE_ENTRIES, &key, sizeof(key));
 }
 
 /* --- deleted tokens --- */
@@ -83,25 +83,25 @@ static const Kml__Token *find_deleted(const struct km_state *state, const char *
     return km_table_get(state, KM_TABLE_DELETED_TOKENS, label, km_token_label_len(label));
 }
 
-void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token)
+void km_state_entries_set_aside(struct km_state *state, struct km_token_state *token)
 {
     const char *label = token->token.label;
     Kml__Token deleted = KML__TOKEN__INIT;
 
-    if (km_tombstones_count(state, token->tombstone_set) == 0)
+    if (km_state_entries_count(state, token->entry_set) == 0)
         return;
 
-    deleted.tombstone_set = token->tombstone_set;
+    deleted.entry_set = token->entry_set;
     km_table_put(state, KM_TABLE_DELETED_TOKENS, label, km_token_label_len(label), &deleted.base);
 }
 
-bool km_tombstones_check_label(const struct km_state *state, const struct km_token_state *token,
-                               const char *label, struct km_outcome *ret)
+bool km_state_entries_check_label(const struct km_state *state, const struct km_token_state *token,
+                                  const char *label, struct km_outcome *ret)
 {
     const Kml__Token *deleted = find_deleted(state, label);
 
-    if (!deleted || km_tombstones_count(state, deleted->tombstone_set) <= KM_STEPS_PER_COMMAND ||
-        km_tombstones_count(state, token->tombstone_set) <= KM_STEPS_PER_COMMAND)
+    if (!deleted || km_state_entries_count(state, deleted->entry_set) <= KM_STEPS_PER_COMMAND ||
+        km_state_entries_count(state, token->entry_set) <= KM_STEPS_PER_COMMAND)
         return true;
 
     return km_refuse(ret, CKR_ARGUMENTS_BAD,
@@ -110,27 +110,27 @@ bool km_tombstones_check_label(const struct km_state *state, const struct km_tok
                      KM_STEPS_PER_COMMAND);
 }
 
-/* Moves the tombstones of `set` to the token. Of two for one fingerprint, the stricter stays. */
+/* Moves the state entries of `set` to the token. Of two for one fingerprint, the stricter stays. */
 static void merge_set(struct km_state *state, struct km_token_state *token, uint64_t set)
 {
-    struct km_tombstone_key key = {.set = htobe64(set)};
+    struct km_state_entry_key key = {.set = htobe64(set)};
     const Kml__KeyStatus *status;
 
-    while ((status = km_table_seek(state, KM_TABLE_TOMBSTONES, &key, sizeof(key),
-                                   KM_TOMBSTONE_SET_LEN, true /* is_inclusive */))) {
+    while ((status = km_table_seek(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key),
+                                   KM_ENTRY_SET_LEN, true /* is_inclusive */))) {
         const struct km_fingerprint fingerprint =
             km_fingerprint_from(km_bytes(key.fingerprint, KM_FINGERPRINT_LEN));
-        const Kml__KeyStatus *own = km_tombstone_find(state, token, fingerprint);
+        const Kml__KeyStatus *own = km_state_entry_find(state, token, fingerprint);
 
         if (!own || km_status_is_stricter(status, own))
-            km_tombstone_put(state, token, fingerprint, status);
-        km_table_remove(state, KM_TABLE_TOMBSTONES, &key, sizeof(key));
+            km_state_entry_put(state, token, fingerprint, status);
+        km_table_remove(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key));
     }
 
-    assert(km_tombstones_count(state, set) == 0);
+    assert(km_state_entries_count(state, set) == 0);
 }
 
-void km_tombstones_inherit(struct km_state *state, struct km_token_state *token)
+void km_state_entries_inherit(struct km_state *state, struct km_token_state *token)
 {
     const char *label = token->token.label;
     const Kml__Token *deleted = find_deleted(state, label);
@@ -140,10 +140,10 @@ void km_tombstones_inherit(struct km_state *state, struct km_token_state *token)
         return;
 
     /* Keep the larger set, so that only the smaller one is visited. */
-    uint64_t other = deleted->tombstone_set;
-    if (km_tombstones_count(state, other) > km_tombstones_count(state, token->tombstone_set)) {
-        other = token->tombstone_set;
-        token->tombstone_set = deleted->tombstone_set;
+    uint64_t other = deleted->entry_set;
+    if (km_state_entries_count(state, other) > km_state_entries_count(state, token->entry_set)) {
+        other = token->entry_set;
+        token->entry_set = deleted->entry_set;
     }
 
     merge_set(state, token, other);
@@ -162,7 +162,7 @@ static bool search_deleted(void *arg, ProtobufCBinaryData label, const void *val
     struct km_token *token = &search->location.token;
     const Kml__Token *deleted = value;
 
-    if (!find_in_set(search->state, deleted->tombstone_set, search->fingerprint))
+    if (!find_in_set(search->state, deleted->entry_set, search->fingerprint))
         return true;
 
     memcpy(token->label, label.data, MIN(label.len, sizeof(token->label) - 1));
@@ -170,8 +170,8 @@ static bool search_deleted(void *arg, ProtobufCBinaryData label, const void *val
     return false;
 }
 
-bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
-                                  struct km_key_location *ret)
+bool km_state_entries_locate_deleted(const struct km_state *state,
+                                     struct km_fingerprint fingerprint, struct km_key_location *ret)
 {
     struct search search = {.state = state, .fingerprint = fingerprint};
 
