@@ -18,7 +18,6 @@
 #include "server/service/call/statistics.h"
 #include "server/service/objects/key_info.h"
 #include "server/service/state/health.h"
-#include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
 
 #include <stdlib.h>
@@ -47,8 +46,7 @@ struct round {
 
 static bool is_active(struct km_store *store, const struct km_object *object)
 {
-    return object->state == KML__KEY_STATUS__STATE__ACTIVE &&
-           km_store_destruction(store, object->id).erase_ms == 0;
+    return km_store_key_state(store, object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
 }
 
 /* True if `version` of the key `id` waits for a promotion or a backup. */
@@ -179,9 +177,10 @@ static void rotate_if_due(struct round *round, const struct km_object *object,
 static void visit_object(struct round *round, const struct km_object *object)
 {
     struct km_store *store = round->job->env->store;
+    const struct km_key_state key = km_store_key_state(store, object);
 
-    if (object->seal_len == 0 || object->state > KML__KEY_STATUS__STATE__SUSPENDED ||
-        km_store_destruction(store, object->id).erase_ms != 0)
+    if (object->seal_len == 0 || key.stored.state > KML__KEY_STATUS__STATE__SUSPENDED ||
+        key.erase_ms != 0)
         return;
 
     struct km_version version = km_store_version_of(store, object->id);
@@ -192,7 +191,7 @@ static void visit_object(struct round *round, const struct km_object *object)
     if (!metadata)
         return;
 
-    if (object->state == KML__KEY_STATUS__STATE__ACTIVE)
+    if (key.stored.state == KML__KEY_STATUS__STATE__ACTIVE)
         rotate_if_due(round, object, metadata);
     round->job->n_overdue += is_overdue(round, object, metadata);
 

@@ -37,6 +37,8 @@ struct km_policy_object {
     /* The cluster time at which the object will be erased, or 0. Until then it is at least
      * suspended, and may not process. */
     uint64_t erase_ms;
+
+    Kml__KeyStatus stored_status; /* token objects only: the state regardless of `erase_ms` */
 };
 
 /* The inputs of a decision. All pointers are borrowed, and NULL if the operation has no such input.

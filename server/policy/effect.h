@@ -18,8 +18,8 @@ struct km_effect {
     const struct km_policy_object *object; /* an existing object, or NULL */
     const Kml__Metadata *metadata;         /* of `object` or of a new object, or NULL */
 
-    /* If set, the effect extends to every key with this fingerprint, even a future one. */
-    const struct km_fingerprint *fingerprint;
+    /* If set, the effect extends to every key with this name, even a future one. */
+    const struct km_state_name *state_name;
 
     /* Why the request's mechanism amounts to this effect, and a safer one (static), or NULL. */
     const char *advice;

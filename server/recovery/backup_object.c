@@ -15,6 +15,7 @@
 
 /* A client can make any number of copies, so the search for them is bounded. */
 #define COPIES_MAX 16
+#define KEY_NAMES_MAX (1 + 2 * COPIES_MAX)
 
 enum km_backend_result km_backup_tag_key(struct km_backend *backend,
                                          uint8_t ret[KM_BACKUP_TAG_KEY_LEN])
@@ -54,25 +55,37 @@ struct walk {
     enum km_err err;
 };
 
-struct copies {
-    struct km_version versions[COPIES_MAX];
-    ProtobufCBinaryData series[COPIES_MAX];
+/* See kml.VersionPlace. */
+struct key_names {
+    struct km_state_name names[KEY_NAMES_MAX];
+    ProtobufCBinaryData fields[KEY_NAMES_MAX];
     size_t n;
 };
 
-/* Finds the series of the other secret or private keys that have the value of `key`. */
-static void find_copies(struct km_store *store, const struct km_object *key, struct copies *ret)
+static void add_name(struct key_names *list, struct km_state_name name)
+{
+    assert(list->n < KEY_NAMES_MAX);
+    list->names[list->n] = name;
+    list->fields[list->n] = km_state_name_bytes(&list->names[list->n]);
+    list->n++;
+}
+
+/* Adds the names of the other secret or private keys that have the value of `key`. */
+static void add_copies(struct km_store *store, const struct km_object *key, struct key_names *list)
 {
     struct km_copy_cursor cursor = {.skips_public_keys = true};
     const struct km_object *copy;
+    size_t n = 0;
 
-    ret->n = 0;
-    while (key->class != CKO_PUBLIC_KEY && ret->n < COPIES_MAX &&
+    while (key->class != CKO_PUBLIC_KEY && n < COPIES_MAX &&
            (copy = km_store_next_copy(store, key->token, key->fingerprint, &cursor))) {
         if (copy != key) {
-            ret->versions[ret->n] = km_store_version_of(store, copy->id);
-            ret->series[ret->n] = km_bytes(ret->versions[ret->n].series, KM_ID_LEN);
-            ret->n++;
+            const struct km_version version = km_store_version_of(store, copy->id);
+
+            add_name(list, km_series_state_name(version.series));
+            if (version.number > 1)
+                add_name(list, version.first_name);
+            n++;
         }
 
         km_object_unref(copy);
@@ -84,26 +97,29 @@ static bool describe(void *arg, const struct km_object *stored)
     struct walk *walk = arg;
     struct km_version version = km_store_version_of(walk->store, stored->id);
     struct km_token token = {0};
-    Kml__KeyStatus status = km_object_status(stored);
+    Kml__KeyStatus status = km_store_key_state(walk->store, stored).stored;
     Kml__Object record = km_object_record(stored);
     Kml__VersionPlace place = KML__VERSION_PLACE__INIT;
     Kml__BackupObject object = KML__BACKUP_OBJECT__INIT;
-    struct copies copies;
+    struct key_names names = {0};
 
     km_store_token(walk->store, stored->token, &token);
     token.label[km_token_label_len(token.label)] = '\0';
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
-        record.status = &status;
+        object.status = &status;
 
     place.series = km_bytes(version.series, KM_ID_LEN);
     place.mode = version.mode;
     place.number = version.number;
     place.current = version.current;
     place.is_prepared = version.is_prepared;
+    place.first_name = km_state_name_bytes(&version.first_name);
 
-    find_copies(walk->store, stored, &copies);
-    place.series_of_copies = copies.series;
-    place.n_series_of_copies = copies.n;
+    if (version.number > 1 && place.first_name.len > 0)
+        add_name(&names, version.first_name);
+    add_copies(walk->store, stored, &names);
+    place.key_names = names.fields;
+    place.n_key_names = names.n;
 
     object.record = &record;
     object.token = token.label;

@@ -53,8 +53,8 @@ struct km_charge {
     uint64_t bytes;
 };
 
-/* The record's charge. Its version and key state do not affect it, so a full quota never prevents
- * restricting or revoking a key. */
+/* The record's charge. Its version does not affect it, so a full quota never prevents
+ * restricting a key. */
 struct km_charge km_record_charge(const struct km_record *record);
 
 /* --- store_record.c --- */
@@ -68,16 +68,8 @@ enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uin
 /* Sets the log index at which the object was created. The record must not be in the store yet. */
 void km_record_set_created(struct km_record *record, uint64_t index);
 
-/* True for NULL, which means active, and for every defined state other than active. */
-bool km_status_is_valid(const Kml__KeyStatus *status);
-
-/* Returns a copy of the record with another key state. The caller releases it. */
-struct km_record *km_record_with_status(const struct km_record *record,
-                                        const Kml__KeyStatus *status);
-
 /* A copy of the record that counts against the quota of `identity`. The caller frees it. */
-struct km_record *km_record_charged_to(const struct km_record *record,
-                                       ProtobufCBinaryData identity);
+struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBinaryData identity);
 
 /* Marks a record that is no longer indexed as removed. Passes the store's reference to the queue
  * of km_store_take_removed, or releases it. */
@@ -116,11 +108,10 @@ int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
 void km_fingerprint_index_add(struct km_token_state *token, struct km_record *record);
 void km_fingerprint_index_remove(struct km_token_state *token, struct km_record *record);
 
-/* True if `a` restricts a key more than `b`. */
-bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b);
-
-/* True if the token has a key with this fingerprint, even a public one. */
-bool km_fingerprint_has_key(const struct km_token_state *token, struct km_fingerprint fingerprint);
+/* Returns the key with this fingerprint that follows `last` (NULL: the first), or NULL. */
+const struct km_record *km_fingerprint_next(const struct km_token_state *token,
+                                            struct km_fingerprint fingerprint,
+                                            const struct km_record *last);
 
 /* As km_store_has_copy. */
 bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km_object *key);
@@ -130,15 +121,14 @@ bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km
 const struct km_record *km_fingerprint_public_key(const struct km_token_state *token,
                                                   const struct km_record *key);
 
-/* Returns the most restrictive state among the token's keys and state entries with this
- * fingerprint, or active if there are none. */
-Kml__KeyStatus km_fingerprint_status(const struct km_state *state,
-                                     const struct km_token_state *token,
-                                     struct km_fingerprint fingerprint);
-
 /* km_store_locate_key for a caller that holds the lock. */
-bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fingerprint,
+bool km_state_locate_key(const struct km_state *state, struct km_state_name name,
                          struct km_key_location *ret);
+
+/* --- store_key_state.c --- */
+
+/* km_store_key_state for a caller that holds the lock. */
+struct km_key_state km_key_state(const struct km_state *state, const struct km_object *object);
 
 /* --- store_quota.c --- */
 
@@ -157,9 +147,9 @@ bool km_quota_allows_token(const struct km_state *state, const char *owner, cons
                            struct km_outcome *ret);
 
 /* Returns true if the current command's quota allows `body` to give the token a state entry for
- * `fingerprint`; else refuses. */
+ * `name`; else refuses. */
 bool km_quota_allows_state_entry(const struct km_state *state, const struct km_token_state *token,
-                                 struct km_fingerprint fingerprint, const Kml__KeyState *body,
+                                 struct km_state_name name, const Kml__KeyState *body,
                                  struct km_outcome *ret);
 
 /* Returns true if the current command's quota allows storing `n` records in place of `old` (may

@@ -21,10 +21,10 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
                              struct km_record *const *records, size_t n, struct km_outcome *ret);
 
 /* Records a change of a whole key's state: in is_suspended, and in a state entry of `token`. A
- * version that is restored later gets `status` if it was made before `since_ms`, and is suspended
+ * version that is restored later gets `status` if it was made before now, and is suspended
  * otherwise. */
 void km_series_set_status(struct km_state *state, struct km_token_state *token,
-                          ProtobufCBinaryData id, Kml__KeyStatus status, uint64_t since_ms);
+                          ProtobufCBinaryData id, Kml__KeyStatus status);
 
 /* Checks that the new `records` of `body` fit into their series, which need not exist. */
 bool km_series_check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
@@ -61,6 +61,9 @@ void km_series_continue_activation(struct km_state *state);
 /* True if one of the `n` objects waits to be erased. */
 bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBinaryData *ids,
                                  size_t n);
+
+/* Returns the erase_ms of km_store_destruction. */
+uint64_t km_destruction_erase_ms(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
 /* Call this before the cluster time becomes `time_ms`. If that is a jump, or the first time after a
  * restore, it moves the scheduled destructions along. */

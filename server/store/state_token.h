@@ -85,20 +85,25 @@ void km_erasure_continue(struct km_state *state);
 /* --- store_state_entry.c --- */
 
 struct km_state_entry_key {
-    uint64_t set;                            /* big-endian */
-    uint8_t fingerprint[KM_FINGERPRINT_LEN]; /* see also km_state_entry_name and km_series_status */
-};
+    uint64_t set; /* big-endian */
+    struct km_state_name name;
+} __attribute__((packed));
 
-#define KM_ENTRY_SET_LEN offsetof(struct km_state_entry_key, fingerprint)
+#define KM_ENTRY_SET_LEN offsetof(struct km_state_entry_key, name)
 
-/* Returns the token's state entry for this fingerprint (borrowed until it changes), or NULL. */
-const Kml__KeyStatus *km_state_entry_find(const struct km_state *state,
-                                          const struct km_token_state *token,
-                                          struct km_fingerprint fingerprint);
+/* True for NULL, which means active, and for every defined state other than active. */
+bool km_status_is_valid(const Kml__KeyStatus *status);
 
-/* Sets the state entry for `fingerprint`, which is not empty. The active state removes it. */
+/* Returns the more restrictive of two states. It allows processing only if both do. */
+Kml__KeyStatus km_status_tighten(Kml__KeyStatus a, Kml__KeyStatus b);
+
+/* Returns the state under `name`: active if there is no entry, and suspended if `token` is NULL. */
+Kml__KeyStatus km_state_entry_get(const struct km_state *state, const struct km_token_state *token,
+                                  struct km_state_name name);
+
+/* Sets the state entry for `name`, which is not empty. The active state removes it. */
 void km_state_entry_put(struct km_state *state, struct km_token_state *token,
-                        struct km_fingerprint fingerprint, const Kml__KeyStatus *status);
+                        struct km_state_name name, const Kml__KeyStatus *status);
 
 /* Returns the number of state entries in a set. */
 uint64_t km_state_entries_count(const struct km_state *state, uint64_t set);
@@ -114,9 +119,8 @@ void km_state_entries_set_aside(struct km_state *state, struct km_token_state *t
  * The caller then saves the token. */
 void km_state_entries_inherit(struct km_state *state, struct km_token_state *token);
 
-/* Returns true, and fills `ret`, if a deleted token has left a state entry for `fingerprint`. */
-bool km_state_entries_locate_deleted(const struct km_state *state,
-                                     struct km_fingerprint fingerprint,
+/* Returns true, and fills `ret`, if a deleted token has left a state entry for `name`. */
+bool km_state_entries_locate_deleted(const struct km_state *state, struct km_state_name name,
                                      struct km_key_location *ret);
 
 #endif

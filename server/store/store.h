@@ -63,6 +63,31 @@ struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata);
  * bytes. */
 struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData fingerprint);
 
+enum km_state_kind {
+    KM_STATE_OF_FINGERPRINT = 'F', /* a key with all its copies, and both halves of a pair */
+    KM_STATE_OF_OBJECT = 'O',      /* an object without a fingerprint, such as a secret's version */
+    KM_STATE_OF_SERIES = 'S',      /* past changes of a whole key; only a restore reads it */
+};
+
+/* The name under which a token stores a key state (docs/internals/key-state.md). Callers can invent
+ * fingerprints, so the kind keeps those from naming anything else. */
+struct km_state_name {
+    uint8_t kind; /* an enum km_state_kind; 0: the name is empty, and never has a state */
+    uint8_t id[KM_ID_LEN];
+};
+
+/* Returns the name for `fingerprint` or, if that is empty, for the object `id` (may be NULL). */
+struct km_state_name km_state_name_of(struct km_fingerprint fingerprint, const uint8_t *id);
+
+/* Copies a name from a message. The result is empty if the length is wrong. */
+struct km_state_name km_state_name_from(ProtobufCBinaryData field);
+
+/* Returns `name` as a field of a message, which borrows it. */
+ProtobufCBinaryData km_state_name_bytes(const struct km_state_name *name);
+
+/* Returns the fingerprint in `name`; an empty one for the other kinds. */
+struct km_fingerprint km_state_name_fingerprint(struct km_state_name name);
+
 /* One immutable version of an object. */
 struct km_object {
     uint8_t id[KM_ID_LEN];
@@ -71,10 +96,7 @@ struct km_object {
     uint64_t class;
     uint64_t key_type;
     bool is_private;
-    Kml__KeyStatus__State state;
-    bool may_process;
-    bool is_processing_suspended; /* as in kml.KeyStatus */
-    uint64_t state_ms;            /* when the key entered `state`; 0: at creation */
+    struct km_state_name state_name; /* the same in all versions of the object */
     struct km_fingerprint fingerprint;
     const uint8_t *metadata; /* packed kml.Metadata, the seal's associated data */
     size_t metadata_len;
@@ -380,42 +402,42 @@ bool km_store_has_deferred_work(struct km_store *store);
 struct km_copy_cursor {
     bool skips_public_keys; /* the caller may set this before the first step */
     bool is_started;
-    Kml__KeyStatus__State state;
     uint64_t class;
     uint8_t id[KM_ID_LEN];
 };
 
 /* Returns a reference to the token's next key with this fingerprint and advances `cursor`, or
- * returns NULL at the end. Keys are ordered by state, active ones last, so a key whose state
- * changes may be returned twice or missed. */
+ * returns NULL at the end. Public keys come last. */
 const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t token[KM_ID_LEN],
                                            struct km_fingerprint fingerprint,
                                            struct km_copy_cursor *cursor);
 
-/* Returns the most restrictive state that keys with this fingerprint have or had on the token. */
-Kml__KeyStatus km_store_fingerprint_status(struct km_store *store, const uint8_t token[KM_ID_LEN],
-                                           struct km_fingerprint fingerprint);
-
 /* True if another secret or private key in the token of `key` has its fingerprint. */
 bool km_store_has_copy(struct km_store *store, const struct km_object *key);
 
-/* Returns false if a key with this fingerprint is suspended or revoked on the token, or was when
- * it was destroyed. */
-bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token[KM_ID_LEN],
-                                    struct km_fingerprint fingerprint);
+/* Returns the state that a token stores under `name`; suspended if the token no longer exists. */
+Kml__KeyStatus km_store_status(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                               struct km_state_name name);
 
-/* Returns the state of a stored key. */
-Kml__KeyStatus km_object_status(const struct km_object *object);
+struct km_key_state {
+    Kml__KeyStatus stored;    /* for transitions, approvals and backups */
+    Kml__KeyStatus effective; /* for uses: an object that waits to be erased is disabled */
+    uint64_t erase_ms;        /* as in km_store_destruction */
+};
+
+/* Returns the present state of `object`. */
+struct km_key_state km_store_key_state(struct km_store *store, const struct km_object *object);
+
+/* Returns the state that a version gets when its whole key is changed to `wanted`. */
+Kml__KeyStatus km_status_of_version(Kml__KeyStatus now, Kml__KeyStatus wanted, bool is_resumption);
+
+/* True if both states restrict a key in the same way. */
+bool km_status_is_same(Kml__KeyStatus a, Kml__KeyStatus b);
 
 /* True if the store would now accept `body`, which restores 1 to KM_OBJECTS_PER_COMMAND objects,
  * apart from the quotas. Otherwise `error` has the CK_RV and the reason. */
 bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *body,
                             struct km_error *error);
-
-/* Returns the name under which a state entry keeps the state of the object `id`: its fingerprint
- * or, if it has none, as for a secret, that id. */
-struct km_fingerprint km_state_entry_name(const uint8_t id[KM_ID_LEN],
-                                          struct km_fingerprint fingerprint);
 
 /* A token that contains a given key, or has suspended or revoked it. */
 struct km_key_location {
@@ -424,10 +446,10 @@ struct km_key_location {
     uint8_t id[KM_ID_LEN]; /* of the private or secret key, unless `is_revoked` */
 };
 
-/* Searches all tokens for this fingerprint, preferring a token that has revoked it. Active
+/* Searches all tokens for this name, preferring a token that has revoked it. Active
  * public keys do not count, since any client can import them. Returns false if there is no such
  * token. */
-bool km_store_locate_key(struct km_store *store, struct km_fingerprint fingerprint,
+bool km_store_locate_key(struct km_store *store, struct km_state_name name,
                          struct km_key_location *ret);
 
 /* Looks up the cached result of request `number` in client session `session`. The caller frees

@@ -50,6 +50,13 @@ static bool is_due(const struct km_state *state, const Kml__Destruction *destruc
     return !destruction->is_on_hold && due_ms(state, destruction) <= now_ms;
 }
 
+uint64_t km_destruction_erase_ms(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__Destruction *destruction = km_table_get(state, KM_TABLE_DESTRUCTIONS, id, KM_ID_LEN);
+
+    return destruction ? due_ms(state, destruction) : 0;
+}
+
 Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[KM_ID_LEN])
 {
     Kml__Destruction destruction = KML__DESTRUCTION__INIT;
@@ -134,11 +141,6 @@ static void erase(struct km_state *state, struct km_token_state *token,
         struct km_record *record = km_record_find(state, ids[i].data, ids[i].len);
         if (!record) /* it is listed twice */
             continue;
-
-        /* Importing a revoked key again must not reactivate it. */
-        Kml__KeyStatus status = km_fingerprint_status(state, token, record->object.fingerprint);
-        if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
-            km_state_entry_put(state, token, record->object.fingerprint, &status);
 
         km_table_remove(state, KM_TABLE_DESTRUCTIONS, ids[i].data, ids[i].len);
         km_table_remove(state, KM_TABLE_LAST_USES, ids[i].data, ids[i].len);

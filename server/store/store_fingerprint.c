@@ -5,9 +5,8 @@
  * suspended and revoked together.
  *
  * Invariant: every key with a fingerprint is in its token's by_fingerprint tree, ordered by
- * (fingerprint, state from most to least restrictive, public keys last, id). The first key with a
- * fingerprint therefore shows whether any of them is inactive. Modified under the store's write
- * lock; read on any thread under the read lock.
+ * (fingerprint, public keys last, id). Modified under the store's write lock; read on any thread
+ * under the read lock.
  */
 #include "server/store/state_object.h"
 #include "server/store/state_token.h"
@@ -29,8 +28,6 @@ static int cmp_by_fingerprint(const struct km_tree_node *a, const struct km_tree
 
     if (order)
         return order;
-    if (left->state != right->state)
-        return left->state > right->state ? -1 : 1;
 
     order = (left->class == CKO_PUBLIC_KEY) - (right->class == CKO_PUBLIC_KEY);
     if (order)
@@ -51,13 +48,11 @@ void km_fingerprint_index_remove(struct km_token_state *token, struct km_record 
         km_tree_remove(&token->by_fingerprint, &record->by_fingerprint, cmp_by_fingerprint);
 }
 
-/* Returns the key with this fingerprint that follows `last` (NULL: the first), or NULL. */
-static const struct km_record *next_with_fingerprint(const struct km_token_state *token,
-                                                     struct km_fingerprint fingerprint,
-                                                     const struct km_record *last)
+const struct km_record *km_fingerprint_next(const struct km_token_state *token,
+                                            struct km_fingerprint fingerprint,
+                                            const struct km_record *last)
 {
-    struct km_record first = {
-        .object = {.state = KML__KEY_STATUS__STATE__COMPROMISED, .fingerprint = fingerprint}};
+    struct km_record first = {.object = {.fingerprint = fingerprint}};
 
     if (fingerprint.len == 0)
         return NULL;
@@ -71,69 +66,14 @@ static const struct km_record *next_with_fingerprint(const struct km_token_state
     return is_match ? record : NULL;
 }
 
-/* Like next_with_fingerprint, but skips the public keys of each state in one step. */
+/* Like km_fingerprint_next, but ends before the public keys. */
 static const struct km_record *next_secret_copy(const struct km_token_state *token,
                                                 struct km_fingerprint fingerprint,
                                                 const struct km_record *last)
 {
-    const struct km_record *record = next_with_fingerprint(token, fingerprint, last);
+    const struct km_record *record = km_fingerprint_next(token, fingerprint, last);
 
-    while (record && record->object.class == CKO_PUBLIC_KEY) {
-        struct km_record last_public = {.object = record->object};
-
-        memset(last_public.object.id, 0xff, KM_ID_LEN);
-        record = next_with_fingerprint(token, fingerprint, &last_public);
-    }
-
-    return record;
-}
-
-bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
-{
-    if (a->state != b->state)
-        return a->state > b->state;
-    return !a->may_process && b->may_process;
-}
-
-Kml__KeyStatus km_fingerprint_status(const struct km_state *state,
-                                     const struct km_token_state *token,
-                                     struct km_fingerprint fingerprint)
-{
-    const struct km_record *worst = next_with_fingerprint(token, fingerprint, NULL);
-    const Kml__KeyStatus *entry = km_state_entry_find(state, token, fingerprint);
-    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-
-    if (worst)
-        status = km_object_status(&worst->object);
-    if (entry && km_status_is_stricter(entry, &status))
-        status = *entry;
-    return status;
-}
-
-Kml__KeyStatus km_store_fingerprint_status(struct km_store *store,
-                                           const uint8_t token_id[KM_ID_LEN],
-                                           struct km_fingerprint fingerprint)
-{
-    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-
-    pthread_rwlock_rdlock(&store->lock);
-    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-    if (token)
-        status = km_fingerprint_status(store->state, token, fingerprint);
-    pthread_rwlock_unlock(&store->lock);
-    return status;
-}
-
-bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
-                                    struct km_fingerprint fingerprint)
-{
-    return km_store_fingerprint_status(store, token_id, fingerprint).state ==
-           KML__KEY_STATUS__STATE__ACTIVE;
-}
-
-bool km_fingerprint_has_key(const struct km_token_state *token, struct km_fingerprint fingerprint)
-{
-    return next_with_fingerprint(token, fingerprint, NULL) != NULL;
+    return record && record->object.class != CKO_PUBLIC_KEY ? record : NULL;
 }
 
 bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km_object *key)
@@ -153,7 +93,7 @@ const struct km_record *km_fingerprint_public_key(const struct km_token_state *t
     const struct km_record *other = NULL;
 
     for (size_t i = 0; i < KM_OBJECTS_PER_COMMAND; i++) {
-        other = next_with_fingerprint(token, key->object.fingerprint, other);
+        other = km_fingerprint_next(token, key->object.fingerprint, other);
         if (!other ||
             (other->object.class == CKO_PUBLIC_KEY && other->label_hash == key->label_hash))
             return other;
@@ -176,8 +116,7 @@ const struct km_object *km_store_next_copy(struct km_store *store,
                                            struct km_fingerprint fingerprint,
                                            struct km_copy_cursor *cursor)
 {
-    struct km_record last = {
-        .object = {.state = cursor->state, .class = cursor->class, .fingerprint = fingerprint}};
+    struct km_record last = {.object = {.class = cursor->class, .fingerprint = fingerprint}};
     const struct km_record *after = cursor->is_started ? &last : NULL;
 
     memcpy(last.object.id, cursor->id, KM_ID_LEN);
@@ -188,7 +127,7 @@ const struct km_object *km_store_next_copy(struct km_store *store,
     if (token && cursor->skips_public_keys)
         record = next_secret_copy(token, fingerprint, after);
     else if (token)
-        record = next_with_fingerprint(token, fingerprint, after);
+        record = km_fingerprint_next(token, fingerprint, after);
     if (record)
         atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1,
                                   memory_order_relaxed);
@@ -199,29 +138,28 @@ const struct km_object *km_store_next_copy(struct km_store *store,
         return NULL;
 
     cursor->is_started = true;
-    cursor->state = record->object.state;
     cursor->class = record->object.class;
     memcpy(cursor->id, record->object.id, KM_ID_LEN);
     return &record->object;
 }
 
-bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fingerprint,
+bool km_state_locate_key(const struct km_state *state, struct km_state_name name,
                          struct km_key_location *ret)
 {
     bool is_found = false;
 
-    if (km_state_entries_locate_deleted(state, fingerprint, ret))
+    if (km_state_entries_locate_deleted(state, name, ret))
         return true;
 
     for (const struct km_token_state *token = km_token_next(state, NULL); token;
          token = km_token_next(state, token)) {
-        if (km_fingerprint_status(state, token, fingerprint).state !=
-            KML__KEY_STATUS__STATE__ACTIVE) {
+        if (km_state_entry_get(state, token, name).state != KML__KEY_STATUS__STATE__ACTIVE) {
             *ret = (struct km_key_location){.token = token->token, .is_revoked = true};
             return true;
         }
 
-        const struct km_record *record = next_secret_copy(token, fingerprint, NULL);
+        const struct km_record *record =
+            next_secret_copy(token, km_state_name_fingerprint(name), NULL);
         if (record && !is_found) {
             *ret = (struct km_key_location){.token = token->token};
             memcpy(ret->id, record->object.id, KM_ID_LEN);
@@ -232,11 +170,11 @@ bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fin
     return is_found;
 }
 
-bool km_store_locate_key(struct km_store *store, struct km_fingerprint fingerprint,
+bool km_store_locate_key(struct km_store *store, struct km_state_name name,
                          struct km_key_location *ret)
 {
     pthread_rwlock_rdlock(&store->lock);
-    bool is_found = km_state_locate_key(store->state, fingerprint, ret);
+    bool is_found = km_state_locate_key(store->state, name, ret);
     pthread_rwlock_unlock(&store->lock);
     return is_found;
 }

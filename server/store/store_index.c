@@ -122,14 +122,6 @@ static struct km_sum record_sum(struct km_state *state, const struct km_record *
     km_hash_bytes(state, record->object.metadata, record->object.metadata_len);
     km_hash_bytes(state, record->object.seal, record->object.seal_len);
     km_hash_u64(state, record->created_index);
-    if (record->object.state != KML__KEY_STATUS__STATE__ACTIVE) {
-        km_hash_u64(state, record->object.state);
-        km_hash_u64(state, record->object.may_process);
-        km_hash_u64(state, record->object.state_ms);
-    }
-
-    if (record->object.is_processing_suspended)
-        km_hash_u64(state, 1);
     if (record->charged_to.len > 0)
         km_hash_bytes(state, record->charged_to.data, record->charged_to.len);
     return km_hash_end(state);

@@ -58,8 +58,6 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
 
     if (!expect_key_set(state, object, ret))
         return false;
-    if (object->status)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a new object must not have a key state");
     if (!km_expect_master_key(state, object, ret))
         return false;
     if (km_record_new(object, &record, &instance, &cause) != KM_OK)
@@ -86,19 +84,8 @@ static void object_changed(struct km_state *state, struct km_token_state *token,
 static bool is_active(const struct km_state *state, const ProtobufCBinaryData *id)
 {
     const struct km_record *record = km_record_find(state, id->data, id->len);
-    return record && record->object.state == KML__KEY_STATUS__STATE__ACTIVE &&
-           !km_destruction_is_scheduled(state, id, 1);
-}
-
-/* Returns the active `record` in the given state. Takes over the caller's reference. */
-static struct km_record *with_status(struct km_record *record, Kml__KeyStatus status)
-{
-    if (status.state == KML__KEY_STATUS__STATE__ACTIVE)
-        return record;
-
-    struct km_record *changed = km_record_with_status(record, &status);
-    km_object_unref(&record->object);
-    return changed;
+    return record &&
+           km_key_state(state, &record->object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
 }
 
 static bool check_adoption(const struct km_state *state, const struct creation *creation,
@@ -107,7 +94,7 @@ static bool check_adoption(const struct km_state *state, const struct creation *
     for (size_t i = 0; i < creation->n; i++) {
         struct km_key_location location;
 
-        if (km_state_locate_key(state, creation->records[i]->object.fingerprint, &location))
+        if (km_state_locate_key(state, creation->records[i]->object.state_name, &location))
             return km_refuse(ret, CKR_FUNCTION_REJECTED,
                              "the key was adopted, imported or revoked concurrently");
     }
@@ -196,43 +183,20 @@ bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *bod
     return is_valid;
 }
 
-/* Returns the more restrictive of two states. It allows processing only if both do. */
-static Kml__KeyStatus tighten(Kml__KeyStatus a, Kml__KeyStatus b)
+/* Stores the state in which an object returns. The backup's state counts too, because a cluster
+ * that was itself restored may have lost a revocation. */
+static void restore_status(struct km_state *state, struct km_token_state *token,
+                           const struct km_record *record, const Kml__Restoration *from)
 {
-    Kml__KeyStatus later = b.state > a.state ? b : a;
-    const Kml__KeyStatus earlier = b.state > a.state ? a : b;
-
-    if (earlier.state == KML__KEY_STATUS__STATE__ACTIVE || earlier.may_process)
-        return later;
-
-    /* If only a suspension forbids processing, record that, so that resuming the key allows it. */
-    bool is_suspension =
-        earlier.is_processing_suspended ||
-        (earlier.state == KML__KEY_STATUS__STATE__SUSPENDED && later.state > earlier.state);
-
-    later.is_processing_suspended =
-        is_suspension && (later.may_process || later.is_processing_suspended);
-    later.may_process = false;
-    return later;
-}
-
-/* Returns the state in which an object returns, and keeps it in a state entry. The backup's state
- * counts too, because a cluster that was itself restored may have lost a revocation. */
-static Kml__KeyStatus restore_status(struct km_state *state, struct km_token_state *token,
-                                     const struct km_record *record, const Kml__Restoration *from)
-{
-    const struct km_fingerprint name =
-        km_state_entry_name(record->object.id, record->object.fingerprint);
-    const Kml__KeyStatus known = km_fingerprint_status(state, token, name);
-    Kml__KeyStatus status = tighten(known, km_series_status(state, token, record, from));
+    const struct km_state_name name = record->object.state_name;
+    const Kml__KeyStatus known = km_state_entry_get(state, token, name);
+    Kml__KeyStatus status = km_status_tighten(known, km_series_status(state, token, record, from));
 
     /* If the token still has the key, that shows whether a suspension has ended since. */
     if (from->status && (from->status->state > KML__KEY_STATUS__STATE__SUSPENDED ||
                          !km_fingerprint_has_copy(token, &record->object)))
-        status = tighten(status, *from->status);
-    if (km_status_is_stricter(&status, &known))
-        km_state_entry_put(state, token, name, &status);
-    return status;
+        status = km_status_tighten(status, *from->status);
+    km_state_entry_put(state, token, name, &status);
 }
 
 /* --- commands --- */
@@ -286,11 +250,9 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     if (is_valid)
         is_valid = km_quota_allows_objects(state, creation.records, creation.n, NULL, ret);
 
-    /* This is the last step that can fail. The result lists only the new objects. */
-    if (is_valid && body->revocation) {
+    /* This is the last step that can fail. */
+    if (is_valid && body->revocation)
         is_valid = km_apply_key_state(state, body->revocation, ret);
-        ret->n_ids = 0;
-    }
 
     if (!is_valid) {
         for (size_t i = 0; i < creation.n; i++)
@@ -299,16 +261,8 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     }
 
     for (size_t i = 0; i < creation.n; i++) {
-        const struct km_object *object = &creation.records[i]->object;
-        Kml__KeyStatus status =
-            km_fingerprint_status(state, creation.tokens[i], object->fingerprint);
-
         if (creation.is_restore)
-            status = restore_status(state, creation.tokens[i], creation.records[i],
-                                    body->restorations[i]);
-
-        /* Importing or unwrapping a revoked key does not reactivate it. */
-        creation.records[i] = with_status(creation.records[i], status);
+            restore_status(state, creation.tokens[i], creation.records[i], body->restorations[i]);
 
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
@@ -339,6 +293,10 @@ static bool replace_check(const struct km_object *old, const struct km_object *o
     if (old->class != object->class || old->key_type != object->key_type)
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
                          "the class and key type of an object cannot change");
+
+    /* Under another name, a key would escape its revocation, even one that is still in progress. */
+    if (memcmp(&old->state_name, &object->state_name, sizeof(old->state_name)) != 0)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "the fingerprint of a key cannot change");
 
     return true;
 }
@@ -380,8 +338,6 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no object");
     if (!expect_key_set(state, body->object, ret))
         return false;
-    if (body->object->status)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "replacing an object cannot change its key state");
     if (!km_expect_master_key(state, body->object, ret))
         return false;
     if (km_record_new(body->object, &record, &instance, &cause) != KM_OK)
@@ -405,9 +361,7 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         return false;
     }
 
-    /* Changing attributes does not reactivate a key. */
     km_record_set_created(record, old->created_index);
-    record = with_status(record, km_object_status(&old->object));
     km_record_drop(state, token, old);
     km_record_add(state, token, record);
     object_changed(state, token, record->object.id, ret);

@@ -125,7 +125,7 @@ bool km_quota_allows_token(const struct km_state *state, const char *owner, cons
 }
 
 bool km_quota_allows_state_entry(const struct km_state *state, const struct km_token_state *token,
-                                 struct km_fingerprint fingerprint, const Kml__KeyState *body,
+                                 struct km_state_name name, const Kml__KeyState *body,
                                  struct km_outcome *ret)
 {
     const Kml__Quota *quota = state->command->quota;
@@ -137,7 +137,8 @@ bool km_quota_allows_state_entry(const struct km_state *state, const struct km_t
         return true;
 
     /* A full quota must not keep an administrator from disabling a key. */
-    if (!body->is_by_client && km_fingerprint_has_key(token, fingerprint))
+    if (!body->is_by_client && (name.kind == KM_STATE_OF_OBJECT ||
+                                km_fingerprint_next(token, km_state_name_fingerprint(name), NULL)))
         return true;
 
     /* An officer can invent owners, so a suspension also counts that officer's other tokens. */

@@ -17,7 +17,6 @@
 enum {
     OBJECT_METADATA = 1,
     OBJECT_SEAL = 2,
-    OBJECT_STATUS = 3,
     OBJECT_CHARGED_TO = 4,
     OBJECT_CREATED_INDEX = 5,
     CREATED_INDEX_LEN = 1 + 8, /* tag and value */
@@ -42,25 +41,22 @@ static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
     return n + km_varint_write(out + n, len);
 }
 
-/* Allocates a record and serializes the object into it in snapshot format. A NULL `status` means
- * active. The caller sets the remaining fields. */
+/* Allocates a record and serializes the object into it in snapshot format. The caller sets the
+ * remaining fields. */
 static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len,
                                     const uint8_t *seal, size_t seal_len,
-                                    const Kml__KeyStatus *status, ProtobufCBinaryData charged_to)
+                                    ProtobufCBinaryData charged_to)
 {
     uint8_t charged_tag[TAG_MAX];
     uint8_t before[TAG_MAX];
     uint8_t inner[TAG_MAX];
     uint8_t between[TAG_MAX];
-    uint8_t last[TAG_MAX];
-    size_t status_len = status ? kml__key_status__get_packed_size(status) : 0;
     size_t metadata_at = put_field(inner, OBJECT_METADATA, metadata_len);
     size_t seal_at = seal_len ? put_field(between, OBJECT_SEAL, seal_len) : 0;
-    size_t status_at = status ? put_field(last, OBJECT_STATUS, status_len) : 0;
     size_t charged_at =
         charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
-    size_t len = metadata_at + metadata_len + seal_at + seal_len + status_at + status_len +
-                 charged_at + charged_to.len + CREATED_INDEX_LEN;
+    size_t len = metadata_at + metadata_len + seal_at + seal_len + charged_at + charged_to.len +
+                 CREATED_INDEX_LEN;
     size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
     struct km_record *record = km_xcalloc(sizeof(*record) + at + len);
 
@@ -78,16 +74,6 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
     }
 
     at += seal_at + seal_len;
-    if (status) {
-        memcpy(record->bytes + at, last, status_at);
-        kml__key_status__pack(status, record->bytes + at + status_at);
-        record->object.state = status->state;
-        record->object.may_process = status->may_process;
-        record->object.is_processing_suspended = status->is_processing_suspended;
-        record->object.state_ms = status->since_ms;
-    }
-
-    at += status_at + status_len;
     if (charged_to.len) {
         memcpy(record->bytes + at, charged_tag, charged_at);
         record->charged_to.data =
@@ -116,13 +102,11 @@ void km_record_set_created(struct km_record *record, uint64_t index)
     record->created_index = index;
 }
 
-static struct km_record *copy_record(const struct km_record *old, const Kml__KeyStatus *status,
-                                     ProtobufCBinaryData charged_to)
+struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBinaryData identity)
 {
     const struct km_object *from = &old->object;
-    bool is_active = status->state == KML__KEY_STATUS__STATE__ACTIVE;
-    struct km_record *record = new_record(from->metadata, from->metadata_len, from->seal,
-                                          from->seal_len, is_active ? NULL : status, charged_to);
+    struct km_record *record =
+        new_record(from->metadata, from->metadata_len, from->seal, from->seal_len, identity);
     struct km_object *object = &record->object;
 
     memcpy(object->id, from->id, KM_ID_LEN);
@@ -131,43 +115,14 @@ static struct km_record *copy_record(const struct km_record *old, const Kml__Key
     object->class = from->class;
     object->key_type = from->key_type;
     object->is_private = from->is_private;
-    object->fingerprint = km_fingerprint_of(object->class, object->metadata, object->metadata_len);
+    object->fingerprint = from->fingerprint;
+    object->state_name = from->state_name;
     record->has_cka_id = old->has_cka_id;
     record->has_label = old->has_label;
     record->cka_id_hash = old->cka_id_hash;
     record->label_hash = old->label_hash;
     km_record_set_created(record, old->created_index);
     return record;
-}
-
-struct km_record *km_record_with_status(const struct km_record *record,
-                                        const Kml__KeyStatus *status)
-{
-    return copy_record(record, status, record->charged_to);
-}
-
-Kml__KeyStatus km_object_status(const struct km_object *object)
-{
-    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-
-    status.state = object->state;
-    status.may_process = object->may_process;
-    status.is_processing_suspended = object->is_processing_suspended;
-    status.since_ms = object->state_ms;
-    return status;
-}
-
-struct km_record *km_record_charged_to(const struct km_record *record, ProtobufCBinaryData identity)
-{
-    const Kml__KeyStatus status = km_object_status(&record->object);
-
-    return copy_record(record, &status, identity);
-}
-
-bool km_status_is_valid(const Kml__KeyStatus *status)
-{
-    return !status || (status->state > KML__KEY_STATUS__STATE__ACTIVE &&
-                       status->state <= KML__KEY_STATUS__STATE__COMPROMISED);
 }
 
 enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
@@ -184,15 +139,12 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
 
     if (km_has_unknown_fields(&metadata->base))
         err = km_fail(error, KM_ERR_VERSION, "object metadata has an unknown field");
-    else if (!km_status_is_valid(from->status))
-        err = km_fail(error, KM_ERR_CORRUPT, "object has an invalid key state");
     else
         err = km_metadata_check_stored(metadata, packed, error);
     if (err)
         goto out;
 
-    record = new_record(packed->data, packed->len, seal->data, seal->len, from->status,
-                        from->charged_to);
+    record = new_record(packed->data, packed->len, seal->data, seal->len, from->charged_to);
     km_record_set_created(record, from->created_index);
     memcpy(record->object.id, metadata->id.data, KM_ID_LEN);
     memcpy(record->object.token, metadata->token.data, KM_ID_LEN);
@@ -202,6 +154,7 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
     record->object.is_private = metadata->is_private;
     record->object.fingerprint =
         km_fingerprint_of(metadata->class_, record->object.metadata, record->object.metadata_len);
+    record->object.state_name = km_state_name_of(record->object.fingerprint, record->object.id);
 
     for (size_t i = 0; i < metadata->n_attrs; i++)
         index_attr(record, metadata->attrs[i]);

@@ -81,6 +81,7 @@ struct km_version km_store_version_of(struct km_store *store, const uint8_t id[K
         memcpy(ret.series, series->id.data, KM_ID_LEN);
         ret.number = version->number;
         ret.current = series->current;
+        ret.first_name = km_state_name_from(series->first_name);
         ret.mode = series->mode;
         ret.is_prepared = version->is_prepared;
         ret.awaits_backup = version->awaits_backup;

@@ -28,6 +28,7 @@ struct km_version {
     Kml__Series__Mode mode; /* NONE: the object was never rotated */
     bool is_prepared;       /* as in kml.SeriesVersion */
     bool awaits_backup;
+    struct km_state_name first_name; /* as in kml.Series */
 };
 
 /* True for the current version, and for an object that was never rotated. */
@@ -60,5 +61,12 @@ size_t km_series_limit(Kml__Series__Mode mode);
 
 /* Returns the number of versions that are not destroyed. */
 size_t km_series_count(const Kml__Series *series);
+
+/* Returns the name of the state entry for the whole key with the series `id`. */
+struct km_state_name km_series_state_name(const uint8_t id[KM_ID_LEN]);
+
+/* The same for a secret. It goes by its name and its token's label, because the id of its series
+ * changes with the token. */
+struct km_state_name km_secret_state_name(const char *token_label, ProtobufCBinaryData name);
 
 #endif

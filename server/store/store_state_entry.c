@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A state entry records that a key fingerprint is suspended or revoked, independently of any
- * object, so that importing or unwrapping the same key does not make it usable again. A token
- * has at most one for each fingerprint. A quota limits those that clients cause by retiring
- * versions.
+ * A state entry records that a key is suspended or revoked. It is the only place of that state, and
+ * outlasts the key's objects, so that importing, unwrapping or restoring the key does not make it
+ * usable again. A quota limits the entries that clients cause by retiring versions.
  *
- * When a token is deleted, its state entries wait for the next token with the same label. They are
+ * When a token is deleted, its entries wait for the next token with the same label. They are
  * stored under the number of a set, so that they can change hands without being rewritten. A new
  * set is numbered like its token's slot, which is never used again.
  *
@@ -24,45 +23,100 @@
 #include <string.h>
 #include <sys/param.h>
 
-struct km_fingerprint km_state_entry_name(const uint8_t id[KM_ID_LEN],
-                                          struct km_fingerprint fingerprint)
+static_assert(KM_ID_LEN == KM_FINGERPRINT_LEN, "km_state_name.id holds either");
+
+/* --- names --- */
+
+struct km_state_name km_state_name_of(struct km_fingerprint fingerprint, const uint8_t *id)
 {
-    if (fingerprint.len > 0)
-        return fingerprint;
-    return km_fingerprint_from(km_bytes(id, KM_ID_LEN));
+    struct km_state_name name = {0};
+
+    if (fingerprint.len > 0) {
+        name.kind = KM_STATE_OF_FINGERPRINT;
+        memcpy(name.id, fingerprint.data, sizeof(name.id));
+    } else if (id) {
+        name.kind = KM_STATE_OF_OBJECT;
+        memcpy(name.id, id, sizeof(name.id));
+    }
+
+    return name;
 }
 
-static struct km_state_entry_key key_of(uint64_t set, struct km_fingerprint fingerprint)
+struct km_state_name km_state_name_from(ProtobufCBinaryData field)
 {
-    struct km_state_entry_key key = {.set = htobe64(set)};
+    struct km_state_name name = {0};
 
-    assert(fingerprint.len == KM_FINGERPRINT_LEN);
-    memcpy(key.fingerprint, fingerprint.data, KM_FINGERPRINT_LEN);
-    return key;
+    if (field.len == sizeof(name))
+        memcpy(&name, field.data, sizeof(name));
+    return name;
+}
+
+ProtobufCBinaryData km_state_name_bytes(const struct km_state_name *name)
+{
+    return km_bytes(name, name->kind ? sizeof(*name) : 0);
+}
+
+struct km_fingerprint km_state_name_fingerprint(struct km_state_name name)
+{
+    if (name.kind != KM_STATE_OF_FINGERPRINT)
+        return (struct km_fingerprint){.len = 0};
+    return km_fingerprint_from(km_bytes(name.id, sizeof(name.id)));
+}
+
+/* --- entries --- */
+
+bool km_status_is_valid(const Kml__KeyStatus *status)
+{
+    return !status || (status->state > KML__KEY_STATUS__STATE__ACTIVE &&
+                       status->state <= KML__KEY_STATUS__STATE__COMPROMISED);
+}
+
+Kml__KeyStatus km_status_tighten(Kml__KeyStatus a, Kml__KeyStatus b)
+{
+    Kml__KeyStatus later = b.state > a.state ? b : a;
+    const Kml__KeyStatus earlier = b.state > a.state ? a : b;
+
+    later.is_whole_key |= earlier.is_whole_key;
+    if (earlier.state == KML__KEY_STATUS__STATE__ACTIVE || earlier.may_process)
+        return later;
+
+    /* If only a suspension forbids processing, record that, so that resuming the key allows it. */
+    bool is_suspension =
+        earlier.is_processing_suspended ||
+        (earlier.state == KML__KEY_STATUS__STATE__SUSPENDED && later.state > earlier.state);
+
+    later.is_processing_suspended =
+        is_suspension && (later.may_process || later.is_processing_suspended);
+    later.may_process = false;
+    return later;
 }
 
 static const Kml__KeyStatus *find_in_set(const struct km_state *state, uint64_t set,
-                                         struct km_fingerprint fingerprint)
+                                         struct km_state_name name)
 {
-    if (fingerprint.len == 0)
-        return NULL;
+    const struct km_state_entry_key key = {htobe64(set), name};
 
-    const struct km_state_entry_key key = key_of(set, fingerprint);
     return km_table_get(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key));
 }
 
-const Kml__KeyStatus *km_state_entry_find(const struct km_state *state,
-                                          const struct km_token_state *token,
-                                          struct km_fingerprint fingerprint)
+Kml__KeyStatus km_state_entry_get(const struct km_state *state, const struct km_token_state *token,
+                                  struct km_state_name name)
 {
-    return find_in_set(state, token->entry_set, fingerprint);
+    const Kml__KeyStatus *entry = token ? find_in_set(state, token->entry_set, name) : NULL;
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    /* A reader can still hold a revoked key of a token that has just been deleted. */
+    if (!token)
+        status.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    return entry ? *entry : status;
 }
 
 void km_state_entry_put(struct km_state *state, struct km_token_state *token,
-                        struct km_fingerprint fingerprint, const Kml__KeyStatus *status)
+                        struct km_state_name name, const Kml__KeyStatus *status)
 {
-    const struct km_state_entry_key key = key_of(token->entry_set, fingerprint);
+    const struct km_state_entry_key key = {htobe64(token->entry_set), name};
 
+    assert(name.kind != 0);
     if (status->state == KML__KEY_STATUS__STATE__ACTIVE)
         km_table_remove(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key));
     else
@@ -110,7 +164,7 @@ bool km_state_entries_check_label(const struct km_state *state, const struct km_
                      KM_STEPS_PER_COMMAND);
 }
 
-/* Moves the state entries of `set` to the token. Of two for one fingerprint, the stricter stays. */
+/* Moves the state entries of `set` to the token. Of two for one name, the stricter stays. */
 static void merge_set(struct km_state *state, struct km_token_state *token, uint64_t set)
 {
     struct km_state_entry_key key = {.set = htobe64(set)};
@@ -118,12 +172,10 @@ static void merge_set(struct km_state *state, struct km_token_state *token, uint
 
     while ((status = km_table_seek(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key),
                                    KM_ENTRY_SET_LEN, true /* is_inclusive */))) {
-        const struct km_fingerprint fingerprint =
-            km_fingerprint_from(km_bytes(key.fingerprint, KM_FINGERPRINT_LEN));
-        const Kml__KeyStatus *own = km_state_entry_find(state, token, fingerprint);
+        const Kml__KeyStatus merged =
+            km_status_tighten(km_state_entry_get(state, token, key.name), *status);
 
-        if (!own || km_status_is_stricter(status, own))
-            km_state_entry_put(state, token, fingerprint, status);
+        km_state_entry_put(state, token, key.name, &merged);
         km_table_remove(state, KM_TABLE_STATE_ENTRIES, &key, sizeof(key));
     }
 
@@ -152,7 +204,7 @@ void km_state_entries_inherit(struct km_state *state, struct km_token_state *tok
 
 struct search {
     const struct km_state *state;
-    struct km_fingerprint fingerprint;
+    struct km_state_name name;
     struct km_key_location location;
 };
 
@@ -162,7 +214,7 @@ static bool search_deleted(void *arg, ProtobufCBinaryData label, const void *val
     struct km_token *token = &search->location.token;
     const Kml__Token *deleted = value;
 
-    if (!find_in_set(search->state, deleted->entry_set, search->fingerprint))
+    if (!find_in_set(search->state, deleted->entry_set, search->name))
         return true;
 
     memcpy(token->label, label.data, MIN(label.len, sizeof(token->label) - 1));
@@ -170,10 +222,10 @@ static bool search_deleted(void *arg, ProtobufCBinaryData label, const void *val
     return false;
 }
 
-bool km_state_entries_locate_deleted(const struct km_state *state,
-                                     struct km_fingerprint fingerprint, struct km_key_location *ret)
+bool km_state_entries_locate_deleted(const struct km_state *state, struct km_state_name name,
+                                     struct km_key_location *ret)
 {
-    struct search search = {.state = state, .fingerprint = fingerprint};
+    struct search search = {.state = state, .name = name};
 
     km_table_each(state, KM_TABLE_DELETED_TOKENS, search_deleted, &search);
     if (search.location.is_revoked)

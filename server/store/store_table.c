@@ -208,7 +208,8 @@ static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCB
     case KM_TABLE_PIN_ATTEMPTS:
         return km_pin_attempts_are_valid(key, value);
     case KM_TABLE_STATE_ENTRIES:
-        return key.len == sizeof(struct km_state_entry_key) && km_status_is_valid(value);
+        return key.len == sizeof(struct km_state_entry_key) && key.data[KM_ENTRY_SET_LEN] != 0 &&
+               km_status_is_valid(value);
     case KM_TABLE_AUDIT_HEADS:
         return ((const Kml__AuditHead *)value)->hash.len == KM_DIGEST_LEN &&
                state->tables[table].n < KM_AUDIT_HEADS_MAX;

@@ -92,7 +92,8 @@ static bool is_version_suspended(const struct km_state *state, const Kml__Series
         const struct km_record *record =
             km_record_find(state, version->ids[i].data, version->ids[i].len);
 
-        if (record && record->object.state == KML__KEY_STATUS__STATE__SUSPENDED)
+        if (record &&
+            km_key_state(state, &record->object).stored.state == KML__KEY_STATUS__STATE__SUSPENDED)
             return true;
     }
 
@@ -110,7 +111,8 @@ static bool is_active(const struct km_state *state, const Kml__SeriesVersion *ve
         const struct km_record *record =
             km_record_find(state, version->ids[i].data, version->ids[i].len);
 
-        if (!record || record->object.state != KML__KEY_STATUS__STATE__ACTIVE)
+        if (!record ||
+            km_key_state(state, &record->object).stored.state != KML__KEY_STATUS__STATE__ACTIVE)
             return false;
     }
 
@@ -170,73 +172,85 @@ static bool is_well_formed(const Kml__NewVersion *version, struct km_record *con
     return is_in_token(records[n - 1], records[0]->object.token);
 }
 
-/* The hash covers the token's label and not its id, so that it outlasts the token. */
-static void hash_secret_name(const char *token_label, const struct km_record *secret,
-                             uint8_t ret[KM_DIGEST_LEN])
+struct km_state_name km_series_state_name(const uint8_t id[KM_ID_LEN])
 {
-    uint64_t name = htobe64(secret->label_hash);
+    struct km_state_name name = {.kind = KM_STATE_OF_SERIES};
+
+    memcpy(name.id, id, KM_ID_LEN);
+    return name;
+}
+
+/* The hash covers the token's label and not its id, so that it outlasts the token. */
+static struct km_state_name hash_secret_name(const char *token_label, uint64_t label_hash)
+{
+    uint64_t name = htobe64(label_hash);
     uint8_t input[KM_DIGEST_LEN + sizeof(name)];
+    uint8_t digest[KM_DIGEST_LEN];
 
     km_xsha256((const uint8_t *)token_label, km_token_label_len(token_label), input);
     memcpy(input + KM_DIGEST_LEN, &name, sizeof(name));
-    km_xsha256(input, sizeof(input), ret);
+    km_xsha256(input, sizeof(input), digest);
+    return km_series_state_name(digest);
 }
 
-/* Returns the name of the state entry for a whole series, of which `record` (or NULL) is a version.
- * A secret goes by its name and its token's label, because the id of its series changes with the
- * token. */
-static struct km_fingerprint state_entry_name(const struct km_token_state *token,
-                                              ProtobufCBinaryData id,
-                                              const struct km_record *record)
+struct km_state_name km_secret_state_name(const char *token_label, ProtobufCBinaryData name)
 {
-    uint8_t digest[KM_DIGEST_LEN];
+    return hash_secret_name(token_label, km_name_hash(name.data, name.len));
+}
 
-    if (!record || record->object.class != CKO_DATA)
-        return km_fingerprint_from(id);
+/* Returns the state name of the series `id`, of which `record` (or NULL) is a version. */
+static struct km_state_name whole_key_name(const struct km_token_state *token,
+                                           ProtobufCBinaryData id, const struct km_record *record)
+{
+    if (record && record->object.class == CKO_DATA)
+        return hash_secret_name(token->token.label, record->label_hash);
+    return km_series_state_name(id.data);
+}
 
-    hash_secret_name(token->token.label, record, digest);
-    return km_fingerprint_from(km_bytes(digest, KM_FINGERPRINT_LEN));
+static bool is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
+{
+    if (a->state != b->state)
+        return a->state > b->state;
+    return !a->may_process && b->may_process;
 }
 
 /* Records the state of a whole key. A recorded revocation is never replaced by a less strict state,
  * whereas a recorded suspension is replaced by any state. */
 static void update_state_entry(struct km_state *state, struct km_token_state *token,
-                               struct km_fingerprint name, Kml__KeyStatus status)
+                               struct km_state_name name, Kml__KeyStatus status)
 {
-    const Kml__KeyStatus *old = km_state_entry_find(state, token, name);
+    const Kml__KeyStatus old = km_state_entry_get(state, token, name);
 
-    if (old && old->state > KML__KEY_STATUS__STATE__SUSPENDED &&
-        km_status_is_stricter(old, &status)) {
+    if (old.state > KML__KEY_STATUS__STATE__SUSPENDED && is_stricter(&old, &status)) {
         /* Treat the right to process as for existing versions: a suspension withholds it until the
          * key is resumed, and a revocation withdraws it. */
-        bool had_right = old->may_process || old->is_processing_suspended;
+        bool had_right = old.may_process || old.is_processing_suspended;
         bool may_process = status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
         bool is_suspension = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
 
-        status = *old;
+        status = old;
         status.may_process = had_right && may_process;
         status.is_processing_suspended = had_right && !may_process && is_suspension;
         km_state_entry_put(state, token, name, &status);
         return;
     }
 
-    if (old && old->state > KML__KEY_STATUS__STATE__SUSPENDED)
-        status.since_ms = MAX(status.since_ms, old->since_ms);
+    if (old.state > KML__KEY_STATUS__STATE__SUSPENDED)
+        status.since_ms = MAX(status.since_ms, old.since_ms);
 
     km_state_entry_put(state, token, name, &status);
 }
 
 void km_series_set_status(struct km_state *state, struct km_token_state *token,
-                          ProtobufCBinaryData id, Kml__KeyStatus status, uint64_t since_ms)
+                          ProtobufCBinaryData id, Kml__KeyStatus status)
 {
     const Kml__Series *old = km_series_find(state, id.data, id.len);
     const Kml__SeriesVersion *last = old ? km_series_last(old) : NULL;
     const struct km_record *record =
         last ? km_record_find(state, last->ids[0].data, last->ids[0].len) : NULL;
 
-    status.since_ms = since_ms;
-    if (id.len == KM_ID_LEN)
-        update_state_entry(state, token, state_entry_name(token, id, record), status);
+    status.since_ms = state->time_ms;
+    update_state_entry(state, token, whole_key_name(token, id, record), status);
     if (!old)
         return;
 
@@ -376,10 +390,9 @@ static void continue_numbers(const struct km_state *state, Kml__Series *series,
                              const struct km_record *secret)
 {
     const char *label = km_token_find(state, secret->object.token, KM_ID_LEN)->token.label;
-    uint8_t digest[KM_DIGEST_LEN];
+    const struct km_state_name name = hash_secret_name(label, secret->label_hash);
 
-    hash_secret_name(label, secret, digest);
-    series->name_hash = copy_bytes(digest, NAME_HASH_LEN);
+    series->name_hash = copy_bytes(name.id, NAME_HASH_LEN);
 
     const Kml__Series *used = find_used_numbers(state, series);
     if (used) {
@@ -410,9 +423,11 @@ static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *
     }
 
     Kml__SeriesVersion *first = append_version(state, series, body->first->creator);
+    const struct km_record *key = km_record_find(state, body->series.data, KM_ID_LEN);
 
+    series->first_name = copy_bytes(&key->object.state_name, sizeof(key->object.state_name));
     first->created_ms = body->first->created_ms;
-    first->created_index = km_record_find(state, body->series.data, KM_ID_LEN)->created_index;
+    first->created_index = key->created_index;
     for (size_t i = 0; i < body->first->n_ids; i++)
         link_object(state, series, first, body->first->ids[i].data);
 
@@ -554,18 +569,12 @@ bool km_series_check_restorations(const struct km_state *state, const Kml__Objec
     return true;
 }
 
-static bool has_state_entry_anywhere(const struct km_state *state, struct km_fingerprint name)
-{
-    struct km_key_location location;
-
-    return km_state_locate_key(state, name, &location) && location.is_revoked;
-}
-
 Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_token_state *token,
                                 const struct km_record *record, const Kml__Restoration *restoration)
 {
-    const struct km_fingerprint name = state_entry_name(token, restoration->place->series, record);
-    const Kml__KeyStatus *entry = km_state_entry_find(state, token, name);
+    const Kml__VersionPlace *place = restoration->place;
+    Kml__KeyStatus whole =
+        km_state_entry_get(state, token, whole_key_name(token, place->series, record));
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
     /* The result applies to all keys with this value, so neither a public key nor a mere doubt may
@@ -573,22 +582,25 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
     bool has_copy = km_fingerprint_has_copy(token, &record->object);
     if (has_copy && record->object.class == CKO_PUBLIC_KEY)
         return status;
-    if (entry && restoration->created_ms < entry->since_ms)
-        return *entry;
+    if (restoration->created_ms < whole.since_ms)
+        return whole;
     if (has_copy)
         return status;
 
     /* Suspend the doubtful cases, so that an officer decides. A later date may be from a wrong
-     * clock, a token keeps its state entries when it is initialized with another label, and the key
+     * clock, a token keeps its entries when it is initialized with another label, and the key
      * may be the copy of a revoked key's destroyed version. */
-    bool is_doubtful = has_state_entry_anywhere(state, name);
-    for (size_t i = 0; i < restoration->place->n_series_of_copies && !is_doubtful; i++)
-        is_doubtful = has_state_entry_anywhere(
-            state, km_fingerprint_from(restoration->place->series_of_copies[i]));
+    for (size_t i = 0; i < place->n_key_names; i++) {
+        const struct km_state_name name = km_state_name_from(place->key_names[i]);
+        const Kml__KeyStatus other = km_state_entry_get(state, token, name);
 
-    if (is_doubtful) {
+        if (name.kind == KM_STATE_OF_SERIES || other.is_whole_key)
+            whole = km_status_tighten(whole, other);
+    }
+
+    if (whole.state != KML__KEY_STATUS__STATE__ACTIVE || restoration->is_doubtful) {
         status.state = KML__KEY_STATUS__STATE__SUSPENDED;
-        status.may_process = entry && entry->may_process;
+        status.may_process = whole.may_process && !restoration->is_doubtful;
         status.since_ms = state->time_ms;
     }
 
@@ -631,6 +643,7 @@ static Kml__Series *restore_series(struct km_state *state, const Kml__VersionPla
     if (first != record && is_in_token(first, record->object.token) && !is_linked(state, first))
         link_first(state, series, first);
 
+    series->first_name = copy_bytes(place->first_name.data, place->first_name.len);
     series->current = series->newest = place->current;
     series->newest_index = 0;
     return series;

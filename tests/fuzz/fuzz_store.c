@@ -176,7 +176,7 @@ static const char *const commands[] = {
     "object_replace { object { metadata { id: 16 " IN_TOKEN "version: 2 " KEY
     "} seal: 32 } expect_version: 1 }",
     "objects_used { ids: " KEY_ID "ids: 16 }",
-    "key_state { token: 16 ids: " KEY_ID "status { state: COMPROMISED } }",
+    "key_state { token: 16 names: 'Fan invented key.' status { state: COMPROMISED } }",
     "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1000 }",
     "destruction_cancel { token: 16 ids: " KEY_ID "}",
     "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1 is_by_officer: 1 }",
@@ -186,10 +186,12 @@ static const char *const commands[] = {
     "object_destroy { token: 16 ids: 16 }",
     CREATE V1 AS_KEY "}",
     CREATE V2 AS_KEY STAGED "first { ids: " V1 "} replaces_current: 1 } "
-                            "revocation { token: 16 ids: " V1 "status { state: COMPROMISED } } }",
+                            "revocation { token: 16 names: 'Oid of version 1.' "
+                            "status { state: COMPROMISED } } }",
     CREATE V3 AS_KEY STAGED "has_expectation: 1 expect_newest: 2 } }",
     "version_promote { series: " V1 "number: 3 }",
-    "key_state { token: 16 ids: " V2 "status { state: DEACTIVATED } spares_current: 1 }",
+    "key_state { token: 16 names: 'Oid of version 2.' retired_id: " V2
+    "status { state: DEACTIVATED } }",
     CREATE S1 AS_SECRET "} }",
     CREATE S2 AS_SECRET "expect_newest: 1 awaits_backup: 1 } }",
     "backup_record { index: 26 }", /* the position of the previous command */
@@ -201,7 +203,7 @@ static const char *const commands[] = {
     "pin_attempt { " ATTEMPT "}",
     "pin_attempt { " ATTEMPT "is_good: 1 }",
     "token_set { token: 16 expect_instance: 1 is_strict: 1 }",
-    "key_state { token: 16 series: 16 status { state: SUSPENDED } }",
+    "key_state { token: 16 names: 'Oid of version 3.' series: " V1 "status { state: SUSPENDED } }",
     "audit_head { server: 1 sequence: 7 hash: 32 }",
     "auto_promote { voters: 3 after_s: 600 }",
     "origin { session: 1 number: 1 hash: 32 identity: " ALICE "} tick { }",

@@ -367,3 +367,14 @@ const uint8_t *digest_of(const struct fixture *f)
     assert_int_equal(index, km_store_index(f->store));
     return digest;
 }
+
+struct km_state_name state_name_of(struct fixture *f, uint64_t id)
+{
+    const struct km_object *object = km_store_object(f->store, id_of(id));
+    struct km_state_name name = km_state_name_of((struct km_fingerprint){0}, id_of(id));
+
+    if (object)
+        name = object->state_name;
+    km_object_unref(object);
+    return name;
+}

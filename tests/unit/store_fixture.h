@@ -100,6 +100,9 @@ Kml__Result *object_replace_as(struct fixture *f, const struct test_object *test
                                struct requester requester);
 Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id);
 
+/* Returns the state name of the object `id`, which need not exist. */
+struct km_state_name state_name_of(struct fixture *f, uint64_t id);
+
 /* Returns the store's digest in a static buffer that is reused after four calls. */
 const uint8_t *digest_of(const struct fixture *f);
 

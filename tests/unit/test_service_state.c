@@ -517,38 +517,6 @@ static void a_revoked_key_does_not_return_under_another_type(void **state)
               CKR_KEY_FUNCTION_NOT_PERMITTED);
 }
 
-static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(void **state)
-{
-    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-    Kml__KeyState body = KML__KEY_STATE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-    Kml__Result *result = NULL;
-    struct saved key;
-    struct saved copy;
-
-    (void)state;
-
-    make_aes(&key, false /* is_open */);
-    save(&copy, send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
-    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &copy.id, NULL), false,
-              CKR_OK);
-
-    /* Only the first of the revocation's log entries. */
-    status.state = KML__KEY_STATUS__STATE__COMPROMISED;
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, app.token};
-    body.status = &status;
-    body.ids = &key.id;
-    body.n_ids = 1;
-    command.body_case = KML__COMMAND__BODY_KEY_STATE;
-    command.key_state = &body;
-    assert_int_equal(km_service_propose(fixture_service, &command, 60000, &result), KM_OK);
-    kml__result__free_unpacked(result, NULL);
-
-    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &copy.id, NULL), false,
-              CKR_KEY_FUNCTION_NOT_PERMITTED);
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -563,7 +531,6 @@ int main(void)
         cmocka_unit_test(a_revocation_reaches_more_copies_than_one_command_holds),
         cmocka_unit_test(destroying_a_key_does_not_clear_its_state),
         cmocka_unit_test(a_revoked_key_does_not_return_under_another_type),
-        cmocka_unit_test(an_interrupted_revocation_stops_the_copies_that_it_did_not_reach),
     };
 
     return cmocka_run_group_tests(tests, setup, fixture_teardown);

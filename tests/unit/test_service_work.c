@@ -5,10 +5,12 @@
  */
 #include "tests/unit/server_fixture.h"
 
+#include "common/wire/message.h"
 #include "server/service/state/state_private.h"
 #include "server/service/state/usage.h"
 #include "server/store/store_last_use.h"
 #include "server/store/store_policy.h"
+#include "server/store/store_series.h"
 #include "server/store/store_tree.h"
 
 #include <pthread.h>
@@ -23,7 +25,7 @@ static _Thread_local struct work {
     size_t steps; /* through an index */
     size_t steps_in_hold;
     size_t steps_in_hold_max;
-    size_t keys_in_command_max;
+    size_t state_commands;
 } work;
 
 /* Called once, when the next command has been admitted but is not yet committed. */
@@ -80,9 +82,7 @@ enum km_err __wrap_km_replica_change(struct km_replica *replica, Kml__Command *c
     if (callback)
         callback();
 
-    if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
-        command->key_state->n_ids > work.keys_in_command_max)
-        work.keys_in_command_max = command->key_state->n_ids;
+    work.state_commands += command->body_case == KML__COMMAND__BODY_KEY_STATE;
     return __real_km_replica_change(replica, command, timeout_ms, ret_index, ret);
 }
 
@@ -151,54 +151,129 @@ static void a_search_compares_each_value_once_and_without_the_lock(void **state)
     assert_int_equal(count_matches(attributes), 0);
 }
 
-/* Counts the work of revoking a key that has `n` copies with labels of `label_len` bytes. */
-static void revoke_copies(const char *token, size_t n, size_t label_len)
+/* Makes a token with a key pair, for the client `app` and the officer `other`. */
+static Kmw__Reply *make_token_with_pair(const char *label)
+{
+    caller_init(&app, "client/app");
+    make_token(&app, label);
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
+
+    caller_init(&other, "officer/eve");
+    memcpy(other.token, app.token, sizeof(other.token));
+    return make_pair(&app, "key");
+}
+
+static Kmw__Reply *revoke_key(ProtobufCBinaryData *id, ProtobufCBinaryData fingerprint)
 {
     Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
-    caller_init(&app, "client/app");
-    make_token(&app, token);
-    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
-
-    Kmw__Reply *pair = make_pair(&app, "key");
-    ProtobufCBinaryData *id = &pair->objects->objects[0]->id;
-    Kmw__Template *attributes = t_new();
-
-    add_large(attributes, CKA_LABEL, label_len);
-    for (size_t i = 0; i < n; i++)
-        assert_int_equal(rv_of(send_large(&app, req_copy(id, NULL, attributes), true)), CKR_OK);
-
     body.ids = id;
     body.n_ids = 1;
+    body.fingerprint = fingerprint;
     body.state = KMW__KEY_STATE__KEY_COMPROMISED;
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
-    caller_init(&other, "officer/eve");
-    memcpy(other.token, app.token, sizeof(other.token));
+    return send_large(&other, &request, true);
+}
 
-    work = (struct work){0};
+static ProtobufCBinaryData victim_id;
+
+static void rotate_victim(void)
+{
+    Kmw__Key key = KMW__KEY__INIT;
+    Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    key.id = victim_id;
+    body.key = &key;
+    body.mode = KMW__ROTATION_MODE__ROTATION_STAGED;
+    request.op_case = KMW__REQUEST__OP_KEY_ROTATE;
+    request.key_rotate = &body;
+    EXPECT_RV(&app, &request, true, CKR_OK);
+}
+
+static Kml__KeyStatus__State state_of_victim(uint32_t version)
+{
+    const struct km_object *key = km_store_version_object(fixture_store, victim_id.data, version);
+
+    assert_non_null(key);
+    Kml__KeyStatus__State state = km_store_key_state(fixture_store, key).stored.state;
+    km_object_unref(key);
+    return state;
+}
+
+static void a_revocation_reaches_the_first_rotation_that_overtakes_it(void **state)
+{
+    Kmw__Reply *pair = make_token_with_pair("overtaken");
+
+    (void)state;
+    victim_id = pair->objects->objects[1]->id;
+    before_commit = rotate_victim;
+    assert_int_equal(rv_of(revoke_key(&victim_id, (ProtobufCBinaryData){0})), CKR_OK);
+    assert_int_equal(state_of_victim(2), KML__KEY_STATUS__STATE__COMPROMISED);
+    rv_of(pair);
+}
+
+static void forbid_revoking_victim(void)
+{
+    static const char policy[] = "format: 1\n"
+                                 "classes: {kept: {label: victim}}\n"
+                                 "rules: [{id: open, who: anyone, allow: all},\n"
+                                 "  {id: keep, who: anyone, forbid: [revoke], class: kept}]\n";
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__PolicyApply body = KMW__POLICY_APPLY__INIT;
+
+    body.text = km_text_bytes(policy);
+    body.expect_version = km_store_policy_version(fixture_store);
+    request.op_case = KMW__REQUEST__OP_POLICY_APPLY;
+    request.policy_apply = &body;
     EXPECT_RV(&other, &request, true, CKR_OK);
+}
+
+static void a_rotation_does_not_extend_a_revocation_to_another_key(void **state)
+{
+    Kmw__Reply *pair = make_token_with_pair("rotated");
+    const struct km_object *decoy =
+        km_store_object(fixture_store, pair->objects->objects[1]->id.data);
+
+    (void)state;
+    forbid_revoking_victim();
+
+    Kmw__Reply *victim = make_pair(&app, "victim");
+    victim_id = victim->objects->objects[1]->id;
+    before_commit = rotate_victim;
+
+    Kmw__Reply *reply =
+        revoke_key(&victim_id, km_bytes(decoy->fingerprint.data, KM_FINGERPRINT_LEN));
+    assert_int_not_equal(rv_of(reply), CKR_OK);
+    assert_int_equal(state_of_victim(1), KML__KEY_STATUS__STATE__ACTIVE);
+    assert_int_equal(state_of_victim(2), KML__KEY_STATUS__STATE__ACTIVE);
+
+    km_object_unref(decoy);
+    rv_of(victim);
     rv_of(pair);
 }
 
 static void revoking_many_copies_takes_linear_work_in_short_steps(void **state)
 {
     enum { COPIES = 512 };
+    Kmw__Reply *pair = make_token_with_pair("many");
+    ProtobufCBinaryData *id = &pair->objects->objects[1]->id;
+    Kmw__Template *attributes = t_new();
 
     (void)state;
-    revoke_copies("many", COPIES, 1);
+    for (size_t i = 0; i < COPIES; i++)
+        EXPECT_RV(&app, req_copy(id, NULL, attributes), true, CKR_OK);
+
+    work = (struct work){0};
+    assert_int_equal(rv_of(revoke_key(id, (ProtobufCBinaryData){0})), CKR_OK);
+    assert_int_equal(work.state_commands, 2);
     assert_in_range(work.steps_in_hold_max, 1, 64);
 
-    /* One of these passes lists the effects. */
-    assert_in_range(work.steps, COPIES, 4 * COPIES);
-}
-
-static void one_command_revokes_few_large_copies(void **state)
-{
-    (void)state;
-    revoke_copies("large", 40, VALUE_LEN);
-    assert_in_range(work.keys_in_command_max, 2, KM_COMMAND_MAX / VALUE_LEN + 1);
+    /* The effects, the audit records and the reply list the copies. */
+    assert_in_range(work.steps, COPIES, 3 * COPIES);
+    rv_of(pair);
 }
 
 static void write_while_a_large_change_is_uncommitted(void)
@@ -252,7 +327,7 @@ static void looking_for_a_secret_copy_skips_the_public_keys(void **state)
 
     work = (struct work){0};
     assert_false(km_store_has_copy(fixture_store, key));
-    assert_true(km_store_locate_key(fixture_store, key->fingerprint, &location));
+    assert_true(km_store_locate_key(fixture_store, key->state_name, &location));
     assert_in_range(work.steps_in_hold_max, 1, 32);
 
     EXPECT_RV(&app, req_copy(&pair->objects->objects[1]->id, NULL, t_new()), true, CKR_OK);
@@ -343,11 +418,12 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_search_compares_each_value_once_and_without_the_lock),
+        cmocka_unit_test(a_revocation_reaches_the_first_rotation_that_overtakes_it),
         cmocka_unit_test(revoking_many_copies_takes_linear_work_in_short_steps),
-        cmocka_unit_test(one_command_revokes_few_large_copies),
         cmocka_unit_test(an_identity_has_one_large_uncommitted_change),
         cmocka_unit_test(looking_for_a_secret_copy_skips_the_public_keys),
         cmocka_unit_test(a_flood_of_key_uses_leaves_room_for_the_last_use_of_others),
+        cmocka_unit_test(a_rotation_does_not_extend_a_revocation_to_another_key),
         cmocka_unit_test(a_large_request_for_approval_is_an_uncommitted_change),
     };
 

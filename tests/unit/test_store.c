@@ -346,12 +346,12 @@ static void suspend(struct fixture *f, uint64_t token, uint64_t key)
     Kml__Command command = KML__COMMAND__INIT;
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-    ProtobufCBinaryData id = id_data(key);
+    const struct km_state_name name = state_name_of(f, key);
 
     status.state = KML__KEY_STATUS__STATE__SUSPENDED;
     body.token = id_data(token);
-    body.ids = &id;
-    body.n_ids = 1;
+    body.names = (ProtobufCBinaryData[]){km_state_name_bytes(&name)};
+    body.n_names = 1;
     body.status = &status;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
@@ -363,7 +363,7 @@ static Kml__KeyStatus__State state_of(struct fixture *f, uint64_t id)
     const struct km_object *object = km_store_object(f->store, id_of(id));
 
     assert_non_null(object);
-    Kml__KeyStatus__State state = object->state;
+    Kml__KeyStatus__State state = km_store_key_state(f->store, object).effective.state;
     km_object_unref(object);
     return state;
 }
@@ -388,13 +388,29 @@ static void a_new_key_inherits_the_state_of_its_fingerprint(void **state)
             suspend(f, 1, 101);
     }
 
-    assert_int_equal(state_of(f, 100), KML__KEY_STATUS__STATE__ACTIVE);
+    assert_int_equal(state_of(f, 100), KML__KEY_STATUS__STATE__SUSPENDED);
     assert_int_equal(state_of(f, 102), KML__KEY_STATUS__STATE__SUSPENDED);
     assert_int_equal(state_of(f, 103), KML__KEY_STATUS__STATE__SUSPENDED);
     key.id = other;
     key.secret_id = "another material";
     assert_int_equal(rv_of(object_create(f, &key, 1, no_client)), CKR_OK);
     assert_int_equal(state_of(f, other), KML__KEY_STATUS__STATE__ACTIVE);
+}
+
+static void a_key_cannot_change_its_fingerprint(void **state)
+{
+    struct fixture *f = *state;
+    struct test_object key = {
+        .id = 100, .token = 1, .instance = 1, .version = 1, .class = CKO_SECRET_KEY};
+
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    rv_of(object_create(f, &key, 1, no_client));
+    suspend(f, 1, key.id);
+
+    key.version = 2;
+    key.secret_id = "0123456789abcdef";
+    assert_int_equal(rv_of(object_replace(f, &key, 1)), CKR_ACTION_PROHIBITED);
+    assert_int_equal(state_of(f, key.id), KML__KEY_STATUS__STATE__SUSPENDED);
 }
 
 static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
@@ -410,22 +426,22 @@ static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
     rv_of(token_init(f, 1, 1, 0, no_client));
     rv_of(object_create(f, &key, 1, no_client));
 
-    const struct km_object *stored = km_store_object(f->store, id_of(key.id));
-    const struct km_fingerprint fingerprint = stored->fingerprint;
-    km_object_unref(stored);
+    const struct km_state_name name = state_name_of(f, key.id);
 
     suspend(f, 1, key.id);
     assert_int_equal(rv_of(object_destroy(f, 1, key.id)), CKR_OK);
 
     reload_from_snapshot(f);
-    assert_false(km_store_fingerprint_is_active(f->store, id_of(1), fingerprint));
+    assert_int_equal(km_store_status(f->store, id_of(1), name).state,
+                     KML__KEY_STATUS__STATE__SUSPENDED);
     key.id++;
     rv_of(object_create(f, &key, 1, no_client));
     assert_int_equal(state_of(f, key.id), KML__KEY_STATUS__STATE__SUSPENDED);
 
     assert_int_equal(rv_of(token_init(f, 1, 1, 1, no_client)), CKR_OK);
     reload_from_snapshot(f);
-    assert_false(km_store_fingerprint_is_active(f->store, id_of(1), fingerprint));
+    assert_int_equal(km_store_status(f->store, id_of(1), name).state,
+                     KML__KEY_STATUS__STATE__SUSPENDED);
 }
 
 static void token_labels_are_unique(void **state)
@@ -827,6 +843,7 @@ int main(void)
         TEST(removed_sealed_objects_are_queued_once),
         TEST(object_creation_is_atomic),
         TEST(a_replacement_requires_the_current_version),
+        TEST(a_key_cannot_change_its_fingerprint),
         TEST(a_destroyed_key_keeps_its_state_across_snapshots),
         TEST(token_labels_are_unique),
         TEST(the_auto_promote_setting_survives_a_snapshot),

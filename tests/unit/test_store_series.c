@@ -213,7 +213,7 @@ static void erasing_a_token_removes_its_series(void **state)
 static uint64_t set_state(struct fixture *f, uint64_t id, Kml__KeyStatus__State next,
                           bool is_by_client)
 {
-    ProtobufCBinaryData key_id = id_data(id);
+    const struct km_state_name name = state_name_of(f, id);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -221,8 +221,10 @@ static uint64_t set_state(struct fixture *f, uint64_t id, Kml__KeyStatus__State 
     status.state = next;
     status.may_process = true;
     body.token = id_data(TOKEN);
-    body.ids = &key_id;
-    body.n_ids = 1;
+    body.names = (ProtobufCBinaryData[]){km_state_name_bytes(&name)};
+    body.n_names = 1;
+    if (is_by_client)
+        body.retired_id = id_data(id);
     body.status = &status;
     body.is_by_client = is_by_client;
 

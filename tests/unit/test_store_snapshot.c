@@ -76,11 +76,11 @@ static void random_key_state(struct random_log *log, const struct test_object *t
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    ProtobufCBinaryData id = id_data(test_object->id);
+    const struct km_state_name name = state_name_of(&log->f, test_object->id);
 
     body.token = id_data(test_object->token);
-    body.ids = &id;
-    body.n_ids = 1;
+    body.names = (ProtobufCBinaryData[]){km_state_name_bytes(&name)};
+    body.n_names = 1;
     status.state = (Kml__KeyStatus__State)random_below(log, 3);
     status.may_process = random_below(log, 2);
     body.status = &status;

@@ -183,6 +183,11 @@ static void a_secret_continues_the_numbers_of_a_token_that_is_being_freed(void *
     assert_int_equal(km_store_version_of(f->store, id_of(SECRETS + 1)).number, 2);
 }
 
+static struct km_state_name key_name(unsigned n)
+{
+    return km_state_name_of(km_fingerprint_from(id_data(n)), NULL);
+}
+
 static void set_states(struct fixture *f, uint64_t token, unsigned first, unsigned last,
                        Kml__KeyStatus__State state)
 {
@@ -192,13 +197,15 @@ static void set_states(struct fixture *f, uint64_t token, unsigned first, unsign
 
     status.state = state;
     body.status = &status;
-    body.n_fingerprints = 1;
+    body.n_names = 1;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
 
     for (unsigned n = first; n <= last; n++) {
+        const struct km_state_name name = key_name(n);
+
         body.token = id_data(token);
-        body.fingerprints = (ProtobufCBinaryData[]){id_data(n)};
+        body.names = (ProtobufCBinaryData[]){km_state_name_bytes(&name)};
         OK(apply(f, &command, nobody));
     }
 }
@@ -213,7 +220,7 @@ static uint64_t slot_of_revoked(struct fixture *f, unsigned n)
 {
     struct km_key_location location;
 
-    assert_true(km_store_locate_key(f->store, km_fingerprint_from(id_data(n)), &location));
+    assert_true(km_store_locate_key(f->store, key_name(n), &location));
     assert_true(location.is_revoked);
     return location.token.slot;
 }
@@ -244,6 +251,52 @@ static void state_entries_pass_to_the_next_token_without_being_visited(void **st
         assert_int_equal(slot_of_revoked(f, n), 3);
 }
 
+static void one_command_revokes_all_versions(void **state)
+{
+    struct fixture *f = *state;
+    const struct km_state_name name = state_name_of(f, 1);
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+    Kml__KeyState body = KML__KEY_STATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    for (unsigned n = 1; n < KM_VERSIONS_MAX; n++)
+        assert_int_equal(put_secret(f, TOKEN, 1, 1, SECRETS + n), CKR_OK);
+
+    body.token = id_data(TOKEN);
+    body.series = id_data(SERIES(1));
+    body.names = (ProtobufCBinaryData[]){km_state_name_bytes(&name)};
+    body.n_names = 1;
+    body.status = &status;
+    command.body_case = KML__COMMAND__BODY_KEY_STATE;
+    command.key_state = &body;
+
+    steps_max = 0;
+    status.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    OK(apply(f, &command, nobody));
+    status.state = KML__KEY_STATUS__STATE__COMPROMISED;
+    OK(apply(f, &command, nobody));
+    status.state = KML__KEY_STATUS__STATE__ACTIVE;
+    body.is_resumption = true;
+    OK(apply(f, &command, nobody));
+    assert_in_range(steps_max, 1, KM_VERSIONS_MAX + FEW_STEPS);
+
+    for (unsigned n = 1; n < KM_VERSIONS_MAX; n++) {
+        status = km_store_status(f->store, id_of(TOKEN), state_name_of(f, SECRETS + n));
+        assert_int_equal(status.state, KML__KEY_STATUS__STATE__COMPROMISED);
+    }
+}
+
+static void an_object_that_outlives_its_token_is_disabled(void **state)
+{
+    struct fixture *f = *state;
+    const struct km_object *object = km_store_object(f->store, id_of(1));
+
+    delete_token(f);
+    assert_int_equal(km_store_key_state(f->store, object).effective.state,
+                     KML__KEY_STATUS__STATE__SUSPENDED);
+    km_object_unref(object);
+}
+
 static void of_two_merged_state_entries_the_stricter_stays(void **state)
 {
     struct fixture *f = *state;
@@ -260,8 +313,7 @@ static void of_two_merged_state_entries_the_stricter_stays(void **state)
     reload_from_snapshot(f);
 
     for (unsigned n = 0; n <= 3; n++) {
-        struct km_fingerprint fingerprint = km_fingerprint_from(id_data(n));
-        Kml__KeyStatus status = km_store_fingerprint_status(f->store, id_of(2), fingerprint);
+        Kml__KeyStatus status = km_store_status(f->store, id_of(2), key_name(n));
 
         assert_int_equal(status.state, KML__KEY_STATUS__STATE__COMPROMISED);
     }
@@ -277,8 +329,8 @@ static void a_new_token_visits_no_series_or_state_entries_of_others(void **state
     steps_max = 0;
     OK(token_init(f, 2, 2, 0, nobody));
     OK(token_init(f, 2, 2, 1, nobody));
-    assert_true(km_store_locate_key(f->store, km_fingerprint_from(id_data(100)), &location));
-    assert_false(km_store_locate_key(f->store, km_fingerprint_from(id_data(0)), &location));
+    assert_true(km_store_locate_key(f->store, key_name(100), &location));
+    assert_false(km_store_locate_key(f->store, key_name(0), &location));
     assert_in_range(steps_max, 1, FEW_STEPS);
 }
 
@@ -442,6 +494,8 @@ int main(void)
         TEST(an_erased_token_is_empty_at_once_and_is_freed_in_steps),
         TEST(a_secret_continues_the_numbers_of_a_token_that_is_being_freed),
         TEST(state_entries_pass_to_the_next_token_without_being_visited),
+        TEST(one_command_revokes_all_versions),
+        TEST(an_object_that_outlives_its_token_is_disabled),
         TEST(of_two_merged_state_entries_the_stricter_stays),
         TEST(a_new_token_visits_no_series_or_state_entries_of_others),
         TEST(a_backup_activates_versions_in_steps),

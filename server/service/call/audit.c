@@ -7,22 +7,25 @@
 
 #include "common/policy/action.h"
 #include "common/util/clock.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/call/call.h"
 #include "server/service/call/caller.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
 #include "server/service/state/state_private.h"
+#include "server/store/store_series.h"
 
 #include <assert.h>
 #include <string.h>
 
-/* A key state change names up to KM_OBJECTS_PER_COMMAND keys, and as many copies of them. */
+/* A key state change names up to KM_OBJECTS_PER_COMMAND keys, and some versions and copies. */
 #define OBJECTS_MAX (2 * KM_OBJECTS_PER_COMMAND)
 
 struct record {
     struct km_audit_event event;
     struct km_audit_object objects[OBJECTS_MAX];
+    struct km_audit_arg args[KM_CALL_ARGS_MAX + 1]; /* only if objects are left out */
     char actions[KM_ACTIONS_TEXT_SIZE];
 };
 
@@ -244,6 +247,70 @@ enum km_err km_service_audit_result(struct km_service *service, struct km_audit_
     return km_audit_write(service->audit, &event);
 }
 
+/* This function and the next two return false if the record has no room for an object. */
+static bool add_changed(struct record *record, const char *role, ProtobufCBinaryData id)
+{
+    if (has_object(record, &id))
+        return true;
+    if (record->event.n_objects == OBJECTS_MAX)
+        return false;
+
+    add_object(record, role, &id, NULL, NULL);
+    return true;
+}
+
+static bool add_copies(struct record *record, const struct km_call *call, struct km_state_name name)
+{
+    const struct km_fingerprint fingerprint = km_state_name_fingerprint(name);
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *copy;
+
+    while (
+        (copy = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor))) {
+        km_object_unref(copy);
+        if (!add_changed(record, "copy", km_bytes(cursor.id, KM_ID_LEN)))
+            return false;
+    }
+
+    return true;
+}
+
+static bool add_version(struct record *record, const struct km_call *call,
+                        const Kml__SeriesVersion *version)
+{
+    for (size_t i = 0; i < version->n_ids; i++)
+        if (!add_changed(record, "version", version->ids[i]))
+            return false;
+
+    const struct km_object *key =
+        version->n_ids > 0 ? km_store_object(call->service->store, version->ids[0].data) : NULL;
+    bool fits = !key || add_copies(record, call, key->state_name);
+
+    km_object_unref(key);
+    return fits;
+}
+
+/* Adds the versions and copies that change with the request's keys, as far as they fit. */
+static void describe_key_state(struct record *record, const struct km_call *call,
+                               const Kml__KeyState *body)
+{
+    Kml__Series *series =
+        body->series.len > 0 ? km_store_series(call->service->store, body->series.data) : NULL;
+    bool fits = true;
+
+    for (size_t i = 0; series && i < series->n_versions && fits; i++)
+        fits = add_version(record, call, series->versions[i]);
+    for (size_t i = 0; i < body->n_names && fits; i++)
+        fits = add_copies(record, call, km_state_name_from(body->names[i]));
+    kml__series__free_unpacked(series, NULL);
+
+    if (!fits) {
+        record->event.args = memcpy(record->args, call->args, sizeof(call->args));
+        record->args[record->event.n_args++] =
+            (struct km_audit_arg){.name = "more_objects", .number = 1};
+    }
+}
+
 /* Adds what the command does beyond what the request names. */
 static void describe_command(struct record *record, const struct km_call *call,
                              const Kml__Command *command)
@@ -262,11 +329,8 @@ static void describe_command(struct record *record, const struct km_call *call,
         record->event.operation =
             command->pin_attempt->is_good ? "pin.reset-failures" : "pin.count-failure";
 
-    if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
-        command->key_state->ids != call->listed_ids)
-        for (size_t i = 0; i < command->key_state->n_ids; i++)
-            add_object(record, call->effects->items[0].covers_versions ? "version" : "copy",
-                       &command->key_state->ids[i], NULL, NULL);
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE)
+        describe_key_state(record, call, command->key_state);
 }
 
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command)

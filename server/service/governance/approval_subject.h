@@ -74,7 +74,7 @@ void km_subject_describe_arguments(struct km_subject *subject);
 const char *km_subject_object_name(const Kml__Metadata *object, char ret[KM_SUBJECT_NAME_SIZE]);
 
 /* Makes the digest cover the id, the version and the state of `object`. */
-void km_subject_bind_object(struct km_subject *subject, const struct km_object *object);
+void km_subject_bind_object(struct km_subject *subject, const struct km_resolved_object *object);
 
 /* Says which object is meant, after the words in `role`. */
 void km_subject_say_object(struct km_subject *subject, const char *role,

@@ -42,12 +42,13 @@ const char *km_subject_object_name(const Kml__Metadata *object, char ret[KM_SUBJ
     return ret;
 }
 
-void km_subject_bind_object(struct km_subject *subject, const struct km_object *object)
+void km_subject_bind_object(struct km_subject *subject, const struct km_resolved_object *object)
 {
-    const uint64_t numbers[] = {htobe64(object->version), htobe64(object->state),
-                                htobe64(object->may_process), htobe64(object->state_ms)};
+    const Kml__KeyStatus *status = &object->policy_object.stored_status;
+    const uint64_t numbers[] = {htobe64(object->stored->version), htobe64(status->state),
+                                htobe64(status->may_process != 0), htobe64(status->since_ms)};
 
-    km_subject_bind(subject, object->id, KM_ID_LEN);
+    km_subject_bind(subject, object->stored->id, KM_ID_LEN);
     km_subject_bind(subject, numbers, sizeof(numbers));
 }
 
@@ -77,7 +78,7 @@ void km_subject_add_object(struct km_subject *subject, const char *role,
     const ProtobufCBinaryData *packed = &object->record.metadata;
 
     if (object->stored)
-        km_subject_bind_object(subject, object->stored);
+        km_subject_bind_object(subject, object);
     km_subject_say_object(subject, role, metadata,
                           km_fingerprint_of(metadata->class_, packed->data, packed->len));
 }

@@ -91,30 +91,6 @@ void km_effects_add_sample(struct km_call *call, struct km_effects *effects, enu
 
 /* --- checking --- */
 
-static bool is_same_fingerprint(struct km_fingerprint a, struct km_fingerprint b)
-{
-    return a.len > 0 && a.len == b.len && memcmp(a.data, b.data, a.len) == 0;
-}
-
-static bool has_version(const struct km_call *call, const Kml__Series *series,
-                        struct km_fingerprint fingerprint)
-{
-    bool is_found = false;
-
-    for (size_t i = series->n_versions; i-- > 0 && !is_found;) {
-        if (series->versions[i]->n_ids == 0)
-            continue;
-
-        const struct km_object *key =
-            km_store_object(call->service->store, series->versions[i]->ids[0].data);
-
-        is_found = key && is_same_fingerprint(key->fingerprint, fingerprint);
-        km_object_unref(key);
-    }
-
-    return is_found;
-}
-
 static bool covers_ids(const struct km_effects *effects, const ProtobufCBinaryData *ids, size_t n)
 {
     for (size_t i = 0; i < n; i++) {
@@ -138,64 +114,24 @@ static bool covers_series(const struct km_effects *effects, const uint8_t series
     return key && memcmp(key->version.series, series, KM_ID_LEN) == 0;
 }
 
-/* The keys whose states a request may change. */
-struct scope {
-    const struct km_call *call;
-    Kml__Series *versions;       /* of an effect on all versions, or NULL */
-    struct km_fingerprint known; /* the last one found among them; its copies usually follow */
-};
-
-static bool covers_fingerprint(struct scope *scope, struct km_fingerprint fingerprint)
+static bool covers_name(const struct km_effects *effects, ProtobufCBinaryData name)
 {
-    const struct km_effects *effects = scope->call->effects;
-
     for (size_t i = 0; i < effects->n; i++)
-        if (effects->items[i].fingerprint &&
-            is_same_fingerprint(*effects->items[i].fingerprint, fingerprint))
+        if (effects->items[i].state_name &&
+            km_bytes_equal(km_state_name_bytes(effects->items[i].state_name), name))
             return true;
 
-    if (scope->versions && !is_same_fingerprint(scope->known, fingerprint) &&
-        has_version(scope->call, scope->versions, fingerprint))
-        scope->known = fingerprint;
-    return is_same_fingerprint(scope->known, fingerprint);
+    return false;
 }
 
-static bool covers_key(struct scope *scope, const ProtobufCBinaryData *id)
+static bool covers_state_change(const struct km_effects *effects, const Kml__KeyState *body)
 {
-    const struct km_effects *effects = scope->call->effects;
-    struct km_store *store = scope->call->service->store;
-    const struct km_version version = km_store_version_of(store, id->data);
+    for (size_t i = 0; i < body->n_names; i++)
+        if (!covers_name(effects, body->names[i]))
+            return false;
 
-    if (covers_ids(effects, id, 1) || (scope->versions && covers_series(effects, version.series)))
-        return true;
-
-    /* Leave a key that has just been destroyed to the store, which reports that. */
-    const struct km_object *key = km_store_object(store, id->data);
-    bool is_covered = !key || covers_fingerprint(scope, key->fingerprint);
-
-    km_object_unref(key);
-    return is_covered;
-}
-
-static bool covers_state_change(const struct km_call *call, const Kml__KeyState *body)
-{
-    const struct km_effect *own = &call->effects->items[0];
-    struct scope scope = {.call = call};
-
-    assert(call->effects->n > 0);
-    if (own->covers_versions)
-        scope.versions = km_store_series(call->service->store, own->object->version.series);
-
-    bool is_covered = body->series.len == 0 ||
-                      (own->covers_versions && covers_series(call->effects, body->series.data));
-
-    for (size_t i = 0; i < body->n_ids; i++)
-        is_covered &= covers_key(&scope, &body->ids[i]);
-    for (size_t i = 0; i < body->n_fingerprints; i++)
-        is_covered &= covers_fingerprint(&scope, km_fingerprint_from(body->fingerprints[i]));
-
-    kml__series__free_unpacked(scope.versions, NULL);
-    return is_covered;
+    return body->series.len == 0 ||
+           (covers_series(effects, body->series.data) && effects->items[0].covers_versions);
 }
 
 /* Back ends make records only from the call's drafts. */
@@ -210,7 +146,7 @@ static bool covers_drafts(const struct km_call *call)
 
 static bool covers_creation(const struct km_call *call, const Kml__ObjectCreate *body)
 {
-    if (body->revocation && !covers_state_change(call, body->revocation))
+    if (body->revocation && !covers_state_change(call->effects, body->revocation))
         return false;
 
     for (size_t i = 0; i < body->n_restorations; i++)
@@ -238,7 +174,7 @@ static bool covers_command(const struct km_call *call, const Kml__Command *comma
     case KML__COMMAND__BODY_VERSION_PROMOTE:
         return covers_series(effects, command->version_promote->series.data);
     case KML__COMMAND__BODY_KEY_STATE:
-        return covers_state_change(call, command->key_state);
+        return covers_state_change(effects, command->key_state);
     default: /* it names no object */
         return true;
     }

@@ -230,7 +230,8 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     info->erase_ms = key->erase_ms;
     info->state = km_reply_state(key);
     info->may_process = key->may_process;
-    info->since_ms = object->state_ms ? object->state_ms : metadata->created_ms;
+    info->since_ms =
+        key->stored_status.since_ms ? key->stored_status.since_ms : metadata->created_ms;
 
     km_store_keys_since_backup(call->service->store, &backup_index, &backup_ms);
     info->is_backed_up = km_object_created_index(object) <= backup_index;
@@ -277,7 +278,7 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
 
     /* The age and the algorithm of a revoked or destroyed key no longer matter. */
     if (info->is_current && object->seal_len > 0 && info->erase_ms == 0 &&
-        object->state <= KML__KEY_STATUS__STATE__SUSPENDED &&
+        key.state <= KML__KEY_STATUS__STATE__SUSPENDED &&
         !km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
         KM_STEP(put_compliance(call, object, metadata, info));
 

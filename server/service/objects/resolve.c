@@ -25,7 +25,6 @@
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/objects/template.h"
 #include "server/service/state/state_private.h"
-#include "server/store/store_destruction.h"
 
 #include <string.h>
 
@@ -167,21 +166,16 @@ struct km_policy_object km_policy_object_of(const struct km_call *call,
                                             const struct km_object *object,
                                             const Kml__Metadata *metadata)
 {
-    struct km_policy_object ret = {
+    const struct km_key_state key = km_store_key_state(call->service->store, object);
+
+    return (struct km_policy_object){
         .metadata = metadata,
-        .state = object->state,
-        .may_process = object->may_process,
+        .state = key.effective.state,
+        .may_process = key.effective.may_process,
         .version = km_store_version_of(call->service->store, object->id),
-        .erase_ms = km_store_destruction(call->service->store, object->id).erase_ms,
+        .erase_ms = key.erase_ms,
+        .stored_status = key.stored,
     };
-
-    if (ret.erase_ms != 0) {
-        ret.may_process = false;
-        if (ret.state == KML__KEY_STATUS__STATE__ACTIVE)
-            ret.state = KML__KEY_STATUS__STATE__SUSPENDED;
-    }
-
-    return ret;
 }
 
 /* The call must own `object` and `metadata`. */
@@ -191,11 +185,6 @@ static void describe_stored(const struct km_call *call, const struct km_object *
     ret->policy_object = km_policy_object_of(call, object, metadata);
     ret->stored = object;
     ret->record = km_object_record(object);
-
-    /* Revoking many copies takes several log entries, but the first entry disables them all. */
-    if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
-        !km_store_fingerprint_is_active(call->service->store, object->token, object->fingerprint))
-        ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
 }
 
 enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
@@ -457,6 +446,14 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
                       "the session key's HSM key set was retired; create the key again");
 }
 
+static bool is_fingerprint_active(const struct km_call *call, struct km_fingerprint fingerprint)
+{
+    const Kml__KeyStatus status =
+        km_store_status(call->service->store, call->token.id, km_state_name_of(fingerprint, NULL));
+
+    return status.state == KML__KEY_STATUS__STATE__ACTIVE;
+}
+
 /* Checks that an authentic session object is still valid, and sets its state from the token keys
  * that it was made from or is equal to. */
 static enum km_flow check_session(struct km_call *call, struct km_resolved_object *object,
@@ -472,8 +469,7 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
         metadata->class_, object->record.metadata.data, object->record.metadata.len);
     bool is_unwrapped =
         metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
-    bool is_active =
-        km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint);
+    bool is_active = is_fingerprint_active(call, fingerprint);
 
     for (size_t i = 0; i < metadata->n_ancestors; i++) {
         struct km_resolved_object ancestor;
@@ -545,7 +541,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
 
     struct km_fingerprint fingerprint =
         km_fingerprint_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
-    if (!km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint))
+    if (!is_fingerprint_active(call, fingerprint))
         ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
     ret->policy_object.metadata = metadata;
     return KM_FLOW_CONTINUE;

@@ -28,8 +28,7 @@ enum km_flow km_recheck_login(struct km_call *call);
  * changed. */
 enum km_flow km_recheck_keys(struct km_call *call);
 
-/* Describes `object`, whose decoded `metadata` the result borrows, for a listing. The states of its
- * copies are not considered; a key that is to be used needs km_resolve_stored. */
+/* Describes `object`, whose decoded `metadata` the result borrows. */
 struct km_policy_object km_policy_object_of(const struct km_call *call,
                                             const struct km_object *object,
                                             const Kml__Metadata *metadata);

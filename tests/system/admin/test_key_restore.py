@@ -257,6 +257,53 @@ class States(RestoreTest):
         self.restore(backup, "--label", "copy")
         self.assert_refused(self.user.sign(duplicate), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
 
+    def test_an_id_that_is_given_as_a_fingerprint_changes_nothing(self):
+        self.start()
+        secret = made(self.user.put_secret("db", b"one"))
+        _, first = self.user.generate_ec(WWW, **WWW)
+        second = new_version(self.user.rotate(first, "STAGED"))
+        backup = take_backup(self.cluster)
+
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", secret, version=1))
+        self.assert_ok(self.officer.destroy_key(secret))
+        self.assert_ok(self.user.destroy_key(first, version=2))
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", first))
+
+        # The series has the id of its first version.
+        for state in ("KEY_SUSPENDED", "KEY_ACTIVE"):
+            for each in (secret, first):
+                self.assert_ok(self.officer.set_state(state, fingerprint=each.id))
+
+        self.restore(backup, "--all")
+        for reply in (self.user.get_secret("db"), self.user.sign(second)):
+            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "suspended")
+
+    def test_a_copy_in_the_token_gets_the_revocation_of_a_restored_version(self):
+        self.start()
+        _, first = self.user.generate_ec(WWW, **WWW)
+        second = new_version(self.user.rotate(first, "STAGED"))
+        duplicate = made(self.user.copy(second, LABEL=b"copy"))
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy_key(first, version=2))
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", first))
+
+        self.restore(backup, "--all")
+        self.assertEqual(self.versions(b"copy")[1].state, self.versions(b"www")[1].state)
+        self.assert_refused(self.user.sign(duplicate), "KEY_FUNCTION_NOT_PERMITTED", "revoked")
+
+    def test_the_audit_log_names_the_versions_and_copies_that_fit(self):
+        self.start()
+        _, first = self.user.generate_ec(WWW, **WWW)
+        self.assert_ok(self.user.rotate(first, "STAGED"))
+        for _ in range(130):
+            made(self.user.copy(first))
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", first))
+
+        records = self.cluster.final_audit_records("key.suspend")
+        (proposal,) = [each for each in records if "more_objects" in str(each)]
+        roles = [each["role"] for each in proposal["objects"]]
+        self.assertEqual(roles, 2 * ["key"] + 2 * ["version"] + 124 * ["copy"])
+
     def test_a_past_suspension_does_not_stop_a_revoked_version_from_decrypting(self):
         self.start()
         key, ciphertexts = self.rotated(b"data", 3)

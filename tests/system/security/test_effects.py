@@ -330,24 +330,12 @@ class Objects(ApprovalTest):
         shown = self.assert_ok(self.user.call(key_show={"key": reference(key)}))
         return shown.key_show.versions[-1].fingerprint
 
-    def wait_until_disabled(self, key):
-        wait_until(lambda: not is_ok(self.user.encrypt(key)), "the revocation has begun")
-
-    def test_a_rotation_does_not_extend_a_revocation_to_another_key(self):
+    def test_a_fingerprint_does_not_hide_the_versions_of_another_key(self):
         decoy = self.user.generate_aes()
         victim = self.user.generate_aes(LABEL=b"card-1")
         body = {"fingerprint": self.fingerprint_of(decoy), "state": "KEY_COMPROMISED"}
 
-        # Revoking these takes many log entries, between which the victim gets its second version.
-        for _ in range(1000):
-            made(self.user.copy(decoy))
-
-        self.officer.send(self.officer.request(key_state=body | {"ids": [victim.id]}))
-        self.wait_until_disabled(decoy)
         self.assert_ok(self.user.rotate(victim, "STAGED"))
-        self.officer.receive()
-        self.assert_ok(self.user.encrypt(victim))
-
         self.pending(self.officer.call(key_state=body | {"ids": [victim.id]}))
 
     def test_destroying_the_version_that_an_officer_saw_does_not_prevent_a_suspension(self):

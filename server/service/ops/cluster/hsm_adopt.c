@@ -195,7 +195,8 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
     struct km_error error = {0};
     struct km_key_location location;
 
-    if (!km_store_locate_key(call->service->store, km_fingerprint_from(out->fingerprint),
+    if (!km_store_locate_key(call->service->store,
+                             km_state_name_of(km_fingerprint_from(out->fingerprint), NULL),
                              &location))
         return KM_FLOW_CONTINUE;
 

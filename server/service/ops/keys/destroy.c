@@ -319,7 +319,7 @@ static void describe_objects(struct km_subject *subject, const char *verb)
         if (subject->is_commenting)
             km_subject_bind(subject, object->stored->id, KM_ID_LEN);
         else
-            km_subject_bind_object(subject, object->stored);
+            km_subject_bind_object(subject, object);
 
         if (km_subject_list_object(subject, object->stored, is_current /* must_show */) &&
             has_versions)

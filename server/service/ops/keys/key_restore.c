@@ -256,17 +256,30 @@ static void effects_of_restore(struct km_call *call, struct km_effects *effects)
 
 /* --- check --- */
 
-/* A token keeps its state entries when it is initialized with another label, so look in all tokens.
- */
-static bool is_revoked_elsewhere(const struct km_call *call, const struct item *item)
+/* A token keeps its states when it is initialized with another label, so look in all tokens. */
+static bool is_revoked_elsewhere(const struct km_call *call, const struct item *item,
+                                 struct km_state_name name)
 {
-    const struct km_fingerprint name =
-        km_state_entry_name(item->metadata->id.data, item->fingerprint);
     struct km_key_location location;
 
     return item->is_from_erased_token &&
            km_store_locate_key(call->service->store, name, &location) && location.is_revoked &&
            memcmp(location.token.id, call->token.id, KM_ID_LEN) != 0;
+}
+
+/* The store checks the call's own token when it applies the command. */
+static bool is_whole_key_revoked_elsewhere(const struct km_call *call, const struct item *item)
+{
+    const Kml__VersionPlace *place = item->source->place;
+    const ProtobufCBinaryData *label = km_metadata_value(item->metadata, CKA_LABEL);
+
+    for (size_t i = 0; i < place->n_key_names; i++)
+        if (is_revoked_elsewhere(call, item, km_state_name_from(place->key_names[i])))
+            return true;
+
+    if (label && km_metadata_is_named_secret(item->metadata))
+        return is_revoked_elsewhere(call, item, km_secret_state_name(call->token.label, *label));
+    return is_revoked_elsewhere(call, item, km_series_state_name(place->series.data));
 }
 
 static enum km_flow make_record(struct km_call *call, struct item *item)
@@ -276,7 +289,6 @@ static enum km_flow make_record(struct km_call *call, struct item *item)
     Kml__Object *record = &item->record;
     struct km_error error = {0};
 
-    old.status = NULL;
     kml__object__init(record);
     if (!km_metadata_has_sealed_value(item->metadata))
         return km_call_encode(call, &item->metadata->base, &record->metadata);
@@ -312,7 +324,8 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
     kml__restoration__init(restoration);
     restoration->id = metadata->id;
     restoration->place = item->source->place;
-    restoration->status = item->source->record->status;
+    restoration->status = item->source->status;
+    restoration->is_doubtful = is_whole_key_revoked_elsewhere(call, item);
     restoration->created_ms = metadata->created_ms;
     restoration->creator = metadata->owner;
     if (km_identity_parse(metadata->owner, &item->creator) == KM_OK)
@@ -346,7 +359,8 @@ static enum km_flow build_command(struct km_call *call)
     for (struct item *item = items; item < items + n; item++) {
         if (!item->is_missing)
             continue;
-        if (is_revoked_elsewhere(call, item))
+        if (is_revoked_elsewhere(call, item,
+                                 km_state_name_of(item->fingerprint, item->metadata->id.data)))
             return refuse(call, item,
                           "is suspended or revoked in another token, so it cannot return");
 

@@ -16,46 +16,30 @@
 
 /* --- effects --- */
 
-/* A walk over the request's keys and their copies, which can differ in class and state. */
-struct copies {
-    struct km_call *call;
-    struct km_effects *effects;
-    bool has_secret; /* a copy of the current key is a secret or private key */
-};
-
-/* `key` is NULL for the state of the fingerprint. */
-static void add_copy(const struct copies *copies, enum km_action action,
-                     const struct km_object *key)
+/* Adds `action` on the copies of `key`, which can differ in class. */
+static void add_copies(struct km_call *call, struct km_effects *effects, enum km_action action,
+                       const struct km_planned_key *key)
 {
-    /* Skip public keys: a client could import one into a class whose rules stop the officer. */
-    if (key && key->class == CKO_PUBLIC_KEY && key->fingerprint.len > 0)
+    const struct km_fingerprint fingerprint = km_state_name_fingerprint(key->name);
+    const struct km_object *copy;
+
+    if (fingerprint.len == 0) {
+        km_effects_add_sample(call, effects, action, key->object);
         return;
+    }
+
+    /* Skip public keys: a client could import one into a class whose rules stop the officer. */
+    struct km_copy_cursor cursor = {.skips_public_keys = true};
+    while (
+        (copy = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor))) {
+        km_effects_add_sample(call, effects, action, copy);
+        km_object_unref(copy);
+    }
 
     /* If the token lacks the secret, the state applies when that is unwrapped, into any class. */
-    if (key)
-        km_effects_add_sample(copies->call, copies->effects, action, key);
-    else if (!copies->has_secret)
-        km_effects_add(
-            copies->effects,
-            (struct km_effect){.action = action, .is_any_class = true, .is_implied = true});
-}
-
-static void add_change(void *arg, Kml__KeyStatus now, struct km_fingerprint fingerprint,
-                       const struct km_object *key)
-{
-    struct copies *copies = arg;
-    const struct km_state_plan *plan = copies->call->prepared;
-    const Kml__KeyStatus wanted = km_key_state_wanted(copies->call);
-
-    if (plan->resumes_key && (now.state != wanted.state || !now.may_process != !wanted.may_process))
-        add_copy(copies, KM_ACTION_RESUME, key);
-    if (now.state != wanted.state && wanted.state > KML__KEY_STATUS__STATE__SUSPENDED)
-        add_copy(copies, KM_ACTION_REVOKE, key);
-
-    if (key && fingerprint.len > 0)
-        copies->has_secret |= key->class != CKO_PUBLIC_KEY;
-    else
-        copies->has_secret = false;
+    if (!cursor.is_started)
+        km_effects_add(effects, (struct km_effect){
+                                    .action = action, .is_any_class = true, .is_implied = true});
 }
 
 /* The rules must allow the action on these keys. Whether it changes them is decided for each copy,
@@ -72,7 +56,7 @@ static void add_keys(const struct km_state_plan *plan, struct km_effects *effect
 
     for (size_t i = 0; i < n; i++) {
         effect.object = &keys[i].policy_object;
-        effect.fingerprint = &keys[i].stored->fingerprint;
+        effect.state_name = &keys[i].stored->state_name;
         km_effects_add(effects, effect);
     }
 }
@@ -81,73 +65,52 @@ void km_effects_of_key_state(struct km_call *call, struct km_effects *effects)
 {
     const struct km_state_plan *plan = call->prepared;
     enum km_action action = km_operation_action(call->operation);
-    struct copies copies = {.call = call, .effects = effects};
+    const Kml__KeyStatus wanted = km_key_state_wanted(call);
 
     add_keys(plan, effects, call->listed, call->n_listed);
     add_keys(plan, effects, plan->holders, plan->n_holders);
     if (effects->n == 0)
         km_effects_add(effects, (struct km_effect){.action = action,
-                                                   .fingerprint = &plan->fingerprint,
+                                                   .state_name = &plan->keys[0].name,
                                                    .is_routine = true});
 
     /* A suspension is for emergencies, so no copy that a client makes may prevent or delay it. */
     if (plan->series || action == KM_ACTION_SUSPEND)
         return;
 
-    size_t n_named = effects->n;
-    km_key_state_each(call, add_change, &copies);
+    /* A resumption lifts even a suspension that overtakes it, so it counts for all its keys. */
+    for (size_t i = 0; i < plan->n_keys; i++) {
+        const struct km_planned_key *key = &plan->keys[i];
 
-    /* The handler will resume the key even if another request has just done so. */
-    if (plan->resumes_key && effects->n == n_named)
-        add_copy(&copies, KM_ACTION_RESUME, NULL);
+        if (plan->resumes_key)
+            add_copies(call, effects, KM_ACTION_RESUME, key);
+        if (key->status.state != wanted.state && wanted.state > KML__KEY_STATUS__STATE__SUSPENDED)
+            add_copies(call, effects, KM_ACTION_REVOKE, key);
+    }
 }
 
 /* --- approval --- */
 
 /* What the digest covers of a key and all its copies. The numbers are big-endian. */
 struct bound_key {
-    uint8_t name[KM_FINGERPRINT_LEN]; /* its fingerprint; without one, its id */
-    uint64_t lifted[3];               /* the restriction that a resumption lifts */
+    uint64_t kind; /* these two are its km_state_name */
+    uint8_t id[KM_ID_LEN];
+    uint64_t lifted[3]; /* the restriction that a resumption lifts */
 };
 
-static_assert(KM_ID_LEN == KM_FINGERPRINT_LEN, "bound_key.name holds either");
 static_assert(KM_SUBJECT_LINES_MAX >= 4 + 2 * (KM_OBJECTS_PER_COMMAND + KM_SUBJECT_LISTED_MAX),
               "approvers see every key");
 
-struct state_change {
-    struct km_subject *subject;
-    struct bound_key keys[KM_OBJECTS_PER_COMMAND];
-    size_t n_keys;
-};
-
-static void add_bound_key(struct state_change *change, const uint8_t *name, Kml__KeyStatus status)
+static void list_key(struct km_subject *subject, const struct km_planned_key *key)
 {
-    const struct km_state_plan *plan = change->subject->call->prepared;
-    struct bound_key *key = &change->keys[change->n_keys++];
-
-    memcpy(key->name, name, sizeof(key->name));
-    if (plan->resumes_key) {
-        key->lifted[0] = htobe64(status.state);
-        key->lifted[1] = htobe64(status.may_process != 0);
-        key->lifted[2] = htobe64(status.since_ms);
-    }
-}
-
-static void add_key_state(void *arg, Kml__KeyStatus status, struct km_fingerprint fingerprint,
-                          const struct km_object *key)
-{
-    struct state_change *change = arg;
+    const struct km_fingerprint fingerprint = km_state_name_fingerprint(key->name);
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
 
-    if (!key) {
-        add_bound_key(change, fingerprint.data, status);
-        if (!km_subject_list_copies(change->subject, fingerprint, NULL))
-            km_subject_say(change->subject, "public or destroyed key, fingerprint %s",
-                           km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex)));
-    } else if (fingerprint.len == 0) {
-        add_bound_key(change, key->id, status);
-        km_subject_list_object(change->subject, key, true /* must_show */);
-    }
+    if (fingerprint.len == 0)
+        km_subject_list_object(subject, key->object, true /* must_show */);
+    else if (!km_subject_list_copies(subject, fingerprint, NULL))
+        km_subject_say(subject, "public or destroyed key, fingerprint %s",
+                       km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex)));
 }
 
 static int compare_keys(const void *a, const void *b)
@@ -171,13 +134,25 @@ static void omit_key_names(struct km_subject *subject)
     subject->request = &request->base;
 }
 
-static void bind_keys(struct state_change *change)
+static void bind_keys(struct km_subject *subject, const struct km_state_plan *plan)
 {
-    struct km_subject *subject = change->subject;
+    struct bound_key bound[KM_OBJECTS_PER_COMMAND] = {0};
+
+    for (size_t i = 0; i < plan->n_keys; i++) {
+        const struct km_planned_key *key = &plan->keys[i];
+
+        bound[i].kind = htobe64(key->name.kind);
+        memcpy(bound[i].id, key->name.id, KM_ID_LEN);
+        if (plan->resumes_key) {
+            bound[i].lifted[0] = htobe64(key->status.state);
+            bound[i].lifted[1] = htobe64(key->status.may_process != 0);
+            bound[i].lifted[2] = htobe64(key->status.since_ms);
+        }
+    }
 
     omit_key_names(subject);
-    qsort(change->keys, change->n_keys, sizeof(change->keys[0]), compare_keys);
-    km_subject_bind(subject, change->keys, change->n_keys * sizeof(change->keys[0]));
+    qsort(bound, plan->n_keys, sizeof(bound[0]), compare_keys);
+    km_subject_bind(subject, bound, plan->n_keys * sizeof(bound[0]));
 }
 
 static const char *verb_of_state_change(const struct km_call *call)
@@ -243,15 +218,14 @@ static void describe_all_versions(struct km_subject *subject)
     bind_replacement(subject, series);
 
     for (size_t i = 0; i < series->n_versions && plan->resumes_key; i++) {
-        struct km_version_state now;
+        Kml__KeyStatus now;
 
         if (!km_key_state_of_version(call, series->versions[i], &now) ||
-            now.status.state == KML__KEY_STATUS__STATE__ACTIVE)
+            now.state == KML__KEY_STATUS__STATE__ACTIVE)
             continue;
 
-        const uint64_t lifted[] = {htobe64(series->versions[i]->number), htobe64(now.status.state),
-                                   htobe64(now.status.may_process != 0),
-                                   htobe64(now.status.since_ms)};
+        const uint64_t lifted[] = {htobe64(series->versions[i]->number), htobe64(now.state),
+                                   htobe64(now.may_process != 0), htobe64(now.since_ms)};
         km_subject_bind(subject, lifted, sizeof(lifted));
     }
 }
@@ -261,7 +235,6 @@ void km_key_state_describe(struct km_subject *subject)
     const struct km_state_plan *plan = subject->call->prepared;
     const struct km_call *call = subject->call;
     const struct km_fingerprint fingerprint = plan->fingerprint;
-    struct state_change change = {.subject = subject};
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
 
     subject->is_commenting = true;
@@ -284,7 +257,8 @@ void km_key_state_describe(struct km_subject *subject)
     if (call->in->key_state->version > 0)
         km_subject_say(subject, "this applies only to version %u", call->in->key_state->version);
 
-    km_key_state_each(call, add_key_state, &change);
+    for (size_t i = 0; i < plan->n_keys; i++)
+        list_key(subject, &plan->keys[i]);
     km_subject_end_list(subject, "copies of these keys");
-    bind_keys(&change);
+    bind_keys(subject, plan);
 }

@@ -1,21 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Changes the state of a key that has versions. Each version has a state of its own, and a change
- * of the whole key never makes a revoked version less restricted than it was before the key's
- * suspension. Clients control the number and size of the versions, so each log entry covers a
- * bounded part of them. Runs on a thread that may block.
+ * Prepares the state change of a key that has versions. Each version has a state of its own, and
+ * the store changes them all in one log entry. Runs on a thread that may block.
  */
 #include "server/service/ops/keys/key_state.h"
 
-#include "common/util/clock.h"
-#include "common/wire/message.h"
 #include "server/service/ops/operations.h"
 
 #include <string.h>
 
 #define ACTIVE KML__KEY_STATUS__STATE__ACTIVE
 #define SUSPENDED KML__KEY_STATUS__STATE__SUSPENDED
-#define VERSIONS_PER_COMMAND (KM_OBJECTS_PER_COMMAND / KM_OBJECTS_PER_VERSION)
 
 /* --- finding the versions --- */
 
@@ -142,7 +137,7 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
 /* --- states --- */
 
 bool km_key_state_of_version(const struct km_call *call, const Kml__SeriesVersion *version,
-                             struct km_version_state *ret)
+                             Kml__KeyStatus *ret)
 {
     struct km_store *store = call->service->store;
     const struct km_object *key =
@@ -151,46 +146,9 @@ bool km_key_state_of_version(const struct km_call *call, const Kml__SeriesVersio
     if (!key)
         return false;
 
-    Kml__KeyStatus of_copies = km_store_fingerprint_status(store, key->token, key->fingerprint);
-
-    ret->status = km_object_status(key);
-    if (of_copies.state > ret->status.state)
-        ret->status = of_copies;
-
-    ret->fingerprint = key->fingerprint;
-    ret->bytes = version->n_ids * (key->metadata_len + key->seal_len);
+    *ret = km_store_key_state(store, key).stored;
     km_object_unref(key);
     return true;
-}
-
-/* Returns the state that the request gives to a version with the state `now`. */
-static Kml__KeyStatus next_status(const struct km_call *call, Kml__KeyStatus now)
-{
-    const Kml__KeyStatus wanted = km_key_state_wanted(call);
-    bool is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
-    bool could_process = now.may_process || now.is_processing_suspended;
-    Kml__KeyStatus next = wanted;
-
-    if (is_resumption && now.state < wanted.state)
-        return now;
-    if (!is_resumption && now.state != ACTIVE && !now.may_process)
-        next.may_process = false;
-    if (now.state <= SUSPENDED || now.state <= wanted.state)
-        return next;
-
-    /* The version stays revoked. */
-    next.state = now.state;
-    if (is_resumption)
-        next.may_process = could_process;
-
-    next.is_processing_suspended = wanted.state == SUSPENDED && could_process && !next.may_process;
-    return next;
-}
-
-static bool is_same_status(Kml__KeyStatus a, Kml__KeyStatus b)
-{
-    return a.state == b.state && !a.may_process == !b.may_process &&
-           !a.is_processing_suspended == !b.is_processing_suspended;
 }
 
 enum km_flow km_key_state_prepare_versions(struct km_call *call)
@@ -198,17 +156,17 @@ enum km_flow km_key_state_prepare_versions(struct km_call *call)
     struct km_state_plan *plan = call->prepared;
     const Kml__Series *series = plan->series;
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
-    const struct km_object *newest = call->listed[0].stored;
+    const Kml__KeyStatus *newest = &plan->keys[0].status;
     bool restricts_any = false;
-    struct km_version_state now;
+    Kml__KeyStatus now;
 
     for (size_t i = 0; i < series->n_versions; i++) {
         if (!km_key_state_of_version(call, series->versions[i], &now))
             continue;
 
-        restricts_any |= now.status.state < wanted.state;
-        if (wanted.may_process && wanted.state > SUSPENDED && now.status.state == SUSPENDED &&
-            !now.status.may_process)
+        restricts_any |= now.state < wanted.state;
+        if (wanted.may_process && wanted.state > SUSPENDED && now.state == SUSPENDED &&
+            !now.may_process)
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "a suspended version may not process data now; leave out --process, "
                               "or first repeat the suspension with --process");
@@ -224,152 +182,8 @@ enum km_flow km_key_state_prepare_versions(struct km_call *call)
     plan->resumes_key = series->is_suspended && wanted.state == ACTIVE;
     for (size_t i = 0; i < series->n_versions; i++)
         if (km_key_state_of_version(call, series->versions[i], &now))
-            plan->resumes_key |= !is_same_status(now.status, next_status(call, now.status));
+            plan->resumes_key |= !km_status_is_same(
+                now, km_status_of_version(now, wanted, true /* is_resumption */));
 
     return KM_FLOW_CONTINUE;
-}
-
-/* --- changing --- */
-
-/* The versions that one command changes. They all get the same state. */
-struct part {
-    Kml__KeyStatus status;
-    ProtobufCBinaryData ids[KM_OBJECTS_PER_COMMAND];
-    size_t n_ids;
-    struct km_version_state versions[VERSIONS_PER_COMMAND];
-    size_t n_versions;
-    ProtobufCBinaryData fingerprints[VERSIONS_PER_COMMAND];
-    size_t n_fingerprints;
-};
-
-/* Selects the newest versions that lack their next state. `ret` borrows from `series`. */
-static void select_part(const struct km_call *call, const Kml__Series *series, struct part *ret)
-{
-    size_t n = 0;
-    size_t bytes = 0;
-
-    *ret = (struct part){0};
-    for (size_t i = series->n_versions;
-         i-- > 0 && n < VERSIONS_PER_COMMAND && bytes < KM_COMMAND_MAX;) {
-        const Kml__SeriesVersion *version = series->versions[i];
-        struct km_version_state *now = &ret->versions[n];
-
-        if (!km_key_state_of_version(call, version, now))
-            continue;
-
-        Kml__KeyStatus next = next_status(call, now->status);
-        if (is_same_status(now->status, next) || (n > 0 && !is_same_status(ret->status, next)))
-            continue;
-
-        for (size_t j = 0; j < version->n_ids && ret->n_ids < KM_OBJECTS_PER_COMMAND; j++)
-            ret->ids[ret->n_ids++] = version->ids[j];
-        if (now->fingerprint.len > 0)
-            ret->fingerprints[ret->n_fingerprints++] =
-                km_bytes(now->fingerprint.data, now->fingerprint.len);
-
-        ret->status = next;
-        bytes += now->bytes;
-        ret->n_versions = ++n;
-    }
-}
-
-static Kml__Command command_for(const struct km_call *call, Kml__KeyStatus *status,
-                                Kml__KeyState *ret_body)
-{
-    Kml__Command command = KML__COMMAND__INIT;
-
-    kml__key_state__init(ret_body);
-    ret_body->token = km_bytes(call->token.id, KM_ID_LEN);
-    ret_body->status = status;
-    ret_body->is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
-
-    command.body_case = KML__COMMAND__BODY_KEY_STATE;
-    command.key_state = ret_body;
-    return command;
-}
-
-static enum km_flow propose(struct km_call *call, Kml__Command *command)
-{
-    const Kml__Result *result = NULL;
-
-    KM_STEP(km_key_state_propose(call, *command, &result));
-
-    /* The application has retired or destroyed a version meanwhile. The client tries again. */
-    if (result->rv == CKR_ACTION_PROHIBITED || result->rv == CKR_OBJECT_HANDLE_INVALID)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
-
-    return result->rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_rv(call, result->rv, result->reason);
-}
-
-/* Sets `*series` to the series as it is when all its versions have their next state, or to NULL if
- * the key was destroyed. */
-static enum km_flow change_versions(struct km_call *call, const Kml__Series **series)
-{
-    for (;;) {
-        struct part part;
-        Kml__KeyState body;
-
-        KM_STEP(read_series(call, (*series)->id.data, series));
-        if (!*series)
-            return KM_FLOW_CONTINUE;
-
-        select_part(call, *series, &part);
-        if (part.n_ids == 0)
-            return KM_FLOW_CONTINUE;
-
-        Kml__Command command = command_for(call, &part.status, &body);
-
-        body.ids = part.ids;
-        body.n_ids = part.n_ids;
-        body.fingerprints = part.fingerprints;
-        body.n_fingerprints = part.n_fingerprints;
-        KM_STEP(propose(call, &command));
-
-        /* A version is not resumed until its copies are. */
-        body.n_fingerprints = 0;
-        for (size_t i = 0; i < part.n_versions && body.is_resumption; i++)
-            KM_STEP(km_key_state_change_copies(call, command, part.versions[i].fingerprint));
-
-        if (km_now_ms() >= call->deadline_ms)
-            return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED,
-                                   "some versions of the key may be left; repeat the request");
-    }
-}
-
-static enum km_flow change_copies(struct km_call *call, const Kml__Series *series)
-{
-    for (size_t i = 0; series && i < series->n_versions; i++) {
-        struct km_version_state now;
-        Kml__KeyState body;
-
-        if (!km_key_state_of_version(call, series->versions[i], &now))
-            continue;
-
-        Kml__KeyStatus next = next_status(call, now.status);
-        KM_STEP(km_key_state_change_copies(call, command_for(call, &next, &body), now.fingerprint));
-    }
-
-    return KM_FLOW_CONTINUE;
-}
-
-enum km_flow km_key_state_execute_versions(struct km_call *call)
-{
-    const struct km_state_plan *plan = call->prepared;
-    const Kml__Series *series = plan->series;
-    Kml__KeyStatus wanted = km_key_state_wanted(call);
-    Kml__KeyState body;
-    Kml__Command mark = command_for(call, &wanted, &body);
-
-    body.series = series->id;
-    KM_STEP(km_change_check_number(call));
-
-    /* A suspended key gets no more versions, so no rotation can stay ahead of this request. */
-    if (wanted.state == SUSPENDED)
-        KM_STEP(propose(call, &mark));
-
-    KM_STEP(change_versions(call, &series));
-    KM_STEP(change_copies(call, series));
-
-    /* Only now may a retry find the change complete. */
-    return km_change_commit(call, &mark);
 }

@@ -31,8 +31,7 @@ struct plan {
     Kml__SeriesVersion first;
     ProtobufCBinaryData first_ids[KM_OBJECTS_PER_VERSION];
     Kml__KeyState revocation;
-    ProtobufCBinaryData revoked_ids[KM_OBJECTS_PER_COMMAND];
-    ProtobufCBinaryData fingerprint;
+    ProtobufCBinaryData revoked_name;
 };
 
 static ProtobufCBinaryData id_of(const struct km_object *object)
@@ -85,7 +84,7 @@ static void set_revoked_status(struct plan *plan, Kml__KeyStatus__State state, b
     const struct km_policy_object *key = &plan->revoked.policy_object;
     bool is_disabled = key->state != KML__KEY_STATUS__STATE__ACTIVE && !key->may_process;
     bool is_suspended = key->state == KML__KEY_STATUS__STATE__SUSPENDED ||
-                        plan->revoked.stored->is_processing_suspended;
+                        key->stored_status.is_processing_suspended;
 
     kml__key_status__init(&plan->status);
     plan->status.state = state;
@@ -93,50 +92,30 @@ static void set_revoked_status(struct plan *plan, Kml__KeyStatus__State state, b
     plan->status.is_processing_suspended = may_process && is_disabled && is_suspended;
 }
 
-/* Fills plan->revocation. The state also applies to the public key and to copies. Those that do not
- * fit into the command are disabled by their fingerprint. */
-static enum km_flow build_revocation(struct km_call *call, struct plan *plan)
+/* Fills plan->revocation. The state also applies to the public key and to copies. */
+static void build_revocation(const struct km_call *call, struct plan *plan)
 {
-    struct km_store *store = call->service->store;
-    const struct km_object *key = plan->revoked.stored;
     Kml__KeyState *body = &plan->revocation;
-    struct km_copy_cursor cursor = {0};
-    const struct km_object *copy;
-    size_t bytes = 0;
+
+    plan->revoked_name = km_state_name_bytes(&plan->revoked.stored->state_name);
 
     kml__key_state__init(body);
     body->token = km_bytes(call->token.id, KM_ID_LEN);
     body->status = &plan->status;
-    body->ids = plan->revoked_ids;
-    body->ids[body->n_ids++] = id_of(key);
-    if (key->fingerprint.len == 0)
-        return KM_FLOW_CONTINUE;
-
-    plan->fingerprint = km_bytes(key->fingerprint.data, key->fingerprint.len);
-    body->fingerprints = &plan->fingerprint;
-    body->n_fingerprints = 1;
-
-    while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX &&
-           (copy = km_store_next_copy(store, call->token.id, key->fingerprint, &cursor))) {
-        KM_CHECK_MEMORY(call, km_call_own_object(call, copy));
-
-        if (memcmp(copy->id, key->id, KM_ID_LEN) != 0)
-            body->ids[body->n_ids++] = id_of(copy);
-        bytes += copy->metadata_len + copy->seal_len;
-    }
-
-    return KM_FLOW_CONTINUE;
+    body->names = &plan->revoked_name;
+    body->n_names = 1;
 }
 
 static void effects_of_revocation(struct km_call *call, struct km_effects *effects)
 {
     const struct plan *plan = call->prepared;
-    const struct km_object *key = plan->revoked.stored;
+    const struct km_policy_object *key = &plan->revoked.policy_object;
     const struct km_effect effect = {
         .action = KM_ACTION_REVOKE,
-        .object = &plan->revoked.policy_object,
-        .fingerprint = &key->fingerprint,
-        .is_routine = plan->existing || is_refused(plan) || key->state == plan->status.state,
+        .object = key,
+        .state_name = &plan->revoked.stored->state_name,
+        .is_routine =
+            plan->existing || is_refused(plan) || key->stored_status.state == plan->status.state,
     };
 
     km_effects_add(effects, effect);
@@ -322,7 +301,8 @@ static enum km_flow build_creation(struct km_call *call, struct plan *plan)
         return KM_FLOW_CONTINUE;
 
     plan->creation.revocation = &plan->revocation;
-    return build_revocation(call, plan);
+    build_revocation(call, plan);
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow reply_rotate(struct km_call *call, const Kml__Result *result)
@@ -465,8 +445,8 @@ static enum km_flow execute_retire(struct km_call *call)
     if (is_refused(plan))
         return refuse(call, plan->refusal.reason);
 
-    KM_STEP(build_revocation(call, plan));
-    plan->revocation.spares_current = true;
+    build_revocation(call, plan);
+    plan->revocation.retired_id = id_of(plan->revoked.stored);
     plan->revocation.is_by_client = !is_officer(call);
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &plan->revocation;
