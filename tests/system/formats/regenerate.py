@@ -255,9 +255,14 @@ def add_deferred_work(cluster):
         for n in range(secrets * 10):
             index = require_ok(user.put_secret(str(n % secrets), b"erased")).index
 
-    require_ok(cluster.operator().call(backup_done={"index": index}))
+    # The server continues the work within a second, so connect first.
+    operator, officer = cluster.operator(), cluster.officer()
+    require_ok(officer.call(token_list={}))
+
+    require_ok(operator.call(backup_done={"index": index}))
     for user in users:
-        cluster.run_as("officer/officer", "token", "delete", user.token.label, "--yes")
+        deletion = {"token": user.token.id, "instance": user.token.instance}
+        require_ok(officer.call(token_delete=deletion))
 
 
 def tables_in_snapshot(cluster):
@@ -265,7 +270,8 @@ def tables_in_snapshot(cluster):
     with tempfile.TemporaryDirectory() as copy:
         shutil.copytree(cluster.servers[0].directory / "data/raft", copy, dirs_exist_ok=True)
         with contextlib.closing(sqlite3.connect(f"{copy}/raft.db")) as database:
-            ((chunk,),) = database.execute("SELECT data FROM chunk")
+            # The previous snapshot may not have been deleted yet.
+            ((chunk,),) = database.execute("SELECT data FROM chunk ORDER BY id DESC LIMIT 1")
     return {entry.table for entry in log.Snapshot.FromString(chunk.removeprefix(b"KMSNAP")).entries}
 
 
