@@ -78,6 +78,7 @@ int main(int argc, char **argv)
     /* In the C locale, libsmartcols would escape non-ASCII characters. */
     setlocale(LC_CTYPE, "");
 
+    km_terminal_open();
     if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
         return CLI_FAILED;
     if (OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1 ||

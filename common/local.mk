@@ -96,7 +96,11 @@ common_libkmtools_la_SOURCES = \
 	common/util/options.c \
 	common/util/options.h \
 	common/util/result.c \
-	common/util/result.h
+	common/util/result.h \
+	common/util/terminal.c \
+	common/util/terminal.h \
+	common/util/wait.c \
+	common/util/wait.h
 
 common_libkmcommon_la_SOURCES = \
 	common/client/attempt.c \
@@ -178,6 +182,7 @@ common_libkmcommon_la_SOURCES = \
 	common/util/identity.h \
 	common/util/log.c \
 	common/util/log.h \
+	common/util/log_style.h \
 	common/util/sanitize.c \
 	common/util/sanitize.h \
 	common/util/secret.c \

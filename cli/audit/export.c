@@ -116,6 +116,7 @@ static void write_record(struct export *export, const struct audit_record *recor
 
 static enum cli_exit export_records(struct export *export, struct audit_cluster *cluster)
 {
+    KM_WAITING_FOR("the audit logs");
     struct audit_merge merge = audit_merge_of(cluster, NULL /* filter */);
     const struct audit_record *record;
 

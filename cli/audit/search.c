@@ -35,6 +35,7 @@ static void add_trait(struct traits *traits, enum trait trait, const json_t *obj
 static void collect_traits(struct audit_cluster *cluster, Kmw__AuditFilter *query,
                            struct traits *traits)
 {
+    KM_WAITING_FOR("the audit logs");
     struct audit_merge merge = audit_merge_of(cluster, query);
 
     for (size_t i = 0; i < merge.n; i++)

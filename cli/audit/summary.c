@@ -158,6 +158,7 @@ static void count_record(struct summary *summary, const struct audit_record *rec
 static void count_records(struct summary *summary, struct audit_cluster *cluster,
                           Kmw__AuditFilter *filter)
 {
+    KM_WAITING_FOR("the audit logs");
     struct audit_merge merge = audit_merge_of(cluster, filter);
 
     for (const struct audit_record *record; (record = audit_merge_next(&merge));)

@@ -15,6 +15,7 @@
 #include "common/util/sanitize.h"
 
 #include <inttypes.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define DAY_MS (24 * 3600 * 1000)
@@ -30,7 +31,7 @@ static const struct {
 };
 
 /* Prints " NAME=VALUE", or " VALUE" if `name` is empty. */
-static void print_value(const char *name, const char *value)
+static void print_value(FILE *out, const char *name, const char *value)
 {
     char text[2 * KM_AUDIT_FIELD_MAX];
     bool needs_quotes = strpbrk(value, " =\"") != NULL;
@@ -44,11 +45,11 @@ static void print_value(const char *name, const char *value)
         *quote = '\'';
 
     km_sanitize_text(text);
-    printf(" %s", text);
+    fprintf(out, " %s", text);
 }
 
 /* Prints the member `preferred` of `object` as `name`, or else the member `other`. */
-static void print_member(const char *name, const json_t *object, const char *preferred,
+static void print_member(FILE *out, const char *name, const json_t *object, const char *preferred,
                          const char *other)
 {
     char text[KM_AUDIT_FIELD_MAX];
@@ -56,25 +57,25 @@ static void print_member(const char *name, const json_t *object, const char *pre
     km_audit_field_text(object, preferred, text, sizeof(text));
     if (text[0] == '\0' && other)
         km_audit_field_text(object, other, text, sizeof(text));
-    print_value(name, text);
+    print_value(out, name, text);
 }
 
-static void print_objects(const json_t *objects)
+static void print_objects(FILE *out, const json_t *objects)
 {
     char role[KM_AUDIT_FIELD_MAX];
 
     for (size_t i = 0; i < json_array_size(objects) && i < OBJECTS_MAX; i++) {
         const json_t *object = json_array_get(objects, i);
 
-        print_member(km_audit_field_text(object, "role", role, sizeof(role)), object, "label",
+        print_member(out, km_audit_field_text(object, "role", role, sizeof(role)), object, "label",
                      "id");
     }
 
     if (json_array_size(objects) > OBJECTS_MAX)
-        printf(" objects=%zu", json_array_size(objects));
+        fprintf(out, " objects=%zu", json_array_size(objects));
 }
 
-static void print_args(json_t *args)
+static void print_args(FILE *out, json_t *args)
 {
     const char *name;
     json_t *value;
@@ -86,11 +87,11 @@ static void print_args(json_t *args)
             snprintf(text, sizeof(text), "%.0f", json_number_value(value));
         else
             km_audit_field_text(args, name, text, sizeof(text));
-        print_value(name, text);
+        print_value(out, name, text);
     }
 }
 
-static void print_outcome(const json_t *record)
+static void print_outcome(FILE *out, const json_t *record)
 {
     uint64_t rv = km_audit_field_number(record, "rv");
     char text[KM_AUDIT_FIELD_MAX];
@@ -100,26 +101,26 @@ static void print_outcome(const json_t *record)
         strcpy(text, "denied");
     else if (strcmp(text, "answer") == 0)
         strcpy(text, rv == CKR_OK ? "ok" : "failed");
-    print_value("", text);
+    print_value(out, "", text);
 
     snprintf(text, sizeof(text), "0x%" PRIx64, rv);
     for (size_t i = 0; i < KM_COUNT(rv_names); i++)
         if (rv_names[i].rv == rv)
             strcpy(text, rv_names[i].name);
     if (rv != CKR_OK)
-        print_value("rv", text);
+        print_value(out, "rv", text);
 
     if (km_audit_field_number(record, "count") > 0)
-        printf(" count=%" PRIu64, km_audit_field_number(record, "count"));
+        fprintf(out, " count=%" PRIu64, km_audit_field_number(record, "count"));
 }
 
 /* A single action follows from the operation's name, and is left out. */
-static void print_actions(const json_t *members)
+static void print_actions(FILE *out, const json_t *members)
 {
     char text[KM_AUDIT_FIELD_MAX];
 
     if (strchr(km_audit_field_text(members, "actions", text, sizeof(text)), ' '))
-        print_value("actions", text);
+        print_value(out, "actions", text);
 }
 
 void audit_print(const struct audit_record *record, bool is_json)
@@ -133,23 +134,30 @@ void audit_print(const struct audit_record *record, bool is_json)
     }
 
     json_t *members = km_audit_fields_parse(record->line, record->len);
+    char *text = NULL;
+    size_t len = 0;
+    FILE *out = open_memstream(&text, &len);
 
-    printf("%s %" PRIu64 ":%" PRIu64, km_utc_format(record->link.time_ms, time),
-           record->link.server, record->link.self.sequence);
+    cli_check_allocation(out != NULL);
+    fprintf(out, "%s %" PRIu64 ":%" PRIu64, km_utc_format(record->link.time_ms, time),
+            record->link.server, record->link.self.sequence);
     km_audit_field_who(members, who);
-    print_value("", who[0] != '\0' ? who : "-");
-    print_member("", members, "op", NULL);
-    print_outcome(members);
-    print_member("from", members, "address", NULL);
-    print_member("token", members, "token_label", "token");
-    print_objects(json_object_get(members, "objects"));
-    print_args(json_object_get(members, "args"));
-    print_actions(members);
-    print_member("rule", members, "rule", NULL);
-    print_member("would-deny", members, "would_deny", NULL);
-    print_member("reason", members, "reason", NULL);
-    print_member("request", members, "request", NULL);
-    puts(members ? "" : " malformed");
+    print_value(out, "", who[0] != '\0' ? who : "-");
+    print_member(out, "", members, "op", NULL);
+    print_outcome(out, members);
+    print_member(out, "from", members, "address", NULL);
+    print_member(out, "token", members, "token_label", "token");
+    print_objects(out, json_object_get(members, "objects"));
+    print_args(out, json_object_get(members, "args"));
+    print_actions(out, members);
+    print_member(out, "rule", members, "rule", NULL);
+    print_member(out, "would-deny", members, "would_deny", NULL);
+    print_member(out, "reason", members, "reason", NULL);
+    print_member(out, "request", members, "request", NULL);
+    cli_check_allocation(fclose(out) == 0);
+
+    km_print_hanging(stdout, 4, "%s%s\n", text, members ? "" : " malformed");
+    free(text);
     json_decref(members);
 }
 

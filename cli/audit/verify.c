@@ -101,17 +101,20 @@ static void print_result(const struct verification *run, bool is_complete)
     }
 
     cli_table_print(run->table);
-    printf("\nVerification %s", run->has_failed ? "FAILED" : "passed");
-    printf("%s.", is_complete ? "" : ", but some servers could not be checked");
+
+    struct km_error notes = {0};
     if (run->n_shortened > 0)
-        printf(" The older records of %u log%s are ABSENT and were not verified.", run->n_shortened,
-               run->n_shortened == 1 ? "" : "s");
+        km_error_set(&notes, " The older records of %u log%s are ABSENT and were not verified.",
+                     run->n_shortened, run->n_shortened == 1 ? "" : "s");
     if (run->n_uncovered > 0)
-        printf(" %" PRIu64 " record%s NOT COVERED by a checkpoint and may be forged.",
-               run->n_uncovered, run->n_uncovered == 1 ? " is" : "s are");
+        km_error_set(&notes,
+                     "%s %" PRIu64 " record%s NOT COVERED by a checkpoint and may be forged.",
+                     notes.reason, run->n_uncovered, run->n_uncovered == 1 ? " is" : "s are");
     if (newest)
-        printf(" The newest checkpoint is from %s.", newest);
-    putchar('\n');
+        km_error_set(&notes, "%s The newest checkpoint is from %s.", notes.reason, newest);
+
+    km_print(stdout, "\nVerification %s%s.%s\n", run->has_failed ? "FAILED" : "passed",
+             is_complete ? "" : ", but some servers could not be checked", notes.reason);
 }
 
 static struct km_verifier *new_verifier(struct verification *run, uint64_t server, bool is_copy)
@@ -289,6 +292,7 @@ static void check_copies_complete(struct verification *run, const struct audit_c
 
 static void verify_cluster(struct verification *run, struct audit_cluster *cluster)
 {
+    KM_WAITING_FOR("the audit logs");
     for (size_t i = 0; i < cluster->n_sources; i++) {
         if (!cluster->sources[i].is_up)
             continue;

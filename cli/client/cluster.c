@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sends requests to the cluster. The client library logs which servers it tried and why each
- * failed; this file turns the final outcome into an exit status and a remedy. Main thread.
+ * Sends requests to the cluster. Turns a failure into an exit status and one message: the cause, a
+ * remedy, and in brackets what finds the audit record. Main thread.
  */
 #include "cli/client/cluster.h"
 
@@ -27,34 +27,24 @@
 #define ROUND_TRIP_MAX_MS 2000 /* a status that reports more is not believed */
 
 #define REQUEST_ID_PREFIX " (request "
-#define CHECK_SERVERS "check the addresses under [servers], and run `keymoot cluster status`"
+#define ANY_REPLY "a reply from the cluster"
+#define RULE_PREFIX " (rule "
+#define CHECK_SERVERS \
+    "check the addresses under [servers] and that the servers run, or try `keymoot doctor`"
 
-/* Error codes in replies. */
+/* Remedies for the error codes in replies, if the server's reason has none. */
 static const struct {
     CK_RV rv;
-    enum cli_exit code;
-    const char *name;
-    const char *advice;
+    const char *remedy;
 } refusals[] = {
-    {CKR_FUNCTION_REJECTED, CLI_REFUSED, "CKR_FUNCTION_REJECTED", ""},
-    {CKR_ACTION_PROHIBITED, CLI_REFUSED, "CKR_ACTION_PROHIBITED", ""},
-    {CKR_PIN_INCORRECT, CLI_REFUSED, "CKR_PIN_INCORRECT", ""},
-    {CKR_PIN_LOCKED, CLI_REFUSED, "CKR_PIN_LOCKED", ""},
-    {CKR_KEY_FUNCTION_NOT_PERMITTED, CLI_REFUSED, "CKR_KEY_FUNCTION_NOT_PERMITTED", ""},
-    {CKR_KEY_HANDLE_INVALID, CLI_REFUSED, "CKR_KEY_HANDLE_INVALID", ""},
-    {CKR_OBJECT_HANDLE_INVALID, CLI_REFUSED, "CKR_OBJECT_HANDLE_INVALID", ""},
-    {CKR_KEY_SIZE_RANGE, CLI_REFUSED, "CKR_KEY_SIZE_RANGE", ""},
-    {CKR_MECHANISM_INVALID, CLI_REFUSED, "CKR_MECHANISM_INVALID", ""},
-    {CKR_TEMPLATE_INCONSISTENT, CLI_REFUSED, "CKR_TEMPLATE_INCONSISTENT", ""},
-    {CKR_PIN_LEN_RANGE, CLI_REFUSED, "CKR_PIN_LEN_RANGE", ""},
-    {CKR_TOKEN_NOT_PRESENT, CLI_REFUSED, "CKR_TOKEN_NOT_PRESENT", ""},
-    {CKR_ARGUMENTS_BAD, CLI_REFUSED, "CKR_ARGUMENTS_BAD", ""},
-    {CKR_FUNCTION_NOT_SUPPORTED, CLI_REFUSED, "CKR_FUNCTION_NOT_SUPPORTED",
-     "; the server may be older than this command"},
-    {CKR_FUNCTION_FAILED, CLI_REFUSED, "CKR_FUNCTION_FAILED", ""},
-    {CKR_DEVICE_ERROR, CLI_UNREACHABLE, "CKR_DEVICE_ERROR", "; see `keymoot cluster status`"},
-    {CKR_KEYMOOT_VERSION_MISMATCH, CLI_REFUSED, "check-and-set", ""},
-    {CKR_GENERAL_ERROR, CLI_REFUSED, "CKR_GENERAL_ERROR", ""},
+    {CKR_PIN_INCORRECT, "; check the PIN or its file, because repeated failures lock it"},
+    {CKR_PIN_LOCKED, "; an officer can run `keymoot token unlock`"},
+    {CKR_TOKEN_NOT_PRESENT, "; see `keymoot token list`"},
+    {CKR_KEY_HANDLE_INVALID, "; see `keymoot key list`"},
+    {CKR_FUNCTION_NOT_SUPPORTED, "; the server may be older than this command"},
+    {CKR_DEVICE_ERROR, "; see `keymoot cluster status`"},
+    {CKR_GENERAL_ERROR, "; see the servers' logs"},
+    {CKR_KEYMOOT_VERSION_MISMATCH, "; see `keymoot secret history`"},
 };
 
 /* The results that commands rely on. A server may be hostile, so each reply is checked. */
@@ -160,6 +150,7 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
 
 enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret)
 {
+    KM_WAITING_FOR(ANY_REPLY);
     struct km_client_conf conf;
     enum cli_exit code = cluster_read_conf(config, &conf);
 
@@ -202,14 +193,14 @@ bool cluster_has_role(struct km_client *client, enum km_role role)
     return has_role;
 }
 
-static enum cli_exit describe_failure(enum km_err err, struct km_error *error)
+static enum cli_exit describe_failure(enum km_err err, const char *causes, struct km_error *error)
 {
     for (size_t i = 0; i < KM_COUNT(failures); i++) {
         if (failures[i].err != err)
             continue;
 
-        km_error_set(error, "no reply from the cluster: %s; %s", km_err_text(err),
-                     failures[i].advice);
+        km_error_set(error, "no reply from the cluster: %.700s; %s",
+                     causes[0] != '\0' ? causes : km_err_text(err), failures[i].advice);
         return failures[i].code;
     }
 
@@ -217,32 +208,50 @@ static enum cli_exit describe_failure(enum km_err err, struct km_error *error)
     return CLI_FAILED;
 }
 
+static const char *remedy_for(const Kmw__Reply *reply)
+{
+    if (reply->is_wrong_role)
+        return ", so use --context or --config with a certificate of the required role";
+    if (strpbrk(reply->reason, ";`"))
+        return "";
+    if (reply->is_policy_denial)
+        return "; ask an officer to check it with `keymoot policy explain`";
+
+    for (size_t i = 0; i < KM_COUNT(refusals); i++)
+        if (refusals[i].rv == reply->rv)
+            return refusals[i].remedy;
+    return "";
+}
+
 static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *error)
 {
-    char name[32];
     char approval[17];
-    const char *advice = "";
-    enum cli_exit code = CLI_REFUSED;
-
-    snprintf(name, sizeof(name), "CKR 0x%lx", (unsigned long)reply->rv);
-    for (size_t i = 0; i < KM_COUNT(refusals); i++) {
-        if (refusals[i].rv == reply->rv) {
-            snprintf(name, sizeof(name), "%s", refusals[i].name);
-            advice = refusals[i].advice;
-            code = refusals[i].code;
-        }
-    }
 
     if (sscanf(reply->reason, "approval %16[0-9a-f] is pending %c", approval, &(char){0}) == 2)
         km_result_set("pending_approval=%s", approval);
-    if (reply->is_wrong_role)
-        advice = "; use --context or --config with a certificate of the required role";
 
-    km_error_set(error, "request %s: %.300s (%s)%s", code == CLI_REFUSED ? "refused" : "failed",
-                 reply->reason[0] != '\0' ? reply->reason : "no reason given", name, advice);
-    if (error)
-        error->rv = reply->rv;
-    return code;
+    if (reply->reason[0] != '\0')
+        km_fail_rv(error, reply->rv, "%.400s%s", reply->reason, remedy_for(reply));
+    else
+        km_fail_rv(error, reply->rv, "the server returned error 0x%" PRIx64 "%s", reply->rv,
+                   remedy_for(reply));
+    return reply->rv == CKR_DEVICE_ERROR ? CLI_UNREACHABLE : CLI_REFUSED;
+}
+
+/* Ends the reason with the request's id, and moves the server's "(rule NAME)" next to it. */
+static void add_reference(uint64_t id, struct km_error *error)
+{
+    char *rule = strstr(error->reason, RULE_PREFIX);
+    char *end = rule ? strchr(rule, ')') : NULL;
+
+    if (!end) {
+        km_error_set(error, "%s" REQUEST_ID_PREFIX "%016" PRIx64 ")", error->reason, id);
+        return;
+    }
+
+    *rule = *end = '\0';
+    km_error_set(error, "%s%s" REQUEST_ID_PREFIX "%016" PRIx64 ", rule %s)", error->reason, end + 1,
+                 id, rule + strlen(RULE_PREFIX));
 }
 
 void cluster_free_reply(Kmw__Reply **reply)
@@ -284,13 +293,18 @@ static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error)
 {
+    KM_WAITING_FOR("%s",
+                   km_request_may_be_slow(request) ? "the cluster to create the key" : ANY_REPLY);
+    struct km_error causes = {0};
     Kmw__Reply *reply = NULL;
-    enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
-    enum cli_exit code = err ? describe_failure(err, error) : check_reply(request, reply, error);
+
+    enum km_err err = km_client_try_call(client, request, true /* retryable */, &reply, &causes);
+    enum cli_exit code =
+        err ? describe_failure(err, causes.reason, error) : check_reply(request, reply, error);
 
     assert(code != CLI_OK || reply);
-    if (code != CLI_OK && error)
-        km_error_set(error, "%s" REQUEST_ID_PREFIX "%016" PRIx64 ")", error->reason, request->id);
+    if (code != CLI_OK && error && (reply || err == KM_ERR_UNDECIDED))
+        add_reference(request->id, error);
 
     if (code == CLI_OK && ret)
         *ret = reply;
@@ -485,6 +499,7 @@ struct km_client *cluster_open_server(const char *config, const struct km_client
 /* Fetches the status from `server` only. Returns NULL if it does not reply. */
 static Kmw__Reply *fetch_single_status(const struct km_client_server *server)
 {
+    KM_WAITING_FOR("server %s", server->name);
     struct km_client *client = cluster_open_server(
         cli_options.config, server, single_server_timeout_ms(), false /* is_pinned */);
     Kmw__Reply *reply = NULL;
@@ -538,6 +553,7 @@ Kmw__Reply *cluster_fetch_server_status(const Kmw__Server *server)
 enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *request,
                                       Kmw__Reply **ret, struct km_error *error)
 {
+    KM_WAITING_FOR("server %s", server->name);
     struct km_client_server entry = cluster_address_of(server);
     unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : single_server_timeout_ms();
     struct km_client *client =
@@ -654,6 +670,7 @@ enum cli_exit cluster_reconfigure(struct km_client *client, Kmw__Request *reques
                                   unsigned timeout_s, cluster_progress_fn progress_of,
                                   const void *arg)
 {
+    KM_WAITING_FOR("the cluster to complete the change");
     const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
     const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
     enum cluster_progress progress = CLUSTER_UNKNOWN;
@@ -690,7 +707,9 @@ enum cli_exit cluster_reconfigure(struct km_client *client, Kmw__Request *reques
 
         if (is_final || progress == CLUSTER_IMPOSSIBLE || km_boot_ms() >= end_ms) {
             if (progress == CLUSTER_PENDING)
-                km_log(KM_LOG_ERROR, "the change is not finished after %u s", timeout_s);
+                km_log(KM_LOG_ERROR,
+                       "the change is not finished after %u s; see `keymoot cluster status`",
+                       timeout_s);
             else
                 km_log(KM_LOG_ERROR, "%s", error.reason);
             return result == CLI_OK ? CLI_UNREACHABLE : result;

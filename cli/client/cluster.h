@@ -85,7 +85,7 @@ Kmw__Request cluster_request(ProtobufCMessage *body);
 enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
 
 /* As cluster_call, but returns the reason instead of logging it. The reason ends with the
- * request's id. `error` may be NULL. */
+ * request's id if a server may have executed or refused it. `error` may be NULL. */
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error);
 

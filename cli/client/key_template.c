@@ -262,6 +262,6 @@ void new_key_print(const struct new_key *key, const char *verb, const char *algo
 
     km_result_set("token=%s label=%s id=%s algorithm=%s usage=%s", cli_options.token,
                   options->label, id, algorithm, key->purpose->name);
-    printf("%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
-           cli_options.token, algorithm, key->purpose->name, id);
+    km_print(stdout, "%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
+             cli_options.token, algorithm, key->purpose->name, id);
 }

@@ -360,11 +360,14 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
         return CLI_OK;
     }
 
+    const char *kind = class == CKO_DATA ? "secret" : "key";
+
     kmw__reply__free_unpacked(reply, NULL);
     if (n == 0)
         km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,
-                   "token '%s' has no %s '%s', or the policy hides it from this identity",
-                   login->label, class == CKO_DATA ? "secret" : "key", label);
+                   "token '%s' has no %s '%s', or the policy hides it from this identity; see "
+                   "`keymoot %s list`",
+                   login->label, kind, label, kind);
     else
         km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
                    "several objects in token '%s' have the label '%s'; rename all but one",

@@ -236,6 +236,7 @@ static void ask(struct survey *survey, struct km_client *client, struct candidat
 
 static void probe(struct survey *survey, struct candidate *candidate)
 {
+    KM_WAITING_FOR("server %s", candidate->server.name);
     struct km_client_conf conf;
     struct km_client *client = NULL;
 

@@ -153,10 +153,10 @@ static enum cli_exit add(struct km_client *client, Kmw__Server *server, uint64_t
     if (code == CLI_OK)
         printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, server->role);
     else if (code == CLI_UNREACHABLE && last_message[0] != '\0')
-        fprintf(stderr,
-                "fix the problem above and repeat the command, or undo it with "
-                "`keymoot cluster remove --id %" PRIu64 "`\n",
-                server->id);
+        km_print(stderr,
+                 "fix the problem above and repeat the command, or undo it with "
+                 "`keymoot cluster remove --id %" PRIu64 "`\n",
+                 server->id);
     return code;
 }
 
@@ -270,6 +270,7 @@ enum cli_exit cli_cluster_move(void)
 /* Polls the status until server `id` is down, or DOWN_POLLS_MAX times. Returns the last status. */
 static enum cli_exit wait_until_down(struct km_client *client, unsigned id, Kmw__Reply **ret)
 {
+    KM_WAITING_FOR("server %u to be reported as down", id);
     const struct timespec pause = {.tv_nsec = 200 * 1000 * 1000};
 
     for (int polls = 1;; polls++) {

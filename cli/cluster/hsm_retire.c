@@ -207,7 +207,8 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
         printf("Remove key set %u from the log.\n", listed->sets[i]->number);
         km_result_append("key_sets", "number=%u", listed->sets[i]->number);
     }
-    printf(
+    km_print(
+        stdout,
         "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
 
     enum cli_exit code = cli_confirm("Forget these key sets?");

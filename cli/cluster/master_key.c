@@ -389,6 +389,7 @@ static enum cli_exit generate_key(const struct survey *survey,
 static enum cli_exit wait_for_files(const struct survey *survey, ProtobufCBinaryData target,
                                     unsigned timeout_s)
 {
+    KM_WAITING_FOR("the servers to store the new master key");
     int64_t deadline_ms = km_now_ms() + (int64_t)timeout_s * 1000;
 
     for (size_t i = 0; i < survey->n_members;) {
@@ -412,6 +413,7 @@ static enum cli_exit wait_for_files(const struct survey *survey, ProtobufCBinary
 
 static enum cli_exit wait_for_resealing(unsigned stall_s)
 {
+    KM_WAITING_FOR("the servers to reseal all keys");
     uint64_t fewest = UINT64_MAX;
     int64_t progress_ms = km_now_ms();
     int64_t next_print_ms = 0;

@@ -53,8 +53,9 @@ static void print_hsms(struct km_client *client, const Kmw__Server *server)
     if (has_hsm && survey->listed && survey->listed->n_sets > 0) {
         printf("Other servers with a working HSM: %zu%s\n", n_working,
                n_working > 0 ? "" : ": ALL HSM KEYS BECOME UNUSABLE");
-        printf("Adopted and native keys that only this server's HSM holds become unusable too; "
-               "keep that HSM.\n");
+        km_print(stdout,
+                 "Adopted and native keys that only this server's HSM holds become unusable too; "
+                 "keep that HSM.\n");
     }
 }
 
@@ -108,6 +109,7 @@ static void resend(const Kmw__ClusterStatusReply *status, Kmw__Request *request)
 static enum cli_exit wait_for_revocation(struct km_client *client, Kmw__Request *request,
                                          const char *name, unsigned timeout_s, Kmw__Reply **ret)
 {
+    KM_WAITING_FOR("the revocation of server %s", name);
     const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
     const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
     const uint64_t id = request->cluster_remove->id;

@@ -128,17 +128,19 @@ static bool print_reasons(const struct cluster_report *report, size_t i)
     int len = 0;
 
     if (server->is_up && problem[0] != '\0')
-        len += printf("not serving: %s: %s\n", server->name, problem);
+        len += km_print(stdout, "not serving: %s: %s\n", server->name, problem);
     if (!server->is_up && admits_any_key(server)) /* one that is up is about to be bound */
-        len += printf("warning: %s: it has never connected, so any certificate with its name can "
-                      "take its place; start it or remove it\n",
-                      server->name);
+        len += km_print(stdout,
+                        "warning: %s: it has never connected, so any certificate with its name can "
+                        "take its place; start it or remove it\n",
+                        server->name);
     if (own && own->hsm && !strstr(problem, own->hsm->reason))
-        len += printf("HSM of %s: %s: %s\n", server->name, own->hsm->state, own->hsm->reason);
+        len += km_print(stdout, "HSM of %s: %s: %s\n", server->name, own->hsm->state,
+                        own->hsm->reason);
     if (own && own->master_key_warning[0] != '\0')
-        len += printf("warning: %s: %s\n", server->name, own->master_key_warning);
+        len += km_print(stdout, "warning: %s: %s\n", server->name, own->master_key_warning);
     for (size_t j = 0; own && own->audit && j < own->audit->n_warnings; j++)
-        len += printf("warning: %s: %s\n", server->name, own->audit->warnings[j]);
+        len += km_print(stdout, "warning: %s: %s\n", server->name, own->audit->warnings[j]);
 
     return len > 0;
 }
@@ -252,9 +254,11 @@ static void print_round_trips(const struct cluster_report *report)
     free(headings);
 
     if (cluster_timers_are_too_short(report, &remedy))
-        printf("\nwarning: the round trips are too long for the election timeout, so elections may "
-               "fail; run\n    %s\n",
-               remedy.reason);
+        km_print(
+            stdout,
+            "\nwarning: the round trips are too long for the election timeout, so elections may "
+            "fail; run\n    %s\n",
+            remedy.reason);
 }
 
 /* --- warnings --- */
@@ -296,9 +300,9 @@ static void print_warnings(const json_t *warnings)
     for (size_t i = 0; i < json_array_size(warnings); i++) {
         const json_t *warning = json_array_get(warnings, i);
 
-        printf("\nwarning: %s\nremedy: %s\n",
-               json_string_value(json_object_get(warning, "message")),
-               json_string_value(json_object_get(warning, "remedy")));
+        km_print(stdout, "\nwarning: %s\nremedy: %s\n",
+                 json_string_value(json_object_get(warning, "message")),
+                 json_string_value(json_object_get(warning, "remedy")));
     }
 }
 
@@ -339,8 +343,9 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
            status->keys_since_backup);
 
     if (status->backup_needs_old_master_key)
-        puts("warning: the last backup needs an earlier master key; take a new backup with "
-             "--master-key");
+        km_print(stdout,
+                 "warning: the last backup needs an earlier master key; take a new backup with "
+                 "--master-key\n");
 }
 
 static void print_alerts(const Kmw__ClusterStatusReply *status)
@@ -367,9 +372,10 @@ static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
         const Kmw__Server *server = status->removed[i];
 
         if (server->tls_keys.len > 0 && !server->has_notice)
-            printf("applications still accept the removed server %s: repeat `keymoot cluster "
-                   "remove --id %" PRIu64 "`\n\n",
-                   server->name, server->id);
+            km_print(stdout,
+                     "applications still accept the removed server %s: repeat `keymoot cluster "
+                     "remove --id %" PRIu64 "`\n\n",
+                     server->name, server->id);
     }
 }
 
@@ -453,15 +459,16 @@ static void print_missing(const Kmw__ClusterStatusReply *status)
         n_up += is_voter && s->is_up;
         n_missing += !s->is_up;
         if (!s->is_up)
-            printf("missing: %s: %s\n", s->name, absence_reason(s));
+            km_print(stdout, "missing: %s: %s\n", s->name, absence_reason(s));
     }
 
     if (2 * n_up <= n_voters && n_missing > 0) {
         size_t n_needed = n_voters / 2 + 1 - n_up;
 
-        printf("QUORUM LOST: %zu more voter%s needed. Changes fail, and keys work only until "
-               "the lease expires.\n",
-               n_needed, n_needed == 1 ? " is" : "s are");
+        km_print(stdout,
+                 "QUORUM LOST: %zu more voter%s needed. Changes fail, and keys work only until "
+                 "the lease expires.\n",
+                 n_needed, n_needed == 1 ? " is" : "s are");
     }
     if (n_missing > 0)
         printf("\n");
@@ -472,9 +479,11 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
     const Kmw__ClusterStatusReply *status = report->status;
     bool has_reasons = false;
 
-    printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n",
-           status->cluster, name_of(status, status->leader), status->term, status->commit_index,
-           status->feature_level);
+    km_print(stdout,
+             "cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64
+             ", feature level %u\n",
+             status->cluster, name_of(status, status->leader), status->term, status->commit_index,
+             status->feature_level);
     if (status->settings)
         cluster_print_settings(status->settings);
     print_backup(status);
@@ -484,9 +493,9 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
         printf("automatic promotion: target of %u voters, each replaced if down for %u s\n",
                status->auto_promote_voters, status->auto_promote_after_s);
 
-    printf("reported by server %s (%s)\n\n", name_of(status, status->answered_by),
-           status->lease_valid ? "lease valid"
-                               : "NO VALID LEASE: may be out of date, serves no keys");
+    km_print(stdout, "reported by server %s (%s)\n\n", name_of(status, status->answered_by),
+             status->lease_valid ? "lease valid"
+                                 : "NO VALID LEASE: may be out of date, serves no keys");
     print_missing(status);
     print_unfinished_removals(status);
 
@@ -498,7 +507,8 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
     cli_table_print(table);
     print_round_trips(report);
     if (cluster_common_level(status) > status->feature_level)
-        printf(
+        km_print(
+            stdout,
             "\nall servers support feature level %u; run `keymoot cluster upgrade` to enable it\n",
             cluster_common_level(status));
 }
@@ -570,6 +580,8 @@ void cluster_print_settings(const Kmw__ClusterSettings *settings)
     printf("\n");
 
     if (settings->longest_lease_ms > settings->lease_ms)
-        printf("revocations wait for the previous lease of %s until all servers have the new one\n",
-               km_duration_text(settings->longest_lease_ms, lease));
+        km_print(
+            stdout,
+            "revocations wait for the previous lease of %s until all servers have the new one\n",
+            km_duration_text(settings->longest_lease_ms, lease));
 }

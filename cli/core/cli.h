@@ -10,6 +10,8 @@
 #include "common/util/error.h"
 #include "common/util/options.h"
 #include "common/util/result.h"
+#include "common/util/terminal.h"
+#include "common/util/wait.h"
 
 #include <jansson.h>
 #include <stdbool.h>

@@ -85,8 +85,11 @@ enum cli_exit cli_print_diff(struct cli_text old, struct cli_text new)
     char new_path[32];
     FILE *old_file = open_text(old.data, old_path, sizeof(old_path));
     FILE *new_file = open_text(new.data, new_path, sizeof(new_path));
-    const char *const arguments[] = {"diff",   "-u",     "--label", old.name, "--label",
-                                     new.name, old_path, new_path,  NULL};
+
+    /* Only GNU diff knows --color, so its place is otherwise filled by repeating -u. */
+    const char *color = km_terminal_has_color(stdout) ? "--color" : "-u";
+    const char *const arguments[] = {"diff",    "-u",     color,    "--label", old.name,
+                                     "--label", new.name, old_path, new_path,  NULL};
     enum cli_exit code;
 
     if (old_file && new_file)

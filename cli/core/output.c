@@ -11,6 +11,7 @@
 #include "common/util/sanitize.h"
 
 #include <assert.h>
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <libsmartcols.h>
 #include <stdarg.h>
@@ -96,6 +97,11 @@ static size_t advance(struct cli_table *table)
     return column;
 }
 
+static bool shows_state(const struct cli_column *column)
+{
+    return fnmatch("@(STATE|STATUS|RESULT|UP|SERVING)", column->heading, FNM_EXTMATCH) == 0;
+}
+
 /* Returns the number of terminal columns that libsmartcols needs for `text`. */
 static size_t width_of(const char *text)
 {
@@ -128,6 +134,8 @@ static void add_cell(struct cli_table *table, const char *text, json_t *value)
         assert(i < COLUMNS_MAX);
         table->widths[i] = MAX(table->widths[i], width);
         cli_check_allocation(scols_line_set_data(table->line, i, text) == 0);
+        if (shows_state(column) && km_terminal_color_of(text))
+            scols_cell_set_color(scols_line_get_cell(table->line, i), km_terminal_color_of(text));
         if (json_is_integer(value))
             scols_column_set_flags(scols_table_get_column(table->text, i), SCOLS_FL_RIGHT);
     }
@@ -352,6 +360,7 @@ void cli_table_print(const struct cli_table *table)
 
     /* Keep libsmartcols from fitting the table again, which would break cells across lines. */
     scols_table_set_termforce(table->text, SCOLS_TERMFORCE_NEVER);
+    scols_table_enable_colors(table->text, km_terminal_has_color(stdout));
     cli_check_allocation(scols_print_table(table->text) == 0);
     if (has_omitted || width > limit)
         puts("(Some columns do not fit. Append `| less -S` to see all.)");

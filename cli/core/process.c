@@ -85,6 +85,7 @@ int cli_wait(pid_t pid)
 
 bool cli_run_program(const char *const *arguments)
 {
+    KM_WAITING_FOR("%s", arguments[0]);
     struct km_error error = {0};
     pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = CLI_DEV_NULL}, &error);
 

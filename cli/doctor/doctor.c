@@ -22,6 +22,7 @@
 
 #define DEFAULT_TIMEOUT_S 3
 #define LINE_FORMAT "%-8s %-14s %s%s\n"
+#define RESULT_COLUMN 24
 
 static const struct {
     const char *name;
@@ -181,10 +182,11 @@ static void print_text(const json_t *results)
     for (size_t i = 0; i < json_array_size(results); i++) {
         const json_t *result = json_array_get(results, i);
 
-        printf(LINE_FORMAT, field(result, "status"), field(result, "check"), "",
-               field(result, "message"));
+        km_print_hanging(stdout, RESULT_COLUMN, LINE_FORMAT, field(result, "status"),
+                         field(result, "check"), "", field(result, "message"));
         if (field(result, "remedy"))
-            printf(LINE_FORMAT, "", "", "remedy: ", field(result, "remedy"));
+            km_print_hanging(stdout, RESULT_COLUMN, LINE_FORMAT, "", "",
+                             "remedy: ", field(result, "remedy"));
     }
 
     printf("\nerrors: %zu, warnings: %zu, skipped: %zu\n", count(results, DOCTOR_ERROR),

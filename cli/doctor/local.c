@@ -41,6 +41,7 @@
 
 json_t *doctor_run_server_check(const char *path, const char *user)
 {
+    KM_WAITING_FOR("`keymootd --check`");
     const char *arguments[] = {
         "keymootd", "--config", path, "--check", "--json", user ? "--user" : NULL, user, NULL,
     };

@@ -264,6 +264,7 @@ static void start_task(struct task *ret, struct task task, void *(*run)(void *))
 /* Runs the probes of each view from index `done[role]` on, and advances that index. */
 static void run_probes(struct doctor *doctor, size_t done[DOCTOR_ROLES], unsigned timeout_ms)
 {
+    KM_WAITING_FOR("the servers to answer");
     struct task tasks[2 * DOCTOR_ROLES * DOCTOR_PROBES_MAX];
     size_t n = 0;
 

@@ -159,6 +159,7 @@ static bool rehearse(const struct drill_options *options, const char *ca, struct
     close(output[1]);
 
     if (pid > 0) {
+        km_wait_announce("keymootd to restore the backup in memory");
         relay_output(output[0], ret, result);
         kill(pid, SIGKILL);
         cli_wait(pid);

@@ -160,6 +160,7 @@ static void interrupt_wait(int signal_number)
  * Anyone who can read the file can hold a lock, so the wait is limited. */
 static enum km_err lock_header(int fd, short type, struct km_error *error)
 {
+    KM_WAITING_FOR("another process to unlock the file");
     struct flock range = {.l_type = type, .l_len = sizeof(struct envelope_header)};
 
     sigaction(SIGALRM, &(struct sigaction){.sa_handler = interrupt_wait}, NULL);

@@ -138,12 +138,13 @@ static enum cli_exit run(const struct invite_options *opt, const char *name)
         code = invitation_draft_write(&draft, cert, key);
 
     if (code == CLI_OK)
-        fprintf(draft.messages,
-                "Invited %s. The invitation works once, within %s; keep it secret.\n", opt->who,
-                km_duration_text(opt->valid_ms, duration));
+        km_print(draft.messages,
+                 "Invited %s. The invitation works once, within %s; keep it secret.\n", opt->who,
+                 km_duration_text(opt->valid_ms, duration));
     if (code == CLI_OK && draft.messages == stdout)
-        printf("Copy %s to the application's machine, and run `keymoot enroll` with it there.\n",
-               draft.out);
+        km_print(stdout,
+                 "Copy %s to the application's machine, and run `keymoot enroll` with it there.\n",
+                 draft.out);
 
     km_secret_free(&pin);
     X509_free(cert);

@@ -51,12 +51,14 @@ static enum cli_exit show_and_confirm(struct km_client *client, const struct rev
         km_log(KM_LOG_WARN, "the cluster has not seen %s; check the spelling", opt->who);
 
     if (opt->key)
-        printf("This permanently revokes the certificates of %s for the key %s.\n", opt->who,
-               opt->key);
+        km_print(stdout, "This permanently revokes the certificates of %s for the key %s.\n",
+                 opt->who, opt->key);
     else
-        printf("This permanently revokes all certificates of %s, including those that the offline "
-               "CA issues later.\n",
-               opt->who);
+        km_print(
+            stdout,
+            "This permanently revokes all certificates of %s, including those that the offline "
+            "CA issues later.\n",
+            opt->who);
     return cli_confirm("Revoke?");
 }
 

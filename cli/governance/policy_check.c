@@ -14,7 +14,7 @@
 /* A km_finding_fn. `name` points to the name of the text. */
 static void print_finding(void *name, const char *message)
 {
-    fprintf(stderr, "%s:%s\n", *(const char **)name, message);
+    km_print_hanging(stderr, 2, "%s:%s\n", *(const char **)name, message);
 }
 
 enum cli_exit policy_file_read(const char *path, uint8_t **ret, size_t *ret_len)

@@ -222,16 +222,19 @@ static void explain(const struct options *opt, const struct target *target)
     puts("Without the key, data that it has encrypted cannot be decrypted.");
 
     if (show->destruction_wait_ms > 0)
-        printf("It is disabled at once and erased after %s. Until then, --cancel restores it.\n",
-               km_duration_text(show->destruction_wait_ms, wait));
+        km_print(stdout,
+                 "It is disabled at once and erased after %s. Until then, --cancel restores it.\n",
+                 km_duration_text(show->destruction_wait_ms, wait));
     else if (count_versions(opt, show).waiting > 0)
         puts("A waiting period has begun, and nothing is erased before it ends.");
     else
         puts("It is erased at once. This cannot be undone.");
 
     if (has_backend(opt, show, "adopted"))
-        puts("Of an adopted key, only the record is erased. The key itself stays in the HSMs until "
-             "you\ndelete it with the vendor's tools.");
+        km_print(
+            stdout,
+            "Of an adopted key, only the record is erased. The key itself stays in the HSMs until "
+            "you delete it with the vendor's tools.\n");
     if (has_backend(opt, show, "hsm"))
         puts("If the HSMs are in native mode, no keymoot backup can bring the key back.");
 }

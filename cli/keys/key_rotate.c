@@ -136,10 +136,10 @@ static enum cli_exit confirm_replacement(const struct command *command)
     if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
         return CLI_PROCEED;
 
-    fprintf(stderr,
-            "Version %u and its copies would be revoked as compromised, and the key would get a "
-            "new version. This cannot be undone.\n",
-            command->version);
+    km_print(stderr,
+             "Version %u and its copies would be revoked as compromised, and the key would get a "
+             "new version. This cannot be undone.\n",
+             command->version);
     warn_of_derivation(command);
     km_result_merge(json_pack("{s:{s:I}}", "revoked", "version", (json_int_t)command->version));
     return cli_confirm("Revoke and replace this version?");
@@ -171,9 +171,11 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
                          show->key->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION;
 
     if (awaits_backup)
-        printf("Its class demands a backup first. It becomes %s when an operator has run `keymoot "
-               "backup`.\n",
-               needs_promotion ? "usable" : "the current version");
+        km_print(
+            stdout,
+            "Its class demands a backup first. It becomes %s when an operator has run `keymoot "
+            "backup`.\n",
+            needs_promotion ? "usable" : "the current version");
     if (needs_promotion)
         puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
     else if (!awaits_backup)
@@ -193,10 +195,11 @@ static void print_revoked_version(const Kmw__KeyInfo *version)
     printf("Version %u is compromised. ", version->key_version);
 
     if (version->may_process)
-        printf("It still decrypts and unwraps. Decrypt its data and encrypt it again; `keymoot "
-               "rewrap` is not enough. Then disable it with `keymoot key revoke "
-               "--version %u`.\n",
-               version->key_version);
+        km_print(stdout,
+                 "It still decrypts and unwraps. Decrypt its data and encrypt it again; `keymoot "
+                 "rewrap` is not enough. Then disable it with `keymoot key revoke "
+                 "--version %u`.\n",
+                 version->key_version);
     else
         puts("It cannot be used, not even to decrypt or verify.");
 
@@ -336,9 +339,10 @@ static enum cli_exit promote(struct command *command)
     if (previous == command->version)
         printf("Version %u is already the current version.\n", previous);
     else
-        printf("Version %u is now the current version. Version %u is unchanged; retire it when "
-               "nothing signs or encrypts with it any more.\n",
-               command->version, previous);
+        km_print(stdout,
+                 "Version %u is now the current version. Version %u is unchanged; retire it when "
+                 "nothing signs or encrypts with it any more.\n",
+                 command->version, previous);
     return CLI_OK;
 }
 
@@ -370,11 +374,11 @@ static enum cli_exit confirm_retirement(const struct command *command)
     if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
         return CLI_PROCEED;
 
-    fprintf(stderr,
-            "Version %u and its copies would no longer sign, encrypt or wrap. This cannot be "
-            "undone. Its last recorded use: %s.\n",
-            command->version,
-            version->last_use_ms > 0 ? cli_format_time(version->last_use_ms, time) : "none");
+    km_print(stderr,
+             "Version %u and its copies would no longer sign, encrypt or wrap. This cannot be "
+             "undone. Its last recorded use: %s.\n",
+             command->version,
+             version->last_use_ms > 0 ? cli_format_time(version->last_use_ms, time) : "none");
     warn_of_derivation(command);
     km_result_set("version=%u", command->version);
     return cli_confirm("Retire this version?");

@@ -176,10 +176,10 @@ static enum cli_exit confirm_revocation(struct km_client *client, const struct o
     if (named)
         n = gather_versions(&list, named->series, opt->version);
 
-    fprintf(stderr,
-            "These objects on token '%s' would be revoked. This cannot be undone; "
-            "to disable a key temporarily, use `keymoot key suspend`.\n",
-            cli_options.token);
+    km_print(stderr,
+             "These objects on token '%s' would be revoked. This cannot be undone; "
+             "to disable a key temporarily, use `keymoot key suspend`.\n",
+             cli_options.token);
     key_print(list.keys, n, false /* is_json */);
     if (cli_options.is_json)
         key_print(list.keys, n, true /* is_json */);

@@ -126,8 +126,9 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
     else if (erase_ms == 0)
         printf("Deleted %s of secret '%s'.\n", subject, options->name);
     else
-        printf("Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",
-               subject, options->name, cli_format_time(erase_ms, time));
+        km_print(stdout,
+                 "Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",
+                 subject, options->name, cli_format_time(erase_ms, time));
     return CLI_OK;
 }
 

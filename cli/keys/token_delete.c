@@ -17,9 +17,9 @@ static enum cli_exit show(struct km_client *client, const char *label, const Kmw
     if (code != CLI_OK)
         return code;
 
-    printf("Token '%s' in slot %" PRIu64 " has %" PRIu64 " object%s, of which %zu %s.\n", label,
-           token->slot, token->objects, token->objects == 1 ? "" : "s", list.n,
-           list.n == 1 ? "is a key" : "are keys");
+    km_print(stdout, "Token '%s' in slot %" PRIu64 " has %" PRIu64 " object%s, of which %zu %s.\n",
+             label, token->slot, token->objects, token->objects == 1 ? "" : "s", list.n,
+             list.n == 1 ? "is a key" : "are keys");
     km_result_set("token=%s slot=%" PRIu64 " objects=%" PRIu64 " keys=%zu", label, token->slot,
                   token->objects, list.n);
 
@@ -36,9 +36,10 @@ static enum cli_exit show(struct km_client *client, const char *label, const Kmw
         printf("... and %zu more; see `keymoot key list` and `secret list`\n",
                list.n - KEYS_SHOWN_MAX);
 
-    puts(
-        "Deleting the token destroys all its objects and stops the applications that use it. Data\n"
-        "that its keys have encrypted can no longer be decrypted.");
+    km_print(
+        stdout,
+        "Deleting the token destroys all its objects and stops the applications that use it. Data "
+        "that its keys have encrypted can no longer be decrypted.\n");
     key_list_free(&list);
     return CLI_OK;
 }

@@ -111,9 +111,10 @@ static void print_text(const Kmw__TokenListReply *list, struct cli_table *tokens
     }
 
     if (list->free_slot != 0)
-        printf("\nThis identity may create a token in slot %" PRIu64
-               " (C_InitToken, or pkcs11-tool --init-token --slot %" PRIu64 ").\n",
-               list->free_slot, list->free_slot);
+        km_print(stdout,
+                 "\nThis identity may create a token in slot %" PRIu64
+                 " (C_InitToken, or pkcs11-tool --init-token --slot %" PRIu64 ").\n",
+                 list->free_slot, list->free_slot);
 }
 
 enum cli_exit cli_token_list(void)

@@ -23,8 +23,9 @@ static enum cli_exit reset(struct km_client *client, const struct options *opt,
     Kmw__Request request = cluster_request(&body.base);
     struct km_secret pin = KM_SECRET_EMPTY;
 
-    printf("This logs out every application that uses the %s of token '%s'. The keys are kept.\n",
-           name, opt->label);
+    km_print(stdout,
+             "This logs out every application that uses the %s of token '%s'. The keys are kept.\n",
+             name, opt->label);
     km_result_set("token=%s is_so=%d pin_file=%s", opt->label, opt->is_so, opt->pin_file);
 
     enum cli_exit code = cli_confirm("Reset the PIN?");

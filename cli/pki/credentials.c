@@ -199,13 +199,14 @@ enum cli_exit credentials_run(const struct credentials *list, size_t i, const ch
      * turn. */
     signal(SIGPIPE, SIG_IGN);
     fflush(stdout);
+    km_wait_announce(server->name);
 
     FILE *pipe = popen(line, input ? "we" : "re");
     bool is_complete = pipe && exchange(pipe, input, output);
     if (!pipe || pclose(pipe) != 0 || !is_complete)
-        code = KM_LOG_FAILURE(CLI_FAILED,
-                              "this failed for server %s; fix the cause and repeat the command: %s",
-                              server->name, line);
+        code = KM_LOG_FAILURE(
+            CLI_FAILED, "this failed for server %s; fix the cause and repeat the command: `%s`",
+            server->name, line);
 
     free(line);
     return code;

@@ -58,8 +58,9 @@ enum cli_exit cli_pki_init(void)
 
     bool replaces_key = is_forced && km_file_exists(paths.key);
     if (replaces_key)
-        printf("This destroys the CA key %s. The new CA accepts none of its certificates.\n",
-               paths.key);
+        km_print(stdout,
+                 "This destroys the CA key %s. The new CA accepts none of its certificates.\n",
+                 paths.key);
     if (replaces_key || cli_options.confirm.dry_run) {
         enum cli_exit answer = cli_confirm("Replace the CA?");
         if (answer != CLI_PROCEED)

@@ -32,7 +32,8 @@ enum cli_exit cli_pki_master_key(void)
         KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    printf("Created the master key %s. Keep it secret, and keep a copy in a safe place.\n", out);
+    km_print(stdout,
+             "Created the master key %s. Keep it secret, and keep a copy in a safe place.\n", out);
     km_result_set("file=%s", out);
     return CLI_OK;
 }

@@ -214,8 +214,9 @@ static void print_advice(const struct setup *setup)
     if (!exists(setup, "admin"))
         return;
 
-    printf(
-        "Add two servers with `keymoot cluster invite`. Then run `keymoot doctor`, which says how\n"
+    km_print(
+        stdout,
+        "Add two servers with `keymoot cluster invite`. Then run `keymoot doctor`, which says how "
         "to take the CA's key in %s off this machine.\n",
         setup_path(setup, "admin").text);
     if (setup->options.hsm_library)

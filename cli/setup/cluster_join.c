@@ -208,18 +208,20 @@ static void print_manual_addition(const struct join *job)
 {
     const Kmw__Server *self = job->setup.self;
 
-    fprintf(stderr,
-            "The server is set up, so an operator can still add it, with a copy of its "
-            "certificate:\n  keymoot cluster add --id %" PRIu64 " --name %s --zone %s --address %s "
-            "--peer %s --certificate %s%s\n",
-            self->id, self->name, self->zone, self->address, self->peer_address,
-            setup_path(&job->setup, "server/server.crt").text,
-            strcmp(self->role, "standby") == 0 ? " --standby" : "");
+    km_print(stderr,
+             "The server is set up, so an operator can still add it, with a copy of its "
+             "certificate:\n  keymoot cluster add --id %" PRIu64
+             " --name %s --zone %s --address %s "
+             "--peer %s --certificate %s%s\n",
+             self->id, self->name, self->zone, self->address, self->peer_address,
+             setup_path(&job->setup, "server/server.crt").text,
+             strcmp(self->role, "standby") == 0 ? " --standby" : "");
 }
 
 /* Each request takes one step, and fails until the server has its role. */
 static enum cli_exit await_role(struct join *job)
 {
+    KM_WAITING_FOR("server %s to join and catch up", job->setup.self->name);
     struct km_error error = {0};
     enum cli_exit code;
 
@@ -232,11 +234,11 @@ static enum cli_exit await_role(struct join *job)
 
     km_log(KM_LOG_ERROR, "server %s has not joined: %s", job->setup.self->name, error.reason);
     if (code == CLI_UNREACHABLE)
-        fprintf(stderr,
-                "Fix the cause and repeat this command. If the invitation is no longer at "
-                "hand and\n`keymoot cluster status` lists the server as a standby, run "
-                "`keymoot cluster promote --id %" PRIu64 "`.\n",
-                job->setup.self->id);
+        km_print(stderr,
+                 "Fix the cause and repeat this command. If the invitation is no longer at "
+                 "hand and `keymoot cluster status` lists the server as a standby, run "
+                 "`keymoot cluster promote --id %" PRIu64 "`.\n",
+                 job->setup.self->id);
     else
         print_manual_addition(job);
     return code;

@@ -399,11 +399,13 @@ static enum cli_exit write_files(const struct enrollment *job)
                   job->paths[KEY], job->pin_file);
 
     if (strcmp(job->dir, CLI_CONF_DIR) == 0)
-        printf("keymoot-renew.timer renews the certificate. Without it, run `keymoot renew` "
-               "daily.\n");
+        km_print(stdout,
+                 "keymoot-renew.timer renews the certificate. Without it, run `keymoot renew` "
+                 "daily.\n");
     else
-        printf("Run `keymoot renew --config %s` from a timer, or the certificate will expire.\n",
-               job->paths[CONFIG]);
+        km_print(stdout,
+                 "Run `keymoot renew --config %s` from a timer, or the certificate will expire.\n",
+                 job->paths[CONFIG]);
     return CLI_OK;
 }
 

@@ -636,7 +636,9 @@ enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     if (has_changed)
-        printf("Updated [members] in %s. If the server is running and does not join, restart it.\n",
-               path.text);
+        km_print(
+            stdout,
+            "Updated [members] in %s. If the server is running and does not join, restart it.\n",
+            path.text);
     return CLI_OK;
 }

@@ -223,6 +223,7 @@ bool setup_pause(const struct setup *setup)
 
 enum cli_exit setup_await_listening(const struct setup *setup)
 {
+    KM_WAITING_FOR("server %s to start", setup->self->name);
     while (try_address(setup->listen_address, true /* connects */) != 0)
         if (!setup_pause(setup))
             return KM_LOG_FAILURE(CLI_UNREACHABLE,
@@ -234,6 +235,7 @@ enum cli_exit setup_await_listening(const struct setup *setup)
 
 enum cli_exit setup_await_serving(const struct setup *setup, const char *config, size_t *ret_n)
 {
+    KM_WAITING_FOR("server %s to serve", setup->self->name);
     struct km_client_server server = cluster_address_of(setup->self);
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = cluster_request(&body.base);

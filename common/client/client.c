@@ -292,6 +292,26 @@ static void log_attempts(enum km_log_level level, const struct km_client *client
     km_log(level, "%s: %s: %s (request %016" PRIx64 ")", name_of(request), what, text, request->id);
 }
 
+/* Lists the servers that failed. Neighbors with the same cause share it. */
+static void describe_attempts(const struct km_client *client, const struct km_failures *failures,
+                              struct km_error *error)
+{
+    const char *cause = NULL;
+
+    for (unsigned i = client->conf.n_servers; i-- > 0;) {
+        if (failures->n[i] == 0)
+            continue;
+
+        struct km_client_server server = km_pool_server(client->pool, i);
+        if (cause && strcmp(cause, failures->reason[i]) == 0)
+            km_error_set(error, "%s at %s, %s", server.name, server.address, error->reason);
+        else
+            km_error_set(error, "%s at %s: %s%s%s", server.name, server.address,
+                         failures->reason[i], cause ? "; " : "", cause ? error->reason : "");
+        cause = failures->reason[i];
+    }
+}
+
 /* Logs a failed call. During an outage an application may retry very often, so at most one
  * failure per second is logged as an error, with a count of the others. */
 static void log_failure(struct km_client *client, const struct km_outgoing_request *call,
@@ -587,6 +607,12 @@ static void adopt_history(struct km_client_history *history, const Kmw__Reply *r
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret)
 {
+    return km_client_try_call(client, request, is_retryable, ret, NULL);
+}
+
+enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
+                               Kmw__Reply **ret, struct km_error *error)
+{
     if (km_boot_ms() >= client->reload_ms) {
         km_client_reload_certificates(client, false /* may_change_identity */);
         km_client_reload_servers(client);
@@ -653,8 +679,11 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
         return KM_OK;
     }
 
-    log_failure(client, &call, request,
-                client->conf.is_failure_expected || has_no_hsm_to_query(&call, request));
+    if (error)
+        describe_attempts(client, &call.failures, error);
+    else
+        log_failure(client, &call, request,
+                    client->conf.is_failure_expected || has_no_hsm_to_query(&call, request));
     if (call.may_have_executed)
         return KM_ERR_UNDECIDED;
     if (has_lost_quorum(&call, request))

@@ -101,6 +101,11 @@ void km_client_free(struct km_client *client);
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret) KM_CHECKED;
 
+/* As km_client_call. If no server answers and `error` is not NULL, it gets the cause for each
+ * server, and nothing is logged. Other failures leave it unchanged. */
+enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
+                               Kmw__Reply **ret, struct km_error *error) KM_CHECKED;
+
 /* Sends `request` once to the first configured server, without failover, and logs nothing. The
  * caller frees `*ret`. `ret_server` gets the identity in the server's certificate, unless the
  * connection has ended. Errors: the cause of the failure, such as KM_ERR_NET, KM_ERR_TIMEOUT,

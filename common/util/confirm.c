@@ -6,6 +6,8 @@
 #include "common/util/confirm.h"
 #include "common/util/result.h"
 
+#include "common/util/terminal.h"
+
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -31,7 +33,7 @@ enum km_confirmation km_confirm(const struct km_confirm_options *options, const 
         return KM_DECLINED;
     }
 
-    fprintf(stderr, "%s Type 'yes' to proceed: ", question);
+    km_print(stderr, "%s Type 'yes' to proceed: ", question);
     if (fgets(answer, sizeof(answer), stdin) && strcmp(answer, "yes\n") == 0)
         return KM_CONFIRMED;
 

@@ -8,6 +8,7 @@
  */
 #include "common/util/broker.h"
 #include "common/util/log.h"
+#include "common/util/log_style.h"
 #include "common/util/sanitize.h"
 
 #include "common/util/array.h"
@@ -54,6 +55,8 @@ static const struct {
 static struct target initial = {NULL, (char[]){"keymoot"}, (char[]){"stderr"}, SINK_STDERR};
 static _Atomic(const struct target *) current = &initial;
 static atomic_int current_level = KM_LOG_INFO;
+
+char *(*km_log_style)(const char *line);
 
 static bool is_stderr_guarded;
 static struct stat first_stderr; /* zero if it was closed */
@@ -262,9 +265,13 @@ void km_log(enum km_log_level level, const char *format, ...)
     km_sanitize_text(p);
     p += strlen(p);
 
-    if (target->sink == SINK_SYSLOG)
+    char *styled = target->sink == SINK_STDERR && km_log_style ? km_log_style(line) : NULL;
+    if (styled) {
+        write_stderr(styled, strlen(styled));
+        free(styled);
+    } else if (target->sink == SINK_SYSLOG) {
         write_syslog(line, (size_t)(p - line));
-    else {
+    } else {
         *p++ = '\n';
         if (target->sink == SINK_FILE)
             write_file(target->name, line, (size_t)(p - line));

@@ -43,7 +43,7 @@ static enum km_err read_raw(const char *path, mode_t forbidden, struct km_secret
     int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
 
     if (fd < 0)
-        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
 
     err = km_secret_new(&content, KM_KEY_FILE_MAX + 1);
     if (err != KM_OK) {

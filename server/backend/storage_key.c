@@ -9,6 +9,7 @@
 
 #include "common/util/file.h"
 #include "common/util/hex.h"
+#include "common/util/wait.h"
 #include "common/wire/message.h"
 #include "server/backend/seal.h"
 
@@ -213,6 +214,7 @@ static enum km_err run_filter(const char *program, char **arguments, const uint8
 static enum km_err ask_hardware(enum km_protection protection, char *verb, const uint8_t *input,
                                 size_t len, struct km_secret *ret, struct km_error *error)
 {
+    KM_WAITING_FOR("the HSM or TPM");
     char *hsm[] = {"keymootd", KM_STORAGE_OPTION, verb, config_path, NULL};
     char *tpm[] = {
         "systemd-creds", "--with-key=tpm2", CREDENTIAL_NAME, CREDENTIAL_PCRS, verb, "-", "-", NULL};

@@ -202,11 +202,11 @@ static struct km_decision check_state(const struct km_policy_object *key, enum k
 {
     static const char *const reasons[] = {
         [KML__KEY_STATUS__STATE__SUSPENDED] =
-            "the key is suspended (`keymoot key list` shows since when)",
+            "the key is suspended; see `keymoot key list`, and ask an officer about resuming it",
         [KML__KEY_STATUS__STATE__DEACTIVATED] =
-            "the key is revoked: deactivated (`keymoot key list` shows since when)",
+            "the key is revoked: deactivated; use another key or version from `keymoot key list`",
         [KML__KEY_STATUS__STATE__COMPROMISED] =
-            "the key is revoked: compromised (`keymoot key list` shows since when)",
+            "the key is revoked: compromised; use another key or version from `keymoot key list`",
     };
 
     if (key->version.awaits_backup)

@@ -7,6 +7,7 @@
 
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/terminal.h"
 #include "server/backend/storage_key.h"
 #include "server/config/service_user.h"
 
@@ -50,6 +51,7 @@ int km_recovery_run(const struct km_offline_options *options)
     signal(SIGPIPE, SIG_IGN);
     signal(SIGXFSZ, SIG_IGN);
     setvbuf(stdout, NULL, _IOLBF, 0);
+    km_terminal_open();
     if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
         return EXIT_FAILURE;
 

@@ -15,6 +15,8 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/terminal.h"
+#include "common/util/wait.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/service/state/peer_hsm_check.h"
 #include "common/util/result.h"
@@ -43,12 +45,13 @@ struct work {
 
 __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
 {
+    char text[2 * KM_ERROR_REASON_MAX];
     va_list args;
-    fprintf(stderr, "keymoot hsm: ");
+
     va_start(args, format);
-    vfprintf(stderr, format, args);
+    vsnprintf(text, sizeof(text), format, args);
     va_end(args);
-    fputc('\n', stderr);
+    km_print_hanging(stderr, 2, "keymoot hsm: %s\n", text);
     return EXIT_FAILURE;
 }
 
@@ -79,6 +82,7 @@ static struct km_client *server(struct work *w)
 static Kmw__Reply *send_request(struct work *w, struct km_client *client, Kmw__Request *request,
                                 Kmw__Reply__ResultCase expected)
 {
+    KM_WAITING_FOR("server %s", w->conf.name);
     Kmw__Reply *reply = NULL;
     enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
 
@@ -518,6 +522,7 @@ int km_ceremony_run(const struct km_offline_options *options)
         return failed("%s; --config takes a server.conf", error.reason);
 
     w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};
+    km_terminal_open();
     if (km_log_open("keymoot", "none", KM_LOG_ERROR)) /* errors are printed by failed() */
         return failed("out of memory");
 

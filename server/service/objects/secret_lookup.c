@@ -55,7 +55,9 @@ enum km_flow km_named_secret_lookup(struct km_call *call, const char *name,
 
 enum km_flow km_named_secret_refuse_missing(struct km_call *call, CK_RV rv)
 {
-    return km_call_rv(call, rv, "there is no such secret or version, or the caller may not see it");
+    return km_call_rv(call, rv,
+                      "there is no such secret or version, or the caller may not see it; see "
+                      "`keymoot secret list`");
 }
 
 /* A request for the secret as a whole must work even if the current version is destroyed. A reader

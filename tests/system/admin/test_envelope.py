@@ -16,6 +16,7 @@ from fixture import BUILD, TEST_POLICY, USER_PIN, ck, mechanism, wait_until
 from fixture.backup import restore, take_backup
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import LIBRARY, interruptions
+from fixture.terminal import WAIT
 
 SEALED_CHUNK_LEN = CHUNK_LEN + OVERHEAD
 
@@ -372,7 +373,8 @@ class Terminal(EnvelopeCase):
         self.assertEqual(process.wait(TIMEOUT_S), 0)
 
         wait_until(lambda: self.shows(b"  \r") and self.screen.endswith(b"  \r"), "it is erased")
-        self.assertRegex(self.screen, rb"^\rencrypting: [0-9.]+ [KMG]iB, [0-9.]+ [KMG]iB/s")
+        screen = WAIT.sub(b"", self.screen)
+        self.assertRegex(screen, rb"^\rencrypting: [0-9.]+ [KMG]iB, [0-9.]+ [KMG]iB/s")
 
     def test_a_terminal_gets_no_ciphertext_and_no_control_characters(self):
         path = self.encrypt_to("note", data="one\ttwö\n\x1b[2Jthree\n".encode())

@@ -51,8 +51,8 @@ a_new_cluster_starts_at_the_feature_level_of_its_servers() {
 }
 
 administration_requires_an_operator() {
-    local config=$c/client.conf advice="an operator may do that (rule role) (CKR_FUNCTION_REJECTED)"
-    advice+="; use --context or --config with a certificate of the required role"
+    local config=$c/client.conf advice="an operator may do that"
+    advice+=", so use --context or --config with a certificate of the required role"
     expect 4 "$advice" cluster status
     expect 4 "$advice" cluster add --id 4 --name d --zone d --address 127.0.0.1:1 --peer 127.0.0.1:2
     expect 4 "$advice" cluster remove --id 3

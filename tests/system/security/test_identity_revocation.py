@@ -53,7 +53,7 @@ class Revocation(RevocationTest):
         self.assertFalse(application.succeeds("generate"))
         self.assertIn("certificate is revoked", application.log())
         listing = cluster.keymoot("token", "list", config=cluster.config("client/app"))
-        self.assertRegex(listing.stderr, r"is revoked.*\(CKR_FUNCTION_REJECTED\) \(request \w+\)$")
+        self.assertRegex(listing.stderr, r"is revoked.* \(request \w+, rule revoked\)$")
 
         cluster.connect("client/rival").list_tokens()
         self.assertTrue(self.assert_ok(cluster.officer(user.token).call(key_list={})).key_list.keys)

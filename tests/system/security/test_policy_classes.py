@@ -223,7 +223,7 @@ class Classes(ClusterTest):
         self.assert_refused(reply, "ACTION_PROHIBITED", "(rule keep)")
         officer = self.cluster.directory / "officer.conf"
         process = self.cluster.keymoot("token", "delete", "pay", "--yes", config=officer)
-        self.assertIn("(rule keep)", process.stderr)
+        self.assertIn(", rule keep)", process.stderr)
         self.assertEqual(self.classes(), {"card-1": "cardholder"})
 
         self.assert_ok(other.init_token("other", other.token.slot))

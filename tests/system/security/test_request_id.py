@@ -22,8 +22,8 @@ class RequestId(ClusterTest):
         application.run("login")
         return application
 
-    def assert_refusal_is_linked(self, message):
-        (request,) = re.findall(r"\(rule frozen\).* \(request ([0-9a-f]{16})\)\n", message)
+    def assert_refusal_is_linked(self, pattern, message):
+        (request,) = re.findall(pattern % "([0-9a-f]{16})", message)
         line = rf"of client/app refused with .* \(rule frozen\) \(request {request}\)"
         self.assertRegex(self.cluster.servers[0].log(), line)
 
@@ -38,7 +38,7 @@ class RequestId(ClusterTest):
         self.cluster.apply_policy(NO_CREATION)
 
         self.assertFalse(application.succeeds("generate-pair"))
-        self.assert_refusal_is_linked(application.log())
+        self.assert_refusal_is_linked(r"\(rule frozen\).* \(request %s\)\n", application.log())
 
     def test_the_error_of_a_command_has_the_id(self):
         self.start()
@@ -50,7 +50,7 @@ class RequestId(ClusterTest):
         command = ["key", "create", "--token", "shared", "--label", "k", "--algorithm", "aes-256"]
         config = self.cluster.directory / "client.conf"
         process = self.cluster.keymoot(*command, "--pin-file", pin, config=config)
-        self.assert_refusal_is_linked(process.stderr)
+        self.assert_refusal_is_linked(r"\(request %s, rule frozen\)\n", process.stderr)
 
         self.assertIn("16 lowercase", self.auditor.run("search", "--request", "a", status=2).stderr)
 

@@ -1,0 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Lets a command choose the form of the messages that log.c writes to standard error.
+ */
+#ifndef KM_COMMON_UTIL_LOG_STYLE_H
+#define KM_COMMON_UTIL_LOG_STYLE_H
+
+/* If set, it gets each sanitized line, and returns the text to write instead, or NULL. The logger
+ * frees that, so the module must not set it. Set it before other threads log. */
+extern char *(*km_log_style)(const char *line);
+
+#endif

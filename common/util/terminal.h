@@ -1,0 +1,26 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Messages for people. A terminal gets wrapped lines and color; a pipe or a file gets neither.
+ */
+#ifndef KM_COMMON_UTIL_TERMINAL_H
+#define KM_COMMON_UTIL_TERMINAL_H
+
+#include <stdbool.h>
+#include <stdio.h>
+
+/* Gives the log on standard error the form of a command's messages. Servers do not call it. */
+void km_terminal_open(void);
+
+/* True if `out` is a terminal, and neither NO_COLOR nor TERM forbids color. */
+bool km_terminal_has_color(FILE *out);
+
+/* Returns the escape sequence for a text that begins with a word such as "error", or NULL. */
+const char *km_terminal_color_of(const char *text);
+
+/* As fprintf, at the start of a line. On a terminal, it colors a first word such as "warning", and
+ * continues long lines after `indent` spaces. Commands stay pasteable. */
+int km_print_hanging(FILE *out, int indent, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+#define km_print(out, ...) km_print_hanging(out, 0, __VA_ARGS__)
+
+#endif
