@@ -519,7 +519,7 @@ int km_ceremony_run(const struct km_offline_options *options)
     assert(run && options->config);
     if (run == check_token ? km_server_conf_read_hsm(options->config, &w.conf, &error)
                            : km_server_conf_read(options->config, &w.conf, &error))
-        return failed("%s; --config takes a server.conf", error.reason);
+        return failed("%s; --server-config takes a server.conf", error.reason);
 
     w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};
     km_terminal_open();

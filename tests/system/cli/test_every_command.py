@@ -81,8 +81,8 @@ class Walk:
             self.fail("\n".join(self.failures))
 
     def start(self, words, stdin, output, errors):
-        home = str(self.cluster.directory)
-        variables = {"NO_COLOR": "1", "TERM": "xterm", "HOME": home, "XDG_CONFIG_HOME": home}
+        contexts = str(self.cluster.directory / "contexts")
+        variables = {"NO_COLOR": "1", "TERM": "xterm", "KEYMOOT_CONTEXT_DIR": contexts}
         command = ["timeout", "--foreground", str(TIMEOUT_S), BUILD / "keymoot", *words]
         streams = {"stdin": subprocess.PIPE, "stdout": output, "stderr": errors}
         process = subprocess.Popen(command, env=os.environ | variables, text=True, **streams)
@@ -142,6 +142,13 @@ class Walk:
         self.step(f"token unlock web --all {OFFICER}", "had_failures=false")
         self.step(f"token list {OFFICER}", "tokens")
 
+        self.step(f"context add web {CLIENT}", "contexts")
+        self.step("context use web", "contexts")
+        self.step("context list", "contexts")
+        self.step("whoami", 'identity="client/web" token="web"')
+        self.step("status", "identity servers")
+        self.step("context remove web", "contexts")
+
     def keys(self):
         self.step(f"key create www --algorithm ec-p256 {CLIENT}", 'label="www" id')
         self.step(f"key import ca/ca.key --label old {CLIENT}", "id")
@@ -161,7 +168,8 @@ class Walk:
         self.step(f"secret get db {CLIENT}", "value value_base64 version=2")
         self.step(f"secret list {CLIENT}", "secrets")
         self.step(f"secret history db {CLIENT}", "versions")
-        self.step(f"secret delete db --version 1 --yes {CLIENT}", "versions erase_at=null")
+        self.step(f"secret delete db --dry-run {CLIENT}", "dry_run=true")
+        self.step(f"secret destroy db --version 1 --yes {CLIENT}", "versions erase_at=null")
         self.step(f"exec --secret DB=db {CLIENT} -- true")
 
         self.step(f"key create files --algorithm aes-256 {CLIENT}", "id")
@@ -193,18 +201,18 @@ class Walk:
         self.step(f"drill all {load} --dry-run {OPERATOR}", "plan dry_run=true")
         for drill in (
             "kill-leader",
-            "kill-server --server b",
-            "stop-server --server b",
-            "pause-server --server b",
-            "fill-disk --server b",
-            "stall-hsm --server b",
-            "expire-cert --server b --ca-dir pki",
+            "kill-server b",
+            "stop-server b",
+            "pause-server b",
+            "fill-disk b",
+            "stall-hsm b",
+            "expire-cert b --ca-dir pki",
             "lose-quorum",
         ):
             self.step(f"drill {drill} {load} --dry-run {OPERATOR}", "targets dry_run=true")
 
         # This is refused because the servers share a machine.
-        self.step(f"drill partition-zone --zone b {load} --dry-run {OPERATOR}", status=4)
+        self.step(f"drill partition-zone b {load} --dry-run {OPERATOR}", status=4)
 
     def monitoring(self):
         self.step(f"cluster status {OPERATOR}", "servers")
@@ -251,7 +259,8 @@ class Walk:
         self.step(f"policy history {OFFICER}", "policies")
         self.step(f"policy explain --who operator/ops --action backup {OFFICER}", "decision")
 
-        line = f"token delete web --yes {OFFICER}"
+        self.step(f"token delete web --dry-run {OFFICER}", "dry_run=true")
+        line = f"token destroy web --yes {OFFICER}"
         approval = id_in(self.step(line, "pending_approval exit_status=4", status=4))
         self.step(f"approval list {OFFICER}", "approvals")
         self.step(f"approval show {approval} {OFFICER}", "votes_missing=1")
@@ -282,11 +291,11 @@ class Walk:
         addresses = f"--address {self.host}:6404 --peer {self.host}:6454"
         line = f"cluster add --id 4 --name d --zone d {addresses} --standby {OPERATOR}"
         self.step(f"{line} --certificate d/server/server.crt", "id=4")
-        self.step(f"cluster promote --id 4 {OPERATOR}", 'role="voter"')
-        self.step(f"cluster demote --id 4 {OPERATOR}", 'role="standby"')
-        self.step(f"cluster move --id 4 {addresses} {OPERATOR}", "peer_address")
+        self.step(f"cluster promote d {OPERATOR}", 'role="voter"')
+        self.step(f"cluster demote d {OPERATOR}", 'role="standby"')
+        self.step(f"cluster move d {addresses} {OPERATOR}", "peer_address")
         self.step(f"cluster replace --id 4 --by 5 --name e --dry-run {OPERATOR}", "id=5")
-        self.step(f"cluster remove --id 4 --dry-run {OPERATOR}", "removed_id=4 dry_run=true")
+        self.step(f"cluster remove d --dry-run {OPERATOR}", "removed_id=4 dry_run=true")
         self.step(f"cluster transfer-leader --zone a {OPERATOR}", "id=1")
         self.step(f"cluster set --leader-zone a {OPERATOR}", 'leader_zone="a"')
         self.step(f"cluster auto-promote --voters 3 {OPERATOR}", "voters=3")
