@@ -194,7 +194,7 @@ enum cli_exit cluster_confirm_and_remove(struct km_client *client,
 /* A format, which takes the path of an encrypted master key file. */
 #define CLUSTER_BACKUP_ADVICE                                                       \
     "A copy of the master key's file is useless without this machine's hardware.\n" \
-    "Include the key in every backup:\n  keymoot backup --master-key %s ...\n"
+    "Include the key in every backup:\n  keymoot backup create --master-key %s ...\n"
 
 /* Returns `config`, or if that is NULL the path in $KEYMOOT_CONF or the default (borrowed). */
 const char *cluster_find_config(const char *config);

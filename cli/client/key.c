@@ -295,7 +295,7 @@ enum cli_exit key_find_one(struct login *login, const struct key_selector *selec
     drop_older_versions(ret);
     if (ret->n > 1)
         return KM_LOG_FAILURE(CLI_REFUSED, "this names more than one key; select one with "
-                                           "--object, as `keymoot key list` shows it");
+                                           "--object, as `keymoot key list --json` shows it");
     return CLI_OK;
 }
 

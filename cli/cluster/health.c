@@ -160,7 +160,7 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
 
     km_error_set(&remedy,
                  "run `systemctl start keymoot-backup` where the timer is set up "
-                 "(docs/backup.md), or on a server `keymoot backup --out FILE --quorum 2 "
+                 "(docs/backup.md), or on a server `keymoot backup create --out FILE --quorum 2 "
                  "--custodians CERTIFICATES --master-key KEY_FILE --config %s`",
                  operator_config);
     km_sanitize_text(remedy.reason);

@@ -353,7 +353,8 @@ static void print_alerts(const Kmw__ClusterStatusReply *status)
     if (status->open_alerts == 0)
         puts("open alerts: none");
     else
-        printf("open alerts: %" PRIu64 "; blocked identities: %" PRIu64 "; see `keymoot alerts`\n",
+        printf("open alerts: %" PRIu64 "; blocked identities: %" PRIu64
+               "; see `keymoot alerts list`\n",
                status->open_alerts, status->blocked_identities);
 }
 

@@ -116,7 +116,7 @@ static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
     if (!move->new_key.is_backed_up && !rewrap->is_forced) {
         km_error_set(error,
                      "no backup contains version %u of key '%s', so a restore would lose the data; "
-                     "repeat this command after the next `keymoot backup`",
+                     "repeat this command after the next `keymoot backup create`",
                      move->new_key.version, move->new_key.label);
         return CLI_REFUSED;
     }

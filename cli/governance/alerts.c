@@ -93,7 +93,7 @@ enum cli_exit cli_alerts_clear(void)
 {
     unsigned id = 0;
     const struct km_option options[] = {
-        {NULL, KM_OPT_NUMBER, &id, "ID", .help = "the alert's id, as in `keymoot alerts`",
+        {NULL, KM_OPT_NUMBER, &id, "ID", .help = "the alert's id, as in `keymoot alerts list`",
          .is_required = true, .min = 1, .max = UINT_MAX},
         {0},
     };

@@ -38,7 +38,7 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
     /* clang-format off */
     const char *const arguments[] = {
         "keymoot", "token", "create", opt->token, "--owner", opt->who, "--generate",
-        "--so-pin-file", so_pin_file, "--user-pin-file", opt->pin_file,
+        "--so-pin-file", so_pin_file, "--pin-file", opt->pin_file,
         "--config", cluster_find_config(cli_options.config),
         cli_options.timeout_s ? timeout : NULL, NULL,
     };

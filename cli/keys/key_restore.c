@@ -406,7 +406,7 @@ static void print_obstacles(const struct key_list *list, const Kmw__KeyInfo *key
              key->label.len > 0 ? (const char *)key->label.data : "");
     if (key->erase_ms != 0)
         km_log(KM_LOG_WARN, "%s waits to be erased; `keymoot %s --cancel` ends that", name,
-               key->class_ == CKO_DATA ? "secret delete" : "key destroy");
+               key->class_ == CKO_DATA ? "secret destroy" : "key destroy");
     else if (key->state != KMW__KEY_STATE__KEY_ACTIVE)
         km_log(KM_LOG_WARN, "%s is in the state %s", name, key_state_name(key->state));
 

@@ -174,7 +174,7 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         km_print(
             stdout,
             "Its class demands a backup first. It becomes %s when an operator has run `keymoot "
-            "backup`.\n",
+            "backup create`.\n",
             needs_promotion ? "usable" : "the current version");
     if (needs_promotion)
         puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");

@@ -118,11 +118,12 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
         return CLI_OK;
 
     key_print(list->keys, list->n, is_json);
-    km_log(KM_LOG_ERROR,
-           "%s, so nothing was changed; use --fingerprint or --object with the value that "
-           "`keymoot key list` shows for the private or secret key (any client can relabel a "
-           "public key without a PIN)",
-           problem);
+    km_log(
+        KM_LOG_ERROR,
+        "%s, so nothing was changed; use --fingerprint or --object with the value that "
+        "`keymoot key list --json` shows for the private or secret key (any client can relabel a "
+        "public key without a PIN)",
+        problem);
     return CLI_REFUSED;
 }
 
@@ -216,7 +217,7 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
         if (done->n_keys == 0 && body.n_ids == 0) {
             km_log(KM_LOG_ERROR,
                    "the state is recorded, but no object on the token has this fingerprint now; "
-                   "check it against `keymoot key list`");
+                   "check it against `keymoot key list --json`");
             code = CLI_FAILED;
         }
     }
@@ -306,7 +307,7 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
 #define STATE_OPTIONS \
     KEY_NAME_OPTIONS(&opt.selector), \
     {"fingerprint", KM_OPT_TEXT, &opt.selector.fingerprint, "HEX", \
-     .help = "select by fingerprint, from `keymoot key list`"}, \
+     .help = "select by fingerprint, from `keymoot key list --json`"}, \
     {"secret", KM_OPT_TEXT, &opt.secret, "NAME", .help = "select a secret instead of a key"}, \
     {"version", KM_OPT_NUMBER, &opt.version, "N", .min = 1, .max = INT32_MAX, \
      .help = "change only this version of a rotated key"}

@@ -117,7 +117,7 @@ static enum cli_exit store(struct login *login, const struct put_options *option
     km_result_set("name=%s version=%u awaits_backup=%d", options->name, object->key_version,
                   awaits_backup);
     printf("Stored version %u of secret '%s'.%s\n", object->key_version, options->name,
-           awaits_backup ? " It becomes current after the next `keymoot backup`." : "");
+           awaits_backup ? " It becomes current after the next `keymoot backup create`." : "");
 
     return CLI_OK;
 }

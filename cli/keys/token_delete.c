@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot token delete: destroys a token with all its objects. The request names the id, the
+ * keymoot token destroy: destroys a token with all its objects. The request names the id, the
  * instance and the version that were shown, so it destroys nothing else. Main thread.
  */
 #include "cli/client/key.h"

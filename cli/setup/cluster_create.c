@@ -220,7 +220,7 @@ static void print_advice(const struct setup *setup)
         "to take the CA's key in %s off this machine.\n",
         setup_path(setup, "admin").text);
     if (setup->options.hsm_library)
-        printf("Create the HSM's first key set with `keymoot hsm init --config %s`.\n",
+        printf("Create the HSM's first key set with `keymoot hsm init --server-config %s`.\n",
                setup_path(setup, "server.conf").text);
 }
 

@@ -166,7 +166,7 @@ static bool read_hidden_line(char *ret, int size)
     return is_read;
 }
 
-/* Cuts off the text around a share, such as the "share 1: " that `keymoot backup` prints. */
+/* Cuts off the text around a share, such as the "share 1: " that `keymoot backup create` prints. */
 static const char *trim_share(char *line)
 {
     char *share = strstr(line, "km1-");

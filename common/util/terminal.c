@@ -17,7 +17,7 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
-#define PROGRAMS " keymoot keymootd chmod chown journalctl timedatectl pkcs11-tool systemctl "
+#define PROGRAMS " keymoot keymootd chmod chown timedatectl pkcs11-tool journalctl systemctl "
 #define PREFIX "keymoot: "
 #define INDENT 2 /* of a continued message, and of what is too long for a deeper indentation */
 

@@ -14,7 +14,7 @@ scrape_configs:
     scheme: https
     tls_config:
       ca_file: keymoot/ca.crt
-      # From `keymoot pki issue --role auditor --name prometheus`.
+      # From `keymoot pki issue auditor/prometheus`.
       cert_file: keymoot/prometheus.crt
       key_file: keymoot/prometheus.key
       # Every server's certificate has this name. It is not looked up.

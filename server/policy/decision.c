@@ -212,7 +212,7 @@ static struct km_decision check_state(const struct km_policy_object *key, enum k
     if (key->version.awaits_backup)
         return KM_DENY(rv, "key-state",
                        "this version is in the pre-activation state until a backup contains it; "
-                       "run `keymoot backup`");
+                       "run `keymoot backup create`");
     if (key->state == KML__KEY_STATUS__STATE__ACTIVE ||
         (key->may_process && !km_action_protects(action)))
         return KM_ALLOW;
@@ -436,8 +436,8 @@ static struct km_decision check_destruction(const struct km_policy *policy,
     bool uses_secret = request->mech || request->operation == KM_OPERATION_OBJECT_EXPORT;
 
     if (is_waiting(request->key) && km_metadata_is_named_secret(request->key->metadata))
-        waiting =
-            "the secret is scheduled for destruction; `keymoot secret delete --cancel` restores it";
+        waiting = "the secret is scheduled for destruction; `keymoot secret destroy --cancel` "
+                  "restores it";
 
     if (is_waiting(request->target))
         return KM_POLICY_DENY(CKR_KEY_NOT_WRAPPABLE, KM_RULE_DESTRUCTION, waiting, NULL);

@@ -100,7 +100,8 @@ static enum km_err authenticate(const struct job *job)
     if (err)
         return KM_LOG_FAILURE(
             err, "the file may be forged; if the CA was replaced since, give its old certificate "
-                 "with --ca, or the fingerprint that `keymoot backup` printed with --fingerprint");
+                 "with --ca, or the fingerprint that `keymoot backup create` printed with "
+                 "--fingerprint");
 
     printf("signed by:   %s\n", signer.uri);
     km_result_set("signer=%s", signer.who);

@@ -184,8 +184,8 @@ bool km_apply_alert_clear(struct km_state *state, const Kml__AlertClear *body,
         return true;
     }
 
-    return km_refuse(ret, CKR_ARGUMENTS_BAD, "alert %" PRIu64 " is not open; see `keymoot alerts`",
-                     body->id);
+    return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                     "alert %" PRIu64 " is not open; see `keymoot alerts list`", body->id);
 }
 
 /* --- readers --- */

@@ -148,10 +148,11 @@ static bool may_retire(const struct km_state *state, uint32_t current, struct km
     }
 
     if (!backup_needs_only(cluster->last_backup, cluster->key_sets[cluster->n_key_sets - 1])) {
-        km_error_set(error,
-                     "there is no backup since all keys moved to key set %u; run keymoot backup "
-                     "--master-key FILE first",
-                     current);
+        km_error_set(
+            error,
+            "there is no backup since all keys moved to key set %u; run keymoot backup create "
+            "--master-key FILE first",
+            current);
         return false;
     }
 

@@ -187,10 +187,10 @@ static int request(struct work *w)
     printf("Wrote %s, a request for the cluster's key sets. Its fingerprint is:\n\n"
            "    %s\n\n"
            "1. Copy the file to a server whose HSM has the key sets, and run there:\n"
-           "       keymoot hsm sponsor --config SERVER.CONF %s\n"
+           "       keymoot hsm sponsor --server-config SERVER.CONF %s\n"
            "   When prompted, type the fingerprint shown here, not one sent with the file.\n"
            "2. Copy the resulting grant back, and run here:\n"
-           "       keymoot hsm join --config %s %s.grant\n",
+           "       keymoot hsm join --server-config %s %s.grant\n",
            path, fingerprint, path, w->options->config, w->conf.name);
     km_result_set("request=%s fingerprint=%s", path, fingerprint);
     return EXIT_SUCCESS;
@@ -305,7 +305,7 @@ static int sponsor(struct work *w)
         else if (write_output(w, grant)) {
             printf("Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
                    "Copy it to that server, and run there:\n"
-                   "    keymoot hsm join --config SERVER.CONF %s\n",
+                   "    keymoot hsm join --server-config SERVER.CONF %s\n",
                    path, info.server, path);
             km_result_set("grant=%s server=%s", path, info.server);
             code = EXIT_SUCCESS;
@@ -388,7 +388,8 @@ static int rotate(struct work *w)
         "set.\n"
         "2. %s\n"
         "   Once all have it, the keys move to it; keymoot hsm status shows how many are left.\n"
-        "3. When none is left, run keymoot backup --master-key FILE and then keymoot hsm retire.\n",
+        "3. When none is left, run keymoot backup create --master-key FILE and then keymoot hsm "
+        "retire.\n",
         number, w->conf.hsm.token,
         held.mode == KM_HSM_NATIVE ? "Let the other servers' HSMs clone the set."
                                    : "Join the other servers' HSMs.");

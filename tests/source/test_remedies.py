@@ -11,11 +11,12 @@ from fixture.remedy import COMMANDS, mentions
 
 READ_ONLY = re.compile(
     r".* (check|checkpoint|diff|explain|history|list|search|show|status|verify)"
-    r"|alerts|console|decrypt|doctor|encrypt"
+    r"|console|decrypt|doctor|encrypt"
 )
 
 # Commands that messages name without advising them.
 EXEMPT = {
+    "backup": "messages use it as a noun",
     "hsm rotate": "messages name it as a cause",
     "rewrap": "a message warns that it is not enough",
 }
@@ -88,6 +89,28 @@ def test_the_check_finds_mistakes():
 def test_commands_and_their_options_exist():
     faults = {(path.name, fault) for path, text in messages(True) for fault in faults_in(text)}
     assert {each for each in faults if each[1] not in NOT_COMMANDS} == set()
+
+
+def test_documents_show_only_options_that_the_help_shows():
+    faults = set()
+    for path in SOURCE / "README.md", *SOURCE.glob("docs/*.md"):
+        text = re.sub(r"\\\n>?", " ", path.read_text())
+        for line in re.findall(r"\bkeymoot ((?:(?! -- |\$\()[^\n`|;#])*)", text):
+            found = faults_in(f"`keymoot {re.sub('[][()=]', ' ', line)}`")
+            faults |= {(path.name, line) for fault in found if fault.startswith("--")}
+    assert faults == set()
+
+
+def test_commands_take_their_object_as_the_first_argument():
+    for group, placeholder in [
+        ("key (?!import).*|token (?!list).*|hsm adopt", "LABEL"),
+        ("secret (?!list).*", "NAME"),
+        ("cluster (invite|remove|move|promote|demote|transfer-leader)|drill .*-server", "SERVER"),
+        ("identity (list|revoke)|pki (issue|request)|policy explain", "ROLE/NAME"),
+        ("backup (share|verify)|restore|drill restore|key import", "FILE"),
+    ]:
+        for command in filter(re.compile(group).fullmatch, COMMANDS):
+            assert re.match(rf"Usage: keymoot {command} \[?{placeholder}", synopsis_of(command))
 
 
 def test_commands_for_a_server_need_no_config_option():

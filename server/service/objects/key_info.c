@@ -80,7 +80,7 @@ static void explain_secret(struct km_store *store, const struct km_resolved_obje
     const Kml__SeriesVersion *newest = series ? km_series_version(series, series->newest) : NULL;
 
     if (newest && newest->n_ids > 0 && newest->awaits_backup)
-        km_error_set(ret, "version %u waits for `keymoot backup`", newest->number);
+        km_error_set(ret, "version %u waits for `keymoot backup create`", newest->number);
     else if (secret->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
         km_error_set(ret, "the schedule skips a secret whose current version is not active");
     else if (!km_metadata_find(secret->policy_object.metadata, CKA_KEYMOOT_FORMAT))
@@ -113,7 +113,7 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
 
     if (rotation.pending.stored && pending->awaits_backup)
-        km_error_set(ret, "version %u waits for `keymoot backup`", pending->number);
+        km_error_set(ret, "version %u waits for `keymoot backup create`", pending->number);
     else if (rotation.pending.stored)
         km_error_set(ret, "version %u is prepared and waits for `keymoot key promote`",
                      pending->number);

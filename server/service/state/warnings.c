@@ -31,12 +31,12 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
          .remedy = "replace it with `keymoot identity invite` or `keymoot pki renew`" IF_UNUSED},
     [KM_WARNING_ERASURE] = {"erasure",
                             .remedy = FIND_WAITING
-                            "to keep one, give --cancel to `key destroy` or `secret delete`"},
+                            "to keep one, give --cancel to `key destroy` or `secret destroy`"},
     [KM_WARNING_ERASURE_ON_HOLD] =
-        {"erasure-on-hold",
-         .remedy = FIND_WAITING
-         "to keep one, run `key destroy --cancel` or `secret delete --cancel`; to erase it, repeat "
-         "its destruction, with --version unless all versions are on hold"},
+        {"erasure-on-hold", .remedy = FIND_WAITING
+                            "to keep one, run `key destroy --cancel` or `secret destroy --cancel`; "
+                            "to erase it, repeat "
+                            "its destruction, with --version unless all versions are on hold"},
     [KM_WARNING_POLICY] = {"policy",
                            .remedy = "an officer replaces any revoked approvers, corrects the file "
                                      "until `keymoot policy check` has no warning, and applies it"},

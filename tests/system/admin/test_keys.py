@@ -486,7 +486,7 @@ class Versions(KeyTest):
             "  d: {rotation: {mode: transparent, every: 1s}}\n"
         )
         causes = {
-            "backup": "overdue: version 2 waits for `keymoot backup`",
+            "backup": "overdue: version 2 waits for `keymoot backup create`",
             "staged": "overdue: version 2 is prepared",
             "suspended": "current version is not active",
             "unsafe": "transparent rotation is unsafe",

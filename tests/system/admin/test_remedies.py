@@ -188,7 +188,7 @@ class RemedyTest(BootstrapTest):
         """Follows doctor, without any vote. Returns the shares of two custodians."""
         files = {"FILE": name, "CERTIFICATES": CERTIFICATES, "KEY_FILE": self.key_file}
         message = self.doctor("backup", "--out")
-        succeeded(self.keymoot(*advised(message, "backup", **files), *PATIENT))
+        succeeded(self.keymoot(*advised(message, "backup create", **files), *PATIENT))
 
         share = ["backup", "share", "--from", name, "--ca", "pki/ca.crt", "--key"]
         return "".join(self.keymoot(*share, f"pki/{each}.key").stdout for each in CUSTODIANS[:2])
@@ -279,7 +279,7 @@ class ThreeServers(RemedyTest):
         self.keys.check()
 
         options = ["--out", "second", "--quorum", "2", "--custodians", CERTIFICATES]
-        self.follow(message, "backup", *options, FILE=self.key_file)
+        self.follow(message, "backup create", *options, FILE=self.key_file)
         self.follow(message, "hsm retire", "--yes")
 
     def a_lost_quorum(self):
@@ -337,7 +337,7 @@ class OneServer(RemedyTest):
 
         self.output(APP, "secret", "delete", "password", *LOGIN, "--yes")
         message = self.refusal(APP, "secret", "get", "password", *LOGIN)
-        self.follow(message, "secret delete", "password", *TOKEN, who=OFFICER)
+        self.follow(message, "secret destroy", "password", *TOKEN, who=OFFICER)
 
     def a_lost_cluster_with_a_waiting_version(self):
         self.output(APP, "key", "destroy", *LOGIN, "--label", "tls", "--version", "1", "--yes")

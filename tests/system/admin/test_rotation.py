@@ -270,7 +270,7 @@ class Backups(CommandCase):
         key = self.user.generate_aes(LABEL=b"gcm")
         ciphertext = self.encrypt(key)
 
-        self.assertIn("`keymoot backup`", self.key("rotate", "gcm"))
+        self.assertIn("`keymoot backup create`", self.key("rotate", "gcm"))
         repeated = self.key_json("rotate", "gcm")
         self.assertEqual((repeated["version"], repeated["state"]), (2, "pre-activation"))
         self.assert_command_fails(self.attempt("promote", "gcm"), "keymoot backup")

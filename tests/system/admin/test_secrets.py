@@ -182,8 +182,8 @@ class Commands(SecretCommandTest):
         process = self.secret("delete", "a", "--version", "2", "--yes")
         self.assertIn(b"this is the current version", process.stderr)
         self.assertIn(b"Disabled all versions", self.output(self.secret("delete", "a", "--yes")))
-        self.assert_fails(self.secret("get", "a"), 4, "secret delete --cancel")
-        self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "secret delete --cancel")
+        self.assert_fails(self.secret("get", "a"), 4, "secret destroy --cancel")
+        self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "secret destroy --cancel")
         self.assertIn(b"to be erased at", self.output(self.secret("list")))
 
         self.output(self.secret("delete", "a", "--cancel"))

@@ -86,7 +86,7 @@ class CompletionTest(ClusterTest):
             ("key rotate", "--mode s", ["staged"]),
             ("key csr", "--out ", []),
             ("secret history", "", ["db/password"]),
-            ("token delete", "", ["pay", "web"]),
+            ("token destroy", "", ["pay", "web"]),
             ("cluster transfer-leader", "--server ", [self.cluster.servers[0].name]),
             ("cluster remove", "", [self.cluster.servers[0].name]),
             ("cluster invite", "", []),
@@ -111,7 +111,7 @@ class CompletionTest(ClusterTest):
         variables = {"KEYMOOT_CONF": self.cluster.config("client/app"), "KEYMOOT_PIN_FILE": pin}
 
         self.assertEqual(self.complete(line, **variables), ["www"])
-        self.complete(f"keymoot token delete web --yes {self.options} ")
+        self.complete(f"keymoot token destroy web --yes {self.options} ")
 
         listing = json.loads(self.officer("token", "list", "--json"))
         self.assertEqual((len(listing["tokens"]), listing["pin_failures"]), (2, []))

@@ -48,7 +48,7 @@ class Application:
     def create_token(self, label, machine):
         command = (
             "keymoot token create {} --owner client/{} --generate "
-            "--so-pin-file {}.so-pin --user-pin-file {}.pin"
+            "--so-pin-file {}.so-pin --pin-file {}.pin"
         )
         self.site.officer.follow("databases.md", command, label, machine.name, label, label)
         self.site.officer.shell(f"scp -p {label}.pin {machine.name}:")
@@ -107,8 +107,8 @@ class Nginx(Application):
         self.web.follow("backup.md", "systemctl restart nginx")
 
     def switch(self, old, new):
-        recipe, key = "rotation.md", ("web", "www")
-        request = "keymoot key csr --token {} --label {} --version {} --san DNS:{} --out {}"
+        recipe, key = "rotation.md", ("www", "web")
+        request = "keymoot key csr {} --token {} --version {} --san DNS:{} --out {}"
         self.job.follow(recipe, request, *key, new, "www.example.com", "new.csr")
         self.job.shell("scp new.csr web:www.csr")
         self.web.follow(
@@ -117,15 +117,15 @@ class Nginx(Application):
             "-out /etc/nginx/www.crt",
         )
 
-        uri = "keymoot key uri --token {} --label {} --version {} --pem --out {}"
+        uri = "keymoot key uri {} --token {} --version {} --pem --out {}"
         pin = "--pin-source /etc/keymoot/web.pin"
         self.web.follow(recipe, uri, *key, new, "/etc/nginx/www.pem", options=pin)
         old_workers = self.workers()
         self.web.shell("OPENSSL_CONF=/usr/share/keymoot/openssl.cnf nginx -s reload")
         wait_until(lambda: not old_workers & self.workers(), "the old workers have exited")
 
-        self.job.follow(recipe, "keymoot key promote --token {} --label {}", *key)
-        retire = "keymoot key retire --token {} --label {} --version {} --yes"
+        self.job.follow(recipe, "keymoot key promote {} --token {}", *key)
+        retire = "keymoot key retire {} --token {} --version {} --yes"
         self.job.follow(recipe, retire, *key, old)
 
     def workers(self):
@@ -141,7 +141,7 @@ class Agent(Application):
         self.ciphertexts = {}
         self.invite(self.machine, "db-1")
         self.create_token("db", self.machine)
-        site.officer.follow("databases.md", "keymoot key create --token db --label sops")
+        site.officer.follow("databases.md", "keymoot key create sops --token db")
         self.key = ScheduledKey(site, "db", "sops")
         site.extend_policy(
             classes="sops: {token: db, label: sops, "
@@ -193,7 +193,7 @@ class Files(Application):
         self.machine = self.enroll("archive", "files")
         self.contents = {}
         self.create_token("files", self.machine)
-        self.follow("keymoot key create --token files --label backups --algorithm aes-256")
+        self.follow("keymoot key create backups --token files --algorithm aes-256")
         self.key = ScheduledKey(site, "files", "backups")
         site.extend_policy(
             classes="files: {token: files, "

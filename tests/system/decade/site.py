@@ -107,7 +107,7 @@ class Site:
         machine.follow(guide, request, f"{role}/{name}", ADMIN)
         machine.shell(f"scp {ADMIN}/{name}.csr safe:")
 
-        issue = "keymoot pki issue --dir pki --role {} --name {} --csr {}.csr"
+        issue = "keymoot pki issue {}/{} --dir pki --csr {}.csr"
         self.safe.follow(guide, issue, role, name, name)
         machine.shell(f"scp safe:pki/{name}.crt safe:pki/ca.crt .")
 
@@ -212,7 +212,7 @@ class Site:
     def last_backup(self):
         """Returns its path on server a, and the shares of two custodians."""
         path = self.a.shell(f"ls {BACKUPS}/*.kmb | tail -n 1").strip()
-        command = "keymoot backup share --from monday.kmb --key {}.key --ca ca.crt"
+        command = "keymoot backup share monday.kmb --key-file {}.key --ca ca.crt"
 
         shares = ""
         for custodian in self.custodians[:2]:
@@ -222,18 +222,18 @@ class Site:
 
     def verify_backup(self):
         path, shares = self.last_backup()
-        command = "keymoot backup verify --from {} --config {}"
+        command = "keymoot backup verify {} --server-config {}"
         self.a.follow("backup.md", command, path, SERVER, stdin=shares)
 
     def destroy_and_restore(self, token, label, version):
         path, shares = self.last_backup()
         options = f"--version {version} --yes"
-        destroy = "keymoot key destroy --token {} --label {}"
-        self.with_approval(self.officer, "keys.md", destroy, token, label, options=options)
+        destroy = "keymoot key destroy {} --token {}"
+        self.with_approval(self.officer, "keys.md", destroy, label, token, options=options)
 
         self.officer.shell(f"scp a:{path} monday.kmb")
-        restore = "keymoot key restore --from monday.kmb --token {} --label {}"
-        command = (self.officer, "backup.md", restore, token, label)
+        restore = "keymoot key restore {} --from monday.kmb --token {}"
+        command = (self.officer, "backup.md", restore, label, token)
         done = self.with_approval(*command, options="--yes", stdin=shares)
         assert "Restored 1 of 1" in done.stdout
 
@@ -246,7 +246,7 @@ class Site:
 
         aside = '"$(mktemp -d /var/lib/keymoot.old.XXXX)"'
         self.a.follow("backup.md", f"mv /var/lib/keymoot/* {aside}")
-        command = "keymoot restore --alone --from {} --config {} --master-key {}"
+        command = "keymoot restore {} --alone --server-config {} --master-key {}"
         master_key = "/etc/keymoot/server/master.key"
         self.a.follow("backup.md", command, path, SERVER, master_key, stdin=shares)
         self.a.follow("backup.md", "systemctl start keymootd")
@@ -280,11 +280,11 @@ class Site:
 
     def rotate_key_set(self):
         so_pin = "--so-pin file:hsm.so-pin"
-        self.a.follow("hsm.md", "keymoot hsm rotate --config {}", SERVER, options=so_pin)
+        self.a.follow("hsm.md", "keymoot hsm rotate --server-config {}", SERVER, options=so_pin)
         for server in self.servers[1:]:
             self.pass_key_sets(self.a, server)
 
-        status = ("hsm.md", "keymoot hsm status --config {}", SERVER)
+        status = ("hsm.md", "keymoot hsm status --server-config {}", SERVER)
         wait_until(lambda: " old, 0 keys" in self.a.follow(*status).stdout, "all keys have moved")
         self.take_backup()
         self.verify_backup()
@@ -296,7 +296,7 @@ class Site:
     def join(self, server, inviter, pin_file):
         name, address = server.name, self.addresses[server.name]
         command = (
-            "keymoot cluster invite --name {} --zone {} --host {} --out - | "
+            "keymoot cluster invite {} --zone {} --host {} --out - | "
             "ssh {} keymoot cluster join - --metrics {}:7002 --hsm-preset softhsm "
             "--hsm-library /usr/lib/softhsm/libsofthsm2.so --hsm-token keymoot "
             "--hsm-pin-file {} --hsm-env SOFTHSM2_CONF=/etc/keymoot/softhsm2.conf"
@@ -310,14 +310,13 @@ class Site:
     def replace_server(self, name):
         """The new server has the same name, but another machine, address and HSM."""
         old = self.machines[name]
-        member = next(server for server in self.status()["servers"] if server["name"] == name)
         inviter = next(server for server in self.servers if server is not old)
         if name == "a":
             old.shell(f"scp -rp {ADMIN} {inviter.name}:/etc/keymoot")
 
         old.follow(GUIDE, "systemctl stop keymootd")
-        remove = "keymoot cluster remove --id {} --yes"
-        self.with_approval(inviter, GUIDE, remove, member["id"])
+        remove = "keymoot cluster remove {} --yes"
+        self.with_approval(inviter, GUIDE, remove, name)
         self.removed_servers.append(old)
 
         new = self.machines.boot(name)

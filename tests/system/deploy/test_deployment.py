@@ -36,7 +36,7 @@ systemctl stop keymootd && mount -t tmpfs -o size=300M tmpfs /mnt &&
     cp -a /var/lib/keymoot/. /mnt && mount --bind /mnt /var/lib/keymoot && systemctl start keymootd
 """
 
-PROTECT = "keymoot master-key protect --config /etc/keymoot/server.conf"
+PROTECT = "keymoot master-key protect --server-config /etc/keymoot/server.conf"
 SECRET = "keymoot secret {} password --token web --pin-file /etc/keymoot/web.pin"
 
 # Decrypts a copy of the master key's files in memory, and prints the keys.
@@ -235,5 +235,5 @@ class Deployment(unittest.TestCase):
         self.check("c", MOVE_DATA_TO_A_SMALL_DISK, "")
         self.wait_for_servers(3)
         command = find_step("keymoot drill partition-zone")["command"]
-        command = command.replace("partition-zone --zone", "fill-disk --server")
+        command = command.replace("partition-zone", "fill-disk")
         self.check("a", command, "...\nfill-disk: passed\n...\n")

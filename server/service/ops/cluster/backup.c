@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sends a snapshot to `keymoot backup` in pieces. The first request takes a copy of the state,
- * which the server keeps for that operator until the last piece is fetched. Keys in it are sealed
- * as in the log; the command encrypts the whole.
+ * Sends a snapshot to `keymoot backup create` in pieces. The first request takes a copy of the
+ * state, which the server keeps for that operator until the last piece is fetched. Keys in it are
+ * sealed as in the log; the command encrypts the whole.
  *
  * If the policy pins the request's custodians, the server also encrypts the copy for them. The
  * operator then cannot read it, so it needs no approval. Runs on a thread that may block.
