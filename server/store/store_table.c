@@ -241,6 +241,11 @@ enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *ent
     else
         km_table_put(state, table, entry->key.data, entry->key.len, value);
 
+    /* The digest covers the value as it is packed again, in which a damaged boolean is 1 too. */
+    const struct entry *stored = find(state, table, entry->key.data, entry->key.len);
+    if (stored && km_bytes_cmp(stored->packed.value, entry->value) != 0)
+        err = KM_ERR_CORRUPT;
+
     protobuf_c_message_free_unpacked(value, &km_xallocator);
     return err;
 }
