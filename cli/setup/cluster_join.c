@@ -282,7 +282,9 @@ static enum cli_exit join(struct join *job)
         code = create_files(job);
     if (code == CLI_OK)
         code = setup_start(setup, &is_started);
-    if (code == CLI_OK && !is_started && !job->awaits_start)
+
+    /* A repeated command waits, because the server may have been started a moment ago. */
+    if (code == CLI_OK && !is_started && !job->awaits_start && !setup->is_done)
         return KM_LOG_FAILURE(CLI_UNREACHABLE,
                               "server %s is set up, but cannot join while it is not running; start "
                               "it, and repeat this command",
@@ -321,7 +323,8 @@ enum cli_exit cli_cluster_join(void)
         "Run it as root on the new server. It writes the certificate, the master key, server.conf "
         "and the data directory, and starts keymootd.service or prints how to start the server. "
         "The server gets its vote once it is running and has caught up. Repeat the command if it "
-        "is interrupted. It waits for a server that you start yourself only with --timeout.",
+        "is interrupted. It waits for a server that you start yourself if it is repeated, or with "
+        "--timeout.",
         "b.invitation",
     };
 

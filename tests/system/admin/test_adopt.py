@@ -183,7 +183,7 @@ class Adopt(ClusterTest):
         hsm.copy({"ID": b"keymoot:quickstart:1:mac"}, ID=b"2", LABEL=b"renamed")
         hsm.copy({"ID": pair.id}, ID=b"3", LABEL=b"renamed")
         for key_id in set(hsm.read("ID")):
-            self.assert_not_adopted(cluster, "refused", "--id", key_id.hex(), token="other")
+            self.assert_not_adopted(cluster, "(request ", "--id", key_id.hex(), token="other")
 
         # The server does not trust the names in a request.
         own = cluster.connect("server/a", user.token)
