@@ -34,21 +34,28 @@ static const struct km_conf_row rows[] = {
     {0},
 };
 
+bool context_is_own_directory(const char *path)
+{
+    struct stat status;
+
+    if (stat(path, &status) != 0 || status.st_uid != geteuid() || (status.st_mode & S_IWOTH))
+        return false;
+    return !(status.st_mode & S_IWGRP) || status.st_gid == getegid();
+}
+
 /* Returns the directory of the caller's contexts, or "" if the caller can have none. */
 static const char *find_directory(void)
 {
     static char dir[PATH_MAX];
     const char *chosen = getenv("KEYMOOT_CONTEXT_DIR");
     const char *home = getenv("HOME");
-    struct stat status;
 
+    /* sudo can keep both variables. Another user must not choose the files that root sends. */
     if (chosen)
-        return chosen;
-
-    /* sudo can keep $HOME. Another user must not choose the files that root reads and sends. */
-    if (home && stat(home, &status) == 0 && status.st_uid == geteuid())
+        snprintf(dir, sizeof(dir), "%s", chosen);
+    else if (home && context_is_own_directory(home))
         snprintf(dir, sizeof(dir), "%s/.config/keymoot", home);
-    return dir;
+    return !km_file_exists(dir) || context_is_own_directory(dir) ? dir : "";
 }
 
 static enum km_err find_path(const char *name, const char *suffix, char ret[PATH_MAX],
@@ -58,7 +65,8 @@ static enum km_err find_path(const char *name, const char *suffix, char ret[PATH
 
     if (snprintf(ret, PATH_MAX, "%s/%s%s", dir, name, suffix) >= PATH_MAX || dir[0] == '\0')
         return km_fail(error, KM_ERR_CONF,
-                       "this user has no directory for contexts; set KEYMOOT_CONTEXT_DIR");
+                       "this user has no directory for contexts; set KEYMOOT_CONTEXT_DIR to one "
+                       "that nobody else can write to");
     if (!km_is_name(name))
         return km_fail(error, KM_ERR_ARG, "invalid context '%s': expected " KM_NAME_SYNTAX, name);
     return KM_OK;
@@ -246,6 +254,20 @@ static bool is_other_file(const char *path, const char *config)
     return km_file_stamp(path) != 0 && km_file_stamp(path) != km_file_stamp(config);
 }
 
+bool context_is_default(const char *config)
+{
+    struct context current = {0};
+
+    if (is_other_file(cluster_find_config(NULL), config))
+        return false;
+    if (context_read(context_current(), &current, NULL) != KM_OK)
+        return true;
+
+    bool is_same = !is_other_file(current.config, config);
+    context_fini(&current);
+    return is_same;
+}
+
 void context_set_up(const char *cluster, const char *name, const struct context *context)
 {
     struct km_error error = {0};
@@ -257,22 +279,22 @@ void context_set_up(const char *cluster, const char *name, const struct context 
         return;
 
     snprintf(full, sizeof(full), "%.31s-%.32s", cluster, name);
-    bool exists = context_read(full, &old, NULL) == KM_OK && context_check(&old, NULL) == KM_OK;
+    bool exists = context_read(full, &old, NULL) == KM_OK;
 
-    /* Keep the token of an existing context, unless there is a new one. */
-    if (exists && is_other_file(old.config, context->config))
+    /* Never redirect a context, not even if its file is missing: that may be on removable media.
+     * Keep its token, unless there is a new token or cluster. */
+    if (exists && km_file_stamp(old.config) != km_file_stamp(context->config))
         err = km_fail(&error, KM_ERR_EXISTS, "it stands for %s", old.config);
-    else if (!exists || context->token)
+    else if (!exists || context->token || context_check(&old, NULL) != KM_OK)
         err = context_write(full, context, &error);
 
-    if (!err && context_current()[0] == '\0' &&
-        !is_other_file(cluster_find_config(NULL), context->config))
+    if (!err && context_current()[0] == '\0' && context_is_default(context->config))
         err = context_use(full, &error);
 
     fflush(stdout);
     if (err)
-        fprintf(stderr, "Context %s was not set up: %s; see `keymoot context add --help`.\n", full,
-                error.reason);
+        km_print(stderr, "Context %s was not set up: %s; see `keymoot context add --help`.\n", full,
+                 error.reason);
     else if (strcmp(full, context_current()) == 0)
         fprintf(stderr, "The current context is %s.\n", full);
     else

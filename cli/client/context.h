@@ -44,6 +44,13 @@ void context_each(void (*visit)(const char *name));
  * standard error. It becomes current unless that would redirect the caller's commands. */
 void context_set_up(const char *cluster, const char *name, const struct context *context);
 
+/* False if a command without --context and --config would use another file than `config`. */
+bool context_is_default(const char *config);
+
+/* True if the directory `path` belongs to the caller, and no other user or group may write to it.
+ */
+bool context_is_own_directory(const char *path);
+
 /* --- defaults.c; after an error, these log it and exit --- */
 
 /* Fills in the configuration, token and PIN file that the command line has left out. Only

@@ -6,6 +6,7 @@
  */
 #include "cli/client/context.h"
 
+#include "cli/client/login.h"
 #include "common/util/log.h"
 
 #include <stdlib.h>
@@ -57,7 +58,8 @@ void context_apply(bool uses_current)
     cli_options.config = context.config;
     if (!cli_options.token)
         cli_options.token = context.token;
-    if (!cli_options.pin_file && context.token && strcmp(cli_options.token, context.token) == 0)
+    if (!login_pin_file(cli_options.pin_file) && context.token &&
+        strcmp(cli_options.token, context.token) == 0)
         cli_options.pin_file = context.pin_file;
 }
 
@@ -102,6 +104,8 @@ void context_apply_defaults(const struct km_option *own)
 
     cli_options.is_token_given = cli_options.token != NULL;
     context_apply(!(flags & CLI_IS_FOR_MACHINE) && !is_command_of_unit());
+    if (cli_options.context && !names_context && (flags & CLI_TAKES_CONFIRM))
+        fprintf(stderr, "Using context %s.\n", cli_options.context);
 
     /* A command with a --token of its own decides what its absence means. */
     if (!(flags & CLI_TAKES_TOKEN) || (own && km_options_find(own, "--token")))

@@ -70,8 +70,8 @@ static enum km_err read_pin(struct login *login, struct km_error *error)
 
     enum km_err err = km_pin_read(source, &pin, error);
     if (err && !login->pin_file)
-        return km_fail(error, err, "%s; name a PIN file with --pin-file or KEYMOOT_PIN_FILE",
-                       error->reason);
+        return km_fail(error, err, "%s; name a PIN file with --pin-file%s", error->reason,
+                       cli_options.context ? "" : " or KEYMOOT_PIN_FILE");
     if (err)
         return err;
 

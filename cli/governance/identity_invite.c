@@ -5,16 +5,18 @@
  */
 #include "cli/pki/invitation.h"
 
+#include "cli/client/context.h"
 #include "cli/core/process.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
 #include "server/backend/secret_source.h"
 
+#include <fnmatch.h>
 #include <string.h>
 #include <unistd.h>
 
-#define ARGUMENT_SIZE 64
+#define ARGUMENT_SIZE 128
 
 struct invite_options {
     const char *who;
@@ -26,25 +28,35 @@ struct invite_options {
     unsigned days;
     bool may_replace;
     bool is_forced;
+
+    char new_pin_file[ARGUMENT_SIZE];
+    char new_so_pin_file[ARGUMENT_SIZE];
 };
+
+/* The names include the cluster, so that tokens of two clusters do not get the same PINs. */
+static void name_pin_files(struct invite_options *opt, const char *cluster)
+{
+    snprintf(opt->new_pin_file, ARGUMENT_SIZE, "%s-%s.pin", cluster, opt->token);
+    snprintf(opt->new_so_pin_file, ARGUMENT_SIZE, "%s-%s.so-pin", cluster, opt->token);
+    if (!opt->pin_file)
+        opt->pin_file = opt->new_pin_file;
+}
 
 /* Its messages go to standard error, because the invitation may go to standard output. */
 static enum cli_exit run_token_create(const struct invite_options *opt)
 {
     struct km_error error = {0};
-    char so_pin_file[ARGUMENT_SIZE];
     char timeout[ARGUMENT_SIZE];
 
     /* clang-format off */
     const char *const arguments[] = {
         "keymoot", "token", "create", opt->token, "--owner", opt->who, "--generate",
-        "--so-pin-file", so_pin_file, "--pin-file", opt->pin_file,
+        "--so-pin-file", opt->new_so_pin_file, "--pin-file", opt->pin_file,
         "--config", cluster_find_config(cli_options.config),
         cli_options.timeout_s ? timeout : NULL, NULL,
     };
     /* clang-format on */
 
-    snprintf(so_pin_file, sizeof(so_pin_file), "%s.so-pin", opt->token);
     snprintf(timeout, sizeof(timeout), "--timeout=%u", cli_options.timeout_s);
 
     pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
@@ -117,7 +129,7 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
     return code;
 }
 
-static enum cli_exit run(const struct invite_options *opt, const char *name)
+static enum cli_exit run(struct invite_options *opt, const char *name)
 {
     struct invitation_draft draft;
     char duration[KM_DURATION_TEXT_MAX];
@@ -126,6 +138,8 @@ static enum cli_exit run(const struct invite_options *opt, const char *name)
     X509 *cert = NULL;
 
     enum cli_exit code = invitation_draft_open(&draft, name, opt->out, opt->is_forced);
+    if (code == CLI_OK && opt->creates_token)
+        name_pin_files(opt, draft.file.cluster);
     if (code == CLI_OK && opt->token)
         code = provide_token(opt, draft.client);
     if (code == CLI_OK && opt->token)
@@ -138,9 +152,12 @@ static enum cli_exit run(const struct invite_options *opt, const char *name)
         code = invitation_draft_write(&draft, cert, key);
 
     if (code == CLI_OK)
-        km_print(draft.messages,
-                 "Invited %s. The invitation works once, within %s; keep it secret.\n", opt->who,
-                 km_duration_text(opt->valid_ms, duration));
+        km_print(
+            draft.messages,
+            "Invited %s to cluster %s. The invitation works once, within %s; keep it secret.\n",
+            opt->who, draft.file.cluster, km_duration_text(opt->valid_ms, duration));
+    if (code == CLI_OK && opt->pin_file)
+        km_print(draft.messages, "It includes the PIN that %s contains.\n", opt->pin_file);
     if (code == CLI_OK && draft.messages == stdout)
         km_print(stdout,
                  "Copy %s to the application's machine, and run `keymoot enroll` with it there.\n",
@@ -161,9 +178,9 @@ enum cli_exit cli_identity_invite(void)
          .is_required = true},
         {"token", KM_OPT_TEXT, &opt.token, "LABEL", .help = "the application's default token"},
         {"pin-file", KM_OPT_TEXT, &opt.pin_file, "FILE",
-         .help = "deliver that token's user PIN (default with --create-token: LABEL.pin)"},
+         .help = "deliver that token's user PIN (default with --create-token: a new one)"},
         {"create-token", KM_OPT_FLAG, &opt.creates_token, NULL,
-         .help = "create the token, with random PINs in LABEL.pin and LABEL.so-pin"},
+         .help = "create the token, with random PINs in CLUSTER-LABEL.pin and .so-pin"},
         INVITATION_OUT_OPTION(&opt.out),
         INVITATION_VALID_OPTION(&opt.valid_ms),
         {"days", KM_OPT_NUMBER, &opt.days, "DAYS",
@@ -181,7 +198,6 @@ enum cli_exit cli_identity_invite(void)
         "client/web-1 --token web --create-token --context prod-officer",
     };
     struct km_identity identity;
-    char pin_file[ARGUMENT_SIZE];
 
     cli_parse(&usage);
     if (!opt.token && (opt.pin_file || opt.creates_token))
@@ -190,10 +206,15 @@ enum cli_exit cli_identity_invite(void)
         return KM_LOG_FAILURE(CLI_USAGE, "--token names a file here; give at most 32 printable "
                                          "bytes, without a slash or a leading hyphen");
 
-    if (opt.creates_token && !opt.pin_file) {
-        snprintf(pin_file, sizeof(pin_file), "%s.pin", opt.token);
-        opt.pin_file = pin_file;
-    }
+    if (opt.pin_file && fnmatch("*so-pin", opt.pin_file, 0) == 0)
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "%s is named like an SO PIN, which can erase the token; give the user PIN",
+            opt.pin_file);
+
+    /* A repeated command reads the PIN files again, so nobody else may be able to supply them. */
+    if (opt.creates_token && !context_is_own_directory("."))
+        return KM_LOG_FAILURE(CLI_FAILED, "another user could replace the PIN files in this "
+                                          "directory; change to one of your own");
 
     enum cli_exit code = identity_parse(opt.who, &identity);
     if (code != CLI_OK)

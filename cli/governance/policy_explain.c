@@ -3,6 +3,7 @@
  * keymoot policy explain: decides a hypothetical request with the servers' code, and shows why the
  * rules that come close do not match. Main thread.
  */
+#include "cli/client/context.h"
 #include "cli/client/key.h"
 #include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
@@ -59,11 +60,12 @@ static enum cli_exit look_up_key(struct arguments *arguments)
     Kmw__TokenInfo *token = NULL;
     struct key_list found = {0};
 
-    if (!query->token || query->class)
-        return KM_LOG_FAILURE(
-            CLI_USAGE, "--key finds the key's class; give it with --token and without --class");
+    if (query->class)
+        return KM_LOG_FAILURE(CLI_USAGE, "--key finds the key's class; leave out --class");
 
-    cli_options.token = query->token;
+    context_require_token();
+    query->token = cli_options.token;
+
     enum cli_exit code = cluster_find_token(cluster_connect(), query->token, &tokens, &token);
     if (code == CLI_OK)
         code = key_find_one(login_connect(), &selector, &found);
@@ -358,7 +360,7 @@ enum cli_exit cli_policy_explain(void)
          .is_required = true},
         {"action", KM_OPT_TEXT, &arguments.action, "ACTION",
          .help = "an action of the policy, such as sign", .is_required = true},
-        {"token", KM_OPT_TEXT, &query->token, "LABEL",
+        {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
          .help = "the token; required for actions on tokens and keys"},
         {"key", KM_OPT_TEXT, &arguments.key, "LABEL",
          .help = "take --class and --owner from this key in the cluster"},
@@ -383,6 +385,8 @@ enum cli_exit cli_policy_explain(void)
     };
 
     cli_parse(&usage);
+    if (cli_options.is_token_given)
+        query->token = cli_options.token;
 
     enum cli_exit code = complete_query(&arguments);
     return code == CLI_OK ? run(&arguments) : code;

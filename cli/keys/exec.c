@@ -182,7 +182,11 @@ static char *expand(const struct bindings *bindings, const char *argument)
 /* Returns only if the program could not be started. */
 static int run_program(const struct bindings *bindings, struct km_option_list *command)
 {
+    /* The program gets this command's identity instead of the current context, and no PIN. */
+    if (cli_options.context)
+        cli_check_allocation(setenv("KEYMOOT_CONF", cli_options.config, 1) == 0);
     unsetenv("KEYMOOT_PIN_FILE");
+
     for (size_t i = 0; i < bindings->n; i++)
         cli_check_allocation(setenv(bindings->items[i].variable, bindings->items[i].path, 1) == 0);
 

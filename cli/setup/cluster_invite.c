@@ -265,11 +265,10 @@ static enum cli_exit invite(struct invite *job)
         code = write_invitation(job);
 
     if (code == CLI_OK)
-        km_print(
-            draft->messages,
-            "Invited server %s. The invitation works once, within %s. Keep it secret: its user "
-            "gets the master key.\n",
-            job->server.name, km_duration_text(job->valid_ms, duration));
+        km_print(draft->messages,
+                 "Invited server %s to cluster %s. The invitation works once, within %s. Keep it "
+                 "secret: its user gets the master key.\n",
+                 job->server.name, draft->file.cluster, km_duration_text(job->valid_ms, duration));
     if (code == CLI_OK && draft->messages == stdout)
         printf("Copy %s to %s, and run `keymoot cluster join` with it there.\n", draft->out,
                job->member.host);

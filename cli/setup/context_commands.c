@@ -91,6 +91,9 @@ enum cli_exit cli_context_add(void)
     if (context.pin_file && (!context.token || access(context.pin_file, R_OK) != 0))
         return KM_LOG_FAILURE(CLI_USAGE, "--pin-file takes a readable file, and needs --token");
 
+    if (context.token && strpbrk(context.token, "\r\n"))
+        return KM_LOG_FAILURE(CLI_USAGE, "--token has a line break; see `keymoot token list`");
+
     if (!is_forced && context_read(name, &old, NULL) == KM_OK) {
         context_fini(&old);
         return KM_LOG_FAILURE(CLI_FAILED, "context %s exists; add --force to replace it", name);

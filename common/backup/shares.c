@@ -173,7 +173,7 @@ static const char *trim_share(char *line)
     if (!share)
         return line;
 
-    share[strcspn(share, " \t\r\n")] = '\0';
+    share[strcspn(share, " \t\r\n\"")] = '\0';
     return share;
 }
 

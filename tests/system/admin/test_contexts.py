@@ -5,7 +5,7 @@ import base64
 import json
 import os
 
-from fixture.bootstrap import BootstrapTest
+from fixture.bootstrap import CALLER, BootstrapTest, place
 from fixture.enrollment import read_invitation, succeeded
 from fixture.remedy import advised
 
@@ -41,6 +41,8 @@ class Contexts(BootstrapTest):
         self.check_the_default_token()
         self.check_that_services_are_not_redirected()
         self.check_that_the_pin_stays_with_its_token()
+        self.check_that_other_users_supply_no_files()
+        self.check_a_second_cluster()
         self.check_that_the_pin_stays_with_its_cluster()
 
         self.a.stop()
@@ -97,10 +99,11 @@ class Contexts(BootstrapTest):
     def check_the_default_token(self):
         self.succeed("key create files --algorithm aes-256 --context prod-officer")
         self.succeed("encrypt --key files --out file")
-        self.succeed("decrypt file --config web/client.conf --pin-file web.pin")
+        self.succeed("decrypt file --config web/client.conf --pin-file prod-web.pin")
         self.refuse("no context", "encrypt --token web --key files --context invoices")
 
         self.refuse("Using token 'web'", "key destroy files")
+        self.refuse("Using context prod-web", "key destroy files")
         self.refuse("add --token", "key destroy files --yes")
         self.refuse("add --token", "key destroy files --yes --context prod-officer")
         self.succeed("key destroy files --yes --dry-run --context prod-web")
@@ -117,17 +120,39 @@ class Contexts(BootstrapTest):
         self.succeed("renew --dir web")
 
     def check_that_the_pin_stays_with_its_token(self):
-        other = {"KEYMOOT_TOKEN": "other", "KEYMOOT_PIN_FILE": "other.pin"}
+        other = {"KEYMOOT_TOKEN": "other", "KEYMOOT_PIN_FILE": "prod-other.pin"}
 
         self.refuse("name a PIN file", "key list --token other")
         self.refuse("name a PIN file", "key list", KEYMOOT_TOKEN="other")
         self.refuse("name a PIN file", "rewrap --to-token other --to-key new file")
         self.succeed("key list", **other)
+        self.assertEqual(self.whoami(KEYMOOT_PIN_FILE="new.pin")[2], "new.pin")
+        self.refuse("SO PIN", f"{INVITE} --replace --token web --pin-file prod-web.so-pin")
         self.assertEqual(self.whoami("--context prod-web", **other), self.application)
         self.assertIsNone(self.whoami("--context odd", **other)[2])
 
         tokens = self.cluster.operator().list_tokens().tokens
         self.assertEqual([list(token.pin_failures) for token in tokens], [[], []])
+
+    def check_that_other_users_supply_no_files(self):
+        mode = self.directory.stat().st_mode
+        self.succeed("context add planted --config web/client.conf", KEYMOOT_CONTEXT_DIR=".")
+
+        self.directory.chmod(0o777)
+        self.refuse("another user", f"{INVITE} --replace --token new --create-token")
+        self.refuse("nobody else", "whoami --context planted", KEYMOOT_CONTEXT_DIR=".")
+        self.directory.chmod(mode)
+
+    def check_a_second_cluster(self):
+        """Its name is the same, and the first one's files are on media that are not mounted."""
+        admin = self.directory / self.admin
+        away = admin.rename(self.directory / "away")
+        machine = f"--dir namesake.d --user {CALLER} --protection none"
+        output = self.succeed(f"cluster create prod {' '.join(place(self.b))} {machine}")
+        away.rename(admin)
+
+        self.assertIn("namesake.d/admin/operator.conf", advised(output, "cluster invite")[-1])
+        self.assertNotIn("namesake", self.succeed("whoami --context prod-operator"))
 
     def check_that_the_pin_stays_with_its_cluster(self):
         self.assertEqual(self.whoami("--config web/client.conf")[1:], (None, None))

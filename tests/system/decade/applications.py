@@ -93,7 +93,7 @@ class Nginx(Application):
         site.follow_guide("nginx")
         self.key = ScheduledKey(site, "web", "www")
         self.job = self.enroll("deploy", "web")
-        self.job.shell("scp -p a:web.pin .")
+        self.job.shell("scp -p a:prod-web.pin web.pin")
 
     def call(self):
         # The trial CA lasts a month. The handshake's signature is verified regardless.
