@@ -174,8 +174,8 @@ static void change_entry(struct km_state *state, struct km_token_state *token,
     bool is_new = next.state != now.state || (now.may_process && !next.may_process);
     next.since_ms = is_new ? state->time_ms : now.since_ms;
 
-    /* The suspension of a whole key can end, but its revocation cannot. */
-    if (now.state > SUSPENDED || next.state == now.state)
+    /* Only a resumption ends the restriction of a whole key. */
+    if (next.state != ACTIVE)
         next.is_whole_key |= now.is_whole_key;
 
     if (!km_status_is_same(now, next) || next.is_whole_key != now.is_whole_key)

@@ -275,13 +275,9 @@ static bool add_copies(struct record *record, const struct km_call *call, struct
     return true;
 }
 
-static bool add_version(struct record *record, const struct km_call *call,
-                        const Kml__SeriesVersion *version)
+static bool add_copies_of_version(struct record *record, const struct km_call *call,
+                                  const Kml__SeriesVersion *version)
 {
-    for (size_t i = 0; i < version->n_ids; i++)
-        if (!add_changed(record, "version", version->ids[i]))
-            return false;
-
     const struct km_object *key =
         version->n_ids > 0 ? km_store_object(call->service->store, version->ids[0].data) : NULL;
     bool fits = !key || add_copies(record, call, key->state_name);
@@ -298,8 +294,13 @@ static void describe_key_state(struct record *record, const struct km_call *call
         body->series.len > 0 ? km_store_series(call->service->store, body->series.data) : NULL;
     bool fits = true;
 
+    /* All versions come first, because a client can make any number of copies. */
+    for (size_t i = 0; series && i < series->n_versions; i++)
+        for (size_t k = 0; k < series->versions[i]->n_ids && fits; k++)
+            fits = add_changed(record, "version", series->versions[i]->ids[k]);
+
     for (size_t i = 0; series && i < series->n_versions && fits; i++)
-        fits = add_version(record, call, series->versions[i]);
+        fits = add_copies_of_version(record, call, series->versions[i]);
     for (size_t i = 0; i < body->n_names && fits; i++)
         fits = add_copies(record, call, km_state_name_from(body->names[i]));
     kml__series__free_unpacked(series, NULL);

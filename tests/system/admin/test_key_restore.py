@@ -278,6 +278,20 @@ class States(RestoreTest):
         for reply in (self.user.get_secret("db"), self.user.sign(second)):
             self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "suspended")
 
+    def test_revoking_the_first_version_does_not_end_the_suspension_of_the_key(self):
+        self.start()
+        _, first = self.user.generate_ec(WWW, **WWW)
+        older = take_backup(self.cluster)
+        second = new_version(self.user.rotate(first, "STAGED"))
+        newer = take_backup(self.cluster)
+        self.assert_ok(self.officer.destroy_key(first))
+
+        self.restore(older, "--all")
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", first))
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", first, version=1))
+        self.restore(newer, "--all")
+        self.assert_refused(self.user.sign(second), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
+
     def test_a_copy_in_the_token_gets_the_revocation_of_a_restored_version(self):
         self.start()
         _, first = self.user.generate_ec(WWW, **WWW)
@@ -294,7 +308,8 @@ class States(RestoreTest):
     def test_the_audit_log_names_the_versions_and_copies_that_fit(self):
         self.start()
         _, first = self.user.generate_ec(WWW, **WWW)
-        self.assert_ok(self.user.rotate(first, "STAGED"))
+        for _ in range(2):
+            self.assert_ok(self.user.rotate(first, "VERSIONED"))
         for _ in range(130):
             made(self.user.copy(first))
         self.assert_ok(self.officer.set_state("KEY_SUSPENDED", first))
@@ -302,7 +317,7 @@ class States(RestoreTest):
         records = self.cluster.final_audit_records("key.suspend")
         (proposal,) = [each for each in records if "more_objects" in str(each)]
         roles = [each["role"] for each in proposal["objects"]]
-        self.assertEqual(roles, 2 * ["key"] + 2 * ["version"] + 124 * ["copy"])
+        self.assertEqual(roles, 2 * ["key"] + 4 * ["version"] + 122 * ["copy"])
 
     def test_a_past_suspension_does_not_stop_a_revoked_version_from_decrypting(self):
         self.start()
