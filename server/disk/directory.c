@@ -24,7 +24,7 @@
     "a new cluster"
 
 #define FIRST_LINE "keymoot data folder" /* part of the file format */
-#define FORMAT_VERSION 4
+#define FORMAT_VERSION 5
 #define FILE_MAX 1024
 
 enum km_err km_disk_directory_open_unlocked(const char *dir, int *ret_fd, struct km_error *error)

@@ -11,12 +11,12 @@ class Formats(ClusterTest):
         cluster.stop()
         (server,) = cluster.servers
         identity = server.directory / "data/raft/identity"
-        identity.write_text(identity.read_text().replace(" 4\n", " 3\n", 1))
+        identity.write_text(identity.read_text().replace(" 5\n", " 4\n", 1))
         before = {path: path.read_bytes() for path in identity.parent.iterdir()}
 
         server.start()
         self.assertNotEqual(server.process.wait(TIMEOUT_S), 0)
         server.kill()
 
-        self.assertIn("data format 3 is from a development version", server.log())
+        self.assertIn("data format 4 is from a development version", server.log())
         self.assertEqual(before, {path: path.read_bytes() for path in identity.parent.iterdir()})
