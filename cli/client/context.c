@@ -280,12 +280,14 @@ void context_set_up(const char *cluster, const char *name, const struct context 
 
     snprintf(full, sizeof(full), "%.31s-%.32s", cluster, name);
     bool exists = context_read(full, &old, NULL) == KM_OK;
+    bool adds_token = context->token &&
+                      (context->pin_file || !old.token || strcmp(old.token, context->token) != 0);
 
     /* Never redirect a context, not even if its file is missing: that may be on removable media.
-     * Keep its token, unless there is a new token or cluster. */
+     * Keep its token and PIN file, unless there are new ones or the cluster is new. */
     if (exists && km_file_stamp(old.config) != km_file_stamp(context->config))
         err = km_fail(&error, KM_ERR_EXISTS, "it stands for %s", old.config);
-    else if (!exists || context->token || context_check(&old, NULL) != KM_OK)
+    else if (!exists || adds_token || context_check(&old, NULL) != KM_OK)
         err = context_write(full, context, &error);
 
     if (!err && context_current()[0] == '\0' && context_is_default(context->config))

@@ -40,6 +40,7 @@ struct drill_options {
 
     /* For faults. */
     const char *target; /* a server or a zone */
+    const char *client_context;
     const char *run;
     const char *start;
     const char *stop;

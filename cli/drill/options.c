@@ -5,6 +5,8 @@
 #include "config.h"
 
 #include "cli/drill/drill.h"
+#include "cli/client/context.h"
+#include "common/util/log.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -14,9 +16,7 @@
 #define SYSTEMD_START "systemctl reset-failed keymootd; systemctl start keymootd"
 #define SYSTEMD_STOP "systemctl stop keymootd"
 
-#define LOAD_EXAMPLE                                                                 \
-    "--config operator.conf --client-config client.conf --token app --pin-file pin " \
-    "--run 'ssh root@{host}' --go"
+#define LOAD_EXAMPLE "--client-context prod-drill --run 'ssh root@{host}' --go"
 
 struct table {
     struct km_option rows[KM_OPTIONS_MAX + 1];
@@ -80,12 +80,14 @@ static void add_certificate_options(struct table *table, struct drill_options *o
 static void add_fault_options(struct table *table, struct drill_options *opt, bool is_outage)
 {
     const struct km_option rows[] = {
+        {"client-context", KM_OPT_TEXT, &opt->client_context, "NAME",
+         .help = "context for the application load, instead of the next three options"},
         {"client-config", KM_OPT_TEXT, &opt->load.conf, "FILE",
-         .help = "client.conf for the application load", .is_required = true},
+         .help = "client.conf for the application load"},
         {"token", KM_OPT_TEXT, &opt->load.token, "LABEL",
-         .help = "token with an ECDSA or RSA signing key", .is_required = true},
+         .help = "token with an ECDSA or RSA signing key"},
         {"pin-file", KM_OPT_TEXT, &opt->load.pin_file, "FILE",
-         .help = "file with the token's user PIN", .is_required = true},
+         .help = "file with the token's user PIN"},
         {"module", KM_OPT_TEXT, &opt->load.module, "FILE",
          .help = "PKCS#11 module (default: $KEYMOOT_MODULE, or the installed one)"},
         {"threads", KM_OPT_NUMBER, &opt->load.threads, "N",
@@ -156,6 +158,29 @@ static void parse(struct table *table, struct cli_usage usage, struct drill_opti
         cli_exit(CLI_FAILED);
 }
 
+/* Exits unless either a context or the three options describe the application. */
+static void choose_application(struct drill_options *opt)
+{
+    static struct context context; /* `opt` borrows from it */
+    struct km_error error = {0};
+    bool has_both =
+        opt->client_context && (opt->load.conf || opt->load.token || opt->load.pin_file);
+
+    if (opt->client_context) {
+        if (context_read(opt->client_context, &context, &error) || context_check(&context, &error))
+            cli_exit(KM_LOG_FAILURE(CLI_CONF, "%s", error.reason));
+
+        opt->load.conf = context.config;
+        opt->load.token = context.token;
+        opt->load.pin_file = context.pin_file;
+    }
+
+    if (has_both || !opt->load.conf || !opt->load.token || !opt->load.pin_file)
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE,
+                                "the load needs an application; give either a --client-context "
+                                "that has a PIN file, or --client-config, --token and --pin-file"));
+}
+
 void drill_parse_fault(const struct drill *drill, struct drill_options *ret)
 {
     static const char *const examples[] = {
@@ -195,6 +220,7 @@ void drill_parse_fault(const struct drill *drill, struct drill_options *ret)
 
     add_fault_options(&table, ret, drill->target == TARGET_MAJORITY);
     parse(&table, usage, ret);
+    choose_application(ret);
 }
 
 void drill_parse_restore(struct drill_options *ret)
@@ -241,4 +267,5 @@ void drill_parse_all(struct drill_options *ret)
     add_certificate_options(&table, ret, false /* is_required */);
     add_restore_options(&table, ret);
     parse(&table, usage, ret);
+    choose_application(ret);
 }

@@ -4,6 +4,7 @@
  */
 #include "cli/client/context.h"
 
+#include "common/util/array.h"
 #include "common/util/log.h"
 
 #include <stdlib.h>
@@ -46,20 +47,34 @@ static void add_row(const char *name)
     context_fini(&context);
 }
 
-static enum cli_exit print_list(void)
+static enum cli_exit print_list(bool is_about_current)
 {
+    static const char *const variables[] = {"KEYMOOT_CONF", "KEYMOOT_TOKEN", "KEYMOOT_PIN_FILE"};
+    struct km_error set = {0};
+
     table = cli_table_new("contexts", columns, cli_options.is_json);
     cli_table_set_optional(table, "CONFIG");
     context_each(add_row);
     cli_table_print(table);
     cli_table_free(table);
+
+    for (size_t i = 0; i < KM_COUNT(variables); i++) {
+        const char *value = getenv(variables[i]);
+
+        if (value && value[0] != '\0')
+            km_error_set(&set, "%s %s", set.reason, variables[i]);
+    }
+
+    if (is_about_current && set.reason[0] != '\0')
+        km_log(KM_LOG_WARN, "the environment overrides the current context; run `unset%s`",
+               set.reason);
     return CLI_OK;
 }
 
 enum cli_exit cli_context_list(void)
 {
     cli_parse(&(struct cli_usage){.example = "--json"});
-    return print_list();
+    return print_list(true /* is_about_current */);
 }
 
 enum cli_exit cli_context_add(void)
@@ -101,7 +116,7 @@ enum cli_exit cli_context_add(void)
 
     if (context_write(name, &context, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
-    return print_list();
+    return print_list(false /* is_about_current */);
 }
 
 enum cli_exit cli_context_use(void)
@@ -120,10 +135,7 @@ enum cli_exit cli_context_use(void)
     if (context_use(cli_options.context, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    const char *config = getenv("KEYMOOT_CONF");
-    if (config && config[0] != '\0')
-        km_log(KM_LOG_WARN, "KEYMOOT_CONF overrides the current context; unset it");
-    return print_list();
+    return print_list(true /* is_about_current */);
 }
 
 enum cli_exit cli_context_remove(void)
@@ -135,5 +147,5 @@ enum cli_exit cli_context_remove(void)
     cli_parse(&(struct cli_usage){options, "The files that it names are kept.", "prod-officer"});
     if (context_remove(name, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
-    return print_list();
+    return print_list(false /* is_about_current */);
 }

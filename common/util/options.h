@@ -10,7 +10,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#define KM_OPTIONS_MAX 32 /* rows of one table */
+#define KM_OPTIONS_MAX 40 /* rows of one table */
 
 /* The type of an option's target. */
 enum km_option_kind {

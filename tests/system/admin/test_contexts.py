@@ -72,7 +72,7 @@ class Contexts(BootstrapTest):
         self.succeed(f"{INVITE} --replace")
         message = succeeded(self.attempt("enroll web.invitation --dir second")).stderr
         succeeded(self.keymoot(*advised(message, "context add")))
-        self.succeed(f"{INVITE} --replace")
+        self.succeed(f"{INVITE} --replace --token web")
         self.succeed("enroll web.invitation --dir web --force")
         self.assertEqual(self.whoami(), ("operator/admin", None, None))
         self.assertEqual(self.whoami("--context prod-web"), self.application)
@@ -126,6 +126,7 @@ class Contexts(BootstrapTest):
         self.refuse("name a PIN file", "key list", KEYMOOT_TOKEN="other")
         self.refuse("name a PIN file", "rewrap --to-token other --to-key new file")
         self.succeed("key list", **other)
+        self.assertIn("TOKEN KEYMOOT_PIN_FILE`", self.attempt("context list", **other).stderr)
         self.assertEqual(self.whoami(KEYMOOT_PIN_FILE="new.pin")[2], "new.pin")
         self.refuse("SO PIN", f"{INVITE} --replace --token web --pin-file prod-web.so-pin")
         self.assertEqual(self.whoami("--context prod-web", **other), self.application)

@@ -97,7 +97,8 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "did you mean \`keymoot cluster transfer-leader\`?" cluster transfer
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
     expect 2 "--dir is missing" pki init --cluster prod
-    expect 2 "SERVER, --client-config, --token and --pin-file are missing" drill kill-server
+    expect 2 "CLUSTER, --server, --zone and --host are missing" cluster create
+    expect 2 "--client-config, --token and --pin-file" drill kill-leader --token web
     expect 2 "'web-1' has no role" pki issue web-1 --dir "$pki"
     expect 2 "LABEL is missing" key create
     expect 2 "LABEL is given twice" key destroy www --label mail --token web

@@ -147,6 +147,7 @@ class Walk:
         self.step("context list", "contexts")
         self.step("whoami", 'identity="client/web" token="web"')
         self.step("status", "identity servers")
+        self.step(f"drill kill-leader --client-context web {OPERATOR}", "dry_run=true")
         self.step("context remove web", "contexts")
 
     def keys(self):
