@@ -123,6 +123,9 @@ void cli_print_commands(FILE *out, const char *group)
 /* Returns the name in `group`, or the group if that is NULL, that `typed` resembles; or NULL. */
 static const char *find_similar(const char *group, const char *typed)
 {
+    if (group && strcmp(typed, "delete") == 0)
+        typed = find_exact(group, "remove") ? "remove" : "destroy";
+
     for (const struct cli_command *command = cli_commands; command->run; command++) {
         const char *word = group ? command->name : command->group;
 

@@ -218,7 +218,7 @@ static struct cli_table *take_table(struct summary *summary)
 {
     struct cli_table *table = cli_table_new("", columns, cli_options.is_json);
 
-    cli_table_set_optional(table, "FIRST,PROPOSED,LAST,FAILED,ADDRESS");
+    cli_table_set_optional(table, "FIRST,LAST,FAILED,ADDRESS");
     HASH_SORT(summary->rows, compare_rows);
 
     /* HASH_CLEAR frees only the index. The rows stay linked in their sorted order. */

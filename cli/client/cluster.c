@@ -128,9 +128,9 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
         return CLI_OK;
 
     km_log(KM_LOG_ERROR, "%s%s", error.reason,
-           config && km_file_exists(config)
-               ? ""
-               : "; name another file with --config or KEYMOOT_CONF, or use --context");
+           config && km_file_exists(config) ? ""
+                                            : "; name another file with --config or KEYMOOT_CONF, "
+                                              "or see `keymoot help` to set up this machine");
     return CLI_CONF;
 }
 
@@ -211,7 +211,7 @@ static enum cli_exit describe_failure(enum km_err err, const char *causes, struc
 static const char *remedy_for(const Kmw__Reply *reply)
 {
     if (reply->is_wrong_role)
-        return ", so use --context or --config with a certificate of the required role";
+        return ", so use --context with one from `keymoot context list`, or --config";
     if (strpbrk(reply->reason, ";`"))
         return "";
     if (reply->is_policy_denial)

@@ -230,8 +230,8 @@ static enum cli_exit move(struct km_client *client, const Kmw__Server *server, c
 
     enum cli_exit code = cluster_call(client, &request, NULL);
     if (code == CLI_OK)
-        printf("server %s (%" PRIu64 ") is advertised at %s, peer address %s\n", server->name,
-               server->id, body.address, body.peer_address);
+        km_print(stdout, "server %s (%" PRIu64 ") is advertised at %s, peer address %s\n",
+                 server->name, server->id, body.address, body.peer_address);
 
     return code;
 }
@@ -379,8 +379,8 @@ enum cli_exit cli_cluster_replace(void)
             old->name, id);
 
     cluster_print_removal(client, reply->cluster_status, old);
-    printf("To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
-           new.address, new.peer_address);
+    km_print(stdout, "To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
+             new.address, new.peer_address);
     km_result_set("server=%s id=%" PRIu64 " role=%s", new.name, new.id, new.role);
     code = cli_confirm("Replace this server?");
     if (code == CLI_PROCEED)

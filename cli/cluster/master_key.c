@@ -205,8 +205,8 @@ static struct cli_table *member_table(const struct survey *survey, bool is_json)
 static void print_old_keys(const Kmw__MasterKeyStatusReply *state)
 {
     for (size_t i = 0; i < state->n_old_keys; i++)
-        printf("Old key:    %s, accepted for session keys until it is retired\n",
-               format_check(state->old_keys[i]->check).text);
+        km_print(stdout, "Old key:    %s, accepted for session keys until it is retired\n",
+                 format_check(state->old_keys[i]->check).text);
 }
 
 static void print_status(const struct survey *survey, bool is_json)

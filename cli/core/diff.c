@@ -74,7 +74,9 @@ static enum cli_exit run_diff(const char *const *arguments)
 
     int status = cli_wait(pid);
     if (status != 0 && status != 1)
-        return KM_LOG_FAILURE(CLI_FAILED, "diff failed to compare the texts");
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "diff did not print all differences; check that the output is not closed or full");
 
     return CLI_OK;
 }

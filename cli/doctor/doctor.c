@@ -128,7 +128,7 @@ bool doctor_require_status(struct doctor *doctor, const char *what)
         return true;
 
     if (admin->path[0] == '\0')
-        why = "needs an administrator's certificate (--config)";
+        why = "needs an administrator's certificate (--context)";
     DOCTOR_EACH_PROBE (probe, admin)
         if (probe->status_error.reason[0] != '\0')
             why = probe->status_error.reason;

@@ -253,7 +253,7 @@ static bool needs_restart(const struct drill_fault *fault)
 
 void drill_print_commands(const struct drill_fault *fault)
 {
-    fprintf(stderr, "%s: %s.\n", fault->drill->name, fault->drill->description);
+    km_print(stderr, "%s: %s.\n", fault->drill->name, fault->drill->description);
     if (needs_restart(fault)) {
         fputs("The drill continues only if this succeeds:\n", stderr);
         print_command(fault, "check_server", true /* is_preview */);

@@ -260,8 +260,8 @@ static enum km_err plan_fault(const struct session *session, struct plan *plan, 
         snprintf(plan->targets[i], sizeof(plan->targets[i]), "%s",
                  drill->target == TARGET_ZONE ? server->zone : server->name);
         if (prepare_safe_fault(session, drill, plan->targets[i], &fault, error) == KM_OK) {
-            fprintf(stderr, "%s, on server %s%s: %s.\n", drill->name, fault.targets[0]->name,
-                    fault.n_targets > 1 ? " and the rest of its zone" : "", drill->description);
+            km_print(stderr, "%s, on server %s%s: %s.\n", drill->name, fault.targets[0]->name,
+                     fault.n_targets > 1 ? " and the rest of its zone" : "", drill->description);
             return KM_OK;
         }
     }
@@ -293,7 +293,7 @@ static void make_plan(const struct session *session, struct plan *ret)
     for (struct drill_result *at = results; at < results + ret->report.n; at++) {
         snprintf(at->cluster, sizeof(at->cluster), "%s", session->status->cluster_status->cluster);
         if (at->skipped[0] != '\0')
-            fprintf(stderr, "%s is skipped: %s.\n", at->drill, at->skipped);
+            km_print(stderr, "%s is skipped: %s.\n", at->drill, at->skipped);
     }
 
     fputs("To see a drill's shell commands, name it instead of `all`.\n", stderr);

@@ -212,7 +212,7 @@ static enum cli_exit print_text(const Kmw__ApprovalInfo *approval)
     }
 
     for (size_t i = 0; i < approval->n_description; i++)
-        printf("%-12s%s\n", i == 0 ? "change" : "", approval->description[i]);
+        km_print_hanging(stdout, 14, "%-12s%s\n", i == 0 ? "change" : "", approval->description[i]);
 
     if (approval->new_policy.len == 0)
         return CLI_OK;
@@ -254,7 +254,8 @@ static enum cli_exit list(bool shows_all)
     if (n > 0 || cli_options.is_json)
         cli_table_print(table);
     else
-        puts(shows_all ? "there are no approvals" : "no approval is pending");
+        printf("no %sapproval is visible to this identity; see `keymoot whoami`\n",
+               shows_all ? "" : "pending ");
 
     cli_table_free(table);
     free(shown);

@@ -155,11 +155,9 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
     bool is_found_by_id = show->mode != KMW__ROTATION_MODE__ROTATION_TRANSPARENT;
     char id[KM_HEX_SIZE(KEY_ID_MAX)];
 
-    printf("Version %u %s (%s rotation", version->key_version,
-           is_new ? "was created" : "exists already", mode_name(command->after));
-    if (is_found_by_id)
-        printf(", CKA_ID %s", id_text(version, id));
-    puts(").");
+    km_print(stdout, "Version %u %s (%s rotation%s%s).\n", version->key_version,
+             is_new ? "was created" : "exists already", mode_name(command->after),
+             is_found_by_id ? ", CKA_ID " : "", is_found_by_id ? id_text(version, id) : "");
 
     if (version->is_current) {
         puts("It is the current version.");

@@ -364,8 +364,8 @@ static enum km_err renew(const char *path, unsigned wanted_days, const struct km
         err = replace_cert(path, &old, cert, error);
 
     if (!err)
-        printf("Renewed %s with the same key, valid until %s.\n  certificate: %s\n", id.uri,
-               pki_format_time(X509_get0_notAfter(cert), expiry), path);
+        km_print(stdout, "Renewed %s with the same key, valid until %s.\n  certificate: %s\n",
+                 id.uri, pki_format_time(X509_get0_notAfter(cert), expiry), path);
     if (!err)
         km_result_set("identity=%s expires=%s certificate=%s", id.who, expiry, path);
 

@@ -209,7 +209,7 @@ static void print_advice(const struct setup *setup)
         storage.protection != KM_PROTECTION_NONE)
         printf("\n" CLUSTER_BACKUP_ADVICE, key.text);
     else
-        printf("\nBack up the master key %s. Without it, the keys are lost.\n", key.text);
+        km_print(stdout, "\nBack up the master key %s. Without it, the keys are lost.\n", key.text);
 
     if (!exists(setup, "admin"))
         return;
@@ -224,8 +224,9 @@ static void print_advice(const struct setup *setup)
              is_default ? "" : " --config ", is_default ? "" : config.text,
              setup_path(setup, "admin").text);
     if (setup->options.hsm_library)
-        printf("Create the HSM's first key set with `keymoot hsm init --server-config %s`.\n",
-               setup_path(setup, "server.conf").text);
+        km_print(stdout,
+                 "Create the HSM's first key set with `keymoot hsm init --server-config %s`.\n",
+                 setup_path(setup, "server.conf").text);
 }
 
 static enum cli_exit create(struct setup *setup)

@@ -226,8 +226,8 @@ static enum cli_exit write_invitation(struct invite *job)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     /* Approvers compare this with the key in the request. */
-    fprintf(job->draft.messages, "Key of server %s: %s\n", job->server.name,
-            km_hex_encode(job->identity.tls_key, KM_TLS_KEY_LEN, hex, sizeof(hex)));
+    km_print(job->draft.messages, "Key of server %s: %s\n", job->server.name,
+             km_hex_encode(job->identity.tls_key, KM_TLS_KEY_LEN, hex, sizeof(hex)));
     fflush(job->draft.messages);
 
     job->draft.file.invited = &job->server;
@@ -270,8 +270,8 @@ static enum cli_exit invite(struct invite *job)
                  "secret: its user gets the master key.\n",
                  job->server.name, draft->file.cluster, km_duration_text(job->valid_ms, duration));
     if (code == CLI_OK && draft->messages == stdout)
-        printf("Copy %s to %s, and run `keymoot cluster join` with it there.\n", draft->out,
-               job->member.host);
+        km_print(stdout, "Copy %s to %s, and run `keymoot cluster join` with it there.\n",
+                 draft->out, job->member.host);
 
     free(draft->file.sealed.data);
     BIO_free(job->certificate);

@@ -254,8 +254,9 @@ static void print_outcome(const struct setup *setup, size_t n_members)
     if (n_members == 2)
         printf("Two servers do not survive the loss of a voter; invite a third.\n");
     if (setup->options.hsm_library)
-        printf("Copy the key sets to its HSM with `keymoot hsm join --server-config %s`.\n",
-               setup_path(setup, "server.conf").text);
+        km_print(stdout,
+                 "Copy the key sets to its HSM with `keymoot hsm join --server-config %s`.\n",
+                 setup_path(setup, "server.conf").text);
 }
 
 static enum cli_exit join(struct join *job)

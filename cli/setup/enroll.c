@@ -385,15 +385,18 @@ static enum cli_exit write_files(const struct enrollment *job)
         return KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
 
     unlink(job->pending);
-    printf("Enrolled %s, valid until %s.\n"
-           "  configuration: %s%s\n"
-           "  private key:   %s (%s%s)\n",
-           job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
-           job->paths[CONFIG], keeps_conf ? " (settings kept)" : "", job->paths[KEY],
-           job->user ? "owned by " : "the application's user must be able to read it; see --user",
-           job->user ? job->user : "");
+    km_print_hanging(stdout, 4,
+                     "Enrolled %s, valid until %s.\n"
+                     "  configuration: %s%s\n"
+                     "  private key:   %s (%s%s)\n",
+                     job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
+                     job->paths[CONFIG], keeps_conf ? " (settings kept)" : "", job->paths[KEY],
+                     job->user ? "owned by "
+                               : "the application's user must be able to read it; see --user",
+                     job->user ? job->user : "");
     if (job->pin_file[0] != '\0')
-        printf("  user PIN:      %s (delete any copy of the invitation)\n", job->pin_file);
+        km_print_hanging(stdout, 4, "  user PIN:      %s (delete any copy of the invitation)\n",
+                         job->pin_file);
     km_result_set("identity=%s expires=%s config=%s certificate=%s key=%s pin_file=%s",
                   job->identity.who, expiry, job->paths[CONFIG], job->paths[CERTIFICATE],
                   job->paths[KEY], job->pin_file);

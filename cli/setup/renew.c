@@ -74,8 +74,8 @@ static enum cli_exit install(struct renewal *renewal, X509 *cert)
     if (err)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    printf("Renewed %s with the same key, valid until %s.\n", renewal->identity.who,
-           pki_format_time(X509_get0_notAfter(cert), expiry));
+    km_print(stdout, "Renewed %s with the same key, valid until %s.\n", renewal->identity.who,
+             pki_format_time(X509_get0_notAfter(cert), expiry));
     km_result_append("renewed", "identity=%s expires=%s certificate=%s", renewal->identity.who,
                      expiry, renewal->path);
     return CLI_OK;

@@ -26,9 +26,8 @@ enum km_confirmation km_confirm(const struct km_confirm_options *options, const 
     if (options->yes)
         return KM_CONFIRMED;
     if (!isatty(STDIN_FILENO)) {
-        fputs("Nothing was changed: there is no terminal to ask for confirmation; add --yes to "
-              "proceed.\n",
-              stderr);
+        km_print(stderr, "Nothing was changed: there is no terminal to ask for confirmation; add "
+                         "--yes to proceed.\n");
         km_result_set("declined=%d", true);
         return KM_DECLINED;
     }

@@ -93,6 +93,8 @@ bool km_identity_is_system(const struct km_identity *identity)
 /* Names one of `roles`, for the reason of a denial. */
 static const char *role_hint(unsigned roles)
 {
+    if ((roles & OPERATOR) && (roles & OFFICER))
+        return "an officer or an operator may do that";
     if (roles & OPERATOR)
         return "an operator may do that";
     if (roles & OFFICER)

@@ -20,6 +20,7 @@
 #include "server/disk/old_log.h"
 #include "server/store/store_policy.h"
 #include "common/util/result.h"
+#include "common/util/terminal.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -253,14 +254,17 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
 {
     const struct km_server_conf *conf = recovery->conf;
 
-    printf("%s: %s as server %u (%s) in a cluster of 1; start keymootd\n"
-           "The previous state is in %s.\n",
-           conf->data_dir, outcome, conf->id, conf->name, recovery->dir.old_log);
+    km_print(stdout,
+             "%s: %s as server %u (%s) in a cluster of 1; start keymootd\n"
+             "The previous state is in %s.\n",
+             conf->data_dir, outcome, conf->id, conf->name, recovery->dir.old_log);
     km_result_set("old_log=%s", recovery->dir.old_log);
 
     if (km_old_log_is_superseded(conf->data_dir))
-        printf("The server removes it as soon as it is in service; move it elsewhere first to keep "
-               "it.\n");
+        km_print(
+            stdout,
+            "The server removes it as soon as it is in service; move it elsewhere first to keep "
+            "it.\n");
     else
         printf("It is kept because it has entries that were skipped. Destroyed keys are not\n"
                "erased from it, so remove it when you no longer need it.\n");

@@ -20,6 +20,7 @@
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
 #include "common/util/result.h"
+#include "common/util/terminal.h"
 
 #include <errno.h>
 #include <jansson.h>
@@ -501,10 +502,10 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
             "some HSM keys were not checked; give a server.conf whose [hsm] has them");
 
     if (!err && options->header_only)
-        printf("%s is authentic and intact. Its shares and keys were NOT checked.\n",
-               options->from);
+        km_print(stdout, "%s is authentic and intact. Its shares and keys were NOT checked.\n",
+                 options->from);
     else if (!err)
-        printf("%s would restore to working keys.\n", options->from);
+        km_print(stdout, "%s would restore to working keys.\n", options->from);
 
     job_fini(&job);
     return err;
@@ -654,18 +655,21 @@ static void print_result(struct job *job, bool is_repeat)
         printf("The master key is %s; `keymoot master-key protect` changes that.\n",
                km_protection_text(km_source_protection(conf->master_key)));
 
-    printf("%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir,
-           is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name,
-           job->n_members);
+    km_print(stdout, "%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n",
+             conf->data_dir, is_repeat ? "already restored from this backup" : "restored", conf->id,
+             conf->name, job->n_members);
     km_result_set("data_dir=%s server=%s id=%u members=%zu is_new=%d", conf->data_dir, conf->name,
                   conf->id, job->n_members, !is_repeat);
     if (job->options->alone)
-        puts("Do not restore or start the other servers; add them with `keymoot cluster invite` "
-             "and `join`.");
+        km_print(
+            stdout,
+            "Do not restore or start the other servers; add them with `keymoot cluster invite` "
+            "and `join`.\n");
     puts("Every later change is undone: new keys and secrets, rotations, destructions, key\n"
          "states, PINs and the policy. Repeat those that still apply.");
-    puts("Identities that were revoked after the backup are valid again; revoke them again at "
-         "once.");
+    km_print(stdout,
+             "Identities that were revoked after the backup are valid again; revoke them again at "
+             "once.\n");
 }
 
 static enum km_err restore_authentic(struct job *job)

@@ -51,7 +51,7 @@ __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
     va_start(args, format);
     vsnprintf(text, sizeof(text), format, args);
     va_end(args);
-    km_print_hanging(stderr, 2, "keymoot hsm: %s\n", text);
+    km_print_hanging(stderr, 2, "keymoot: error: %s\n", text);
     return EXIT_FAILURE;
 }
 
@@ -211,8 +211,9 @@ static int join(struct work *w)
     notify_server(w);
     km_result_set("imported_key_sets=%u", sets);
     if (sets > 0)
-        printf("%u key set%s now in the token %s. Server %s can use the cluster's HSM keys.\n",
-               sets, sets == 1 ? " is" : "s are", w->conf.hsm.token, w->conf.name);
+        km_print(stdout,
+                 "%u key set%s now in the token %s. Server %s can use the cluster's HSM keys.\n",
+                 sets, sets == 1 ? " is" : "s are", w->conf.hsm.token, w->conf.name);
     else
         printf("The token %s already has all of these key sets.\n", w->conf.hsm.token);
     return EXIT_SUCCESS;
@@ -243,10 +244,12 @@ static bool read_fingerprint(struct work *w, const char *name, char ret[KM_HSM_F
     const char *typed = w->options->fingerprint;
 
     if (!typed) {
-        printf("Server %s requests the cluster's key sets, which give access to every key in your "
-               "HSMs.\n"
-               "Type the fingerprint that `keymoot hsm join` shows on %s: ",
-               name, name);
+        km_print(
+            stdout,
+            "Server %s requests the cluster's key sets, which give access to every key in your "
+            "HSMs.\n"
+            "Type the fingerprint that `keymoot hsm join` shows on %s: ",
+            name, name);
         fflush(stdout);
         typed = fgets(line, sizeof(line), stdin) ? line : "";
     }
@@ -303,10 +306,12 @@ static int sponsor(struct work *w)
                            &grant, &w->error))
             failed("%s", w->error.reason);
         else if (write_output(w, grant)) {
-            printf("Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
-                   "Copy it to that server, and run there:\n"
-                   "    keymoot hsm join --server-config SERVER.CONF %s\n",
-                   path, info.server, path);
+            km_print(
+                stdout,
+                "Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
+                "Copy it to that server, and run there:\n"
+                "    keymoot hsm join --server-config SERVER.CONF %s\n",
+                path, info.server, path);
             km_result_set("grant=%s server=%s", path, info.server);
             code = EXIT_SUCCESS;
         }
@@ -382,14 +387,15 @@ static int rotate(struct work *w)
 
     notify_server(w);
     km_result_set("key_set=%u", number);
-    printf(
+    km_print(
+        stdout,
         "Key set %u is in the token %s.\n"
-        "1. Join every spare HSM FIRST (keymoot hsm join): once keys move, new backups need this "
+        "1. Join every spare HSM FIRST (`keymoot hsm join`): once keys move, new backups need this "
         "set.\n"
         "2. %s\n"
-        "   Once all have it, the keys move to it; keymoot hsm status shows how many are left.\n"
-        "3. When none is left, run keymoot backup create --master-key FILE and then keymoot hsm "
-        "retire.\n",
+        "   Once all have it, the keys move to it; `keymoot hsm status` shows how many are left.\n"
+        "3. When none is left, run `keymoot backup create --master-key FILE` and then `keymoot hsm "
+        "retire`.\n",
         number, w->conf.hsm.token,
         held.mode == KM_HSM_NATIVE ? "Let the other servers' HSMs clone the set."
                                    : "Join the other servers' HSMs.");
@@ -429,8 +435,8 @@ static int status(struct work *w)
     printf("server   %s: its HSM is %s%s%s\n", w->conf.name, hsm->state, hsm->reason[0] ? ": " : "",
            hsm->reason);
     if (hsm->n_sets > 0) { /* otherwise the HSM was never reached */
-        printf("token    %s, serial %s (%s), %s mode\n", hsm->token, hsm->serial, hsm->model,
-               hsm->mode);
+        km_print(stdout, "token    %s, serial %s (%s), %s mode\n", hsm->token, hsm->serial,
+                 hsm->model, hsm->mode);
         printf("key sets %u, the newest is %u", hsm->n_sets, hsm->newest_set);
         if (hsm->records_to_rewrap > 0)
             printf("; %" PRIu64 " keys are still under older ones", hsm->records_to_rewrap);

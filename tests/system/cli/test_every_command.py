@@ -30,6 +30,11 @@ PRINT_LINES = {"audit tail", "audit search", "audit export", "audit checkpoint"}
 SERVE = {"agent", "console"}
 COLUMNS = 80
 
+# These print records, text to paste, the servers' own words, or a prompt that gets no echo here.
+HAS_LONG_LINES = re.compile(
+    r"(audit|drill) .*|.* (status|metrics)|(pki|policy) show|backup|doctor|hsm sponsor"
+)
+
 OPERATOR = "--config operator.conf"
 OFFICER = "--config officer.conf"
 SERVER = "--config a/server.conf"
@@ -386,4 +391,10 @@ class InATerminal(Walk, ClusterTest):
         # A table is a heading in capitals, and the lines after it that have padding.
         for table in re.findall(r"(?m)^ *[A-Z]{2,} +[A-Z]{2}.*\n(?:.*  .*\n)*", output):
             self.assertLessEqual(max(map(len, table.splitlines())), COLUMNS, table)
+
+        # Diffs and single long words stay as they are. Paths and addresses vary in length.
+        if not HAS_LONG_LINES.fullmatch(command):
+            text = output.replace(str(self.cluster.directory), "").replace(self.host, "host")
+            prose = re.findall(r"(?m)^(?![-+]) *\S+ +[^\\\s].*", text)
+            self.assertFalse("\n".join(line for line in prose if len(line) > COLUMNS))
         return output
