@@ -130,7 +130,7 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
     km_log(KM_LOG_ERROR, "%s%s", error.reason,
            config && km_file_exists(config) ? ""
                                             : "; name another file with --config or KEYMOOT_CONF, "
-                                              "or see `keymoot help` to set up this machine");
+                                              "or see `keymoot --help` to set up this machine");
     return CLI_CONF;
 }
 

@@ -216,13 +216,16 @@ static void print_advice(const struct setup *setup)
 
     /* Name the configuration if the default one is that of another cluster or role. */
     struct setup_path config = setup_path(setup, "admin/operator.conf");
-    const bool is_default = context_is_default(config.text);
+    if (context_is_default(config.text))
+        puts("Add two servers with `keymoot cluster invite`.");
+    else
+        km_print(stdout, "Add two servers with `keymoot cluster invite --config %s`.\n",
+                 config.text);
 
-    km_print(stdout,
-             "Add two servers with `keymoot cluster invite%s%s`. Then run `keymoot doctor`, which "
-             "says how to take the CA's key in %s off this machine.\n",
-             is_default ? "" : " --config ", is_default ? "" : config.text,
-             setup_path(setup, "admin").text);
+    km_print(
+        stdout,
+        "Then run `keymoot doctor`, which says how to take the CA's key in %s off this machine.\n",
+        setup_path(setup, "admin").text);
     if (setup->options.hsm_library)
         km_print(stdout,
                  "Create the HSM's first key set with `keymoot hsm init --server-config %s`.\n",

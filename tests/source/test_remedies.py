@@ -11,7 +11,7 @@ from fixture.remedy import COMMANDS, mentions
 
 READ_ONLY = re.compile(
     r".* (check|checkpoint|diff|explain|history|list|search|show|status|verify)"
-    r"|console|decrypt|doctor|encrypt"
+    r"|console|decrypt|doctor|encrypt|whoami"
 )
 
 # Commands that messages name without advising them.

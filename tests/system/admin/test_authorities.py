@@ -250,7 +250,7 @@ class NewAuthority(AuthorityTest):
         message = self.try_issue(expired, "client/app").stderr
 
         self.new = self.pki.with_name("advised")
-        remedy = advised(message, "pki init", NEW_DIR=self.new, NAME="quickstart")
+        remedy = advised(message, "pki init", NEW_DIR=self.new, CLUSTER="quickstart")
         self.cluster.run_offline(*remedy)
 
     def test_no_call_fails_and_the_old_ca_is_refused_afterwards(self):

@@ -308,8 +308,9 @@ class States(RestoreTest):
     def test_the_audit_log_names_the_versions_and_copies_that_fit(self):
         self.start()
         _, first = self.user.generate_ec(WWW, **WWW)
-        for _ in range(2):
-            self.assert_ok(self.user.rotate(first, "VERSIONED"))
+        for version in 2, 3:
+            self.assert_ok(self.user.rotate(first, "STAGED"))
+            self.assert_ok(self.user.promote(first, version))
         for _ in range(130):
             made(self.user.copy(first))
         self.assert_ok(self.officer.set_state("KEY_SUSPENDED", first))

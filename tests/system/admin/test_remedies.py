@@ -115,7 +115,7 @@ class RemedyTest(BootstrapTest):
         if is_local and can_create_namespaces():
             return self.keymoot(*arguments, stdin=stdin, launcher=self.machine_of(who))
 
-        if who and "--config" not in arguments:
+        if who and not {"--config", "--server-config"} & set(arguments):
             config = self.cluster.config(who) if isinstance(who, str) else who.config
             arguments = (*arguments, "--config", config)
 
