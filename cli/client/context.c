@@ -7,9 +7,11 @@
 
 #include "cli/client/context.h"
 
+#include "cli/core/pin.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
+#include "common/util/log.h"
 #include "common/util/sanitize.h"
 
 #include <dirent.h>
@@ -18,7 +20,6 @@
 #include <openssl/pem.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #define SUFFIX ".context"
@@ -34,28 +35,27 @@ static const struct km_conf_row rows[] = {
     {0},
 };
 
-bool context_is_own_directory(const char *path)
-{
-    struct stat status;
-
-    if (stat(path, &status) != 0 || status.st_uid != geteuid() || (status.st_mode & S_IWOTH))
-        return false;
-    return !(status.st_mode & S_IWGRP) || status.st_gid == getegid();
-}
-
 /* Returns the directory of the caller's contexts, or "" if the caller can have none. */
 static const char *find_directory(void)
 {
     static char dir[PATH_MAX];
+    static bool has_warned;
     const char *chosen = getenv("KEYMOOT_CONTEXT_DIR");
     const char *home = getenv("HOME");
 
     /* sudo can keep both variables. Another user must not choose the files that root sends. */
     if (chosen)
         snprintf(dir, sizeof(dir), "%s", chosen);
-    else if (home && context_is_own_directory(home))
+    else if (home && cli_is_own_file(home))
         snprintf(dir, sizeof(dir), "%s/.config/keymoot", home);
-    return !km_file_exists(dir) || context_is_own_directory(dir) ? dir : "";
+
+    if (!km_file_exists(dir) || cli_is_own_file(dir))
+        return dir;
+
+    if (!has_warned)
+        km_log(KM_LOG_WARN, "ignoring the contexts in %s; correct its owner and mode", dir);
+    has_warned = true;
+    return "";
 }
 
 static enum km_err find_path(const char *name, const char *suffix, char ret[PATH_MAX],
@@ -124,6 +124,8 @@ enum km_err context_read(const char *name, struct context *ret, struct km_error 
     char path[PATH_MAX];
     enum km_err err = find_existing(name, path, error);
 
+    if (!err && !cli_is_own_file(path))
+        err = km_fail(error, KM_ERR_CONF, "another user can change %s; remove it", path);
     return err ? err : km_conf_read(path, rows, ret, error);
 }
 
@@ -148,6 +150,34 @@ enum km_err context_check(const struct context *context, struct km_error *error)
 
     km_client_conf_fini(&conf);
     return err;
+}
+
+static bool trusts_first_ca(const struct km_client_conf *conf, const struct km_client_conf *other)
+{
+    char first[CA_SIZE];
+    char found[CA_SIZE];
+
+    return find_ca(other->ca, NULL, first) && find_ca(conf->ca, first, found);
+}
+
+bool context_is_other_cluster(const char *config, const char *other_config)
+{
+    struct km_client_conf a;
+    struct km_client_conf b;
+    bool is_other = false;
+
+    if (km_client_conf_read(config, &a, NULL) != KM_OK)
+        return false;
+
+    /* While the CA is being replaced, only one of the two may have the new one. */
+    if (km_client_conf_read(other_config, &b, NULL) == KM_OK) {
+        is_other = strcmp(a.cluster, b.cluster) != 0 ||
+                   !(trusts_first_ca(&a, &b) || trusts_first_ca(&b, &a));
+        km_client_conf_fini(&b);
+    }
+
+    km_client_conf_fini(&a);
+    return is_other;
 }
 
 static void print_setting(FILE *out, const char *key, const char *value)

@@ -44,12 +44,11 @@ void context_each(void (*visit)(const char *name));
  * standard error. It becomes current unless that would redirect the caller's commands. */
 void context_set_up(const char *cluster, const char *name, const struct context *context);
 
+/* True if both configurations can be read, and differ in the cluster's name or trust other CAs. */
+bool context_is_other_cluster(const char *config, const char *other_config);
+
 /* False if a command without --context and --config would use another file than `config`. */
 bool context_is_default(const char *config);
-
-/* True if the directory `path` belongs to the caller, and no other user or group may write to it.
- */
-bool context_is_own_directory(const char *path);
 
 /* --- defaults.c; after an error, these log it and exit --- */
 

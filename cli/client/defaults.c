@@ -94,6 +94,28 @@ static bool is_command_of_unit(void)
     return pid && strtol(pid, NULL, 10) == getpid();
 }
 
+static bool knows_other_cluster;
+
+static void note_other_cluster(const char *name)
+{
+    struct context other = {0};
+
+    if (context_read(name, &other, NULL) == KM_OK) {
+        knows_other_cluster |= context_is_other_cluster(cli_options.config, other.config);
+        context_fini(&other);
+    }
+}
+
+/* Names the current context before a confirmation, and whenever another cluster could be meant. */
+static void announce_context(void)
+{
+    knows_other_cluster = context_is_other_cluster(cli_options.config, cluster_find_config(NULL));
+    context_each(note_other_cluster);
+
+    if (knows_other_cluster || (cli_invocation.command->flags & CLI_TAKES_CONFIRM))
+        fprintf(stderr, "Using context %s.\n", cli_options.context);
+}
+
 void context_apply_defaults(const struct km_option *own)
 {
     const unsigned flags = cli_invocation.command->flags;
@@ -104,8 +126,8 @@ void context_apply_defaults(const struct km_option *own)
 
     cli_options.is_token_given = cli_options.token != NULL;
     context_apply(!(flags & CLI_IS_FOR_MACHINE) && !is_command_of_unit());
-    if (cli_options.context && !names_context && (flags & CLI_TAKES_CONFIRM))
-        fprintf(stderr, "Using context %s.\n", cli_options.context);
+    if (cli_options.context && !names_context)
+        announce_context();
 
     /* A command with a --token of its own decides what its absence means. */
     if (!(flags & CLI_TAKES_TOKEN) || (own && km_options_find(own, "--token")))

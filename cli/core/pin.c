@@ -10,8 +10,21 @@
 #include "server/backend/secret_source.h"
 
 #include <openssl/rand.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
 #define RANDOM_LEN (PIN_PORTABLE_LEN_MAX / 2) /* bytes; each becomes two hexadecimal digits */
+
+bool cli_is_own_file(const char *path)
+{
+    struct stat status;
+
+    if (lstat(path, &status) != 0 || (status.st_uid != geteuid() && status.st_uid != 0))
+        return false;
+    if (stat(path, &status) != 0 || status.st_uid != geteuid() || (status.st_mode & S_IWOTH))
+        return false;
+    return !(status.st_mode & S_IWGRP) || status.st_gid == getegid();
+}
 
 /* The file has no final newline, because some applications would take that as part of the PIN. */
 static enum km_err generate(const char *path, struct km_error *error)
@@ -46,6 +59,10 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
 
         printf("Wrote a random %s to %s.\n", name, path);
     } else if (generates) {
+        if (!cli_is_own_file(path))
+            return km_fail(error, KM_ERR_DENIED,
+                           "another user may have chosen the PIN in %s; name a new file", path);
+
         printf("Using the %s that %s already contains.\n", name, path);
     }
 

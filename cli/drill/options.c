@@ -179,6 +179,13 @@ static void choose_application(struct drill_options *opt)
         cli_exit(KM_LOG_FAILURE(CLI_USAGE,
                                 "the load needs an application; give either a --client-context "
                                 "that has a PIN file, or --client-config, --token and --pin-file"));
+
+    const char *config = cluster_find_config(cli_options.config);
+    if (context_is_other_cluster(config, opt->load.conf))
+        cli_exit(KM_LOG_FAILURE(CLI_CONF,
+                                "%s and the load's %s are for different clusters; name the right "
+                                "operator with --context or --config",
+                                config, opt->load.conf));
 }
 
 void drill_parse_fault(const struct drill *drill, struct drill_options *ret)

@@ -5,7 +5,7 @@
  */
 #include "cli/pki/invitation.h"
 
-#include "cli/client/context.h"
+#include "cli/core/pin.h"
 #include "cli/core/process.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
@@ -57,6 +57,13 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
     };
     /* clang-format on */
 
+    /* These may be the PINs of a destroyed token, or of a cluster with the same name. */
+    if (km_file_exists(opt->new_pin_file) || km_file_exists(opt->new_so_pin_file))
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s or %s exists, but the token does not; move them away, and repeat this command",
+            opt->new_pin_file, opt->new_so_pin_file);
+
     snprintf(timeout, sizeof(timeout), "--timeout=%u", cli_options.timeout_s);
 
     pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
@@ -74,6 +81,12 @@ static enum cli_exit provide_token(const struct invite_options *opt, struct km_c
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     Kmw__TokenInfo *token = NULL;
 
+    /* Find this mistake before any PIN file is written. */
+    if (!cluster_has_role(client, KM_ROLE_OFFICER))
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "only an officer can invite; use --context with one from `keymoot context list`");
+
     enum cli_exit code = cluster_try_find_token(client, opt->token, &reply, &token, &error);
     if (code == CLI_REFUSED && error.rv == 0 && opt->creates_token)
         return run_token_create(opt);
@@ -81,7 +94,7 @@ static enum cli_exit provide_token(const struct invite_options *opt, struct km_c
         return KM_LOG_FAILURE(code, "%s", error.reason);
 
     if (opt->creates_token &&
-        (strcmp(token->owner, opt->who) != 0 || !km_file_exists(opt->pin_file)))
+        (strcmp(token->owner, opt->who) != 0 || !cli_is_own_file(opt->pin_file)))
         return KM_LOG_FAILURE(CLI_FAILED,
                               "token '%s' exists already; choose another label, or replace "
                               "--create-token with --pin-file",
@@ -157,7 +170,8 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
             "Invited %s to cluster %s. The invitation works once, within %s; keep it secret.\n",
             opt->who, draft.file.cluster, km_duration_text(opt->valid_ms, duration));
     if (code == CLI_OK && opt->pin_file)
-        km_print(draft.messages, "It includes the PIN that %s contains.\n", opt->pin_file);
+        km_print(draft.messages, "It includes the PIN in %s, which must be the current one.\n",
+                 opt->pin_file);
     if (code == CLI_OK && draft.messages == stdout)
         km_print(stdout,
                  "Copy %s to the application's machine, and run `keymoot enroll` with it there.\n",
@@ -212,7 +226,7 @@ enum cli_exit cli_identity_invite(void)
             opt.pin_file);
 
     /* A repeated command reads the PIN files again, so nobody else may be able to supply them. */
-    if (opt.creates_token && !context_is_own_directory("."))
+    if (opt.creates_token && !cli_is_own_file("."))
         return KM_LOG_FAILURE(CLI_FAILED, "another user could replace the PIN files in this "
                                           "directory; change to one of your own");
 

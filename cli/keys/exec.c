@@ -184,7 +184,8 @@ static int run_program(const struct bindings *bindings, struct km_option_list *c
 {
     /* The program gets this command's identity instead of the current context, and no PIN. */
     if (cli_options.context)
-        cli_check_allocation(setenv("KEYMOOT_CONF", cli_options.config, 1) == 0);
+        cli_check_allocation(setenv("KEYMOOT_CONF", cli_options.config, 1) == 0 &&
+                             setenv("KEYMOOT_TOKEN", cli_options.token, 1) == 0);
     unsetenv("KEYMOOT_PIN_FILE");
 
     for (size_t i = 0; i < bindings->n; i++)

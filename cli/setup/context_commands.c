@@ -122,7 +122,9 @@ enum cli_exit cli_context_add(void)
 enum cli_exit cli_context_use(void)
 {
     struct km_error error = {0};
-    const struct km_option options[] = {NAME_OPTION(&cli_options.context), {0}};
+    struct context context = {0};
+    const char *name = NULL;
+    const struct km_option options[] = {NAME_OPTION(&name), {0}};
     const struct cli_usage usage = {
         options,
         "It applies to your commands without --context, --config and $KEYMOOT_CONF, in all shells. "
@@ -131,8 +133,11 @@ enum cli_exit cli_context_use(void)
     };
 
     cli_parse(&usage);
-    context_apply(false /* uses_current */); /* exits unless the context is usable */
-    if (context_use(cli_options.context, &error) != KM_OK)
+    if (context_read(name, &context, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+
+    context_fini(&context);
+    if (context_use(name, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     return print_list(true /* is_about_current */);

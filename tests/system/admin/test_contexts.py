@@ -126,7 +126,8 @@ class Contexts(BootstrapTest):
         self.refuse("name a PIN file", "key list", KEYMOOT_TOKEN="other")
         self.refuse("name a PIN file", "rewrap --to-token other --to-key new file")
         self.succeed("key list", **other)
-        self.assertIn("TOKEN KEYMOOT_PIN_FILE`", self.attempt("context list", **other).stderr)
+        for line in "context list", "context use prod-web":
+            self.assertIn("TOKEN KEYMOOT_PIN_FILE`", self.attempt(line, **other).stderr)
         self.assertEqual(self.whoami(KEYMOOT_PIN_FILE="new.pin")[2], "new.pin")
         self.refuse("SO PIN", f"{INVITE} --replace --token web --pin-file prod-web.so-pin")
         self.assertEqual(self.whoami("--context prod-web", **other), self.application)
@@ -144,6 +145,15 @@ class Contexts(BootstrapTest):
         self.refuse("nobody else", "whoami --context planted", KEYMOOT_CONTEXT_DIR=".")
         self.directory.chmod(mode)
 
+        planted = self.directory / "prod-new.pin"
+        planted.touch(0o600)
+        planted.write_text("a planted PIN")
+        self.refuse("move them away", f"{INVITE} --replace --token new --create-token")
+        if os.geteuid() == 0:
+            os.chown(planted, 65534, -1)
+            reset = "token reset-pin web --generate --yes --context prod-officer"
+            self.refuse("another user", f"{reset} --pin-file {planted}")
+
     def check_a_second_cluster(self):
         """Its name is the same, and the first one's files are on media that are not mounted."""
         admin = self.directory / self.admin
@@ -154,6 +164,12 @@ class Contexts(BootstrapTest):
 
         self.assertIn("namesake.d/admin/operator.conf", advised(output, "cluster invite")[-1])
         self.assertNotIn("namesake", self.succeed("whoami --context prod-operator"))
+
+        self.assertEqual(self.attempt("token list").stderr, "")
+        self.succeed("context add stage --config namesake.d/admin/operator.conf")
+        self.assertIn("Using context prod-web", self.attempt("token list").stderr)
+        drill = "drill kill-leader --context stage --client-context prod-web"
+        self.refuse("different clusters", drill)
 
     def check_that_the_pin_stays_with_its_cluster(self):
         self.assertEqual(self.whoami("--config web/client.conf")[1:], (None, None))
