@@ -124,7 +124,7 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
     if (options->cancels)
         printf("Canceled the deletion; see `keymoot secret history`.\n");
     else if (erase_ms == 0)
-        printf("Deleted %s of secret '%s'.\n", subject, options->name);
+        printf("Destroyed %s of secret '%s'.\n", subject, options->name);
     else
         km_print(stdout,
                  "Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",

@@ -63,7 +63,7 @@ static enum cli_exit delete_token(struct km_client *client, const Kmw__TokenInfo
 
     code = cluster_call_once(client, &request, NULL);
     if (code == CLI_OK)
-        printf("Deleted token '%s'.\n", cli_options.token);
+        printf("Destroyed token '%s'.\n", cli_options.token);
 
     return code;
 }

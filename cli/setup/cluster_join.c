@@ -255,7 +255,8 @@ static void print_outcome(const struct setup *setup, size_t n_members)
         printf("Two servers do not survive the loss of a voter; invite a third.\n");
     if (setup->options.hsm_library)
         km_print(stdout,
-                 "Copy the key sets to its HSM with `keymoot hsm join --server-config %s`.\n",
+                 "If its HSM is new, copy the key sets to it with `keymoot hsm join "
+                 "--server-config %s`.\n",
                  setup_path(setup, "server.conf").text);
 }
 

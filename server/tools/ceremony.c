@@ -159,14 +159,15 @@ static int init(struct work *w)
         return EXIT_SUCCESS;
     }
 
-    printf("Key set 1 is in the token %s. Server %s now creates new keys in this HSM.\n"
-           "%s\n",
-           w->conf.hsm.token, w->conf.name,
-           w->conf.hsm.conf.quirks.mode == KM_HSM_NATIVE
-               ? "Native mode: the other HSMs receive the key set by cloning. Check this with "
-                 "keymoot hsm status."
-               : "No other HSM has this key set yet. Run keymoot hsm join on each other server "
-                 "with an HSM.");
+    km_print(stdout,
+             "Key set 1 is in the token %s. Server %s now creates new keys in this HSM.\n"
+             "%s\n",
+             w->conf.hsm.token, w->conf.name,
+             w->conf.hsm.conf.quirks.mode == KM_HSM_NATIVE
+                 ? "Native mode: the other HSMs receive the key set by cloning. Check this with "
+                   "`keymoot hsm status`."
+                 : "No other HSM has this key set yet. Run `keymoot hsm join` on each other server "
+                   "with an HSM.");
     return EXIT_SUCCESS;
 }
 
@@ -187,7 +188,7 @@ static int request(struct work *w)
     printf("Wrote %s, a request for the cluster's key sets. Its fingerprint is:\n\n"
            "    %s\n\n"
            "1. Copy the file to a server whose HSM has the key sets, and run there:\n"
-           "       keymoot hsm sponsor --server-config SERVER.CONF %s\n"
+           "       keymoot hsm sponsor %s\n"
            "   When prompted, type the fingerprint shown here, not one sent with the file.\n"
            "2. Copy the resulting grant back, and run here:\n"
            "       keymoot hsm join --server-config %s %s.grant\n",
@@ -310,7 +311,7 @@ static int sponsor(struct work *w)
                 stdout,
                 "Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
                 "Copy it to that server, and run there:\n"
-                "    keymoot hsm join --server-config SERVER.CONF %s\n",
+                "    keymoot hsm join %s\n",
                 path, info.server, path);
             km_result_set("grant=%s server=%s", path, info.server);
             code = EXIT_SUCCESS;
@@ -432,8 +433,8 @@ static int status(struct work *w)
         return EXIT_FAILURE;
 
     const Kmw__HsmStatus *hsm = reply->hsm_check;
-    printf("server   %s: its HSM is %s%s%s\n", w->conf.name, hsm->state, hsm->reason[0] ? ": " : "",
-           hsm->reason);
+    km_print(stdout, "server   %s: its HSM is %s%s%s\n", w->conf.name, hsm->state,
+             hsm->reason[0] ? ": " : "", hsm->reason);
     if (hsm->n_sets > 0) { /* otherwise the HSM was never reached */
         km_print(stdout, "token    %s, serial %s (%s), %s mode\n", hsm->token, hsm->serial,
                  hsm->model, hsm->mode);

@@ -181,7 +181,7 @@ class RemedyTest(BootstrapTest):
         message = self.follow(message, "hsm join", who=server)
         typed = ["--fingerprint", re.search(r"\d{5}(-\d{5}){7}", message)[0]]
         operands = [f"{server.name}.request", *typed, *keyset.so_pin(self.a)]
-        self.follow(message, "hsm sponsor", *operands, **{"SERVER.CONF": self.a.config})
+        self.follow(message, "hsm sponsor", *operands, who=self.a)
         self.follow(message, "hsm join", f"{server.name}.grant", who=server)
 
     def back_up(self, name):
