@@ -74,27 +74,30 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
     return status < 0 ? CLI_FAILED : (enum cli_exit)status;
 }
 
-/* Checks that the token exists, or creates it. A repeated command finds its own token. */
-static enum cli_exit provide_token(const struct invite_options *opt, struct km_client *client)
+/* Checks that the token exists, or creates it. */
+static enum cli_exit provide_token(const struct invite_options *opt,
+                                   const struct invitation_draft *draft)
 {
     struct km_error error = {0};
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     Kmw__TokenInfo *token = NULL;
 
     /* Find this mistake before any PIN file is written. */
-    if (!cluster_has_role(client, KM_ROLE_OFFICER))
+    if (!cluster_has_role(draft->client, KM_ROLE_OFFICER))
         return KM_LOG_FAILURE(
             CLI_REFUSED,
             "only an officer can invite; use --context with one from `keymoot context list`");
 
-    enum cli_exit code = cluster_try_find_token(client, opt->token, &reply, &token, &error);
+    enum cli_exit code = cluster_try_find_token(draft->client, opt->token, &reply, &token, &error);
     if (code == CLI_REFUSED && error.rv == 0 && opt->creates_token)
         return run_token_create(opt);
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "%s", error.reason);
 
-    if (opt->creates_token &&
-        (strcmp(token->owner, opt->who) != 0 || !cli_is_own_file(opt->pin_file)))
+    /* Only an unfinished invitation continues with its PIN file. Later, that file may be out of
+     * date or belong to another cluster. */
+    if (opt->creates_token && (strcmp(token->owner, opt->who) != 0 ||
+                               !km_file_exists(draft->pending) || !cli_is_own_file(opt->pin_file)))
         return KM_LOG_FAILURE(CLI_FAILED,
                               "token '%s' exists already; choose another label, or replace "
                               "--create-token with --pin-file",
@@ -154,7 +157,7 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
     if (code == CLI_OK && opt->creates_token)
         name_pin_files(opt, draft.file.cluster);
     if (code == CLI_OK && opt->token)
-        code = provide_token(opt, draft.client);
+        code = provide_token(opt, &draft);
     if (code == CLI_OK && opt->token)
         code = add_token(opt, &draft.file, &pin);
     if (code == CLI_OK)

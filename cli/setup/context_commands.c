@@ -133,10 +133,13 @@ enum cli_exit cli_context_use(void)
     };
 
     cli_parse(&usage);
-    if (context_read(name, &context, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    enum km_err err = context_read(name, &context, &error);
+    if (!err)
+        err = context_check(&context, &error);
 
     context_fini(&context);
+    if (err)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
     if (context_use(name, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 

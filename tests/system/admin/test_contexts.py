@@ -51,8 +51,8 @@ class Contexts(BootstrapTest):
 
     def check_the_invitation(self):
         self.refuse("no token 'web'", f"{INVITE} --token web")
-        for _ in range(2):
-            self.succeed(f"{INVITE} --token web --create-token")
+        self.succeed(f"{INVITE} --token web --create-token")
+        self.refuse("exists already", f"{INVITE} --token web --create-token")
         self.refuse("exists already", f"{INVITE} --token web --create-token --pin-file new.pin")
 
         forged = read_invitation(self.directory / "web.invitation")
@@ -178,6 +178,7 @@ class Contexts(BootstrapTest):
 
         self.succeed("pki init --dir namesake --cluster prod")
         (self.directory / "namesake/ca.crt").replace(self.directory / "web/ca.crt")
+        self.refuse("another cluster or CA", "context use prod-web")
         message = self.refuse("another cluster or CA", "key list")
         succeeded(self.keymoot(*advised(message, "context remove")))
         self.assertNotIn("yes", self.succeed("context list").split())

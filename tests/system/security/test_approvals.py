@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Changes that need the approval of several officers, and attempts to get around that."""
 
+import contextlib
 import hashlib
 import json
 import os
@@ -43,7 +44,8 @@ class Votes(ApprovalTest):
 
     def test_the_list_says_who_is_invited_and_an_id_may_be_shortened(self):
         self.start(entry("invite"))
-        invite = ["identity", "invite", "client/new", "--out", self.cluster.directory / "new"]
+        invite = ["identity", "invite", "client/new", "--token", "new", "--create-token"]
+        self.enterContext(contextlib.chdir(self.cluster.directory))
         approval = id_in(self.keymoot("officer/ana", *invite).stderr)
         self.assertIn("client/new", self.succeeds("officer/ben", "approval", "list"))
 
@@ -53,6 +55,9 @@ class Votes(ApprovalTest):
 
         self.succeeds("officer/ben", "approval", "approve", approval[:6], "--yes")
         self.assertEqual(self.show(approval)["votes_missing"], 1)
+
+        self.assert_ok(self.vote("officer/chi", approval))
+        self.assertIn("It includes the PIN", self.succeeds("officer/ana", *invite))
 
     def test_rollback_and_report_only_mode_need_approval(self):
         self.start(entry("policy"))
