@@ -369,6 +369,7 @@ static bool lacks_anchor(const struct km_verifier *verifier, const struct log *l
 {
     const struct km_audit_anchor *anchor = anchor_at(verifier, i);
 
+    assert(log->now);
     if (!is_unmatched(verifier, i) || expected_generation(verifier, log, anchor) != log->now)
         return false;
     if (is_required(verifier, i))
