@@ -61,7 +61,8 @@ class FirstDeployment(BootstrapTest):
         verify = ["openssl", "req", "-verify", "-noout"]
         checked = subprocess.run(verify, input=request, capture_output=True, text=True, check=True)
         self.assertIn("verify OK", checked.stdout + checked.stderr)
-        for secret in (master_key_of(self.a), (self.cluster.directory / "web.pin").read_text()):
+        pin = (self.cluster.directory / "web/web.pin").read_text()
+        for secret in (master_key_of(self.a), pin):
             self.assertNotIn(secret.strip(), str(self.commands))
         self.assertEqual(self.members(), {"a": (1, "voter"), "b": (2, "voter"), "c": (3, "voter")})
         self.assertEqual(list(self.cluster.directory.rglob("*pending*")), [])
