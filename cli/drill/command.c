@@ -163,9 +163,9 @@ static void expand(struct command *command, const char *text)
         {"{server}", server->name},
         {"{host}", cluster_host_of(server->address, host)},
         {"{seconds}", seconds},
-        {"{data}", options->data},
+        {"{data}", options->data ? options->data : ""},
         {"{start}", options->start},
-        {"{cert}", options->certificate},
+        {"{cert}", options->certificate ? options->certificate : ""},
         {"{expired-cert}", command->is_preview ? "(expired certificate)" : fault->expired_cert},
         {"{expired-key}", command->is_preview ? "(its key)" : fault->expired_key},
     };
@@ -244,19 +244,22 @@ static void print_command(const struct drill_fault *fault, const char *function,
     }
 }
 
-static bool needs_restart(const struct drill_fault *fault)
+/* Returns the function that checks whether a target would start again, or NULL if it need not. */
+static const char *restart_check_of(const struct drill_fault *fault)
 {
     const char *undo = fault->drill->undo;
 
-    return strcmp(undo, "start_server") == 0 || strstr(body_of(fault, undo), "start_server");
+    if (strcmp(undo, "start_server") != 0 && !strstr(body_of(fault, undo), "start_server"))
+        return NULL;
+    return fault->options->is_unit ? "check_unit" : "check_server";
 }
 
 void drill_print_commands(const struct drill_fault *fault)
 {
     km_print(stderr, "%s: %s.\n", fault->drill->name, fault->drill->description);
-    if (needs_restart(fault)) {
+    if (restart_check_of(fault)) {
         fputs("The drill continues only if this succeeds:\n", stderr);
-        print_command(fault, "check_server", true /* is_preview */);
+        print_command(fault, restart_check_of(fault), true /* is_preview */);
     }
 
     fprintf(stderr, "With load on token '%s', the drill runs:\n", fault->options->load.token);
@@ -364,12 +367,12 @@ bool drill_run_command(const struct drill_fault *fault, const char *function)
 
 enum km_err drill_check_restart(const struct drill_fault *fault, struct km_error *error)
 {
-    if (!needs_restart(fault))
+    if (!restart_check_of(fault))
         return KM_OK;
 
     if (!fault->options->run)
         fputs("Run this check, and press Ctrl-C if it fails:\n", stderr);
-    if (!drill_run_command(fault, "check_server"))
+    if (!drill_run_command(fault, restart_check_of(fault)))
         return km_fail(error, KM_ERR_DENIED,
                        "a target might not start again, because its check failed; correct the "
                        "server, or the command in --check");

@@ -71,6 +71,28 @@ static enum cli_exit refresh_status(struct session *session)
     return code == CLI_OK ? drill_check_status(session->status->cluster_status) : code;
 }
 
+/* Two clusters can share a name and a CA, so this compares the histories in their replies. */
+static enum cli_exit session_open(struct session *session)
+{
+    const char *load_config = session->options.load.conf;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct km_client *application = NULL;
+
+    enum cli_exit code = refresh_status(session);
+    if (code == CLI_OK)
+        code = cluster_open(load_config, 0, &application);
+    if (code == CLI_OK)
+        code = cluster_list_tokens(application, &reply);
+    km_client_free(application);
+
+    if (code == CLI_OK && reply->history != session->status->history)
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s and the load's %s are for different clusters; name the right "
+                              "operator with --context or --config",
+                              cluster_find_config(cli_options.config), load_config);
+    return code;
+}
+
 static void session_fini(struct session *session)
 {
     kmw__reply__free_unpacked(session->status, NULL);
@@ -85,6 +107,11 @@ static enum km_err prepare_fault(const struct session *session, const struct dri
 {
     *ret = (struct drill_fault){
         .drill = drill, .options = &session->options, .status = session->status->cluster_status};
+
+    if (drill->target == TARGET_DISK && !session->options.data)
+        return km_fail(error, KM_ERR_DENIED, "the data directory is unknown; add --data-dir");
+    if (drill->target == TARGET_CERTIFICATE && !session->options.certificate)
+        return km_fail(error, KM_ERR_DENIED, "the server's files are unknown; add --certificate");
 
     enum km_err err = drill_choose_targets(ret, target, error);
     if (!err && drill->target == TARGET_CERTIFICATE)
@@ -132,7 +159,7 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
     struct km_error error = {0};
     struct drill_fault fault;
 
-    enum cli_exit code = refresh_status(session);
+    enum cli_exit code = session_open(session);
     if (code != CLI_OK)
         return code;
 
@@ -356,7 +383,7 @@ static enum cli_exit run_all(struct session *session)
                                   "--skip: there is no drill '%s'; see `keymoot drill --help`",
                                   skipped->items[i]);
 
-    enum cli_exit code = refresh_status(session);
+    enum cli_exit code = session_open(session);
     if (code != CLI_OK)
         return code;
 

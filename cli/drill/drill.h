@@ -42,6 +42,7 @@ struct drill_options {
     const char *target; /* a server or a zone */
     const char *client_context;
     const char *run;
+    bool is_unit; /* the servers run as keymootd.service */
     const char *start;
     const char *stop;
     const char *check;

@@ -27,6 +27,15 @@ verified_pid() {
     return 1
 }
 
+# The unit may run the server of another cluster on the same machine.
+check_unit() {
+    if [ "$(systemctl show --value -p MainPID keymootd)" != "$(verified_pid)" ]; then
+        echo "this server does not run as keymootd.service; add --start and --check" >&2
+        exit 1
+    fi
+    check_server
+}
+
 # wait_for_exit PID. A zombie has not released its files while it has other threads.
 wait_for_exit() {
     for _ in $(seq 600); do

@@ -136,8 +136,6 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
     opt->load.module = module ? module : KM_MODULE_FILE;
     opt->load.threads = 8;
     opt->check = "keymootd --config /etc/keymoot/server.conf --check";
-    opt->data = "/var/lib/keymoot";
-    opt->certificate = "/etc/keymoot/server/server";
     opt->seconds = 5;
     opt->timeout_s = 60;
     opt->limits.errors = is_outage ? DRILL_ERRORS_ANY : 0;
@@ -148,10 +146,15 @@ static void parse(struct table *table, struct cli_usage usage, struct drill_opti
     add_report_options(table, opt);
     usage.options = table->rows;
     cli_parse(&usage);
-    /* A server that is started in another way must not make the drill stop the machine's unit. */
-    if (!opt->start) {
+
+    /* A server that is started in another way may share its machine with keymootd.service, so
+     * nothing defaults to the commands or files of that unit. */
+    opt->is_unit = !opt->start;
+    if (opt->is_unit) {
         opt->start = SYSTEMD_START;
         opt->stop = opt->stop ? opt->stop : SYSTEMD_STOP;
+        opt->data = opt->data ? opt->data : "/var/lib/keymoot";
+        opt->certificate = opt->certificate ? opt->certificate : "/etc/keymoot/server/server";
     }
 
     if (opt->html && !drill_may_write_page(opt->html))
@@ -179,13 +182,6 @@ static void choose_application(struct drill_options *opt)
         cli_exit(KM_LOG_FAILURE(CLI_USAGE,
                                 "the load needs an application; give either a --client-context "
                                 "that has a PIN file, or --client-config, --token and --pin-file"));
-
-    const char *config = cluster_find_config(cli_options.config);
-    if (context_is_other_cluster(config, opt->load.conf))
-        cli_exit(KM_LOG_FAILURE(CLI_CONF,
-                                "%s and the load's %s are for different clusters; name the right "
-                                "operator with --context or --config",
-                                config, opt->load.conf));
 }
 
 void drill_parse_fault(const struct drill *drill, struct drill_options *ret)

@@ -168,8 +168,6 @@ class Contexts(BootstrapTest):
         self.assertEqual(self.attempt("token list").stderr, "")
         self.succeed("context add stage --config namesake.d/admin/operator.conf")
         self.assertIn("Using context prod-web", self.attempt("token list").stderr)
-        drill = "drill kill-leader --context stage --client-context prod-web"
-        self.refuse("different clusters", drill)
 
     def check_that_the_pin_stays_with_its_cluster(self):
         self.assertEqual(self.whoami("--config web/client.conf")[1:], (None, None))

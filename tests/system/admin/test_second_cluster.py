@@ -2,6 +2,7 @@
 """The founding server loses its data while the others keep running."""
 
 import json
+import re
 import shutil
 import subprocess
 
@@ -36,6 +37,7 @@ class LostFounder(BootstrapTest):
         wipe(self.a)
         self.check_refusals()
         self.check_that_a_forced_restore_is_reported()
+        self.check_that_a_drill_stays_in_one_cluster()
         self.check_that_applications_move_on()
 
         wipe(self.a)
@@ -91,6 +93,17 @@ class LostFounder(BootstrapTest):
         messages = "\n".join(each["message"] for each in json.loads(doctor.stdout)["results"])
         self.assertIn("different histories", messages)
         self.assertNotIn("not a member", messages)
+
+    def check_that_a_drill_stays_in_one_cluster(self):
+        """Both clusters have the same name and CA."""
+        operator = self.cluster.directory / self.admin / "operator.conf"
+        only_a, others = operator.with_name("only-a"), self.cluster.directory / "others"
+        only_a.write_text(re.sub(r"(?m)^[bc] *=.*", "", operator.read_text()))
+        others.write_text(re.sub(r"(?m)^a *=.*", "", others.with_name("client.conf").read_text()))
+
+        load = ["--client-config", others, "--token", "new", "--pin-file", "pin"]
+        drill = self.keymoot("drill", "all", "--config", only_a, *load)
+        self.assert_fails(drill, "different clusters")
 
     def check_that_applications_move_on(self):
         """The application prefers the zone of server a, whose history lacks the token."""

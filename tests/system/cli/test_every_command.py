@@ -217,6 +217,11 @@ class Walk:
         ):
             self.step(f"drill {drill} {load} --dry-run {OPERATOR}", "targets dry_run=true")
 
+        # The defaults would hit the machine's own server instead of this one.
+        self.step(f"drill fill-disk b {load} --start true {OPERATOR}", status=4)
+        line = f"drill kill-server b {load} --run eval --check true --stop true --yes {OPERATOR}"
+        self.assertIn("add --start", self.step(line, status=4))
+
         # This is refused because the servers share a machine.
         self.step(f"drill partition-zone b {load} --dry-run {OPERATOR}", status=4)
 
