@@ -46,14 +46,17 @@ static const char *find_directory(void)
     /* sudo can keep both variables. Another user must not choose the files that root sends. */
     if (chosen)
         snprintf(dir, sizeof(dir), "%s", chosen);
-    else if (home && cli_is_own_file(home))
+    else if (home && km_file_exists(home))
         snprintf(dir, sizeof(dir), "%s/.config/keymoot", home);
 
-    if (!km_file_exists(dir) || cli_is_own_file(dir))
+    const char *checked = chosen || !home || cli_is_own_file(home) ? dir : home;
+    if (!km_file_exists(checked) || cli_is_own_file(checked))
         return dir;
 
-    if (!has_warned)
-        km_log(KM_LOG_WARN, "ignoring the contexts in %s; correct its owner and mode", dir);
+    if (!has_warned && km_file_exists(dir))
+        km_log(KM_LOG_WARN,
+               "ignoring contexts, because another user can change %s; check its owner and mode",
+               checked);
     has_warned = true;
     return "";
 }
@@ -80,6 +83,13 @@ static enum km_err find_existing(const char *name, char ret[PATH_MAX], struct km
         return km_fail(error, KM_ERR_NOT_FOUND,
                        "there is no context '%s'; see `keymoot context list`", name);
     return err;
+}
+
+bool context_exists(const char *name)
+{
+    char path[PATH_MAX];
+
+    return find_existing(name, path, NULL) == KM_OK;
 }
 
 static enum km_err write_file(const char *name, const char *suffix, const char *text,
@@ -152,31 +162,18 @@ enum km_err context_check(const struct context *context, struct km_error *error)
     return err;
 }
 
-static bool trusts_first_ca(const struct km_client_conf *conf, const struct km_client_conf *other)
+bool context_is_other_cluster(const struct context *context, const char *config)
 {
-    char first[CA_SIZE];
-    char found[CA_SIZE];
+    struct km_client_conf conf;
+    char ca[CA_SIZE];
 
-    return find_ca(other->ca, NULL, first) && find_ca(conf->ca, first, found);
-}
-
-bool context_is_other_cluster(const char *config, const char *other_config)
-{
-    struct km_client_conf a;
-    struct km_client_conf b;
-    bool is_other = false;
-
-    if (km_client_conf_read(config, &a, NULL) != KM_OK)
+    if (km_client_conf_read(config, &conf, NULL) != KM_OK)
         return false;
 
-    /* While the CA is being replaced, only one of the two may have the new one. */
-    if (km_client_conf_read(other_config, &b, NULL) == KM_OK) {
-        is_other = strcmp(a.cluster, b.cluster) != 0 ||
-                   !(trusts_first_ca(&a, &b) || trusts_first_ca(&b, &a));
-        km_client_conf_fini(&b);
-    }
+    bool is_other =
+        strcmp(conf.cluster, context->cluster) != 0 || !find_ca(conf.ca, context->ca, ca);
 
-    km_client_conf_fini(&a);
+    km_client_conf_fini(&conf);
     return is_other;
 }
 
@@ -305,19 +302,23 @@ void context_set_up(const char *cluster, const char *name, const struct context 
     char full[KM_NAME_MAX + 1];
     enum km_err err = KM_OK;
 
-    if (find_directory()[0] == '\0')
+    const char *chosen = getenv("KEYMOOT_CONTEXT_DIR");
+    if (chosen && chosen[0] == '\0') /* the user has turned contexts off */
         return;
 
     snprintf(full, sizeof(full), "%.31s-%.32s", cluster, name);
-    bool exists = context_read(full, &old, NULL) == KM_OK;
+    bool exists = context_exists(full);
+    if (exists)
+        err = context_read(full, &old, &error);
+
     bool adds_token = context->token &&
                       (context->pin_file || !old.token || strcmp(old.token, context->token) != 0);
 
     /* Never redirect a context, not even if its file is missing: that may be on removable media.
      * Keep its token and PIN file, unless there are new ones or the cluster is new. */
-    if (exists && km_file_stamp(old.config) != km_file_stamp(context->config))
+    if (!err && exists && km_file_stamp(old.config) != km_file_stamp(context->config))
         err = km_fail(&error, KM_ERR_EXISTS, "it stands for %s", old.config);
-    else if (!exists || adds_token || context_check(&old, NULL) != KM_OK)
+    else if (!err && (!exists || adds_token || context_check(&old, NULL) != KM_OK))
         err = context_write(full, context, &error);
 
     if (!err && context_current()[0] == '\0' && context_is_default(context->config))

@@ -18,6 +18,9 @@ struct context {
 /* Reads the context `name` into the zeroed `ret`. Free it with context_fini. */
 enum km_err context_read(const char *name, struct context *ret, struct km_error *error) KM_CHECKED;
 
+/* True if the context `name` has a file, even an unusable one. */
+bool context_exists(const char *name);
+
 /* Frees what context_read has allocated. */
 void context_fini(struct context *context);
 
@@ -44,8 +47,9 @@ void context_each(void (*visit)(const char *name));
  * standard error. It becomes current unless that would redirect the caller's commands. */
 void context_set_up(const char *cluster, const char *name, const struct context *context);
 
-/* True if both configurations can be read, and differ in the cluster's name or trust other CAs. */
-bool context_is_other_cluster(const char *config, const char *other_config);
+/* True if `config` can be read, and lacks the cluster's name or the CA that `context` has recorded.
+ */
+bool context_is_other_cluster(const struct context *context, const char *config);
 
 /* False if a command without --context and --config would use another file than `config`. */
 bool context_is_default(const char *config);

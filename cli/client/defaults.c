@@ -13,6 +13,8 @@
 #include <string.h>
 #include <unistd.h>
 
+static struct context context; /* the one in use; cli_options borrows from it */
+
 /* `exec` has one status for all its own failures. */
 static _Noreturn void give_up(enum cli_exit code)
 {
@@ -29,7 +31,6 @@ static const char *get_variable(const char *name)
 
 void context_apply(bool uses_current)
 {
-    static struct context context; /* cli_options borrows from it */
     struct km_error error = {0};
 
     if (cli_options.context && cli_options.config)
@@ -101,7 +102,7 @@ static void note_other_cluster(const char *name)
     struct context other = {0};
 
     if (context_read(name, &other, NULL) == KM_OK) {
-        knows_other_cluster |= context_is_other_cluster(cli_options.config, other.config);
+        knows_other_cluster |= context_is_other_cluster(&other, cli_options.config);
         context_fini(&other);
     }
 }
@@ -109,7 +110,7 @@ static void note_other_cluster(const char *name)
 /* Names the current context before a confirmation, and whenever another cluster could be meant. */
 static void announce_context(void)
 {
-    knows_other_cluster = context_is_other_cluster(cli_options.config, cluster_find_config(NULL));
+    knows_other_cluster = context_is_other_cluster(&context, cluster_find_config(NULL));
     context_each(note_other_cluster);
 
     if (knows_other_cluster || (cli_invocation.command->flags & CLI_TAKES_CONFIRM))

@@ -81,7 +81,6 @@ enum cli_exit cli_context_add(void)
 {
     struct km_error error = {0};
     struct context context = {0};
-    struct context old = {0};
     const char *name = NULL;
     bool is_forced = false;
     const struct km_option options[] = {
@@ -109,10 +108,8 @@ enum cli_exit cli_context_add(void)
     if (context.token && strpbrk(context.token, "\r\n"))
         return KM_LOG_FAILURE(CLI_USAGE, "--token has a line break; see `keymoot token list`");
 
-    if (!is_forced && context_read(name, &old, NULL) == KM_OK) {
-        context_fini(&old);
+    if (!is_forced && context_exists(name))
         return KM_LOG_FAILURE(CLI_FAILED, "context %s exists; add --force to replace it", name);
-    }
 
     if (context_write(name, &context, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);

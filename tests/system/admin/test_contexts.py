@@ -145,6 +145,14 @@ class Contexts(BootstrapTest):
         self.refuse("nobody else", "whoami --context planted", KEYMOOT_CONTEXT_DIR=".")
         self.directory.chmod(mode)
 
+        (self.directory / "planted.context").chmod(0o666)
+        add = "context add planted --config web/client.conf"
+        self.refuse("--force", add, KEYMOOT_CONTEXT_DIR=".")
+
+        os.chmod(os.environ["HOME"], 0o777)
+        self.assertIn("ignoring contexts", self.attempt("context list").stderr)
+        os.chmod(os.environ["HOME"], 0o700)
+
         planted = self.directory / "prod-new.pin"
         planted.touch(0o600)
         planted.write_text("a planted PIN")
@@ -167,6 +175,7 @@ class Contexts(BootstrapTest):
 
         self.assertEqual(self.attempt("token list").stderr, "")
         self.succeed("context add stage --config namesake.d/admin/operator.conf")
+        (self.directory / "namesake.d").rename(away)
         self.assertIn("Using context prod-web", self.attempt("token list").stderr)
 
     def check_that_the_pin_stays_with_its_cluster(self):
