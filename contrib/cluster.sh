@@ -103,7 +103,7 @@ cluster_hsm_join() {
     local dir=$1 sponsor=$2 name=$3 fingerprint
     fingerprint=$(cluster_hsm_request "$dir" "$name" "$dir/$name.request") || return 1
     "$bin/keymoot" hsm sponsor --config "$dir/$sponsor/server.conf" \
-        --so-pin "file:$dir/$sponsor/hsm/so-pin" --fingerprint "$fingerprint" \
+        --so-pin-file "$dir/$sponsor/hsm/so-pin" --fingerprint "$fingerprint" \
         --out "$dir/$name.grant" "$dir/$name.request" >/dev/null || return 1
     "$bin/keymoot" hsm join --config "$dir/$name/server.conf" "$dir/$name.grant"
 }
@@ -143,11 +143,11 @@ cluster_client_conf() {
 cluster_pki() {
     local pki=$1 servers=("${cluster_all_names[@]:0:$2}") identity
 
-    "$bin/keymoot" pki init --dir "$pki" --cluster quickstart || return 1
+    "$bin/keymoot" pki init --ca-dir "$pki" --cluster quickstart || return 1
     "$bin/keymoot" pki master-key --out "$pki/master.key" || return 1
     for identity in "${servers[@]/#/server/}" client/{app,other} operator/ops officer/officer \
         auditor/auditor; do
-        "$bin/keymoot" pki issue --dir "$pki" --role "${identity%/*}" --name "${identity#*/}" ||
+        "$bin/keymoot" pki issue --ca-dir "$pki" --role "${identity%/*}" --name "${identity#*/}" ||
             return 1
     done
 }

@@ -35,7 +35,7 @@
 #define DISK_WARNING_BYTES (1024 * MIB)
 
 #define NEW_CA_REMEDY "replace the CA as docs/certificates.md describes"
-#define RENEW_REMEDY "keymoot pki renew %s --dir CA_DIR"
+#define RENEW_REMEDY "keymoot pki renew %s --ca-dir CA_DIR"
 
 /* --- keymootd --check --- */
 

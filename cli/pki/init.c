@@ -29,7 +29,7 @@ enum cli_exit cli_pki_init(void)
     const char *cluster = NULL;
     bool is_forced = false;
     const struct km_option options[] = {
-        {"dir", KM_OPT_TEXT, &dir, "DIR",
+        {"ca-dir", KM_OPT_TEXT, &dir, "DIR", .alias = "dir",
          .help = "directory for ca.crt and ca.key; created if necessary", .is_required = true},
         {NULL, KM_OPT_TEXT, &cluster, "CLUSTER", .alias = "cluster",
          .help = "cluster name: " KM_NAME_SYNTAX, .is_required = true},
@@ -41,7 +41,7 @@ enum cli_exit cli_pki_init(void)
         options,
         "The CA is valid for ten years. Keep ca.key where neither servers nor applications can "
         "read it.",
-        "prod --dir pki",
+        "prod --ca-dir pki",
     };
     struct km_error error = {0};
     struct pki_paths paths;

@@ -106,7 +106,7 @@ static enum km_err choose_days(const struct km_issuer *ca, enum km_role role, un
                        days_left);
     return km_fail(error, KM_ERR_CONF,
                    "the CA is valid only until %s; create a new one with `keymoot pki init CLUSTER "
-                   "--dir NEW_DIR`, and install it as docs/certificates.md describes",
+                   "--ca-dir NEW_DIR`, and install it as docs/certificates.md describes",
                    expiry);
 }
 
@@ -222,8 +222,8 @@ enum cli_exit cli_pki_issue(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.name, "ROLE/NAME", .alias = "name",
          .help = "the holder; ROLE is one of:" ROLES_TEXT, .is_required = true},
-        {"dir", KM_OPT_TEXT, &opt.dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
-         .is_required = true},
+        {"ca-dir", KM_OPT_TEXT, &opt.dir, "DIR", .alias = "dir",
+         .help = "directory with the CA's ca.crt and ca.key", .is_required = true},
         {"role", KM_OPT_TEXT, &opt.role, "ROLE", .help = NULL},
         {"cluster", KM_OPT_TEXT, &opt.cluster, "NAME",
          .help = "cluster name; needed if the CA is not from `keymoot pki init`"},
@@ -240,7 +240,7 @@ enum cli_exit cli_pki_issue(void)
         "Use the role server for keymootd and client for an application. An operator administers "
         "the servers, an officer governs policy, identities, tokens and keys, an auditor only "
         "reads, and a custodian holds a share of each backup's key.",
-        "client/web-1 --dir pki --days 90",
+        "client/web-1 --ca-dir pki --days 90",
     };
     struct km_error error = {0};
     struct km_issuer ca = {0};
@@ -385,8 +385,8 @@ enum cli_exit cli_pki_renew(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &path, "FILE", .help = "the certificate, which is replaced",
          .is_required = true},
-        {"dir", KM_OPT_TEXT, &dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
-         .is_required = true},
+        {"ca-dir", KM_OPT_TEXT, &dir, "DIR", .alias = "dir",
+         .help = "directory with the CA's ca.crt and ca.key", .is_required = true},
         {"days", KM_OPT_NUMBER, &days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
         {0},
     };
@@ -394,7 +394,7 @@ enum cli_exit cli_pki_renew(void)
         options,
         "The private key is not needed. Running servers and applications use the new certificate "
         "once it is installed, even if they can no longer read their key file.",
-        "pki/web-1.crt --dir pki",
+        "pki/web-1.crt --ca-dir pki",
     };
     struct km_error error = {0};
     struct km_issuer ca = {0};

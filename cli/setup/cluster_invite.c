@@ -319,7 +319,7 @@ enum cli_exit cli_cluster_invite(void)
         INVITATION_VALID_OPTION(&job.valid_ms),
         {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace an existing file"},
         {"withdraw", KM_OPT_FLAG, &job.withdraws, NULL,
-         .help = "withdraw the invitation for SERVER instead"},
+         .help = "withdraw the invitation for SERVER; only this needs no --zone and --host"},
         {"ca-dir", KM_OPT_TEXT, &job.pki, "DIR", .alias = "pki",
          .help = "the CA's directory (default: pki, beside the configuration)"},
         {"certified", KM_OPT_TEXT, &job.pair, "PREFIX",

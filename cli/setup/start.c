@@ -92,7 +92,7 @@ enum cli_exit member_options_read(struct member_options *options, Kmw__Server *r
     unsigned peer_port = options->peer_port ? options->peer_port : 7001;
 
     if (!options->zone || !options->host)
-        return KM_LOG_FAILURE(CLI_USAGE, "--zone and --host are required");
+        return KM_LOG_FAILURE(CLI_USAGE, "--zone and --host are required; see --help");
     if (!km_is_name(options->name) || !km_is_name(options->zone))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX,
                               km_is_name(options->name) ? options->zone : options->name);

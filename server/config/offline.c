@@ -116,9 +116,8 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
          {"trust-anchor", KM_OPT_TEXT, &opt->trust_anchor, "FILE",
           .help = "root of the attestation: the vendor's or the HSM's own certificate"}},
         {FOR(HSM_CHECK) | FOR(HSM_SPONSOR) | FOR(HSM_ROTATE),
-         {"so-pin", KM_OPT_TEXT, &opt->so_pin, "SOURCE",
-          .help = "the HSM's security officer PIN, as file:/path or credential:NAME (default: "
-                  "prompt if needed)"}},
+         {"so-pin-file", KM_OPT_TEXT, &opt->so_pin, "FILE", .alias = "so-pin",
+          .help = "file with the HSM's SO PIN, or credential:NAME (default: a prompt if needed)"}},
 
         {FOR(RECOVER) | FOR(HSM_DISCARD),
          {"yes", KM_OPT_FLAG, &opt->confirm.yes, NULL, .help = "do not ask for confirmation"}},

@@ -300,7 +300,8 @@ const struct km_preflight_check km_preflight_checks[] = {
     {"certificates", KM_PREFLIGHT_START, load_certificates,
      "correct certificate, key and ca in server.conf, and inspect them with `keymoot pki show`"},
     {"certificates", KM_PREFLIGHT_SERVICE, verify_certificate,
-     "install the cluster's ca.crt, check the clock, or run `keymoot pki renew FILE --dir CA_DIR`"},
+     "install the cluster's ca.crt, check the clock, or run `keymoot pki renew FILE --ca-dir "
+     "CA_DIR`"},
     {"master-key", KM_PREFLIGHT_START, load_master_key,
      "install the cluster's master key, and name it as master_key in server.conf"},
     {"data", KM_PREFLIGHT_START, km_preflight_data_access,

@@ -145,8 +145,7 @@ static bool copy_so_pin(struct km_ceremony_files *files, const struct km_secret 
         return false;
     }
 
-    snprintf(files->so_pin_copy, sizeof(files->so_pin_copy), "file:/proc/self/fd/%d", fd);
-    files->so_pin = files->so_pin_copy;
+    snprintf(files->so_pin_source, sizeof(files->so_pin_source), "file:/proc/self/fd/%d", fd);
     return true;
 }
 
@@ -168,8 +167,14 @@ bool km_ceremony_files_open(struct km_ceremony_files *files,
                             const struct km_offline_options *options,
                             const struct km_server_conf *conf, struct km_error *error)
 {
-    *files =
-        (struct km_ceremony_files){.so_pin = options->so_pin, .so_pin_fd = -1, .writer_fd = -1};
+    char path[PATH_MAX];
+
+    *files = (struct km_ceremony_files){.so_pin_fd = -1, .writer_fd = -1};
+    if (options->so_pin) {
+        snprintf(files->so_pin_source, sizeof(files->so_pin_source), "%s%s",
+                 km_source_path(options->so_pin, path) ? "" : "file:", options->so_pin);
+        files->so_pin = files->so_pin_source;
+    }
 
     if (!options->attestation != !options->trust_anchor) {
         km_error_set(error, "--attestation and --trust-anchor must be used together");

@@ -152,7 +152,8 @@ static bool log_in(struct check *check, struct km_error *error)
         return false;
     if (check->so_pin && conf->quirks.has_trusted &&
         km_hsm_test_login(conf, CKU_SO, check->so_pin, &token, error) != KM_OK) {
-        km_error_set(error, "%s; correct --so-pin, or set trusted = no in [hsm]", error->reason);
+        km_error_set(error, "%s; correct --so-pin-file, or set trusted = no in [hsm]",
+                     error->reason);
         return false;
     }
 
@@ -201,7 +202,7 @@ static bool run_steps(const struct check *check, struct km_error *error)
     /* Without the SO, that set can never be wrapped. Continue with one that can. */
     enum km_err err = KM_OK;
     if (conf.quirks.has_trusted && !check->so_pin) {
-        km_hsm_check_print("skipped", "trusted keys", "needs --so-pin");
+        km_hsm_check_print("skipped", "trusted keys", "needs --so-pin-file");
         conf.quirks.has_trusted = sponsor.quirks.has_trusted = false;
         err = km_hsm_remove_scratch(&sponsor, &n, error);
         if (err == KM_OK)
@@ -352,7 +353,7 @@ bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct 
              "which was not tested.");
     else if (check.conf.quirks.mode == KM_HSM_WRAP && check.conf.quirks.has_trusted && !so_pin)
         puts("Trusted keys were not tested, and hsm sponsor and hsm rotate need them. Before\n"
-             "hsm init, repeat the check with --so-pin, or set trusted = no.");
+             "hsm init, repeat the check with --so-pin-file, or set trusted = no.");
 
     km_error_set(error, "the given settings do not work; use those above");
     return !has_changed_settings(&check);

@@ -107,7 +107,7 @@ class Site:
         machine.follow(guide, request, f"{role}/{name}", ADMIN)
         machine.shell(f"scp {ADMIN}/{name}.csr safe:")
 
-        issue = "keymoot pki issue {}/{} --dir pki --csr {}.csr"
+        issue = "keymoot pki issue {}/{} --ca-dir pki --csr {}.csr"
         self.safe.follow(guide, issue, role, name, name)
         machine.shell(f"scp safe:pki/{name}.crt safe:pki/ca.crt .")
 
@@ -273,13 +273,13 @@ class Site:
         request, grant = f"{server.name}.request", f"{server.name}.grant"
 
         sponsor.shell(f"scp {server.name}:{request} .")
-        command = "keymoot hsm sponsor --so-pin file:hsm.so-pin {}"
+        command = "keymoot hsm sponsor --so-pin-file hsm.so-pin {}"
         sponsor.follow(GUIDE, command, request, stdin=fingerprint)
         sponsor.shell(f"scp {grant} {server.name}:")
         server.follow(GUIDE, join + " {}", grant)
 
     def rotate_key_set(self):
-        so_pin = "--so-pin file:hsm.so-pin"
+        so_pin = "--so-pin-file hsm.so-pin"
         self.a.follow("hsm.md", "keymoot hsm rotate --server-config {}", SERVER, options=so_pin)
         for server in self.servers[1:]:
             self.pass_key_sets(self.a, server)

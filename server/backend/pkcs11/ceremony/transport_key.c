@@ -180,7 +180,7 @@ enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char
         return KM_OK;
     return km_fail(error, KM_ERR_CONF,
                    "this HSM wraps key sets only under trusted keys, which requires the SO PIN; "
-                   "use --so-pin file:/path");
+                   "use --so-pin-file FILE");
 }
 
 /* Imports the transport key as the SO, marked as trusted. Must run before the user logs in. */
