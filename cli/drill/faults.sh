@@ -29,7 +29,8 @@ verified_pid() {
 
 # The unit may run the server of another cluster on the same machine.
 check_unit() {
-    if [ "$(systemctl show --value -p MainPID keymootd)" != "$(verified_pid)" ]; then
+    pid=$(verified_pid) || exit
+    if [ "$(systemctl show --value -p MainPID keymootd)" != "$pid" ]; then
         echo "this server does not run as keymootd.service; add --start and --check" >&2
         exit 1
     fi
