@@ -262,10 +262,11 @@ class Site:
     # --- the servers' keys ---
 
     def rotate_master_key(self):
-        self.a.follow("master-key.md", "keymoot master-key rotate --generate --config {}", OPERATOR)
+        config = f"--config {OPERATOR}"
+        self.a.follow("master-key.md", "keymoot master-key rotate --generate", options=config)
         self.take_backup()
-        retire = "keymoot master-key retire --config {}"
-        self.a.follow("master-key.md", retire, OPERATOR, options="--yes")
+        retire = "keymoot master-key retire"
+        self.a.follow("master-key.md", retire, options=f"{config} --yes")
 
     def pass_key_sets(self, sponsor, server):
         join = "keymoot hsm join"
@@ -288,8 +289,8 @@ class Site:
         wait_until(lambda: " old, 0 keys" in self.a.follow(*status).stdout, "all keys have moved")
         self.take_backup()
         self.verify_backup()
-        retire = ("hsm.md", "keymoot hsm retire --config {}", OPERATOR)
-        self.with_approval(self.a, *retire, options="--yes")
+        retire = ("hsm.md", "keymoot hsm retire")
+        self.with_approval(self.a, *retire, options=f"--config {OPERATOR} --yes")
 
     # --- members ---
 
