@@ -102,7 +102,8 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
     sigprocmask(SIG_BLOCK, &signals, NULL);
 
     if (agent_http_open(agent, settings->address, &http, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
+                              error.reason);
 
     printf("Serving token '%s' at http://%s/v1/%s.\n", agent->mount, settings->address,
            agent->mount);

@@ -123,15 +123,17 @@ const char *cluster_find_config(const char *config)
 enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
 {
     struct km_error error = {0};
+    const char *advice = "see `keymoot --help` to set up this machine";
 
     if (km_client_conf_read(cluster_find_config(config), ret, &error) == KM_OK)
         return CLI_OK;
+    if (config && km_file_exists(config))
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
 
-    km_log(KM_LOG_ERROR, "%s%s", error.reason,
-           config && km_file_exists(config) ? ""
-                                            : "; name another file with --config or KEYMOOT_CONF, "
-                                              "or see `keymoot --help` to set up this machine");
-    return CLI_CONF;
+    if (km_file_exists(CLI_CONF_DIR "/server.conf"))
+        advice = "check this machine's server with `keymoot doctor`";
+    return KM_LOG_FAILURE(CLI_CONF, "%s; name another file with --config or KEYMOOT_CONF, or %s",
+                          error.reason, advice);
 }
 
 /* Takes `conf`, also on failure. */

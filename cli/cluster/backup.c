@@ -121,11 +121,13 @@ static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position,
     }
 
     if (!snapshot->data)
-        return KM_LOG_FAILURE(CLI_FAILED, "not enough memory for a backup of %zu bytes",
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "not enough memory for a backup of %zu bytes; use a larger machine",
                               snapshot->len);
     if (piece->data.len == 0 || piece->data.len > snapshot->len - position->offset)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "the server sent a piece of the backup with a wrong length");
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "the server sent a piece of the backup with a wrong length; check its version");
 
     memcpy(snapshot->data + position->offset, piece->data.data, piece->data.len);
     position->offset += piece->data.len;

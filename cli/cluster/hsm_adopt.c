@@ -161,7 +161,9 @@ static bool read_public_key(const char *path, ProtobufCBinaryData *ret)
     BIO_free(file);
     ret->len = (size_t)len;
     if (!is_read)
-        km_log(KM_LOG_ERROR, "cannot read a PEM public key from %s", path);
+        km_log(KM_LOG_ERROR,
+               "cannot read a PEM public key from %s; convert it with `openssl pkey -pubout`",
+               path);
     return is_read;
 }
 

@@ -128,7 +128,9 @@ static enum cli_exit serve(struct console *console, const char *address)
 
     console_sources_close(console);
     close(console->stop_fd);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s", error.reason) : CLI_OK;
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
+                                error.reason)
+               : CLI_OK;
 }
 
 enum cli_exit cli_console(void)

@@ -223,6 +223,12 @@ void cli_parse(const struct cli_usage *usage)
         exit(cli_invocation.usage_status);
     }
 
+    /* With --json, that path leads to standard error, which may be a log. */
+    const struct km_option *out = km_options_find(options, "--out");
+    const char *path = out ? *(const char **)out->target : NULL;
+    if (cli_options.is_json && path && strcmp(path, "/dev/stdout") == 0)
+        exit(KM_LOG_FAILURE(CLI_USAGE, "--json needs standard output; give --out another file"));
+
     if (cli_options.is_json)
         km_result_open();
     cli_invocation.apply_defaults(usage->options);

@@ -252,7 +252,9 @@ static json_int_t count_newer_keys(const struct rehearsal *rehearsal, struct dri
                     cluster_open(cli_options.config, cli_options.timeout_s, &client) == CLI_OK &&
                     cluster_fetch_status(client, &reply) == CLI_OK;
     if (is_ready && strcmp(reply->cluster_status->cluster, rehearsal->cluster) != 0)
-        is_ready = KM_LOG_FAILURE(false, "drill: this is a backup of cluster %s, not of %s",
+        is_ready = KM_LOG_FAILURE(false,
+                                  "drill: this is a backup of cluster %s, not of %s; add "
+                                  "--offline, or the --context of its cluster",
                                   rehearsal->cluster, reply->cluster_status->cluster);
 
     qsort(comparison.ids, comparison.n_ids, ID_LEN, by_id);

@@ -140,7 +140,8 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
         }
     }
 
-    km_log(KM_LOG_ERROR, "drill: the token has no private key that signs with ECDSA or RSA");
+    km_log(KM_LOG_ERROR, "drill: the token has no private key that signs with ECDSA or RSA; see "
+                         "`keymoot key create --help`");
     return CLI_FAILED;
 }
 

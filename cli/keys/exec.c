@@ -62,7 +62,8 @@ static bool add_binding(struct bindings *bindings, const char *option)
         option[len + 1] == '\0')
         return KM_LOG_FAILURE(false, "--secret takes VARIABLE=NAME, not '%s'", option);
     if (find_binding(bindings, option, len))
-        return KM_LOG_FAILURE(false, "the variable %.*s is given twice", (int)len, option);
+        return KM_LOG_FAILURE(false, "the variable %.*s is given twice; remove one", (int)len,
+                              option);
 
     char *variable = strndup(option, len);
     cli_check_allocation(variable != NULL);

@@ -168,7 +168,8 @@ enum cli_exit key_file_read_certificate(const char *path, X509 **ret)
     if (code == CLI_OK) {
         *ret = decode_certificate(&content);
         if (!*ret)
-            code = KM_LOG_FAILURE(CLI_FAILED, "%s is not a certificate in PEM or DER form",
+            code = KM_LOG_FAILURE(CLI_FAILED,
+                                  "%s is not a certificate in PEM or DER form; check the path",
                                   name_of(path));
     }
 

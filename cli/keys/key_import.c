@@ -150,10 +150,13 @@ static enum cli_exit convert_key(struct pair *pair)
     pair->private_part = describe(pair->pkey, CKO_PRIVATE_KEY);
     pair->public_part = describe(pair->pkey, CKO_PUBLIC_KEY);
     if (!pair->private_part || !pair->public_part)
-        return KM_LOG_FAILURE(CLI_FAILED, "the type or curve of this %s key is not supported",
-                              EVP_PKEY_get0_type_name(pair->pkey));
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "the type or curve of this %s key is not supported; see docs/mechanisms.md",
+            EVP_PKEY_get0_type_name(pair->pkey));
     if (km_key_encode(pair->pkey, &packed) != CKR_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "the file has no complete private key");
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "the file has no complete private key; check it with `openssl pkey -check -noout`");
 
     pair->secrets = kmw__template__unpack(NULL, packed.len, packed.data);
     km_secret_free(&packed);
@@ -174,8 +177,10 @@ static enum cli_exit read_pair(const struct options *opt, struct pair *pair)
 
     code = key_file_read_certificate(opt->certificate, &pair->certificate);
     if (code == CLI_OK && X509_check_private_key(pair->certificate, pair->pkey) != 1)
-        return KM_LOG_FAILURE(CLI_FAILED, "the first certificate in %s is for another key",
-                              opt->certificate);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "the first certificate in %s is for another key; put this key's certificate first",
+            opt->certificate);
     return code;
 }
 

@@ -77,7 +77,8 @@ static enum cli_exit write_value(const char *path, const char *data, size_t len)
         return cli_options.is_json ? write_json(data, len) : write_standard_output(data, len);
 
     if (lstat(path, &st) == 0 && !S_ISREG(st.st_mode))
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot replace %s: not a regular file", path);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot replace %s: not a regular file; choose another --out", path);
     if (km_file_write(path, 0600, data, len, KM_FILE_REPLACE, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
@@ -114,8 +115,9 @@ static enum cli_exit select_field(const struct get_options *options,
     if (field)
         code = write_field(options->out, field);
     else
-        code = KM_LOG_FAILURE(CLI_FAILED, "version %u of secret '%s' has no field '%s'",
-                              value->version, options->name, options->field);
+        code =
+            KM_LOG_FAILURE(CLI_FAILED, "version %u of secret '%s' has no field '%s'; check --field",
+                           value->version, options->name, options->field);
 
     json_decref(fields);
     return code;

@@ -68,7 +68,9 @@ static enum cli_exit read_ca(struct invitation_draft *draft)
     BIO_free(file);
     draft->file.ca = identity_bio_bytes(draft->ca);
     if (draft->file.ca.len == 0 || draft->file.ca.len > CA_FILE_MAX)
-        return KM_LOG_FAILURE(CLI_CONF, "%s has no certificate, or too many", draft->conf.ca);
+        return KM_LOG_FAILURE(
+            CLI_CONF, "%s has no certificate, or too many; check it with `keymoot pki show`",
+            draft->conf.ca);
     return CLI_OK;
 }
 

@@ -239,8 +239,10 @@ static enum cli_exit create(struct setup *setup)
     size_t n_members = 0;
 
     if (setup->is_done && setup->self->id != 1)
-        return KM_LOG_FAILURE(CLI_FAILED, "server %s has joined cluster %s, which exists already",
-                              setup->self->name, setup->cluster);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "server %s has joined cluster %s, which exists already; use another machine or --dir",
+            setup->self->name, setup->cluster);
 
     enum cli_exit code = setup->is_done ? CLI_OK : create_files(setup);
     if (code == CLI_OK)

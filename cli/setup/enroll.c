@@ -451,7 +451,9 @@ static enum cli_exit find_user(struct enrollment *job)
     if (!user)
         return KM_LOG_FAILURE(CLI_USAGE, "there is no user %s; check --user", job->user);
     if (geteuid() != 0 && user->pw_uid != geteuid())
-        return KM_LOG_FAILURE(CLI_FAILED, "only root can give the key to user %s", job->user);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "only root can give the key to user %s; run this command as root",
+                              job->user);
 
     job->uid = user->pw_uid;
     job->gid = user->pw_gid;

@@ -47,7 +47,9 @@ static enum cli_exit read_certificate(struct renewal *renewal)
     free(text);
 
     if (!renewal->cert || km_identity_of(renewal->cert, &renewal->identity) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s contains no certificate of an identity", renewal->path);
+        return KM_LOG_FAILURE(
+            CLI_CONF, "%s contains no certificate of an identity; check it with `keymoot pki show`",
+            renewal->path);
     if (!renewal->identity.is_enrolled && renewal->ignores_offline)
         return CLI_OK;
     if (!renewal->identity.is_enrolled)

@@ -350,7 +350,9 @@ static enum cli_exit choose_user(struct setup *setup)
                               "or name another with --user",
                               name);
     if (geteuid() != 0 && options->user && user->pw_uid != geteuid())
-        return KM_LOG_FAILURE(CLI_FAILED, "only root can set up a server for user %s", name);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "only root can set up a server for user %s; run this command as root",
+                              name);
     if (setup_uses_systemd(setup) && strcmp(name, SERVICE_USER) != 0)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "keymootd.service runs as user " SERVICE_USER ", who could not read "

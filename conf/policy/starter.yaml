@@ -4,8 +4,8 @@
 #   keymoot policy check policy.yaml
 #   keymoot policy apply policy.yaml
 #
-# A request is denied unless a rule allows it, and forbid wins over allow. A rule can never allow
-# more than the role in the caller's certificate. docs/policy.md describes every key.
+# A request is denied unless a rule allows it, and forbid wins over allow. No
+# rule allows more than the role in a certificate. See docs/policy.md.
 format: 1
 
 # Names for sets of identities, for use in "who".
@@ -13,8 +13,8 @@ format: 1
 #  web: [client/web-*]
 
 rules:
-  # Operators run the servers: membership, backups, HSMs and the master key. They can also suspend
-  # a key in an emergency.
+  # Operators run the servers: membership, backups, HSMs and the master key.
+  # They can also suspend a key in an emergency.
   - {id: operators, who: operator/*, allow: all}
 
   # Officers govern the policy, identities, tokens, key states and alerts.
@@ -23,10 +23,10 @@ rules:
   # Auditors read the audit log, the policy and the lists. They change nothing.
   - {id: auditors, who: auditor/*, allow: all}
 
-  # Each application can create tokens, and do everything in the tokens that it owns.
+  # Each application can create tokens, and do everything in those it owns.
   - {id: own-tokens, who: client/*, allow: all, owner_only: true}
 
-  # To share a token, name the applications and the actions. They also need the token's PIN.
+  # To share a token, name applications and actions. They also need its PIN.
   #- {id: web-signs, who: web, allow: [sign], token: web}
 
 # Legacy algorithms are off unless they are listed here.

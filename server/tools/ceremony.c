@@ -262,7 +262,7 @@ static bool read_fingerprint(struct work *w, const char *name, char ret[KM_HSM_F
     return false;
 }
 
-/* Returns the source of the SO PIN: --so-pin, or else a prompt on the terminal. NULL if there is
+/* Returns the source of the SO PIN: --so-pin-file, or a prompt on the terminal. NULL if there is
  * neither. */
 static const char *so_pin(struct work *w)
 {
@@ -424,6 +424,8 @@ static int check_token(struct work *w)
 
 /* --- status --- */
 
+#define STATUS_INDENT 9
+
 static int status(struct work *w)
 {
     w->is_online = km_cluster_keysets_read(&w->conf, true /* with_peers */, &w->cluster);
@@ -433,16 +435,16 @@ static int status(struct work *w)
         return EXIT_FAILURE;
 
     const Kmw__HsmStatus *hsm = reply->hsm_check;
-    km_print(stdout, "server   %s: its HSM is %s%s%s\n", w->conf.name, hsm->state,
-             hsm->reason[0] ? ": " : "", hsm->reason);
+    km_print_hanging(stdout, STATUS_INDENT, "server   %s: its HSM is %s%s%s\n", w->conf.name,
+                     hsm->state, hsm->reason[0] ? ": " : "", hsm->reason);
     if (hsm->n_sets > 0) { /* otherwise the HSM was never reached */
-        km_print(stdout, "token    %s, serial %s (%s), %s mode\n", hsm->token, hsm->serial,
-                 hsm->model, hsm->mode);
+        km_print_hanging(stdout, STATUS_INDENT, "token    %s, serial %s (%s), %s mode\n",
+                         hsm->token, hsm->serial, hsm->model, hsm->mode);
         printf("key sets %u, the newest is %u", hsm->n_sets, hsm->newest_set);
         if (hsm->records_to_rewrap > 0)
             printf("; %" PRIu64 " keys are still under older ones", hsm->records_to_rewrap);
-        printf("\nloaded   %" PRIu64 " keys; the HSM process was restarted %u times\n",
-               hsm->keys_loaded, hsm->restarts);
+        printf("\nloaded   %" PRIu64 " key%s\nrestarts %u, of the HSM process\n", hsm->keys_loaded,
+               hsm->keys_loaded == 1 ? "" : "s", hsm->restarts);
     }
 
     struct km_keyset_list held;
@@ -458,10 +460,13 @@ static int status(struct work *w)
                   hsm->peers_up, hsm->peers_unavailable, hsm->min_hsms);
 
     if (hsm->peers_up + hsm->peers_unavailable == 0)
-        printf("others   none: new keys are not checked on a second HSM, and are lost if this one "
-               "fails\n");
+        km_print_hanging(
+            stdout, STATUS_INDENT,
+            "others   none: new keys are not checked on a second HSM, and are lost if this one "
+            "fails\n");
     else
-        printf(
+        km_print_hanging(
+            stdout, STATUS_INDENT,
             "others   %u of %u available; a new key must work on %u HSMs, including this one%s\n",
             hsm->peers_up, hsm->peers_up + hsm->peers_unavailable, hsm->min_hsms,
             hsm->peers_up + 1 < hsm->min_hsms ? ": no keys can be created now" : "");

@@ -123,14 +123,15 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
     return is_answered;
 }
 
+/* Continues the line of `set`. */
 static void print_holders(const struct km_cluster_keysets *cluster,
                           const struct km_keyset_list *held, const struct km_keyset_info *set)
 {
-    printf("; %s this HSM", km_keyset_list_has(held, set) ? "in" : "not in");
+    printf("; %s this HSM\n", km_keyset_list_has(held, set) ? "in" : "not in");
     for (size_t i = 0; i < cluster->n_peers && !set->is_retired; i++)
         if (!km_keyset_list_has(&cluster->peers[i].sets, set))
-            printf("; not confirmed by %s (%s)", cluster->peers[i].server, cluster->peers[i].state);
-    putchar('\n');
+            printf("         not confirmed by %s (%s)\n", cluster->peers[i].server,
+                   cluster->peers[i].state);
 }
 
 void km_cluster_keysets_print(const struct km_cluster_keysets *cluster,
@@ -143,9 +144,9 @@ void km_cluster_keysets_print(const struct km_cluster_keysets *cluster,
         const struct km_keyset_info *set = &listed->sets[i];
         const char *status = i + 1 == listed->n ? "current" : "old";
 
-        printf("set %-4u %s %s, %" PRIu64 " keys", set->number,
+        printf("set %-4u %s %s, %" PRIu64 " key%s", set->number,
                km_keyset_fingerprint(set, fingerprint), set->is_retired ? "retired" : status,
-               set->records);
+               set->records, set->records == 1 ? "" : "s");
         km_result_append("key_sets", "number=%u fingerprint=%s state=%s is_held=%d keys=%" PRIu64,
                          set->number, fingerprint, set->is_retired ? "retired" : status,
                          km_keyset_list_has(held, set), set->records);

@@ -97,7 +97,7 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "did you mean \`keymoot key destroy\`?" key delete www
     expect 2 "did you mean \`keymoot cluster transfer-leader\`?" cluster transfer
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
-    expect 2 "--dir is missing" pki init --cluster prod
+    expect 2 "--ca-dir is missing" pki init --cluster prod
     expect 2 "CLUSTER, --server, --zone and --host are missing" cluster create
     expect 2 "--client-config, --token and --pin-file" drill kill-leader --token web
     expect 2 "'web-1' has no role" pki issue web-1 --dir "$pki"
@@ -108,8 +108,8 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "--out is given twice" pki master-key -o a --out b
     expect 2 "ID takes a number" alerts clear first
     expect 2 "--dir needs a value: DIR" pki init --cluster prod --dir
-    expect 2 "--dir is empty" pki init --cluster prod --dir ''
-    expect 2 "--dir is given twice" pki init --cluster prod --dir a --dir=b
+    expect 2 "--ca-dir is empty" pki init --cluster prod --dir ''
+    expect 2 "--ca-dir is given twice" pki init --cluster prod --dir a --dir=b
     expect 2 "--force takes no value" pki init --force=yes
     expect 2 "unexpected argument 'extra'" pki master-key extra
     expect 2 "unexpected argument '--force'" pki master-key -- --force

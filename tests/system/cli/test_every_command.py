@@ -28,11 +28,13 @@ ALL = COMMANDS - {"keymootd"}
 PRINT_DATA = {"encrypt", "decrypt", "exec"}
 PRINT_LINES = {"audit tail", "audit search", "audit export", "audit checkpoint"}
 SERVE = {"agent", "console"}
+NEVER_WAIT = {"context add", "console"}
+WAITING = "keymoot: waiting for "
 COLUMNS = 80
 
 # These print records, text to paste, the servers' own words, or a prompt that gets no echo here.
 HAS_LONG_LINES = re.compile(
-    r"(audit|drill) .*|.* (status|metrics)|(pki|policy) show|backup|doctor|hsm sponsor"
+    r"(audit|drill) .*|(?!hsm).* (status|metrics)|(pki|policy) show|backup|doctor|hsm sponsor"
 )
 
 OPERATOR = "--config operator.conf"
@@ -71,6 +73,7 @@ class Walk:
             output = self.check(command, words, fields, status, stdin)
             self.assertNotRegex(output, SANITIZER_REPORT)
         self.walked.add(command)
+        self.last_lines[command] = line
         return output
 
     @contextlib.contextmanager
@@ -98,6 +101,7 @@ class Walk:
 
     def test_every_command(self):
         self.failures = []
+        self.last_lines = {}
         self.cluster = self.start_cluster(3, hsm=True)
         self.enterContext(contextlib.chdir(self.cluster.directory))
         self.host = self.cluster.servers[0].address[0]
@@ -219,8 +223,10 @@ class Walk:
 
         # The defaults would hit the machine's own server instead of this one.
         self.step(f"drill fill-disk b {load} --start true {OPERATOR}", status=4)
-        line = f"drill kill-server b {load} --run eval --check true --stop true --yes {OPERATOR}"
-        self.assertIn("add --start", self.step(line, status=4))
+        Path("b.pid").write_text(str(self.cluster.servers[1].process.pid))
+        commands = "--run eval --check true --pid-file b.pid --module none"
+        output = self.step(f"drill kill-server b {load} {commands} --yes {OPERATOR}", status=4)
+        self.assertRegex(output, "(?m)^this server does not run as")
 
         # This is refused because the servers share a machine.
         self.step(f"drill partition-zone b {load} --dry-run {OPERATOR}", status=4)
@@ -366,6 +372,7 @@ class ForScripts(Walk, ClusterTest):
             self.assertEqual(base64.b64decode(result["value_base64"]), value)
             self.assertEqual(result.get("value"), text)
         assert_one_error_with_a_remedy(f"rewrap --json {CLIENT}".split())
+        assert_one_error_with_a_remedy(f"audit export --out /dev/stdout --json {OFFICER}".split())
 
     def backups(self):
         super().backups()
@@ -378,18 +385,46 @@ class ForScripts(Walk, ClusterTest):
 
 @pytest.mark.program("pkcs11-tool")
 class InATerminal(Walk, ClusterTest):
-    def check(self, command, words, fields, status, stdin):
+    def start_on_screen(self, words, stdin):
         screen, terminal = pty.openpty()
         termios.tcsetwinsize(terminal, (24, COLUMNS))
         process = self.start(words, stdin, terminal, terminal)
         os.close(terminal)
+        return process, screen
 
+    def read_screen(self, process, screen, last_words):
+        """Returns the output. Ends the process at `last_words`, unless that is false."""
         output = ""
         with open(screen, errors="replace") as lines, contextlib.suppress(OSError):  # at the end
             for line in lines:
                 output += line
-                if command in SERVE and "http://" in line:
+                if last_words and last_words in line:
                     process.terminate()
+        return output
+
+    def disasters(self):
+        a, b, c = self.cluster.servers
+        with a.paused(), b.paused(), c.paused():
+            self.check_waits()
+        super().disasters()
+
+    def check_waits(self):
+        """Repeats each command that asks the cluster, while no server answers."""
+        for name in "d.invitation", "web.invitation":
+            Path(name).unlink(missing_ok=True)
+
+        started = {
+            line: self.start_on_screen(line.replace("--out ", "--out new-").split(), self.share)
+            for command, line in self.last_lines.items()
+            if re.search(r"--config (operator|officer|app)", line) and command not in NEVER_WAIT
+        }
+        for line, (process, screen) in started.items():
+            with self.noting_failure(line), process:
+                self.assertIn(WAITING, self.read_screen(process, screen, WAITING))
+
+    def check(self, command, words, fields, status, stdin):
+        process, screen = self.start_on_screen(words, stdin)
+        output = self.read_screen(process, screen, command in SERVE and "http://")
         self.assertEqual(process.wait(), status, output)
         self.assertNotIn("\x1b", output)
 
