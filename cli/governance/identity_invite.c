@@ -70,14 +70,7 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
     if (pid < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    /* No token has these PINs after a refusal, and the files would stop the next attempt. */
     int status = cli_wait(pid);
-    if (status == CLI_REFUSED) {
-        unlink(opt->new_pin_file);
-        unlink(opt->new_so_pin_file);
-        fputs("Removed the new PIN files.\n", stderr);
-    }
-
     return status < 0 ? CLI_FAILED : (enum cli_exit)status;
 }
 

@@ -51,10 +51,6 @@ class Contexts(BootstrapTest):
 
     def check_the_invitation(self):
         self.refuse("no token 'web'", f"{INVITE} --token web")
-        short = self.directory / "short.pin"
-        short.touch(0o600)
-        short.write_text("1")
-        self.refuse("Removed", f"{INVITE} --token web --create-token --pin-file {short}")
         self.succeed(f"{INVITE} --token web --create-token")
         self.refuse("exists already", f"{INVITE} --token web --create-token")
         self.refuse("exists already", f"{INVITE} --token web --create-token --pin-file new.pin")
