@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The mechanism parameters of PKCS #11 up to v3.2, except those of historical mechanisms. Included
- * by cryptoki.h.
+ * The parameters of the PKCS #11 mechanisms that keymoot supports. Included by cryptoki.h.
  */
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
 #define KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
@@ -48,42 +47,12 @@ typedef struct CK_KEY_DERIVATION_STRING_DATA {
     CK_ULONG ulLen;
 } CK_KEY_DERIVATION_STRING_DATA;
 
-typedef struct CK_DES_CBC_ENCRYPT_DATA_PARAMS {
-    CK_BYTE iv[8];
-    CK_BYTE_PTR pData;
-    CK_ULONG length;
-} CK_DES_CBC_ENCRYPT_DATA_PARAMS;
-
 typedef struct CK_AES_CBC_ENCRYPT_DATA_PARAMS {
     CK_BYTE iv[16];
     CK_BYTE_PTR pData;
     CK_ULONG length;
 } CK_AES_CBC_ENCRYPT_DATA_PARAMS;
 
-typedef struct CK_OTP_PARAM {
-    CK_OTP_PARAM_TYPE type;
-    CK_VOID_PTR pValue;
-    CK_ULONG ulValueLen;
-} CK_OTP_PARAM;
-
-typedef struct CK_OTP_PARAMS {
-    CK_OTP_PARAM *pParams;
-    CK_ULONG ulCount;
-} CK_OTP_PARAMS;
-
-typedef struct CK_OTP_SIGNATURE_INFO {
-    CK_OTP_PARAM *pParams;
-    CK_ULONG ulCount;
-} CK_OTP_SIGNATURE_INFO;
-
-typedef CK_RSA_PKCS_PSS_PARAMS *CK_RSA_PKCS_PSS_PARAMS_PTR;
-typedef CK_RSA_PKCS_OAEP_PARAMS *CK_RSA_PKCS_OAEP_PARAMS_PTR;
-typedef CK_AES_CTR_PARAMS *CK_AES_CTR_PARAMS_PTR;
-typedef CK_GCM_PARAMS *CK_GCM_PARAMS_PTR;
-typedef CK_ECDH1_DERIVE_PARAMS *CK_ECDH1_DERIVE_PARAMS_PTR;
-typedef CK_KEY_DERIVATION_STRING_DATA *CK_KEY_DERIVATION_STRING_DATA_PTR;
-typedef CK_DES_CBC_ENCRYPT_DATA_PARAMS *CK_DES_CBC_ENCRYPT_DATA_PARAMS_PTR;
-typedef CK_AES_CBC_ENCRYPT_DATA_PARAMS *CK_AES_CBC_ENCRYPT_DATA_PARAMS_PTR;
 #endif
 
 /* --- AES and ChaCha20 --- */
@@ -145,12 +114,6 @@ typedef struct CK_CHACHA20_PARAMS {
     CK_ULONG ulNonceBits;
 } CK_CHACHA20_PARAMS;
 
-typedef struct CK_SALSA20_PARAMS {
-    CK_BYTE_PTR pBlockCounter;
-    CK_BYTE_PTR pNonce;
-    CK_ULONG ulNonceBits;
-} CK_SALSA20_PARAMS;
-
 typedef struct CK_SALSA20_CHACHA20_POLY1305_PARAMS {
     CK_BYTE_PTR pNonce;
     CK_ULONG ulNonceLen;
@@ -164,21 +127,7 @@ typedef struct CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS {
     CK_BYTE_PTR pTag;
 } CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS;
 
-typedef CK_CHACHA20_PARAMS *CK_CHACHA20_PARAMS_PTR;
-typedef CK_SALSA20_PARAMS *CK_SALSA20_PARAMS_PTR;
-typedef CK_SALSA20_CHACHA20_POLY1305_PARAMS *CK_SALSA20_CHACHA20_POLY1305_PARAMS_PTR;
-typedef CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS *CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS_PTR;
 #endif
-
-typedef CK_GCM_PARAMS CK_AES_GCM_PARAMS;
-typedef CK_CCM_PARAMS CK_AES_CCM_PARAMS;
-typedef CK_GCM_MESSAGE_PARAMS *CK_GCM_MESSAGE_PARAMS_PTR;
-typedef CK_GCM_WRAP_PARAMS *CK_GCM_WRAP_PARAMS_PTR;
-typedef CK_CCM_PARAMS *CK_CCM_PARAMS_PTR;
-typedef CK_CCM_MESSAGE_PARAMS *CK_CCM_MESSAGE_PARAMS_PTR;
-typedef CK_CCM_WRAP_PARAMS *CK_CCM_WRAP_PARAMS_PTR;
-typedef CK_MAC_GENERAL_PARAMS *CK_MAC_GENERAL_PARAMS_PTR;
-typedef CK_EXTRACT_PARAMS *CK_EXTRACT_PARAMS_PTR;
 
 /* --- signatures --- */
 
@@ -201,80 +150,12 @@ typedef struct CK_HASH_SIGN_ADDITIONAL_CONTEXT {
     CK_MECHANISM_TYPE hash;
 } CK_HASH_SIGN_ADDITIONAL_CONTEXT;
 
-typedef struct CK_DSA_PARAMETER_GEN_PARAM {
-    CK_MECHANISM_TYPE hash;
-    CK_BYTE_PTR pSeed;
-    CK_ULONG ulSeedLen;
-    CK_ULONG ulIndex;
-} CK_DSA_PARAMETER_GEN_PARAM;
-
-typedef struct CK_CMS_SIG_PARAMS {
-    CK_OBJECT_HANDLE certificateHandle;
-    CK_MECHANISM *pSigningMechanism;
-    CK_MECHANISM *pDigestMechanism;
-    CK_UTF8CHAR_PTR pContentType;
-    CK_BYTE_PTR pRequestedAttributes;
-    CK_ULONG ulRequestedAttributesLen;
-    CK_BYTE_PTR pRequiredAttributes;
-    CK_ULONG ulRequiredAttributesLen;
-} CK_CMS_SIG_PARAMS;
-
-typedef CK_EDDSA_PARAMS *CK_EDDSA_PARAMS_PTR;
-typedef CK_SIGN_ADDITIONAL_CONTEXT *CK_SIGN_ADDITIONAL_CONTEXT_PTR;
-typedef CK_HASH_SIGN_ADDITIONAL_CONTEXT *CK_HASH_SIGN_ADDITIONAL_CONTEXT_PTR;
-
-/* --- key agreement and wrapping --- */
-
-typedef struct CK_ECDH2_DERIVE_PARAMS {
-    CK_EC_KDF_TYPE kdf;
-    CK_ULONG ulSharedDataLen;
-    CK_BYTE_PTR pSharedData;
-    CK_ULONG ulPublicDataLen;
-    CK_BYTE_PTR pPublicData;
-    CK_ULONG ulPrivateDataLen;
-    CK_OBJECT_HANDLE hPrivateData;
-    CK_ULONG ulPublicDataLen2;
-    CK_BYTE_PTR pPublicData2;
-} CK_ECDH2_DERIVE_PARAMS;
-
-typedef struct CK_ECMQV_DERIVE_PARAMS {
-    CK_EC_KDF_TYPE kdf;
-    CK_ULONG ulSharedDataLen;
-    CK_BYTE_PTR pSharedData;
-    CK_ULONG ulPublicDataLen;
-    CK_BYTE_PTR pPublicData;
-    CK_ULONG ulPrivateDataLen;
-    CK_OBJECT_HANDLE hPrivateData;
-    CK_ULONG ulPublicDataLen2;
-    CK_BYTE_PTR pPublicData2;
-    CK_OBJECT_HANDLE publicKey;
-} CK_ECMQV_DERIVE_PARAMS;
-
-typedef struct CK_X9_42_DH1_DERIVE_PARAMS {
-    CK_X9_42_DH_KDF_TYPE kdf;
-    CK_ULONG ulOtherInfoLen;
-    CK_BYTE_PTR pOtherInfo;
-    CK_ULONG ulPublicDataLen;
-    CK_BYTE_PTR pPublicData;
-} CK_X9_42_DH1_DERIVE_PARAMS;
-
-typedef struct CK_ECDH_AES_KEY_WRAP_PARAMS {
-    CK_ULONG ulAESKeyBits;
-    CK_EC_KDF_TYPE kdf;
-    CK_ULONG ulSharedDataLen;
-    CK_BYTE_PTR pSharedData;
-} CK_ECDH_AES_KEY_WRAP_PARAMS;
+/* --- key wrapping --- */
 
 typedef struct CK_RSA_AES_KEY_WRAP_PARAMS {
     CK_ULONG ulAESKeyBits;
     CK_RSA_PKCS_OAEP_PARAMS *pOAEPParams;
 } CK_RSA_AES_KEY_WRAP_PARAMS;
-
-typedef CK_ECDH2_DERIVE_PARAMS *CK_ECDH2_DERIVE_PARAMS_PTR;
-typedef CK_ECMQV_DERIVE_PARAMS *CK_ECMQV_DERIVE_PARAMS_PTR;
-typedef CK_X9_42_DH1_DERIVE_PARAMS *CK_X9_42_DH1_DERIVE_PARAMS_PTR;
-typedef CK_ECDH_AES_KEY_WRAP_PARAMS *CK_ECDH_AES_KEY_WRAP_PARAMS_PTR;
-typedef CK_RSA_AES_KEY_WRAP_PARAMS *CK_RSA_AES_KEY_WRAP_PARAMS_PTR;
 
 /* --- key derivation --- */
 
@@ -355,120 +236,5 @@ typedef struct CK_PKCS5_PBKD2_PARAMS2 {
     CK_UTF8CHAR_PTR pPassword;
     CK_ULONG ulPasswordLen;
 } CK_PKCS5_PBKD2_PARAMS2;
-
-typedef struct CK_PBE_PARAMS {
-    CK_BYTE_PTR pInitVector;
-    CK_UTF8CHAR_PTR pPassword;
-    CK_ULONG ulPasswordLen;
-    CK_BYTE_PTR pSalt;
-    CK_ULONG ulSaltLen;
-    CK_ULONG ulIteration;
-} CK_PBE_PARAMS;
-
-typedef struct CK_IKE2_PRF_PLUS_DERIVE_PARAMS {
-    CK_MECHANISM_TYPE prfMechanism;
-    CK_BBOOL bHasSeedKey;
-    CK_OBJECT_HANDLE hSeedKey;
-    CK_BYTE_PTR pSeedData;
-    CK_ULONG ulSeedDataLen;
-} CK_IKE2_PRF_PLUS_DERIVE_PARAMS;
-
-typedef struct CK_IKE_PRF_DERIVE_PARAMS {
-    CK_MECHANISM_TYPE prfMechanism;
-    CK_BBOOL bDataAsKey;
-    CK_BBOOL bRekey;
-    CK_BYTE_PTR pNi;
-    CK_ULONG ulNiLen;
-    CK_BYTE_PTR pNr;
-    CK_ULONG ulNrLen;
-    CK_OBJECT_HANDLE hNewKey;
-} CK_IKE_PRF_DERIVE_PARAMS;
-
-typedef struct CK_IKE1_PRF_DERIVE_PARAMS {
-    CK_MECHANISM_TYPE prfMechanism;
-    CK_BBOOL bHasPrevKey;
-    CK_OBJECT_HANDLE hKeygxy;
-    CK_OBJECT_HANDLE hPrevKey;
-    CK_BYTE_PTR pCKYi;
-    CK_ULONG ulCKYiLen;
-    CK_BYTE_PTR pCKYr;
-    CK_ULONG ulCKYrLen;
-    CK_BYTE keyNumber;
-} CK_IKE1_PRF_DERIVE_PARAMS;
-
-typedef struct CK_IKE1_EXTENDED_DERIVE_PARAMS {
-    CK_MECHANISM_TYPE prfMechanism;
-    CK_BBOOL bHasKeygxy;
-    CK_OBJECT_HANDLE hKeygxy;
-    CK_BYTE_PTR pExtraData;
-    CK_ULONG ulExtraDataLen;
-} CK_IKE1_EXTENDED_DERIVE_PARAMS;
-
-typedef CK_HKDF_PARAMS *CK_HKDF_PARAMS_PTR;
-typedef CK_PRF_DATA_PARAM *CK_PRF_DATA_PARAM_PTR;
-typedef CK_SP800_108_COUNTER_FORMAT *CK_SP800_108_COUNTER_FORMAT_PTR;
-typedef CK_SP800_108_DKM_LENGTH_FORMAT *CK_SP800_108_DKM_LENGTH_FORMAT_PTR;
-typedef CK_DERIVED_KEY *CK_DERIVED_KEY_PTR;
-typedef CK_SP800_108_KDF_PARAMS *CK_SP800_108_KDF_PARAMS_PTR;
-typedef CK_SP800_108_FEEDBACK_KDF_PARAMS *CK_SP800_108_FEEDBACK_KDF_PARAMS_PTR;
-typedef CK_PKCS5_PBKD2_PARAMS *CK_PKCS5_PBKD2_PARAMS_PTR;
-typedef CK_PKCS5_PBKD2_PARAMS2 *CK_PKCS5_PBKD2_PARAMS2_PTR;
-typedef CK_PBE_PARAMS *CK_PBE_PARAMS_PTR;
-
-/* --- TLS --- */
-
-typedef struct CK_SSL3_RANDOM_DATA {
-    CK_BYTE_PTR pClientRandom;
-    CK_ULONG ulClientRandomLen;
-    CK_BYTE_PTR pServerRandom;
-    CK_ULONG ulServerRandomLen;
-} CK_SSL3_RANDOM_DATA;
-
-typedef struct CK_SSL3_KEY_MAT_OUT {
-    CK_OBJECT_HANDLE hClientMacSecret;
-    CK_OBJECT_HANDLE hServerMacSecret;
-    CK_OBJECT_HANDLE hClientKey;
-    CK_OBJECT_HANDLE hServerKey;
-    CK_BYTE_PTR pIVClient;
-    CK_BYTE_PTR pIVServer;
-} CK_SSL3_KEY_MAT_OUT;
-
-typedef struct CK_TLS12_MASTER_KEY_DERIVE_PARAMS {
-    CK_SSL3_RANDOM_DATA RandomInfo;
-    CK_VERSION *pVersion;
-    CK_MECHANISM_TYPE prfHashMechanism;
-} CK_TLS12_MASTER_KEY_DERIVE_PARAMS;
-
-typedef struct CK_TLS12_EXTENDED_MASTER_KEY_DERIVE_PARAMS {
-    CK_MECHANISM_TYPE prfHashMechanism;
-    CK_BYTE_PTR pSessionHash;
-    CK_ULONG ulSessionHashLen;
-    CK_VERSION *pVersion;
-} CK_TLS12_EXTENDED_MASTER_KEY_DERIVE_PARAMS;
-
-typedef struct CK_TLS12_KEY_MAT_PARAMS {
-    CK_ULONG ulMacSizeInBits;
-    CK_ULONG ulKeySizeInBits;
-    CK_ULONG ulIVSizeInBits;
-    CK_BBOOL bIsExport;
-    CK_SSL3_RANDOM_DATA RandomInfo;
-    CK_SSL3_KEY_MAT_OUT *pReturnedKeyMaterial;
-    CK_MECHANISM_TYPE prfHashMechanism;
-} CK_TLS12_KEY_MAT_PARAMS;
-
-typedef struct CK_TLS_KDF_PARAMS {
-    CK_MECHANISM_TYPE prfMechanism;
-    CK_BYTE_PTR pLabel;
-    CK_ULONG ulLabelLength;
-    CK_SSL3_RANDOM_DATA RandomInfo;
-    CK_BYTE_PTR pContextData;
-    CK_ULONG ulContextDataLength;
-} CK_TLS_KDF_PARAMS;
-
-typedef struct CK_TLS_MAC_PARAMS {
-    CK_MECHANISM_TYPE prfHashMechanism;
-    CK_ULONG ulMacLength;
-    CK_ULONG ulServerOrClient;
-} CK_TLS_MAC_PARAMS;
 
 #endif
