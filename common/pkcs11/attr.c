@@ -496,8 +496,7 @@ static CK_RV nested_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
     memcpy(out->pValue, elements, t->n_attrs * sizeof(CK_ATTRIBUTE));
 
 out:
-    if (t)
-        kmw__template__free_unpacked(t, NULL);
+    kmw__template__free_unpacked(t, NULL);
     return rv;
 }
 

@@ -156,8 +156,7 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
                          pulCiphertextLen, phKey);
 
 out:
-    if (template)
-        kmw__template__free_unpacked(template, NULL);
+    kmw__template__free_unpacked(template, NULL);
     km_input_key_fini(&kem_key);
     kmw__mechanism__free_unpacked(param, NULL);
     return rv;
@@ -196,8 +195,7 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     }
 
     km_input_key_fini(&kem_key);
-    if (op.template_)
-        kmw__template__free_unpacked(op.template_, NULL);
+    kmw__template__free_unpacked(op.template_, NULL);
     kmw__mechanism__free_unpacked(op.mechanism, NULL);
     return rv;
 }

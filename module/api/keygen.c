@@ -50,8 +50,7 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
 out:
     km_wipe(op.mechanism->password.data, op.mechanism->password.len);
     kmw__mechanism__free_unpacked(op.mechanism, NULL);
-    if (op.template_)
-        kmw__template__free_unpacked(op.template_, NULL);
+    kmw__template__free_unpacked(op.template_, NULL);
     return rv;
 }
 
@@ -94,9 +93,7 @@ CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
         rv = generate_pair(session, &op, phPublicKey, phPrivateKey);
 
     kmw__mechanism__free_unpacked(op.mechanism, NULL);
-    if (op.public_template)
-        kmw__template__free_unpacked(op.public_template, NULL);
-    if (op.private_template)
-        kmw__template__free_unpacked(op.private_template, NULL);
+    kmw__template__free_unpacked(op.public_template, NULL);
+    kmw__template__free_unpacked(op.private_template, NULL);
     return rv;
 }

@@ -65,8 +65,7 @@ static CK_RV leave_message(struct km_operation *op, CK_RV rv)
 {
     CK_RV reset_rv = km_message_reset(op);
 
-    if (op->param)
-        kmw__mechanism__free_unpacked(op->param, NULL);
+    kmw__mechanism__free_unpacked(op->param, NULL);
     op->param = NULL;
     return rv == CKR_OK ? reset_rv : rv;
 }

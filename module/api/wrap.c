@@ -198,8 +198,7 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
 
     km_input_key_fini(&key);
     km_input_key_fini(&wrapping_key);
-    if (w.param)
-        kmw__mechanism__free_unpacked(w.param, NULL);
+    kmw__mechanism__free_unpacked(w.param, NULL);
     return rv;
 }
 
@@ -261,10 +260,8 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     }
 
     km_input_key_fini(&wrapping_key);
-    if (op.template_)
-        kmw__template__free_unpacked(op.template_, NULL);
-    if (w.param)
-        kmw__mechanism__free_unpacked(w.param, NULL);
+    kmw__template__free_unpacked(op.template_, NULL);
+    kmw__mechanism__free_unpacked(w.param, NULL);
     return rv;
 }
 

@@ -182,8 +182,7 @@ void km_login_ended(struct km_token_entry *token)
 
 void km_find_end(struct km_find *find)
 {
-    if (find->template)
-        kmw__template__free_unpacked(find->template, NULL);
+    kmw__template__free_unpacked(find->template, NULL);
     free(find->handles);
     *find = (struct km_find){0};
 }

@@ -49,8 +49,7 @@ CK_RV km_input_key_init(struct km_session *session, CK_OBJECT_HANDLE handle, CK_
 
 void km_input_key_fini(struct km_input_key *key)
 {
-    if (key->attributes)
-        kmw__template__free_unpacked(key->attributes, NULL);
+    kmw__template__free_unpacked(key->attributes, NULL);
     km_cached_object_unref(key->cached);
 }
 

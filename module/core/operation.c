@@ -34,8 +34,7 @@ void km_operation_end(struct km_operation *op)
 {
     enum km_operation_kind kind = op->kind;
 
-    if (op->param)
-        kmw__mechanism__free_unpacked(op->param, NULL);
+    kmw__mechanism__free_unpacked(op->param, NULL);
     km_cached_object_unref(op->key);
     EVP_PKEY_free(op->public_key);
     EVP_MD_CTX_free(op->digest);

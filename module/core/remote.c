@@ -69,8 +69,7 @@ void km_remote_after_fork(void)
 
 void km_reply_free(Kmw__Reply *reply)
 {
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
 }
 
 Kmw__Key km_remote_key(const struct km_cached_object *cached)

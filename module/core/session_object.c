@@ -416,8 +416,7 @@ CK_RV km_session_object_template(const Kmw__Object *source, const Kmw__Template 
     }
 
 out:
-    if (template)
-        kmw__template__free_unpacked(template, NULL);
+    kmw__template__free_unpacked(template, NULL);
     kmw__object__free_unpacked(changed, NULL);
     return rv;
 }

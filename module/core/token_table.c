@@ -115,8 +115,7 @@ void km_token_table_forget(void)
     for (size_t i = 0; i < km_token_table.n_tokens; i++) {
         struct km_token_entry *token = km_token_table.tokens[i];
 
-        if (token->info)
-            kmw__token_info__free_unpacked(token->info, NULL);
+        kmw__token_info__free_unpacked(token->info, NULL);
         token->info = NULL;
         token->is_listed = false;
         token->has_fetched_mechanisms = false;
@@ -153,8 +152,7 @@ CK_RV km_token_table_merge(Kmw__TokenListReply *list)
         memcpy(token->id, info->id.data, KM_ID_LEN);
         token->is_free = false;
         token->is_listed = true;
-        if (token->info)
-            kmw__token_info__free_unpacked(token->info, NULL);
+        kmw__token_info__free_unpacked(token->info, NULL);
 
         token->info = info;
         list->tokens[i] = NULL; /* protobuf-c skips NULL entries when it frees the list */

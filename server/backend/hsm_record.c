@@ -28,8 +28,7 @@ unsigned km_hsm_set_of(const Kml__Object *object)
     Kmh__Seal *seal = km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
     unsigned set = seal ? seal->set : 0;
 
-    if (seal)
-        kmh__seal__free_unpacked(seal, NULL);
+    kmh__seal__free_unpacked(seal, NULL);
     return set;
 }
 

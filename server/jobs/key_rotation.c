@@ -105,8 +105,7 @@ static void send_request(struct round *round, const struct km_object *object, Km
                        km_hex_encode(object->id, KM_ID_LEN, id, sizeof(id)), round->token->label,
                        reply ? reply->reason : "out of memory");
 
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
 }
 
 static void rotate_key(struct round *round, const struct km_object *object, uint32_t newest)

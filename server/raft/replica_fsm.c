@@ -68,8 +68,7 @@ void km_fsm_run_completions(struct km_replica *replica)
         struct km_applied_result *applied = replica->applied_results;
 
         replica->applied_results = applied->next;
-        if (applied->result)
-            kml__result__free_unpacked(applied->result, NULL);
+        kml__result__free_unpacked(applied->result, NULL);
         free(applied);
     }
 }

@@ -24,10 +24,8 @@ void km_proposal_free(struct km_proposal *proposal)
 {
     if (!proposal)
         return;
-    if (proposal->command)
-        kml__command__free_unpacked(proposal->command, NULL);
-    if (proposal->result)
-        kml__result__free_unpacked(proposal->result, NULL);
+    kml__command__free_unpacked(proposal->command, NULL);
+    kml__result__free_unpacked(proposal->result, NULL);
 
     free(proposal);
 }
@@ -538,8 +536,7 @@ static void post(struct km_replica *replica, Kml__Command *command, bool waits_f
     if (!request || !proposal || !command) {
         free(request);
         free(proposal);
-        if (command)
-            kml__command__free_unpacked(command, NULL);
+        kml__command__free_unpacked(command, NULL);
 
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;

@@ -42,8 +42,7 @@ static struct waiter *waiter_new(void)
 
 static void waiter_free(struct waiter *waiter)
 {
-    if (waiter->result)
-        kml__result__free_unpacked(waiter->result, NULL);
+    kml__result__free_unpacked(waiter->result, NULL);
     pthread_cond_destroy(&waiter->cond);
     pthread_mutex_destroy(&waiter->lock);
     free(waiter);

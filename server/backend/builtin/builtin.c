@@ -396,8 +396,7 @@ static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
     km_key_cache_evict(cache, object);
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN && !metadata->is_session)
         km_key_cache_evict_descendants(cache, metadata->id.data);
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
 }
 
 static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,

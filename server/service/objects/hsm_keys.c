@@ -117,8 +117,7 @@ static bool is_committed(const Kml__Object *object, const ProtobufCBinaryData *i
 
     for (size_t i = 0; i < n_ids && !is_committed; i++)
         is_committed = km_bytes_equal(ids[i], metadata->id);
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return is_committed;
 }
 

@@ -68,8 +68,7 @@ uint64_t km_schedule_base_ms(struct km_store *store, const struct km_object *obj
         if (series->versions[i]->n_ids > 0 && !series->versions[i]->is_prepared)
             created_ms = series->versions[i]->created_ms;
 
-    if (series)
-        kml__series__free_unpacked(series, NULL);
+    kml__series__free_unpacked(series, NULL);
     return created_ms;
 }
 

@@ -50,8 +50,7 @@ static bool is_nested_valid(const ProtobufCBinaryData *value)
                    km_attr_is_valid(attr->type, attr->value.data, attr->value.len);
     }
 
-    if (template)
-        kmw__template__free_unpacked(template, NULL);
+    kmw__template__free_unpacked(template, NULL);
     return is_valid;
 }
 

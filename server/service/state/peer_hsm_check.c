@@ -210,8 +210,7 @@ static void check_peer(struct peer *peer, const struct km_member *member,
         km_error_set(&ret->error, "%.32s: %s", member->name, reason);
     }
 
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
 }
 
 static bool has_failed_recently(const struct peer *peer)

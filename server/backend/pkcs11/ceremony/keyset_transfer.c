@@ -85,8 +85,7 @@ static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *
         return KM_OK;
     }
 
-    if (key)
-        kmh__transport_key__free_unpacked(key, NULL);
+    kmh__transport_key__free_unpacked(key, NULL);
     return km_fail(error, KM_ERR_CORRUPT,
                    "the request does not contain a transport key with %d bits and exponent 65537",
                    KM_TRANSPORT_BITS);
@@ -115,8 +114,7 @@ enum km_err km_hsm_request_read(const struct km_hsm_conf *conf,
         km_signed_fingerprint(&key->modulus, ret->fingerprint);
     }
 
-    if (key)
-        kmh__transport_key__free_unpacked(key, NULL);
+    kmh__transport_key__free_unpacked(key, NULL);
     km_tls_unref(self);
     return err;
 }
@@ -235,8 +233,7 @@ enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf,
 
 out:
     free(grant);
-    if (key)
-        kmh__transport_key__free_unpacked(key, NULL);
+    kmh__transport_key__free_unpacked(key, NULL);
 
     km_tls_unref(self);
     return err;

@@ -118,8 +118,7 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
         file->body = (ProtobufCBinaryData){0, NULL};
     }
 
-    if (file)
-        kmh__signed__free_unpacked(file, NULL);
+    kmh__signed__free_unpacked(file, NULL);
     return err;
 }
 

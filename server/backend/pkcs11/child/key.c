@@ -263,8 +263,7 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Request *request,
         km_library_session_release(&p11->library, session, rv);
     }
 
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     kmh__seal__free_unpacked(seal, NULL);
     return km_p11_map_error(p11, rv, "destroying a key", KM_BE_DENIED, error);
 }
@@ -347,8 +346,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
         *ret = key;
     }
 
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     kmh__seal__free_unpacked(seal, NULL);
     return result;
 }

@@ -430,10 +430,8 @@ bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const u
 
     free(object.metadata.data);
     free(object.seal.data);
-    if (public_metadata)
-        kml__metadata__free_unpacked(public_metadata, NULL);
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(public_metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return can;
 }
 
@@ -478,8 +476,7 @@ void km_p11_secrets_free(Kmw__Template *t)
 {
     for (size_t i = 0; t && i < t->n_attrs; i++)
         km_wipe(t->attrs[i]->value.data, t->attrs[i]->value.len);
-    if (t)
-        kmw__template__free_unpacked(t, NULL);
+    kmw__template__free_unpacked(t, NULL);
 }
 
 enum km_backend_result km_p11_import_secret(struct km_p11 *p11, unsigned set_number,

@@ -309,8 +309,7 @@ static enum km_backend_result forget(struct km_p11 *p11, Kmh__Request *request,
         km_key_cache_evict(p11->cache, request->object);
     if (metadata && metadata->id.len == 16 && !metadata->is_session)
         km_key_cache_evict_descendants(p11->cache, metadata->id.data);
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
 
     km_p11_destroy_evicted(p11);
     return KM_BE_OK;

@@ -111,8 +111,7 @@ static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_
 
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN)
         km_hex_encode(metadata->id.data, metadata->id.len, id, sizeof(id));
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     if (set > 0)
         snprintf(number, sizeof(number), " %u", set);
 
@@ -131,8 +130,7 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
     CK_RV rv;
 
     if (number == 0) {
-        if (seal)
-            kmh__seal__free_unpacked(seal, NULL);
+        kmh__seal__free_unpacked(seal, NULL);
         return refuse(object, KM_BE_BAD_RECORD, "has no HSM seal", 0, error);
     }
 

@@ -83,8 +83,7 @@ static CK_RV import_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const 
         rv = km_library_create(&p11->library, session, attrs, &ret->handle);
     }
 
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return rv;
 }
 

@@ -364,8 +364,7 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
     }
 
     km_secret_free(&secrets);
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return result;
 }
 
