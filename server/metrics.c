@@ -18,6 +18,7 @@
 #include "server/store/store_alerts.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
+#include "common/wire/message.h"
 
 #include <raft.h>
 #include <string.h>
@@ -377,11 +378,8 @@ static enum km_http_status write_metrics_for(const struct km_metrics *metrics,
                                              const struct km_identity *identity, FILE *out)
 {
     Kmw__Metrics body = KMW__METRICS__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     enum km_http_status status = KM_HTTP_OK;
-
-    request.op_case = KMW__REQUEST__OP_METRICS;
-    request.metrics = &body;
 
     Kmw__Reply *reply = km_service_call_as(metrics->service, identity, &request);
     if (!reply)

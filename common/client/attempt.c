@@ -18,6 +18,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -443,14 +444,12 @@ bool km_request_may_be_slow(const Kmw__Request *request)
 static enum km_err send_poll(const struct km_outgoing_request *call, struct km_conn *conn,
                              int64_t until)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Progress progress = KMW__PROGRESS__INIT;
+    Kmw__Request request = km_request_of(&progress.base);
     uint8_t bytes[POLL_LEN_MAX];
 
     progress.id = call->progress_id;
     request.version = KM_WIRE_VERSION;
-    request.op_case = KMW__REQUEST__OP_PROGRESS;
-    request.progress = &progress;
     return send_part(conn, bytes, kmw__request__pack(&request, bytes), false /* has_more */, until);
 }
 

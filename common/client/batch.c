@@ -157,14 +157,12 @@ enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret, si
 {
     ProtobufCBinaryData messages[KM_BATCH_MAX];
     Kmw__Batch batch = KMW__BATCH__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&batch.base);
 
     for (const struct km_batch_entry *entry = leader; entry; entry = entry->next)
         messages[batch.n_messages++] = km_bytes(entry->bytes, entry->len);
     batch.messages = messages;
     request.version = KM_WIRE_VERSION;
-    request.op_case = KMW__REQUEST__OP_BATCH;
-    request.batch = &batch;
 
     size_t len = kmw__request__get_packed_size(&request);
     uint8_t *bytes = malloc(len);

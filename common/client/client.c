@@ -13,6 +13,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -396,8 +397,8 @@ static void attach(struct km_client *client, struct km_outgoing_request *call)
 Kmw__Reply *km_client_fetch_list(struct km_client *client, uint32_t servers, bool may_wait,
                                  unsigned *ret_server)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
     struct km_outgoing_request call = {.is_retryable = true,
                                        .is_optional = true,
@@ -405,8 +406,6 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, uint32_t servers, boo
                                        .excluded = ~servers};
 
     attach(client, &call);
-    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
-    request.server_list = &body;
     if (pack(client, &call, &request) != KM_OK)
         return NULL;
 

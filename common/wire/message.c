@@ -201,3 +201,29 @@ void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCA
         return NULL;
     return protobuf_c_message_unpack(descriptor, allocator, len, data);
 }
+
+void km_message_select(ProtobufCMessage *message, ProtobufCMessage *member)
+{
+    unsigned n_matches = 0;
+
+    for (unsigned i = 0; i < message->descriptor->n_fields; i++) {
+        const ProtobufCFieldDescriptor *field = &message->descriptor->fields[i];
+
+        if (field->descriptor == member->descriptor &&
+            (field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF)) {
+            memcpy((char *)message + field->quantifier_offset, &field->id, sizeof(field->id));
+            memcpy((char *)message + field->offset, &member, sizeof(void *));
+            n_matches++;
+        }
+    }
+
+    assert(n_matches == 1);
+}
+
+Kmw__Request km_request_of(ProtobufCMessage *op)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    km_message_select(&request.base, op);
+    return request;
+}

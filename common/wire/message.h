@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Strict, bounded decoding of protobuf messages from an untrusted sender, and helpers for their
- * `bytes` fields. Any thread.
+ * Strict, bounded decoding of protobuf messages from an untrusted sender, and helpers for building
+ * messages and their `bytes` fields. Any thread.
  */
 #ifndef KM_COMMON_WIRE_MESSAGE_H
 #define KM_COMMON_WIRE_MESSAGE_H
 
 #include "common/util/error.h"
+#include "common/wire/wire.pb-c.h"
 
 #include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>
@@ -30,6 +31,13 @@ enum km_err km_message_check(const ProtobufCMessageDescriptor *descriptor, const
  * the message. Returns NULL if the check fails or memory runs out. */
 void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCAllocator *allocator,
                         const uint8_t *data, size_t len);
+
+/* Sets the oneof of `message` to `member`, which is borrowed and must be initialized. Exactly one
+ * field of the oneof must have its type. */
+void km_message_select(ProtobufCMessage *message, ProtobufCMessage *member);
+
+/* Returns a request for the operation `op`, which may be filled in later; see km_message_select. */
+Kmw__Request km_request_of(ProtobufCMessage *op);
 
 /* Returns a field that borrows `len` bytes at `data`. */
 static inline ProtobufCBinaryData km_bytes(const void *data, size_t len)

@@ -232,13 +232,11 @@ static CK_RV set_remote(struct km_session *session, const struct km_cached_objec
 {
     Kmw__Key key = km_remote_key(cached);
     Kmw__ObjectSet op = KMW__OBJECT_SET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
 
     op.key = &key;
     op.template_ = template;
-    request.op_case = KMW__REQUEST__OP_OBJECT_SET;
-    request.object_set = &op;
     KM_TRY(km_remote_call(session->token, &request,
                           cached->is_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));

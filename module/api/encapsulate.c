@@ -63,14 +63,12 @@ static CK_RV move_to_token(struct km_session *session, Kmw__Object *created, boo
     Kmw__Template changes = KMW__TEMPLATE__INIT;
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__ObjectCopy op = KMW__OBJECT_COPY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     CK_RV rv = CKR_HOST_MEMORY;
 
     key.sealed = created->sealed;
     op.source = &key;
     op.template_ = &changes;
-    request.op_case = KMW__REQUEST__OP_OBJECT_COPY;
-    request.object_copy = &op;
     if (set_bool(&changes, CKA_TOKEN, true) &&
         (!is_sensitive || set_bool(&changes, CKA_SENSITIVE, true)) &&
         (is_extractable || set_bool(&changes, CKA_EXTRACTABLE, false)))
@@ -99,7 +97,7 @@ static CK_RV encapsulate(struct km_session *session, const struct km_input_key *
     bool is_sensitive = given_or_default(template, CKA_SENSITIVE);
     bool is_extractable = given_or_default(template, CKA_EXTRACTABLE);
     Kmw__KeyEncapsulate op = KMW__KEY_ENCAPSULATE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     CK_RV rv = CKR_DEVICE_ERROR;
 
@@ -107,8 +105,6 @@ static CK_RV encapsulate(struct km_session *session, const struct km_input_key *
     op.public_key = (Kmw__Key *)&kem_key->key;
     op.mechanism = param;
     op.template_ = template;
-    request.op_case = KMW__REQUEST__OP_KEY_ENCAPSULATE;
-    request.key_encapsulate = &op;
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
                           &reply));
     if (reply->objects->n_objects == 1)

@@ -135,15 +135,13 @@ static CK_RV fetch(struct km_session *session)
 {
     struct km_find *find = &session->find;
     Kmw__ObjectFind op = KMW__OBJECT_FIND__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
     op.template_ = find->template;
     op.after = km_bytes(find->after, find->has_after ? KM_ID_LEN : 0);
     op.max = find->page;
-    request.op_case = KMW__REQUEST__OP_OBJECT_FIND;
-    request.object_find = &op;
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
                           &reply));
     find->n_handles = find->n_returned = 0; /* the previous page has been returned completely */

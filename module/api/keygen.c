@@ -22,7 +22,7 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     KM_SESSION(session, hSession);
     const struct km_mech *mech = NULL;
     Kmw__KeyGenerate op = KMW__KEY_GENERATE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
@@ -37,8 +37,6 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     if (rv != CKR_OK)
         goto out;
 
-    request.op_case = KMW__REQUEST__OP_KEY_GENERATE;
-    request.key_generate = &op;
     rv = km_remote_call(session->token, &request,
                         is_on_token(op.template_) ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                         KMW__REPLY__RESULT_OBJECTS, &reply);

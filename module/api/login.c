@@ -10,6 +10,7 @@
 #include "module/api/guard.h"
 #include "module/core/local.h"
 #include "module/core/token_list.h"
+#include "common/wire/message.h"
 
 /* How often a request is sent if the PIN keeps being changed by another application. */
 #define GENERATION_ATTEMPTS_MAX 3
@@ -50,7 +51,7 @@ static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const C
                         CK_ULONG pin_len, uint64_t *ret_generation, Kmw__Reply **ret)
 {
     Kmw__Login op = KMW__LOGIN__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     uint8_t attempt[KM_ATTEMPT_LEN];
     CK_RV rv;
 
@@ -58,8 +59,6 @@ static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const C
     op.user_type = user;
     op.pin = km_bytes(pin, pin_len);
     op.attempt = km_bytes(attempt, sizeof(attempt));
-    request.op_case = KMW__REQUEST__OP_LOGIN;
-    request.login = &op;
     rv = km_login_send(token, user, &request, &op.generation, KM_REMOTE_NO_TICKET,
                        KMW__REPLY__RESULT_LOGIN, ret);
     *ret_generation = op.generation;

@@ -40,14 +40,12 @@ static CK_RV create_remote(struct km_session *session, Kmw__Template *template,
 {
     bool is_on_token = km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false);
     Kmw__ObjectCreate op = KMW__OBJECT_CREATE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
     KM_TRY(km_session_check_writable(session, is_on_token));
     op.template_ = template;
-    request.op_case = KMW__REQUEST__OP_OBJECT_CREATE;
-    request.object_create = &op;
     KM_TRY(km_remote_call(session->token, &request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
     rv = km_remote_add_objects(session, reply, 1, &ret);
@@ -90,14 +88,12 @@ static CK_RV copy_remote(struct km_session *session, const struct km_cached_obje
 {
     Kmw__Key key = km_remote_key(source);
     Kmw__ObjectCopy op = KMW__OBJECT_COPY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
     op.source = &key;
     op.template_ = template;
-    request.op_case = KMW__REQUEST__OP_OBJECT_COPY;
-    request.object_copy = &op;
     KM_TRY(km_remote_call(session->token, &request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
     rv = km_remote_add_objects(session, reply, 1, &ret);
@@ -208,13 +204,11 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
 static CK_RV destroy_remote(struct km_session *session, const struct km_cached_object *cached)
 {
     Kmw__ObjectDestroy op = KMW__OBJECT_DESTROY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
 
     KM_TRY(km_session_check_writable(session, true));
     op.id = cached->object->id;
-    request.op_case = KMW__REQUEST__OP_OBJECT_DESTROY;
-    request.object_destroy = &op;
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
                           &reply));
     km_reply_free(reply);

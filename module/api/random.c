@@ -19,13 +19,11 @@ CK_RV C_SeedRandom(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSeed, CK_ULONG ulSee
 static CK_RV fill(struct km_session *session, CK_BYTE *out, size_t len)
 {
     Kmw__Random op = KMW__RANDOM__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     CK_RV rv = CKR_DEVICE_ERROR;
 
     op.len = (uint32_t)len;
-    request.op_case = KMW__REQUEST__OP_RANDOM;
-    request.random = &op;
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_RANDOM,
                           &reply));
     if (reply->random->data.len == len) {

@@ -20,7 +20,7 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
                   CK_UTF8CHAR_PTR pLabel)
 {
     Kmw__TokenInit op = KMW__TOKEN_INIT__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     struct km_token_entry *token = NULL;
     char label[32 + 1];
@@ -40,8 +40,6 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     op.slot = slotID;
     op.so_pin = km_bytes(pPin, ulPinLen);
     op.label = label;
-    request.op_case = KMW__REQUEST__OP_TOKEN_INIT;
-    request.token_init = &op;
     KM_TRY(km_remote_call(token->is_free ? NULL : token, &request, KM_REMOTE_CHANGE,
                           KMW__REPLY__RESULT_TOKEN_INIT, &reply));
     km_reply_free(reply);
@@ -55,15 +53,13 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
 {
     KM_SESSION(session, hSession);
     Kmw__PinInit op = KMW__PIN_INIT__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
 
     KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(km_login_user(session->token) == CKU_SO, CKR_USER_NOT_LOGGED_IN);
     KM_REQUIRE(ulPinLen <= KM_PIN_SENT_MAX, CKR_PIN_LEN_RANGE);
     op.pin = km_bytes(pPin, ulPinLen);
-    request.op_case = KMW__REQUEST__OP_PIN_INIT;
-    request.pin_init = &op;
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
                           &reply));
     km_reply_free(reply);
@@ -100,7 +96,7 @@ CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulO
     KM_SESSION(session, hSession);
     CK_USER_TYPE user = km_login_user(session->token);
     Kmw__PinSet op = KMW__PIN_SET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     uint8_t attempt[KM_ATTEMPT_LEN];
 
@@ -113,8 +109,6 @@ CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulO
     op.old_pin = km_bytes(pOldPin, ulOldLen);
     op.new_pin = km_bytes(pNewPin, ulNewLen);
     op.attempt = km_bytes(attempt, sizeof(attempt));
-    request.op_case = KMW__REQUEST__OP_PIN_SET;
-    request.pin_set = &op;
     KM_TRY(km_login_send(session->token, op.user_type, &request, &op.generation, KM_REMOTE_CHANGE,
                          KMW__REPLY__RESULT__NOT_SET, &reply));
     stay_logged_in(session->token, user, reply, pNewPin, ulNewLen);

@@ -140,7 +140,7 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *
                          CK_ULONG *out_len)
 {
     Kmw__KeyWrap op = KMW__KEY_WRAP__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     size_t iv_len = w->param->generate_iv ? w->param->iv.len : 0;
     const ProtobufCBinaryData *data;
@@ -149,8 +149,6 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *
     op.wrapping_key = (Kmw__Key *)&wrapping_key->key;
     op.key = (Kmw__Key *)&key->key;
     op.mechanism = w->param;
-    request.op_case = KMW__REQUEST__OP_KEY_WRAP;
-    request.key_wrap = &op;
     request.export_id = km_session_export_id(session);
     KM_TRY(
         km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, &reply));

@@ -247,12 +247,10 @@ static CK_RV send_logged_in(struct km_token_entry *token, Kmw__Request *request,
 static CK_RV register_client(struct km_token_entry *token)
 {
     Kmw__ClientRegister op = KMW__CLIENT_REGISTER__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
-    request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
-    request.client_register = &op;
     rv = send_request(token, &request, KMW__REPLY__RESULT_CLIENT_REGISTER, &reply);
     pthread_mutex_lock(&changes.lock);
     changes.is_registering = false;
@@ -426,10 +424,8 @@ CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum k
 CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret)
 {
     Kmw__TokenList op = KMW__TOKEN_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
 
-    request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
-    request.token_list = &op;
     op.hsm_mechanisms = request.needs_hsm = hsm_mechanisms;
     return km_remote_call(NULL, &request, KM_REMOTE_NO_TICKET, KMW__REPLY__RESULT_TOKEN_LIST, ret);
 }
@@ -460,7 +456,7 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
     };
     Kmw__Key key = km_remote_key(op->key);
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&use.base);
     uint8_t attempt[KM_ATTEMPT_LEN];
     CK_RV rv;
 
@@ -482,8 +478,6 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
     request.timeout_ms =
         op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA ? KM_SLOW_TIMEOUT_MS : 0;
     request.needs_hsm = op->key->object->needs_hsm;
-    request.op_case = KMW__REQUEST__OP_USE;
-    request.use = &use;
     rv = km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, ret);
     if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_KEY_HANDLE_INVALID)
         forget_object(session->token, op->key);
@@ -523,15 +517,13 @@ static CK_RV fetch_object(struct km_token_entry *token, CK_OBJECT_HANDLE handle,
 {
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
     struct km_object_entry *object;
     CK_RV rv;
 
     key.id = km_bytes(id, KM_ID_LEN);
     op.key = &key;
-    request.op_case = KMW__REQUEST__OP_OBJECT_GET;
-    request.object_get = &op;
     rv = km_remote_call(token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, &reply);
     if (rv == CKR_OK)
         rv = cache_object(token, handle, reply, ret);

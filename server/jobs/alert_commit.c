@@ -119,7 +119,7 @@ static bool propose(struct km_alert_commit *state, size_t n)
     Kml__AlertReport reports[KM_ALERT_REPORTS_MAX];
     Kml__AlertReport *list[KM_ALERT_REPORTS_MAX];
     Kml__AlertRaise body = KML__ALERT_RAISE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     Kml__Result *result = NULL;
 
     for (size_t i = 0; i < n; i++) {
@@ -129,8 +129,6 @@ static bool propose(struct km_alert_commit *state, size_t n)
 
     body.reports = list;
     body.n_reports = n;
-    command.body_case = KML__COMMAND__BODY_ALERT_RAISE;
-    command.alert_raise = &body;
     if (km_service_propose(state->env->service, &command, PROPOSAL_TIMEOUT_MS, &result))
         return false;
 

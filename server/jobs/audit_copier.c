@@ -56,13 +56,11 @@ static const struct km_member *find_member(const struct round *round, uint64_t i
 static bool send_lines(struct round *round, uint64_t server, char *lines, size_t len)
 {
     Kmw__AuditCopy body = KMW__AUDIT_COPY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.server = server;
     body.lines = km_bytes(lines, len);
-    request.op_case = KMW__REQUEST__OP_AUDIT_COPY;
-    request.audit_copy = &body;
 
     enum km_err err = km_client_call(round->client, &request, true /* retryable */, &reply);
     bool is_done = !err && reply->result_case == KMW__REPLY__RESULT_AUDIT_COPY &&

@@ -32,7 +32,7 @@ unsigned km_job_commit_audit_head(void *arg)
     struct km_audit_upkeep *upkeep = arg;
     const struct km_job_env *env = upkeep->env;
     Kml__AuditHead body = KML__AUDIT_HEAD__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     Kml__Result *result = NULL;
     uint8_t hash[KM_AUDIT_HASH_LEN];
 
@@ -48,8 +48,6 @@ unsigned km_job_commit_audit_head(void *arg)
 
     body.server = env->server_id;
     body.hash = km_bytes(hash, sizeof(hash));
-    command.body_case = KML__COMMAND__BODY_AUDIT_HEAD;
-    command.audit_head = &body;
 
     if (km_service_propose(env->service, &command, TIMEOUT_MS, &result) == KM_OK)
         kml__result__free_unpacked(result, NULL);

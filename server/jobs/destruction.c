@@ -112,14 +112,12 @@ static bool audit_all(const struct km_job_env *env, const struct erasure *erasur
 static bool erase(const struct km_job_env *env, struct erasure *erasure)
 {
     Kml__DestructionFinish body = KML__DESTRUCTION_FINISH__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     Kml__Result *result = NULL;
 
     body.token = km_bytes(erasure->objects[0]->token, KM_ID_LEN);
     body.ids = erasure->ids;
     body.n_ids = erasure->n;
-    command.body_case = KML__COMMAND__BODY_DESTRUCTION_FINISH;
-    command.destruction_finish = &body;
 
     if (!audit_all(env, erasure, NULL) ||
         km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, &result) != KM_OK)
@@ -148,11 +146,9 @@ static bool erase_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN])
 static bool advance_time(const struct km_job_env *env)
 {
     Kml__Tick body = KML__TICK__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     Kml__Result *result = NULL;
 
-    command.body_case = KML__COMMAND__BODY_TICK;
-    command.tick = &body;
     if (km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, &result) != KM_OK)
         return false;
 

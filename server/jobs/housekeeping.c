@@ -69,11 +69,9 @@ unsigned km_job_probe_backend(void *arg)
 static bool propose_tick(const struct km_job_env *env, unsigned session_half_age_ms)
 {
     Kml__Tick body = KML__TICK__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.session_half_age_ms = session_half_age_ms;
-    command.body_case = KML__COMMAND__BODY_TICK;
-    command.tick = &body;
     return propose(env, &command);
 }
 

@@ -112,13 +112,11 @@ static void rotate_key(struct round *round, const struct km_object *object, uint
 {
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
 
     key.id = km_bytes(object->id, KM_ID_LEN);
     body.key = &key;
     body.expect_newest = newest;
-    request.op_case = KMW__REQUEST__OP_KEY_ROTATE;
-    request.key_rotate = &body;
     send_request(round, object, &request);
 }
 
@@ -127,7 +125,7 @@ static void rotate_secret(struct round *round, const struct km_object *object,
 {
     const ProtobufCBinaryData *label = km_metadata_value(metadata, CKA_LABEL);
     Kmw__SecretPut body = KMW__SECRET_PUT__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     char name[KM_SECRET_NAME_MAX + 1];
 
     if (!label || label->len == 0 || label->len > KM_SECRET_NAME_MAX)
@@ -140,8 +138,6 @@ static void rotate_secret(struct round *round, const struct km_object *object,
     body.rotates = true;
     body.has_expectation = true;
     body.expect_newest = newest;
-    request.op_case = KMW__REQUEST__OP_SECRET_PUT;
-    request.secret_put = &body;
     send_request(round, object, &request);
 }
 

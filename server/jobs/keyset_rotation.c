@@ -138,7 +138,7 @@ static bool propose_set(struct km_keyset_rotation *rotation, struct km_keyset_in
         .operation = "hsm.add-key-set", .args = &number, .n_args = 1};
     Kml__KeySet set = KML__KEY_SET__INIT;
     Kml__KeySetAdd body = KML__KEY_SET_ADD__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     Kml__Result *result = NULL;
 
     set.number = info.number;
@@ -146,8 +146,6 @@ static bool propose_set(struct km_keyset_rotation *rotation, struct km_keyset_in
     body.set = &set;
     body.hsm_mode = (uint32_t)mode;
     body.expect_current = current;
-    command.body_case = KML__COMMAND__BODY_KEY_SET_ADD;
-    command.key_set_add = &body;
 
     if (km_service_audit_proposal(rotation->env->service, event) != KM_OK ||
         km_service_propose(rotation->env->service, &command, PROPOSE_MS, &result) != KM_OK)

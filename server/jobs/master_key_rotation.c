@@ -61,7 +61,7 @@ static unsigned majority(struct km_replica *replica)
 static void report_initial_key(const struct km_job_env *env, const Kml__MasterKeyState *state)
 {
     Kml__MasterKeyReport body = KML__MASTER_KEY_REPORT__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     uint8_t check[KM_MASTER_CHECK_LEN];
 
     if (!km_master_keys_own_check(km_service_master_keys(env->service), check) ||
@@ -71,8 +71,6 @@ static void report_initial_key(const struct km_job_env *env, const Kml__MasterKe
     body.server = env->server_id;
     body.check = km_bytes(check, sizeof(check));
     body.quorum = majority(env->replica);
-    command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
-    command.master_key_report = &body;
     if (body.quorum > 0)
         propose(env, &command);
 }
@@ -206,7 +204,7 @@ static bool mask_verifier(const struct km_job_env *env, struct km_token *token, 
 {
     Kml__PinChange change = KML__PIN_CHANGE__INIT;
     Kml__PinMask body = KML__PIN_MASK__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     uint8_t verifier[32];
 
     if (km_pin_verifier_of(token, user_type)->masked_in >= generation ||
@@ -221,8 +219,6 @@ static bool mask_verifier(const struct km_job_env *env, struct km_token *token, 
 
     body.change = &change;
     body.mac_generation = generation;
-    command.body_case = KML__COMMAND__BODY_PIN_MASK;
-    command.pin_mask = &body;
     return propose(env, &command);
 }
 
@@ -267,13 +263,11 @@ static bool should_reseal(const struct km_job_env *env, struct km_master_key_rot
 static bool finish_rotation(const struct km_job_env *env, Kml__MasterKeyState *state)
 {
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     const struct km_audit_event event = {.operation = "master-key.finish"};
 
     state->is_resealing = false;
     body.state = state;
-    command.body_case = KML__COMMAND__BODY_MASTER_KEY_UPDATE;
-    command.master_key_update = &body;
     return km_service_audit_proposal(env->service, event) == KM_OK && propose(env, &command);
 }
 

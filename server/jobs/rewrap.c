@@ -52,14 +52,12 @@ static void on_answer(void *arg, enum km_err err, uint64_t index, const Kml__Res
 static bool propose(struct run *run, Kml__Object *record, uint64_t expect_version)
 {
     Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.object = record;
     body.expect_version = expect_version;
     body.skips_lease_wait = run->job->skips_lease_wait;
     command.version = KM_LOG_VERSION;
-    command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
-    command.object_replace = &body;
 
     Kml__Command *copy = km_command_dup(&command);
     if (!copy)

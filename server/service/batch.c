@@ -59,9 +59,7 @@ static enum km_flow reply_to_batch(struct km_batch *batch)
     kmw__batch__init(out);
     out->n_messages = n;
     out->messages = replies;
-    call->out.result_case = KMW__REPLY__RESULT_BATCH;
-    call->out.batch = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 void km_batch_gather(struct km_batch *batch)

@@ -10,6 +10,7 @@
  *
  * Commands are applied on the event loop thread, under the store's write lock.
  */
+#include "common/wire/message.h"
 #include "server/store/state_client.h"
 #include "server/store/state_cluster.h"
 #include "server/store/state_object.h"
@@ -288,4 +289,12 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
      * cached, so that the request can be proposed again against the new state. */
     if (command->origin && outcome.error.rv != CKR_FUNCTION_REJECTED)
         cache_result(state, command->origin, *ret);
+}
+
+Kml__Command km_command_of(ProtobufCMessage *body)
+{
+    Kml__Command command = KML__COMMAND__INIT;
+
+    km_message_select(&command.base, body);
+    return command;
 }

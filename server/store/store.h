@@ -170,6 +170,9 @@ enum km_err km_store_check(const struct km_store *store, const uint8_t *data, si
 enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t *data, size_t len,
                            Kml__Result **ret) KM_CHECKED;
 
+/* Returns a command that borrows `body`, which may be filled in later; see km_message_select. */
+Kml__Command km_command_of(ProtobufCMessage *body);
+
 /* Serializes the state into a buffer that the caller frees. It starts with the magic "KMSNAP",
  * so that it cannot be mistaken for compressed data. Event loop thread. Errors: KM_ERR_NOMEM. */
 enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret_len) KM_CHECKED;

@@ -10,6 +10,7 @@
 #include "common/util/log_limiter.h"
 #include "server/service/call/call.h"
 #include "server/service/state/state_private.h"
+#include "common/wire/message.h"
 
 #include <inttypes.h>
 
@@ -72,8 +73,12 @@ enum km_flow km_call_done(struct km_call *call)
 {
     static Kmw__Empty empty = KMW__EMPTY__INIT;
 
-    call->out.result_case = KMW__REPLY__RESULT_DONE;
-    call->out.done = &empty;
+    return km_call_reply(call, &empty.base);
+}
+
+enum km_flow km_call_reply(struct km_call *call, ProtobufCMessage *result)
+{
+    km_message_select(&call->out.base, result);
     return km_call_rv(call, CKR_OK, NULL);
 }
 

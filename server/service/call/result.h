@@ -34,6 +34,9 @@ bool km_call_was_deferred(const struct km_call *call);
 /* Replies with an empty success. */
 enum km_flow km_call_done(struct km_call *call);
 
+/* Succeeds with `result`, which must last as long as the call; see km_message_select. */
+enum km_flow km_call_reply(struct km_call *call, ProtobufCMessage *result);
+
 /* Translates an internal error into a return value or verdict. `what` names the failed step, such
  * as "reading the object". */
 enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what);

@@ -74,7 +74,7 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
 {
     Kml__Approval approval = subject->approval;
     Kml__ApprovalRequest body = KML__APPROVAL_REQUEST__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     char source[KM_ADDRESS_TEXT_MAX];
 
     if (RAND_bytes((uint8_t *)&approval.id, sizeof(approval.id)) != 1)
@@ -88,8 +88,6 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
 
     body.approval = &approval;
     body.within_ms = subject->within_ms;
-    command.body_case = KML__COMMAND__BODY_APPROVAL_REQUEST;
-    command.approval_request = &body;
 
     KM_STEP(km_call_audit_approval(call, approval.id));
     return propose(call, subject, &command);
@@ -99,12 +97,10 @@ static enum km_flow use_approval(struct km_call *call, const struct km_subject *
                                  uint64_t id)
 {
     Kml__ApprovalUse body = KML__APPROVAL_USE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.id = id;
     body.attempt = subject->attempt;
-    command.body_case = KML__COMMAND__BODY_APPROVAL_USE;
-    command.approval_use = &body;
     return propose(call, subject, &command);
 }
 

@@ -508,7 +508,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 {
     Kml__Object *stored[KM_DRAFTS_MAX];
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     if (call->create_command)
         body = *call->create_command;
@@ -538,8 +538,6 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     body.needs_unused_label = needs_unused_label(call);
 
-    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
-    command.object_create = &body;
     return km_change_commit(call, &command);
 }
 

@@ -366,7 +366,5 @@ enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
             keys[out->n_keys++] = info;
     }
 
-    call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
-    call->out.key_list = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }

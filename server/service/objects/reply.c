@@ -174,7 +174,5 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
     if (call->keys[KM_KEY_MAIN])
         out->key_version = call->keys[KM_KEY_MAIN]->policy_object.version.number;
 
-    call->out.result_case = KMW__REPLY__RESULT_USE;
-    call->out.use = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }

@@ -10,6 +10,7 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
 #include "common/wire/sp.h"
+#include "common/wire/message.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -172,12 +173,10 @@ static enum km_err send_check(struct peer *peer, const ProtobufCBinaryData *obje
                               Kmw__Reply **ret)
 {
     Kmw__HsmCheck body = KMW__HSM_CHECK__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.object = *object;
-    request.op_case = KMW__REQUEST__OP_HSM_CHECK;
-    request.hsm_check = &body;
 
     enum km_err err = km_client_call(peer->client, &request, true /* retryable */, &reply);
     peer->failed_at_ms = err ? km_now_ms() : 0;

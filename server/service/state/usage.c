@@ -175,15 +175,13 @@ void km_usage_commit_objects(struct km_service *service)
     const void *items[KM_USES_PER_COMMAND];
     ProtobufCBinaryData ids[KM_USES_PER_COMMAND];
     Kml__ObjectsUsed body = KML__OBJECTS_USED__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.n_ids = queue_peek(queue, items, KM_USES_PER_COMMAND);
     for (size_t i = 0; i < body.n_ids; i++)
         ids[i] = km_bytes(items[i], KM_ID_LEN);
 
     body.ids = ids;
-    command.body_case = KML__COMMAND__BODY_OBJECTS_USED;
-    command.objects_used = &body;
     if (body.n_ids > 0 && propose(service, &command))
         queue_remove_oldest(queue, body.n_ids);
 }
@@ -232,7 +230,7 @@ void km_usage_commit_certificates(struct km_service *service)
     Kml__Sighting sightings[CERTIFICATES_PER_COMMAND];
     Kml__Sighting *pointers[CERTIFICATES_PER_COMMAND];
     Kml__IdentitySeen body = KML__IDENTITY_SEEN__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     /* Leave out the certificates that another server has recorded in the meantime. */
     size_t n = queue_peek(queue, items, CERTIFICATES_PER_COMMAND);
@@ -243,8 +241,6 @@ void km_usage_commit_certificates(struct km_service *service)
     }
 
     body.sightings = pointers;
-    command.body_case = KML__COMMAND__BODY_IDENTITY_SEEN;
-    command.identity_seen = &body;
     if (body.n_sightings == 0 || propose(service, &command))
         queue_remove_oldest(queue, n);
 }

@@ -319,9 +319,7 @@ static enum km_flow execute_backup(struct km_call *call)
     pthread_mutex_unlock(&lock);
     KM_STEP(flow);
 
-    call->out.result_case = KMW__REPLY__RESULT_BACKUP;
-    call->out.backup = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_backup, effects_of_backup, .parse = parse_backup, .describe = describe_backup,
@@ -348,13 +346,11 @@ static enum km_flow execute_backup_done(struct km_call *call)
 {
     const Kmw__BackupDone *in = call->in->backup_done;
     Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.index = in->index;
     body.key_sets = in->key_sets;
     body.n_key_sets = in->n_key_sets;
-    command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
-    command.backup_record = &body;
     return km_change_run(call, &command);
 }
 

@@ -286,7 +286,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 {
     Kml__Object *objects[] = {&records[0], &records[1]};
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     const Kml__Result *result = NULL;
 
     /* The public key may be left from an earlier adoption. */
@@ -303,8 +303,6 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     body.needs_unused_label = km_class_requires_unique(call->policy, &call->token, call->drafts[0]);
     body.needs_unused_id =
         km_class_needs_unused_id(call->policy, &call->token, NULL, call->drafts[0]);
-    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
-    command.object_create = &body;
     KM_STEP(km_change_propose(call, &command, &result));
 
     if (result->rv == CKR_FUNCTION_REJECTED)
@@ -351,9 +349,7 @@ static enum km_flow execute_adopt(struct km_call *call)
     if (!out->was_present && !in->dry_run)
         KM_STEP(commit(call, records));
 
-    call->out.result_case = KMW__REPLY__RESULT_HSM_ADOPT;
-    call->out.hsm_adopt = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_hsm_adopt, km_effects_of_operation, .parse = parse_adopt,

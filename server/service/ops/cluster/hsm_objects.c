@@ -108,9 +108,7 @@ static enum km_flow execute_list(struct km_call *call)
     for (size_t i = 0; i < page->n_objects; i++)
         page->objects[i]->kind = km_hsm_object_kind(call->service, page->objects[i], in->min_age_s);
 
-    call->out.result_case = KMW__REPLY__RESULT_HSM_LIST;
-    call->out.hsm_list = page;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &page->base);
 }
 
 KM_DEFINE_OP(km_op_hsm_list, km_effects_of_operation, .execute = execute_list);
@@ -138,14 +136,12 @@ static enum km_flow require_orphan(struct km_call *call)
 static enum km_flow prove_orphan(struct km_call *call, const Kml__CreationMark *mark)
 {
     Kml__CreationFence fence = KML__CREATION_FENCE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&fence.base);
     const Kml__Result *result = NULL;
 
     KM_STEP(require_orphan(call));
 
     fence.index = mark->index;
-    command.body_case = KML__COMMAND__BODY_CREATION_FENCE;
-    command.creation_fence = &fence;
     KM_STEP(km_change_propose(call, &command, &result));
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);

@@ -106,7 +106,7 @@ static enum km_flow execute_invite(struct km_call *call)
 {
     const Kmw__ClusterInvite *in = call->in->cluster_invite;
     Kml__ServerInvite body = KML__SERVER_INVITE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     struct km_identity holder;
     struct km_member member;
     ProtobufCBinaryData der;
@@ -114,8 +114,6 @@ static enum km_flow execute_invite(struct km_call *call)
     uint8_t nonce[KM_ID_LEN];
 
     body.name = in->server->name;
-    command.body_case = KML__COMMAND__BODY_SERVER_INVITE;
-    command.server_invite = &body;
     if (in->valid_s == 0)
         return km_change_commit(call, &command);
 
@@ -150,9 +148,7 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
     out->nonce = result->ids[0];
     KM_STEP(certify(call, &holder, &out->certificate));
 
-    call->out.result_case = KMW__REPLY__RESULT_CLUSTER_INVITE;
-    call->out.cluster_invite = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_cluster_invite, effects_of_invite, .parse = parse_invite,
@@ -208,12 +204,10 @@ static enum km_flow claim(struct km_call *call, struct join *join)
 
     if (join->record->invitation->used_by.len == 0) {
         Kml__ServerClaim body = KML__SERVER_CLAIM__INIT;
-        Kml__Command command = KML__COMMAND__INIT;
+        Kml__Command command = km_command_of(&body.base);
         const Kml__Result *result = NULL;
 
         body.claim_hash = km_bytes(hash, sizeof(hash));
-        command.body_case = KML__COMMAND__BODY_SERVER_CLAIM;
-        command.server_claim = &body;
         KM_STEP(km_change_propose(call, &command, &result));
         if (result->rv != CKR_OK)
             return km_call_rv(call, result->rv, result->reason);
@@ -263,9 +257,7 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
         server->peer_address = member->peer_address;
     }
 
-    call->out.result_case = KMW__REPLY__RESULT_CLUSTER_JOIN;
-    call->out.cluster_join = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 /* Returns the invited server if it is a member, or NULL. */

@@ -82,9 +82,7 @@ static enum km_flow execute_survey(struct km_call *call)
     KM_CHECK_MEMORY(call, out->listed && add_hsms(call, peers, out) &&
                               km_call_list_revocations(call, &out->notices, &out->n_notices));
 
-    call->out.result_case = KMW__REPLY__RESULT_HSM_SURVEY;
-    call->out.hsm_survey = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_hsm_survey, km_effects_of_operation, .execute = execute_survey);
@@ -193,7 +191,7 @@ static enum km_flow execute_retire(struct km_call *call)
 {
     const Kmw__HsmRetire *in = call->in->hsm_retire;
     Kml__KeySetRetire body = KML__KEY_SET_RETIRE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(km_call_sync(call));
     if (in->step == KMW__HSM_RETIRE__STEP__DESTROY)
@@ -204,8 +202,6 @@ static enum km_flow execute_retire(struct km_call *call)
         return km_call_done(call);
 
     body.current = in->current;
-    command.body_case = KML__COMMAND__BODY_KEY_SET_RETIRE;
-    command.key_set_retire = &body;
     return commit(call, &command);
 }
 
@@ -215,10 +211,8 @@ KM_DEFINE_OP(km_op_hsm_retire, effects_of_retire, .parse = parse_retire,
 static enum km_flow execute_reset(struct km_call *call)
 {
     Kml__KeySetReset body = KML__KEY_SET_RESET__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
-    command.body_case = KML__COMMAND__BODY_KEY_SET_RESET;
-    command.key_set_reset = &body;
     return commit(call, &command);
 }
 

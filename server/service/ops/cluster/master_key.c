@@ -104,9 +104,7 @@ static enum km_flow execute_status(struct km_call *call)
     if (state->is_resealing)
         status->reply.records_left = km_store_outdated_seals(service->store, state->check);
 
-    call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
-    call->out.master_key_status = &status->reply;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &status->reply.base);
 }
 
 KM_DEFINE_OP(km_op_master_key_status, km_effects_of_operation, .execute = execute_status);
@@ -162,7 +160,7 @@ static enum km_flow commit(struct km_call *call, Kml__Command *command)
 static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *state)
 {
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     struct km_replica_status status;
     uint64_t ids[MEMBERS_MAX];
 
@@ -176,8 +174,6 @@ static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *stat
 
     body.members = ids;
     body.state = state;
-    command.body_case = KML__COMMAND__BODY_MASTER_KEY_UPDATE;
-    command.master_key_update = &body;
     return commit(call, &command);
 }
 

@@ -236,7 +236,7 @@ static enum km_flow execute_move(struct km_call *call)
 {
     const Kmw__ClusterMove *in = call->in->cluster_move;
     Kml__ServerMove body = KML__SERVER_MOVE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     struct km_member member;
     char packed[KM_MEMBER_PACKED_MAX];
 
@@ -256,8 +256,6 @@ static enum km_flow execute_move(struct km_call *call)
 
     body.id = in->id;
     body.address = packed;
-    command.body_case = KML__COMMAND__BODY_SERVER_MOVE;
-    command.server_move = &body;
     return km_change_run(call, &command);
 }
 
@@ -291,7 +289,7 @@ static enum km_flow verify_notice(struct km_call *call)
 static enum km_flow store_notice(struct km_call *call)
 {
     Kml__ServerNotice body = KML__SERVER_NOTICE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     if (call->in->cluster_remove->notice.len > KM_NOTICE_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a removal notice must not exceed 16 KiB");
@@ -299,8 +297,6 @@ static enum km_flow store_notice(struct km_call *call)
 
     body.id = call->in->cluster_remove->id;
     body.notice = call->in->cluster_remove->notice;
-    command.body_case = KML__COMMAND__BODY_SERVER_NOTICE;
-    command.server_notice = &body;
     return km_change_run(call, &command);
 }
 

@@ -18,9 +18,7 @@ static enum km_flow collect(struct km_call *call)
     if (samples->has_failed)
         return km_call_no_memory(call);
 
-    call->out.result_case = KMW__REPLY__RESULT_METRICS;
-    call->out.metrics = &samples->reply;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &samples->reply.base);
 }
 
 static enum km_flow execute_metrics(struct km_call *call)

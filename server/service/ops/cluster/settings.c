@@ -36,12 +36,10 @@ static void describe_auto_promote(struct km_subject *subject)
 static enum km_flow execute_auto_promote(struct km_call *call)
 {
     Kml__AutoPromote body = KML__AUTO_PROMOTE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.voters = call->in->cluster_auto_promote->voters;
     body.after_s = call->in->cluster_auto_promote->after_s;
-    command.body_case = KML__COMMAND__BODY_AUTO_PROMOTE;
-    command.auto_promote = &body;
     return km_change_run(call, &command);
 }
 
@@ -118,7 +116,7 @@ static enum km_flow execute_set(struct km_call *call)
 {
     const Kmw__ClusterSet *in = call->in->cluster_set;
     Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
     struct km_replica_status status;
 
@@ -137,8 +135,6 @@ static enum km_flow execute_set(struct km_call *call)
     body.lease_ms = in->lease_ms;
     body.sets_leader_zone = in->sets_leader_zone;
     body.leader_zone = in->leader_zone;
-    command.body_case = KML__COMMAND__BODY_SETTINGS_CHANGE;
-    command.settings_change = &body;
 
     enum km_flow flow = km_change_run(call, &command);
     if (call->is_committed)
@@ -160,11 +156,9 @@ static enum km_flow parse_upgrade(struct km_call *call)
 static enum km_flow execute_upgrade(struct km_call *call)
 {
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.level = call->in->cluster_upgrade->level;
-    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
-    command.feature_level = &body;
     return km_change_run(call, &command);
 }
 

@@ -224,9 +224,7 @@ static enum km_flow execute_status(struct km_call *call)
 
     KM_CHECK_MEMORY(call, put_history_and_keys(call, out) && put_warnings(call, out));
 
-    call->out.result_case = KMW__REPLY__RESULT_CLUSTER_STATUS;
-    call->out.cluster_status = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_cluster_status, km_effects_of_operation, .execute = execute_status);
@@ -299,9 +297,7 @@ static enum km_flow execute_server_list(struct km_call *call)
 
     KM_CHECK_MEMORY(call, km_call_list_revocations(call, &out->notices, &out->n_notices));
 
-    call->out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
-    call->out.server_list = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_server_list);

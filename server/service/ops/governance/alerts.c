@@ -82,9 +82,7 @@ static enum km_flow execute_list(struct km_call *call)
     if (listing.has_failed)
         return km_call_no_memory(call);
 
-    call->out.result_case = KMW__REPLY__RESULT_ALERT_LIST;
-    call->out.alert_list = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_alert_list, km_effects_of_operation, .execute = execute_list);
@@ -118,7 +116,7 @@ static enum km_flow parse_clear(struct km_call *call)
 static enum km_flow execute_clear(struct km_call *call)
 {
     Kml__AlertClear body = KML__ALERT_CLEAR__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     struct search *search = km_call_alloc(call, 1, sizeof(*search));
 
     KM_CHECK_MEMORY(call, search);
@@ -131,8 +129,6 @@ static enum km_flow execute_clear(struct km_call *call)
 
     body.id = search->id;
     body.who = search->who;
-    command.body_case = KML__COMMAND__BODY_ALERT_CLEAR;
-    command.alert_clear = &body;
     return km_change_commit(call, &command);
 }
 

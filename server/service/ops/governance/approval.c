@@ -256,9 +256,7 @@ static enum km_flow reply_approvals(struct km_call *call, uint64_t id)
     kmw__approval_list_reply__init(out);
     out->approvals = infos;
     out->n_approvals = selection.n;
-    call->out.result_case = KMW__REPLY__RESULT_APPROVALS;
-    call->out.approvals = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 static enum km_flow execute_list(struct km_call *call)
@@ -305,7 +303,7 @@ static enum km_flow execute_vote(struct km_call *call)
 {
     Kml__Voter voter = KML__VOTER__INIT;
     Kml__ApprovalVote body = KML__APPROVAL_VOTE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     const Kml__Result *result = NULL;
     struct selection selection;
 
@@ -320,8 +318,6 @@ static enum km_flow execute_vote(struct km_call *call)
     voter.who = (char *)call->identity->who;
     voter.tls_key = km_bytes(call->identity->tls_key, KM_TLS_KEY_LEN);
     body.voter = &voter;
-    command.body_case = KML__COMMAND__BODY_APPROVAL_VOTE;
-    command.approval_vote = &body;
 
     KM_STEP(km_change_propose(call, &command, &result));
     if (result->rv != CKR_OK)

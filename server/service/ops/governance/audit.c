@@ -265,9 +265,7 @@ static enum km_flow execute_heads(struct km_call *call)
     if (call->in->audit_heads->wants_checkpoint)
         KM_STEP(put_checkpoint(call, members, out));
 
-    call->out.result_case = KMW__REPLY__RESULT_AUDIT_HEADS;
-    call->out.audit_heads = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_audit_heads, km_effects_of_operation, .execute = execute_heads);
@@ -340,9 +338,7 @@ static enum km_flow execute_read(struct km_call *call)
     out->predecessor = MIN(page.predecessor, page.first - 1);
     out->lines = km_bytes(page.lines, page.len);
 
-    call->out.result_case = KMW__REPLY__RESULT_AUDIT_READ;
-    call->out.audit_read = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_audit_read, km_effects_of_operation, .parse = parse_read,
@@ -388,9 +384,7 @@ static enum km_flow execute_copy(struct km_call *call)
         new_position(call, in->server, km_audit_copy_head(call->service->audit, in->server));
     KM_CHECK_MEMORY(call, out);
 
-    call->out.result_case = KMW__REPLY__RESULT_AUDIT_COPY;
-    call->out.audit_copy = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_audit_copy, km_effects_of_operation, .execute = execute_copy);

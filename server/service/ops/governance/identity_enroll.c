@@ -59,13 +59,6 @@ static enum km_flow issue(struct km_call *call, const struct km_identity *subjec
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow reply_with(struct km_call *call, struct issued *issued)
-{
-    call->out.result_case = KMW__REPLY__RESULT_CERTIFICATE;
-    call->out.certificate = &issued->reply;
-    return km_call_rv(call, CKR_OK, NULL);
-}
-
 /* --- invitation --- */
 
 static enum km_flow parse_invite(struct km_call *call)
@@ -104,7 +97,7 @@ static enum km_flow execute_invite(struct km_call *call)
 {
     const Kmw__IdentityInvite *in = call->in->identity_invite;
     Kml__IdentityInvite body = KML__IDENTITY_INVITE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     struct issued *issued = NULL;
 
     KM_STEP(issue_invitation(call, &issued));
@@ -114,8 +107,6 @@ static enum km_flow execute_invite(struct km_call *call)
     body.valid_s = in->valid_s;
     body.days = in->days;
     body.may_replace = in->may_replace;
-    command.body_case = KML__COMMAND__BODY_IDENTITY_INVITE;
-    command.identity_invite = &body;
     return km_change_commit(call, &command);
 }
 
@@ -126,7 +117,7 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
 
     (void)result;
     KM_STEP(issue_invitation(call, &issued));
-    return reply_with(call, issued);
+    return km_call_reply(call, &issued->reply.base);
 }
 
 KM_DEFINE_OP(km_op_identity_invite, km_effects_of_operation, .parse = parse_invite,
@@ -176,7 +167,7 @@ static enum km_flow execute_enroll(struct km_call *call)
 {
     const Kmw__IdentityEnroll *in = call->in->identity_enroll;
     Kml__IdentityEnroll body = KML__IDENTITY_ENROLL__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     struct issued *issued = NULL;
     const Kml__Result *result = NULL;
     unsigned days = lifetimes_of(call).invited_days;
@@ -191,8 +182,6 @@ static enum km_flow execute_enroll(struct km_call *call)
     body.not_before_s = (uint64_t)issued->identity.not_before;
     body.not_after_s = (uint64_t)issued->identity.not_after;
     body.is_retry = in->is_retry;
-    command.body_case = KML__COMMAND__BODY_IDENTITY_ENROLL;
-    command.identity_enroll = &body;
 
     audit_certificate(call, issued);
     KM_STEP(km_change_propose(call, &command, &result));
@@ -200,7 +189,7 @@ static enum km_flow execute_enroll(struct km_call *call)
         return km_call_rv(call, result->rv, result->reason);
 
     call->is_committed = true;
-    return reply_with(call, issued);
+    return km_call_reply(call, &issued->reply.base);
 }
 
 KM_DEFINE_OP(km_op_identity_enroll, km_effects_of_operation, .execute = execute_enroll);
@@ -223,7 +212,7 @@ static enum km_flow execute_renew(struct km_call *call)
 
     /* The client may fail to save the certificate, so only its first use records its expiry. */
     audit_certificate(call, issued);
-    return reply_with(call, issued);
+    return km_call_reply(call, &issued->reply.base);
 }
 
 KM_DEFINE_OP(km_op_identity_renew, km_effects_of_operation, .execute = execute_renew);

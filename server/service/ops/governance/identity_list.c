@@ -147,9 +147,7 @@ static enum km_flow execute_list(struct km_call *call)
     }
 
     out->has_more = n_done < page->n || page->n == PAGE_ENTRIES;
-    call->out.result_case = KMW__REPLY__RESULT_IDENTITY_LIST;
-    call->out.identity_list = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_identity_list, km_effects_of_operation, .execute = execute_list);

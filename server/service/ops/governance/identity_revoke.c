@@ -139,7 +139,7 @@ static enum km_flow execute_revoke(struct km_call *call)
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
     const uint8_t *pinned = km_policy_pinned_key(call->policy, in->who);
     Kml__IdentityRevoke body = KML__IDENTITY_REVOKE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.who = in->who;
     body.key = in->key;
@@ -148,8 +148,6 @@ static enum km_flow execute_revoke(struct km_call *call)
                      memcmp(pinned, in->key.data, KM_TLS_KEY_LEN) == 0;
     KM_STEP(check_lockout(call, &body));
 
-    command.body_case = KML__COMMAND__BODY_IDENTITY_REVOKE;
-    command.identity_revoke = &body;
     return km_change_commit(call, &command);
 }
 

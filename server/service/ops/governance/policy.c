@@ -263,7 +263,7 @@ static enum km_flow execute_apply(struct km_call *call)
     const Kmw__PolicyApply *in = call->in->policy_apply;
     Kml__Policy policy = KML__POLICY__INIT;
     Kml__PolicyChange body = KML__POLICY_CHANGE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     /* The request was authorized by this version, so it must not replace a later one. */
     if (in->expect_version > call->policies->version)
@@ -276,8 +276,6 @@ static enum km_flow execute_apply(struct km_call *call)
     body.policy = in->text.len > 0 ? &policy : NULL;
     body.expect_version = in->expect_version;
     body.is_report_only = in->is_report_only;
-    command.body_case = KML__COMMAND__BODY_POLICY_CHANGE;
-    command.policy_change = &body;
     return km_change_commit(call, &command);
 }
 

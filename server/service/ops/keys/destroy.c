@@ -384,7 +384,7 @@ static enum km_flow execute_destroy(struct km_call *call)
     const struct plan *plan = call->prepared;
     const uint8_t *series = plan->named->policy_object.version.series;
     Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     if (plan->n_objects == 0)
         return reply_unchanged(call);
@@ -398,8 +398,6 @@ static enum km_flow execute_destroy(struct km_call *call)
     body.expect_newest = plan->newest;
     body.expect_current = plan->current;
 
-    command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
-    command.object_destroy = &body;
     return km_change_commit(call, &command);
 }
 
@@ -407,7 +405,7 @@ static enum km_flow execute_cancel(struct km_call *call)
 {
     const struct plan *plan = call->prepared;
     Kml__DestructionCancel body = KML__DESTRUCTION_CANCEL__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     if (plan->n_objects == 0 && plan->named->policy_object.erase_ms != 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
@@ -420,8 +418,6 @@ static enum km_flow execute_cancel(struct km_call *call)
     body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.is_by_officer = is_officer(call);
 
-    command.body_case = KML__COMMAND__BODY_DESTRUCTION_CANCEL;
-    command.destruction_cancel = &body;
     return km_change_commit(call, &command);
 }
 
@@ -491,9 +487,7 @@ static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
         km_object_unref(object);
     }
 
-    call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
-    call->out.key_list = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_key_destroy, effects_of_destruction, .parse = parse_key, .prepare = prepare,

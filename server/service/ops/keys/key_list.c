@@ -170,9 +170,7 @@ static enum km_flow execute_show(struct km_call *call)
     KM_STEP(put_usages(call, metadata, out));
     KM_STEP(put_versions(call, out));
 
-    call->out.result_case = KMW__REPLY__RESULT_KEY_SHOW;
-    call->out.key_show = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_key_show, km_effects_of_operation, .parse = parse_show, .execute = execute_show);

@@ -438,9 +438,7 @@ static enum km_flow report_missing(struct km_call *call, const struct item *item
     kmw__key_restore_reply__init(out);
     out->is_missing = is_missing;
     out->n_is_missing = n;
-    call->out.result_case = KMW__REPLY__RESULT_KEY_RESTORE;
-    call->out.key_restore = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 static enum km_flow execute_restore(struct km_call *call)

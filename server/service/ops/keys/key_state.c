@@ -261,7 +261,7 @@ static enum km_flow execute_state(struct km_call *call)
     ProtobufCBinaryData names[KM_OBJECTS_PER_COMMAND];
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = km_key_state_wanted(call);
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
     if (call->operation == KM_OPERATION_KEY_RESUME && !plan->resumes_key) {
@@ -277,8 +277,6 @@ static enum km_flow execute_state(struct km_call *call)
     body.is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
     body.names = names;
     body.n_names = plan->n_keys;
-    command.body_case = KML__COMMAND__BODY_KEY_STATE;
-    command.key_state = &body;
 
     if (plan->series) {
         body.series = plan->series->id;

@@ -380,7 +380,7 @@ static enum km_flow execute_promote(struct km_call *call)
 {
     const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
     Kml__VersionPromote body = KML__VERSION_PROMOTE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     if (key->policy_object.version.mode == KML__SERIES__MODE__NONE)
         return refuse(call, "the key has only one version; run `keymoot key rotate` first");
@@ -388,8 +388,6 @@ static enum km_flow execute_promote(struct km_call *call)
     body.series = series_of(key);
     body.number = key->policy_object.version.number;
     body.is_by_officer = is_officer(call);
-    command.body_case = KML__COMMAND__BODY_VERSION_PROMOTE;
-    command.version_promote = &body;
     return km_change_commit(call, &command);
 }
 

@@ -232,7 +232,7 @@ static enum km_flow execute_put(struct km_call *call)
     Kml__Object *records[] = {&record};
     Kml__NewVersion version = KML__NEW_VERSION__INIT;
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(check_expectation(call, put->secret.newest));
     KM_STEP(seal_value(call, put->format, &record));
@@ -248,8 +248,6 @@ static enum km_flow execute_put(struct km_call *call)
     body.objects = records;
     body.n_objects = 1;
     body.new_version = &version;
-    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
-    command.object_create = &body;
     return km_change_commit(call, &command);
 }
 

@@ -123,13 +123,11 @@ static void describe_delete(struct km_subject *subject)
 static enum km_flow execute_delete(struct km_call *call)
 {
     Kml__TokenDelete body = KML__TOKEN_DELETE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.token = call->in->token_delete->token;
     body.expect_instance = call->in->token_delete->instance;
     body.expect_version = call->token.version;
-    command.body_case = KML__COMMAND__BODY_TOKEN_DELETE;
-    command.token_delete = &body;
     return km_change_commit(call, &command);
 }
 
@@ -155,15 +153,13 @@ static enum km_flow execute_unlock(struct km_call *call)
     const char *who = call->in->token_unlock->identity;
     struct km_identity identity = {0};
     Kml__TokenUnlock body = KML__TOKEN_UNLOCK__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     if (who[0] != '\0')
         KM_STEP(parse_client(call, who, &identity));
 
     body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.identity = identity.uri;
-    command.body_case = KML__COMMAND__BODY_TOKEN_UNLOCK;
-    command.token_unlock = &body;
     return km_change_commit(call, &command);
 }
 

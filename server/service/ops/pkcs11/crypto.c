@@ -162,9 +162,7 @@ static enum km_flow execute_random(struct km_call *call)
 
     kmw__random_reply__init(out);
     out->data = km_bytes(data, len);
-    call->out.result_case = KMW__REPLY__RESULT_RANDOM;
-    call->out.random = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_random, km_effects_of_operation, .parse = parse_random,

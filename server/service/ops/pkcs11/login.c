@@ -26,7 +26,7 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
                                     bool is_good, const Kml__Result **ret)
 {
     Kml__PinAttempt body = KML__PIN_ATTEMPT__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.user_type = attempt->user_type;
@@ -36,8 +36,6 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
     body.expect_instance = attempt->instance;
     body.expect_generation = attempt->generation;
 
-    command.body_case = KML__COMMAND__BODY_PIN_ATTEMPT;
-    command.pin_attempt = &body;
     return km_change_propose(call, &command, ret);
 }
 
@@ -224,9 +222,7 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
 
     kmw__login_reply__init(out);
     out->ticket = km_bytes(data, len);
-    call->out.result_case = KMW__REPLY__RESULT_LOGIN;
-    call->out.login = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 enum km_flow km_pin_check_user_type(struct km_call *call, uint64_t user_type)
@@ -264,7 +260,7 @@ KM_DEFINE_OP(km_op_login, km_effects_of_operation, .parse = parse_login, .execut
 enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin)
 {
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     uint8_t verifier[32];
     struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
 
@@ -279,8 +275,6 @@ enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const Proto
     body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.user_type = user_type;
     body.verifier = km_bytes(verifier, sizeof(verifier));
-    command.body_case = KML__COMMAND__BODY_PIN_CHANGE;
-    command.pin_change = &body;
     return km_change_commit(call, &command);
 }
 

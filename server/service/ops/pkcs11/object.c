@@ -147,7 +147,7 @@ static enum km_flow execute_set(struct km_call *call)
     const struct km_object *stored = call->keys[KM_KEY_MAIN]->stored;
     Kml__Object record = KML__OBJECT__INIT;
     Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(make_record(call, &record));
     if (!stored)
@@ -158,8 +158,6 @@ static enum km_flow execute_set(struct km_call *call)
     body.needs_unused_id =
         km_class_needs_unused_id(call->policy, &call->token,
                                  call->keys[KM_KEY_MAIN]->policy_object.metadata, call->drafts[0]);
-    command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
-    command.object_replace = &body;
     return km_change_commit(call, &command);
 }
 

@@ -242,9 +242,7 @@ static enum km_flow execute_list(struct km_call *call)
     if (out->n_mechanisms == 0)
         return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
 
-    call->out.result_case = KMW__REPLY__RESULT_TOKEN_LIST;
-    call->out.token_list = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_token_list, km_effects_of_operation, .execute = execute_list);
@@ -252,15 +250,13 @@ KM_DEFINE_OP(km_op_token_list, km_effects_of_operation, .execute = execute_list)
 static enum km_flow execute_register(struct km_call *call)
 {
     Kml__ClientRegister body = KML__CLIENT_REGISTER__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     const Kml__Result *result = NULL;
     Kmw__ClientRegisterReply *out = km_call_alloc(call, 1, sizeof(*out));
 
     KM_CHECK_MEMORY(call, out);
 
     body.identity = (char *)call->identity->uri;
-    command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
-    command.client_register = &body;
     KM_STEP(km_change_propose(call, &command, &result));
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
@@ -272,9 +268,7 @@ static enum km_flow execute_register(struct km_call *call)
     out->session = result->session;
     out->window = KM_CLIENT_WINDOW;
     out->ttl_ms = KM_CLIENT_TTL_MS;
-    call->out.result_case = KMW__REPLY__RESULT_CLIENT_REGISTER;
-    call->out.client_register = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_client_register, km_effects_of_operation, .execute = execute_register);
@@ -502,9 +496,7 @@ enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
     put_info(call, &call->token, info);
     kmw__token_init_reply__init(out);
     out->token = info;
-    call->out.result_case = KMW__REPLY__RESULT_TOKEN_INIT;
-    call->out.token_init = out;
-    return km_call_rv(call, CKR_OK, NULL);
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_token_init, effects_of_init, .parse = parse_init, .prepare = prepare_init,
@@ -523,13 +515,11 @@ static enum km_flow execute_set(struct km_call *call)
 {
     const Kmw__TokenSet *in = call->in->token_set;
     Kml__TokenSet body = KML__TOKEN_SET__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.token = km_bytes(call->token.id, KM_ID_LEN);
     body.expect_instance = call->token.instance;
     body.is_strict = in->is_strict;
-    command.body_case = KML__COMMAND__BODY_TOKEN_SET;
-    command.token_set = &body;
     return km_change_commit(call, &command);
 }
 
