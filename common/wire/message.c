@@ -10,6 +10,7 @@
 #include <assert.h>
 #include <stdbool.h>
 #include <string.h>
+#include <stdlib.h>
 
 #define DECLARED_FIELDS_MAX 128 /* in one message type of our .proto files */
 
@@ -200,6 +201,29 @@ void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCA
     if (km_message_check(descriptor, data, len, NULL) != KM_OK)
         return NULL;
     return protobuf_c_message_unpack(descriptor, allocator, len, data);
+}
+
+enum km_err km_message_pack(const ProtobufCMessage *message, ProtobufCBinaryData *ret)
+{
+    uint8_t *data = malloc(protobuf_c_message_get_packed_size(message) + 1);
+    if (!data)
+        return KM_ERR_NOMEM;
+
+    ret->len = protobuf_c_message_pack(message, data);
+    ret->data = data;
+    return KM_OK;
+}
+
+void *km_message_dup(const ProtobufCMessage *message)
+{
+    ProtobufCBinaryData packed;
+
+    if (km_message_pack(message, &packed) != KM_OK)
+        return NULL;
+
+    void *copy = protobuf_c_message_unpack(message->descriptor, NULL, packed.len, packed.data);
+    free(packed.data);
+    return copy;
 }
 
 void km_message_select(ProtobufCMessage *message, ProtobufCMessage *member)

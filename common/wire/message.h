@@ -32,6 +32,13 @@ enum km_err km_message_check(const ProtobufCMessageDescriptor *descriptor, const
 void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCAllocator *allocator,
                         const uint8_t *data, size_t len);
 
+/* Packs `message`. The caller frees ret->data. Errors: KM_ERR_NOMEM. */
+enum km_err km_message_pack(const ProtobufCMessage *message, ProtobufCBinaryData *ret) KM_CHECKED;
+
+/* Returns a deep copy, which the caller frees with the free_unpacked function of its type. NULL:
+ * out of memory. Not for secrets: a temporary buffer is freed without being wiped. */
+void *km_message_dup(const ProtobufCMessage *message);
+
 /* Sets the oneof of `message` to `member`, which is borrowed and must be initialized. Exactly one
  * field of the oneof must have its type. */
 void km_message_select(ProtobufCMessage *message, ProtobufCMessage *member);

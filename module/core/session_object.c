@@ -12,6 +12,7 @@
 #include "common/util/hex.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
+#include "common/wire/message.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -306,25 +307,10 @@ static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_
 
 /* --- changes --- */
 
-static Kmw__Object *duplicate(const Kmw__Object *object)
-{
-    size_t len = kmw__object__get_packed_size(object);
-    uint8_t *packed = malloc(len + 1);
-    Kmw__Object *copy = NULL;
-
-    if (!packed)
-        return NULL;
-
-    kmw__object__pack(object, packed);
-    copy = kmw__object__unpack(NULL, len, packed);
-    free(packed);
-    return copy;
-}
-
 static CK_RV change(const Kmw__Object *old, const Kmw__Template *template, unsigned flags,
                     bool is_so, Kmw__Object **ret)
 {
-    Kmw__Object *object = duplicate(old);
+    Kmw__Object *object = km_message_dup(&old->base);
     CK_RV rv;
 
     KM_REQUIRE(object, CKR_HOST_MEMORY);

@@ -70,17 +70,6 @@ bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyStat
            km_master_check_is(state->check, check);
 }
 
-enum km_err km_master_key_state_pack(const Kml__MasterKeyState *state, ProtobufCBinaryData *ret)
-{
-    uint8_t *data = malloc(kml__master_key_state__get_packed_size(state) + 1);
-
-    if (!data)
-        return KM_ERR_NOMEM;
-
-    *ret = km_bytes(data, kml__master_key_state__pack(state, data));
-    return KM_OK;
-}
-
 /* --- sets of keys --- */
 
 static void keys_fini(struct keys *keys)

@@ -33,10 +33,6 @@ enum km_err km_master_key_check(const struct km_secret *key,
  */
 bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyState *state);
 
-/* Packs `state`. The caller frees ret->data. Errors: KM_ERR_NOMEM. */
-enum km_err km_master_key_state_pack(const Kml__MasterKeyState *state,
-                                     ProtobufCBinaryData *ret) KM_CHECKED;
-
 /* Creates the keyring of a cluster whose first master key is `key` (copied). `crypto` is borrowed
  * for the keyring's lifetime. Errors: KM_ERR_ARG (length), KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_keyring_new(const struct km_algorithms *crypto, const struct km_secret *key,

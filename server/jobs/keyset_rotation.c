@@ -38,7 +38,7 @@ static bool works_on_peers(struct km_keyset_rotation *rotation, const Kml__Objec
 {
     const struct km_job_env *env = rotation->env;
     struct km_key_check check;
-    ProtobufCBinaryData packed = {kml__object__get_packed_size(object), NULL};
+    ProtobufCBinaryData packed;
 
     if (env->min_hsms < 2)
         return true;
@@ -47,11 +47,9 @@ static bool works_on_peers(struct km_keyset_rotation *rotation, const Kml__Objec
     if (km_hsm_is_adopted(object) || km_hsm_is_native(object))
         return true;
 
-    packed.data = malloc(packed.len);
-    if (!packed.data)
+    if (km_message_pack(&object->base, &packed) != KM_OK)
         return false;
 
-    kml__object__pack(object, packed.data);
     km_peer_check_key(km_service_peer_checker(env->service), &packed, env->min_hsms - 1,
                       PEER_CHECK_MS, &check);
     free(packed.data);

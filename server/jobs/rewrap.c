@@ -8,6 +8,7 @@
 
 #include "server/service/call/audit.h"
 #include "server/service/objects/change.h"
+#include "common/wire/message.h"
 
 #include <errno.h>
 #include <semaphore.h>
@@ -59,7 +60,7 @@ static bool propose(struct run *run, Kml__Object *record, uint64_t expect_versio
     body.skips_lease_wait = run->job->skips_lease_wait;
     command.version = KM_LOG_VERSION;
 
-    Kml__Command *copy = km_command_dup(&command);
+    Kml__Command *copy = km_message_dup(&command.base);
     if (!copy)
         return false;
 

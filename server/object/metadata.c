@@ -9,6 +9,7 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 
 #include <openssl/rand.h>
 
@@ -79,30 +80,9 @@ enum km_err km_metadata_new(Kml__Metadata **ret)
     return KM_OK;
 }
 
-enum km_err km_metadata_pack(const Kml__Metadata *metadata, ProtobufCBinaryData *ret)
-{
-    size_t len = kml__metadata__get_packed_size(metadata);
-    uint8_t *data = malloc(len > 0 ? len : 1);
-
-    if (!data)
-        return KM_ERR_NOMEM;
-
-    kml__metadata__pack(metadata, data);
-    ret->data = data;
-    ret->len = len;
-    return KM_OK;
-}
-
 enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret)
 {
-    ProtobufCBinaryData packed = {0, NULL};
-    Kml__Metadata *copy = NULL;
-
-    if (km_metadata_pack(metadata, &packed) != KM_OK)
-        return KM_ERR_NOMEM;
-
-    copy = kml__metadata__unpack(NULL, packed.len, packed.data);
-    free(packed.data);
+    Kml__Metadata *copy = km_message_dup(&metadata->base);
     if (!copy)
         return KM_ERR_NOMEM;
 

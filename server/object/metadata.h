@@ -41,9 +41,6 @@ enum km_err km_metadata_bytes(ProtobufCBinaryData *field, const void *data, size
 /* Replaces a malloc'ed string field (owner, backend) by a copy. Errors: KM_ERR_NOMEM. */
 enum km_err km_metadata_string(char **field, const char *value) KM_CHECKED;
 
-/* Packs the metadata. The caller frees ret->data. Errors: KM_ERR_NOMEM. */
-enum km_err km_metadata_pack(const Kml__Metadata *metadata, ProtobufCBinaryData *ret) KM_CHECKED;
-
 /* Returns the attribute (borrowed), or NULL if it is absent. */
 const Kml__Attr *km_metadata_find(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
 

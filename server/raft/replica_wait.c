@@ -9,6 +9,7 @@
 #include "server/raft/replica_private.h"
 
 #include "common/util/clock.h"
+#include "common/wire/message.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -48,21 +49,6 @@ static void waiter_free(struct waiter *waiter)
     free(waiter);
 }
 
-static Kml__Result *copy_of(const Kml__Result *result)
-{
-    size_t len = kml__result__get_packed_size(result);
-    uint8_t *packed = malloc(len + 1);
-    Kml__Result *copy = NULL;
-
-    if (packed) {
-        kml__result__pack(result, packed);
-        copy = kml__result__unpack(NULL, len, packed);
-    }
-
-    free(packed);
-    return copy;
-}
-
 static void on_done(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
 {
     struct waiter *waiter = arg;
@@ -72,7 +58,7 @@ static void on_done(void *arg, enum km_err err, uint64_t index, const Kml__Resul
     waiter->err = err;
     waiter->index = index;
     if (result && !waiter->is_abandoned) {
-        waiter->result = copy_of(result);
+        waiter->result = km_message_dup(&result->base);
         if (!waiter->result)
             waiter->err = KM_ERR_UNDECIDED;
     }

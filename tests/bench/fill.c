@@ -18,6 +18,7 @@
 #include "server/object/metadata.h"
 #include "server/service/objects/template.h"
 #include "server/store/store.h"
+#include "common/wire/message.h"
 
 #include <pthread.h>
 #include <stdio.h>
@@ -163,7 +164,7 @@ static void create_pairs(unsigned first, unsigned n)
             kml__object__init(list[2 * i + k]);
         }
 
-        require(km_metadata_pack(public, &objects[2 * i].metadata) == KM_OK, "out of memory");
+        require(km_message_pack(&public->base, &objects[2 * i].metadata) == KM_OK, "out of memory");
         require(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1],
                                      &error) == KM_BE_OK,
                 "cannot reseal a private key");

@@ -7,6 +7,7 @@
 #include "common/crypto/mech_param.h"
 #include "common/util/hex.h"
 #include "server/backend/builtin/builtin.h"
+#include "common/wire/message.h"
 
 #include <openssl/bn.h>
 #include <openssl/ec.h>
@@ -219,7 +220,7 @@ CK_RV create_public_key(Kmw__Template *t, Kml__Object *ret)
     if (rv != CKR_OK)
         return rv;
 
-    assert_int_equal(km_metadata_pack(metadata, &ret->metadata), KM_OK);
+    assert_int_equal(km_message_pack(&metadata->base, &ret->metadata), KM_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     return CKR_OK;
 }

@@ -78,13 +78,13 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
     uint8_t mac[32];
 
     if (!secret || metadata->secret_id.len != KM_SECRET_ID_REQUESTED)
-        return km_metadata_pack(metadata, ret);
+        return km_message_pack(&metadata->base, ret);
     /* The purpose is a key derivation label and must not change. */
     if (builtin_mac(&b->base, "material", KM_MAC_FIRST, secret->data, secret->len, mac) != KM_BE_OK)
         return KM_ERR_CRYPTO;
 
     complete.secret_id = km_bytes(mac, KM_SECRET_ID_LEN);
-    return km_metadata_pack(&complete, ret);
+    return km_message_pack(&complete.base, ret);
 }
 
 /* Packs the metadata and seals `secret` (may be NULL) with it. */

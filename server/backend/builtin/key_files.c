@@ -134,7 +134,7 @@ static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData packed
     pthread_mutex_unlock(&files->lock);
 
     if (!err)
-        err = km_master_key_state_pack(state, ret);
+        err = km_message_pack(&state->base, ret);
     kml__master_key_state__free_unpacked(state, NULL);
     return err;
 }

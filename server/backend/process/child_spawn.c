@@ -8,6 +8,7 @@
 
 #include "common/util/array.h"
 #include "server/backend/process/monitor.h"
+#include "common/wire/message.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -235,9 +236,6 @@ void km_child_end(struct km_child *child, int control_fd)
 Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
 {
     Kmh__Conf message = KMH__CONF__INIT;
-    Kmh__Conf *copy = NULL;
-    size_t len;
-    uint8_t *packed;
 
     message.cluster = (char *)conf->cluster;
     message.library = (char *)conf->library;
@@ -270,13 +268,5 @@ Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
     message.is_tpm = conf->quirks.is_tpm;
     message.cache = conf->cache;
 
-    len = kmh__conf__get_packed_size(&message);
-    packed = malloc(len > 0 ? len : 1);
-    if (packed) {
-        kmh__conf__pack(&message, packed);
-        copy = kmh__conf__unpack(NULL, len, packed);
-    }
-
-    free(packed);
-    return copy;
+    return km_message_dup(&message.base);
 }

@@ -183,7 +183,7 @@ static void load_state(struct km_master_keys *keys)
     const Kml__MasterKeyState *state = km_cluster_master_key(cluster);
     ProtobufCBinaryData packed = {0, NULL};
 
-    enum km_err err = km_master_key_state_pack(state, &packed);
+    enum km_err err = km_message_pack(&state->base, &packed);
     if (!err)
         err = keys->builtin->master_key_ops->load(keys->builtin, packed, keys->check);
     free(packed.data);

@@ -6,6 +6,7 @@
 
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
+#include "common/wire/message.h"
 
 #include <stdlib.h>
 
@@ -56,27 +57,13 @@ bool km_service_is_key_revoked(void *store, const char *who, const uint8_t *key)
     return km_store_is_revoked(store, who, key);
 }
 
-Kml__Command *km_command_dup(const Kml__Command *command)
-{
-    size_t len = kml__command__get_packed_size(command);
-    uint8_t *packed = malloc(len ? len : 1);
-
-    if (!packed)
-        return NULL;
-
-    kml__command__pack(command, packed);
-    Kml__Command *copy = kml__command__unpack(NULL, len, packed);
-    free(packed);
-    return copy;
-}
-
 enum km_err km_service_propose(struct km_service *service, Kml__Command *command,
                                unsigned timeout_ms, Kml__Result **ret)
 {
     uint64_t index;
 
     command->version = KM_LOG_VERSION;
-    Kml__Command *copy = km_command_dup(command);
+    Kml__Command *copy = km_message_dup(&command->base);
     if (!copy)
         return KM_ERR_NOMEM;
 

@@ -68,9 +68,6 @@ void km_service_evict_key(struct km_service *service, const struct km_object *ob
 /* km_store_is_revoked as a km_is_revoked_fn. */
 bool km_service_is_key_revoked(void *store, const char *who, const uint8_t *key);
 
-/* Returns a deep copy for km_replica_propose to take. NULL: out of memory. */
-Kml__Command *km_command_dup(const Kml__Command *command);
-
 /* Proposes a command on the server's own behalf, without an audit record, and waits up to
  * `timeout_ms`. The caller frees `*ret` with kml__result__free_unpacked. Errors: as
  * km_replica_change. */

@@ -41,12 +41,7 @@ static enum km_err pack_file(struct km_statement *statement, ProtobufCBinaryData
     file.intermediates = statement->certificates + 1;
     file.n_intermediates = statement->n_certificates - 1;
 
-    ret->data = malloc(kmh__signed__get_packed_size(&file));
-    if (!ret->data)
-        return KM_ERR_NOMEM;
-
-    ret->len = kmh__signed__pack(&file, ret->data);
-    return KM_OK;
+    return km_message_pack(&file.base, ret);
 }
 
 enum km_err km_signed_make(struct km_tls *self, const char *purpose, const ProtobufCMessage *body,

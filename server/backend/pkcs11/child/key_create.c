@@ -398,7 +398,7 @@ enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Request *request
     if (result != KM_BE_OK || !is_pair)
         return result;
     if (km_metadata_string(&request->public_metadata->backend, "hsm") == KM_OK &&
-        km_metadata_pack(request->public_metadata, &ret->public_object.metadata) == KM_OK)
+        km_message_pack(&request->public_metadata->base, &ret->public_object.metadata) == KM_OK)
         return KM_BE_OK;
 
     return KM_BE_NO_MEMORY;

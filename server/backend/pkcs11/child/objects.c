@@ -104,14 +104,7 @@ CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmO
 
 CK_RV km_p11_reply_pack(struct km_p11_reply *reply, const ProtobufCMessage *message)
 {
-    ProtobufCBinaryData *data = &reply->message.data;
-
-    data->data = malloc(protobuf_c_message_get_packed_size(message) + 1);
-    if (!data->data)
-        return CKR_HOST_MEMORY;
-
-    data->len = protobuf_c_message_pack(message, data->data);
-    return CKR_OK;
+    return km_message_pack(message, &reply->message.data) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
 /* --- requests --- */

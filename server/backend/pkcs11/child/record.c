@@ -78,7 +78,7 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     object.seal.data = malloc(object.seal.len);
     if (object.seal.data && km_metadata_string(&metadata->backend, "hsm") == KM_OK &&
         km_record_put_secret_id(p11, metadata, key) &&
-        km_metadata_pack(metadata, &object.metadata) == KM_OK) {
+        km_message_pack(&metadata->base, &object.metadata) == KM_OK) {
         object.seal.data[0] = KM_P11_FORMAT;
         kmh__seal__pack(&seal, object.seal.data + 1 + KM_TAG_LEN);
         rv = make_tag(p11, session, set, &object.metadata, object.seal.data + 1 + KM_TAG_LEN, len,

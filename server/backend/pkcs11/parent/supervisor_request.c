@@ -9,6 +9,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <poll.h>
 #include <stdlib.h>
@@ -206,19 +207,6 @@ void km_supervisor_recover_abandoned(struct km_supervisor *supervisor)
     }
 }
 
-/* Returns a deep copy, or NULL if allocation fails. */
-static Kmh__Request *copy_request(const Kmh__Request *request)
-{
-    uint8_t *packed = malloc(kmh__request__get_packed_size(request));
-
-    if (!packed)
-        return NULL;
-
-    Kmh__Request *copy = kmh__request__unpack(NULL, kmh__request__pack(request, packed), packed);
-    free(packed);
-    return copy;
-}
-
 /* A busy HSM keeps its process and its objects, so the removal of a destroyed key must not be lost.
  */
 static void defer_removal(struct km_supervisor *supervisor, const Kmh__Request *request,
@@ -227,7 +215,7 @@ static void defer_removal(struct km_supervisor *supervisor, const Kmh__Request *
     if (request->op != KMH__REQUEST__OP__FORGET && request->op != KMH__REQUEST__OP__DESTROY)
         return;
 
-    Kmh__Request *copy = copy_request(request);
+    Kmh__Request *copy = km_message_dup(&request->base);
 
     pthread_mutex_lock(&supervisor->lock);
     if (copy && supervisor->status.state == KM_HSM_UP && supervisor->n_deferred < DEFERRED_MAX) {
