@@ -9,6 +9,7 @@
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
 #include "module/core/remote.h"
+#include "module/core/session_object.h"
 
 #include <stdlib.h>
 
@@ -27,33 +28,9 @@ static size_t ciphertext_len(const struct km_cached_object *key)
     }
 }
 
-static bool set_bool(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, bool value)
+static bool set_bool(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, CK_BBOOL value)
 {
-    Kmw__Attr *attr = (Kmw__Attr *)km_attr_find(t->attrs, t->n_attrs, type);
-    Kmw__Attr **grown;
-
-    if (!attr) {
-        grown = reallocarray(t->attrs, t->n_attrs + 1, sizeof(*grown));
-        if (!grown)
-            return false;
-
-        t->attrs = grown;
-        attr = malloc(sizeof(*attr));
-        if (!attr)
-            return false;
-
-        kmw__attr__init(attr);
-        attr->type = type;
-        attr->value.data = malloc(1);
-        attr->value.len = 1;
-        t->attrs[t->n_attrs++] = attr;
-    }
-
-    if (!attr->value.data)
-        return false;
-
-    attr->value.data[0] = value;
-    return true;
+    return km_attr_put(&t->attrs, &t->n_attrs, type, &value, sizeof(value)) == CKR_OK;
 }
 
 /* Copies the new session key to the token, applying the defaults of token keys. */

@@ -23,7 +23,6 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     const struct km_mech *mech = NULL;
     Kmw__KeyGenerate op = KMW__KEY_GENERATE__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
     CK_RV rv;
 
     KM_REQUIRE(phKey, CKR_ARGUMENTS_BAD);
@@ -37,13 +36,7 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     if (rv != CKR_OK)
         goto out;
 
-    rv = km_remote_call(session->token, &request,
-                        is_on_token(op.template_) ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
-                        KMW__REPLY__RESULT_OBJECTS, &reply);
-    if (rv == CKR_OK)
-        rv = km_remote_add_objects(session, reply, 1, (CK_OBJECT_HANDLE *[]){phKey});
-
-    km_reply_free(reply);
+    rv = km_remote_create(session, &request, is_on_token(op.template_), 1, &phKey);
 
 out:
     km_wipe(op.mechanism->password.data, op.mechanism->password.len);
@@ -56,18 +49,11 @@ static CK_RV generate_pair(struct km_session *session, Kmw__KeyPairGenerate *op,
                            CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
 {
     bool is_change = is_on_token(op->public_template) || is_on_token(op->private_template);
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
+    Kmw__Request request = km_request_of(&op->base);
 
     KM_TRY(km_session_check_writable(session, is_change));
-    request.op_case = KMW__REQUEST__OP_KEY_PAIR_GENERATE;
-    request.key_pair_generate = op;
-    KM_TRY(km_remote_call(session->token, &request, is_change ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
-                          KMW__REPLY__RESULT_OBJECTS, &reply));
-    rv = km_remote_add_objects(session, reply, 2, (CK_OBJECT_HANDLE *[]){ret_public, ret_private});
-    km_reply_free(reply);
-    return rv;
+    return km_remote_create(session, &request, is_change, 2,
+                            (CK_OBJECT_HANDLE *[]){ret_public, ret_private});
 }
 
 CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,

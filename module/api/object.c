@@ -41,16 +41,10 @@ static CK_RV create_remote(struct km_session *session, Kmw__Template *template,
     bool is_on_token = km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false);
     Kmw__ObjectCreate op = KMW__OBJECT_CREATE__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
 
     KM_TRY(km_session_check_writable(session, is_on_token));
     op.template_ = template;
-    KM_TRY(km_remote_call(session->token, &request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
-                          KMW__REPLY__RESULT_OBJECTS, &reply));
-    rv = km_remote_add_objects(session, reply, 1, &ret);
-    km_reply_free(reply);
-    return rv;
+    return km_remote_create(session, &request, is_on_token, 1, &ret);
 }
 
 CK_RV C_CreateObject(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULONG ulCount,
@@ -89,16 +83,10 @@ static CK_RV copy_remote(struct km_session *session, const struct km_cached_obje
     Kmw__Key key = km_remote_key(source);
     Kmw__ObjectCopy op = KMW__OBJECT_COPY__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
 
     op.source = &key;
     op.template_ = template;
-    KM_TRY(km_remote_call(session->token, &request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
-                          KMW__REPLY__RESULT_OBJECTS, &reply));
-    rv = km_remote_add_objects(session, reply, 1, &ret);
-    km_reply_free(reply);
-    return rv;
+    return km_remote_create(session, &request, is_on_token, 1, &ret);
 }
 
 static CK_RV copy_local_to_token(struct km_session *session, const struct km_cached_object *source,

@@ -63,17 +63,10 @@ CK_RV km_key_creation_check_destination(const struct km_session *session,
 CK_RV km_key_creation_call(struct km_session *session, Kmw__Request *request, bool is_on_token,
                            CK_RV invalid, size_t n, CK_OBJECT_HANDLE *const *ret)
 {
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
-
     /* After a failure no handle may look valid (PKCS#11 v3.2 6.42.9). */
     for (size_t i = 0; i < n && n > 1; i++)
         *ret[i] = CK_INVALID_HANDLE;
-    rv = km_remote_call(session->token, request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
-                        KMW__REPLY__RESULT_OBJECTS, &reply);
-    if (rv == CKR_OK)
-        rv = km_remote_add_objects(session, reply, n, ret);
 
-    km_reply_free(reply);
+    CK_RV rv = km_remote_create(session, request, is_on_token, n, ret);
     return rv == CKR_OBJECT_HANDLE_INVALID ? invalid : rv;
 }

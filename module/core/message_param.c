@@ -12,6 +12,7 @@
 #include "common/util/array.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
+#include "module/core/mechanism.h"
 
 #include <stdlib.h>
 
@@ -186,17 +187,6 @@ static CK_RV generate(struct km_operation *op, const struct km_message_param *pa
     return CKR_OK;
 }
 
-static bool copy_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
-{
-    to->data = len > 0 ? malloc(len) : NULL;
-    if (!to->data)
-        return len == 0;
-
-    memcpy(to->data, data, len);
-    to->len = len;
-    return true;
-}
-
 CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_param *param,
                                bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
                                Kmw__Mechanism **ret)
@@ -218,8 +208,8 @@ CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_
     mechanism->type = op->mech->type;
     mechanism->tag_bits = (uint32_t)param->tag_len * 8;
     mechanism->data_len = param->data_len;
-    if (!copy_bytes(&mechanism->iv, iv, param->iv_len) ||
-        !copy_bytes(&mechanism->aad, aad, aad_len)) {
+    if (!km_param_bytes(&mechanism->iv, iv, param->iv_len) ||
+        !km_param_bytes(&mechanism->aad, aad, aad_len)) {
         kmw__mechanism__free_unpacked(mechanism, NULL);
         return CKR_HOST_MEMORY;
     }

@@ -690,3 +690,16 @@ CK_RV km_remote_add_objects(struct km_session *session, Kmw__Reply *reply, size_
 
     return CKR_OK;
 }
+
+CK_RV km_remote_create(struct km_session *session, Kmw__Request *request, bool is_on_token,
+                       size_t n, CK_OBJECT_HANDLE *const *ret)
+{
+    Kmw__Reply *reply = NULL;
+
+    KM_TRY(km_remote_call(session->token, request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
+                          KMW__REPLY__RESULT_OBJECTS, &reply));
+
+    CK_RV rv = km_remote_add_objects(session, reply, n, ret);
+    km_reply_free(reply);
+    return rv;
+}

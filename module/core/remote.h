@@ -83,6 +83,11 @@ void km_reply_free_secret(Kmw__Reply *reply);
 CK_RV km_remote_add_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
                             CK_OBJECT_HANDLE *const *ret);
 
+/* Sends a request that creates `n` objects, and stores their handles in `*ret[i]`. Errors: as
+ * km_remote_call and km_remote_add_objects. */
+CK_RV km_remote_create(struct km_session *session, Kmw__Request *request, bool is_on_token,
+                       size_t n, CK_OBJECT_HANDLE *const *ret);
+
 /* Fetches the list of tokens and mechanisms. With `hsm_mechanisms`, the mechanisms are those of
  * the HSMs instead of those that any back end supports. Ownership and errors: as km_remote_call. */
 CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret);

@@ -40,9 +40,8 @@ static bool set_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
     return true;
 }
 
-/* Adds an attribute to a list, or replaces its value. */
-static CK_RV put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const void *data,
-                 size_t len)
+CK_RV km_attr_put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const void *data,
+                  size_t len)
 {
     Kmw__Attr *attr = (Kmw__Attr *)km_attr_find(*attrs, *n, type);
     Kmw__Attr **grown;
@@ -63,7 +62,7 @@ static CK_RV put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const vo
 
 static CK_RV put_object(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data, size_t len)
 {
-    return put(&object->attrs, &object->n_attrs, type, data, len);
+    return km_attr_put(&object->attrs, &object->n_attrs, type, data, len);
 }
 
 static CK_RV put_ulong(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, CK_ULONG value)
@@ -100,8 +99,7 @@ static CK_RV put_new_id(Kmw__Object *object)
 
 static bool is_same(const Kmw__Attr *a, const Kmw__Attr *b)
 {
-    return a && b && a->value.len == b->value.len &&
-           (a->value.len == 0 || memcmp(a->value.data, b->value.data, a->value.len) == 0);
+    return a && b && km_bytes_equal(a->value, b->value);
 }
 
 static CK_RV check_duplicates(const Kmw__Template *template, struct km_error *error)
@@ -392,8 +390,8 @@ CK_RV km_session_object_template(const Kmw__Object *source, const Kmw__Template 
         const Kmw__Attr *attr = changed->attrs[i];
         const struct km_attr_row *row = km_attr_row(attr->type, class, key_type);
         if (row && (row->flags & KM_AF_CREATE))
-            rv = put(&template->attrs, &template->n_attrs, attr->type, attr->value.data,
-                     attr->value.len);
+            rv = km_attr_put(&template->attrs, &template->n_attrs, attr->type, attr->value.data,
+                             attr->value.len);
     }
 
     if (rv == CKR_OK) {
