@@ -15,6 +15,8 @@
 #include "server/service/call/sync.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_series.h"
+#include "common/util/hex.h"
+#include "server/service/call/memory.h"
 
 #include <assert.h>
 #include <string.h>
@@ -43,6 +45,16 @@ void km_call_audit_number(struct km_call *call, const char *name, uint64_t value
 void km_call_audit_text(struct km_call *call, const char *name, const char *value)
 {
     add_arg(call, (struct km_audit_arg){.name = name, .text = value});
+}
+
+enum km_flow km_call_audit_hex(struct km_call *call, const char *name, ProtobufCBinaryData value)
+{
+    char *text = km_call_alloc(call, KM_HEX_SIZE(value.len), 1);
+    KM_CHECK_MEMORY(call, text);
+
+    km_hex_encode(value.data, value.len, text, KM_HEX_SIZE(value.len));
+    km_call_audit_text(call, name, text);
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_audit_priority km_call_audit_priority(const struct km_call *call)

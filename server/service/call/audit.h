@@ -17,6 +17,9 @@ void km_call_audit_number(struct km_call *call, const char *name, uint64_t value
 /* Adds a text argument, which is borrowed until the call ends and must not be a secret. */
 void km_call_audit_text(struct km_call *call, const char *name, const char *value);
 
+/* Adds a copy of `value` in hexadecimal. It must not be a secret. Errors: out of memory. */
+enum km_flow km_call_audit_hex(struct km_call *call, const char *name, ProtobufCBinaryData value);
+
 /* Returns how much the call matters when the audit log is short of space. */
 enum km_audit_priority km_call_audit_priority(const struct km_call *call);
 

@@ -229,6 +229,16 @@ enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, cons
     return flow;
 }
 
+enum km_flow km_change_require(struct km_call *call, Kml__Command *command)
+{
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+    return KM_FLOW_CONTINUE;
+}
+
 enum km_flow km_change_run(struct km_call *call, Kml__Command *command)
 {
     const Kml__Result *result = NULL;

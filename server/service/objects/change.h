@@ -33,6 +33,9 @@ enum km_flow km_change_check_number(struct km_call *call);
 enum km_flow km_change_propose(struct km_call *call, Kml__Command *command,
                                const Kml__Result **ret);
 
+/* As km_change_propose, but ends the call with the store's error if it refuses the command. */
+enum km_flow km_change_require(struct km_call *call, Kml__Command *command);
+
 /* As km_change_propose, but ends the call: with an empty success, or with CKR_ARGUMENTS_BAD and the
  * store's reason for refusing the command. */
 enum km_flow km_change_run(struct km_call *call, Kml__Command *command);

@@ -137,14 +137,11 @@ static enum km_flow prove_orphan(struct km_call *call, const Kml__CreationMark *
 {
     Kml__CreationFence fence = KML__CREATION_FENCE__INIT;
     Kml__Command command = km_command_of(&fence.base);
-    const Kml__Result *result = NULL;
 
     KM_STEP(require_orphan(call));
 
     fence.index = mark->index;
-    KM_STEP(km_change_propose(call, &command, &result));
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
+    KM_STEP(km_change_require(call, &command));
 
     return require_orphan(call);
 }

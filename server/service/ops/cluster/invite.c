@@ -205,12 +205,9 @@ static enum km_flow claim(struct km_call *call, struct join *join)
     if (join->record->invitation->used_by.len == 0) {
         Kml__ServerClaim body = KML__SERVER_CLAIM__INIT;
         Kml__Command command = km_command_of(&body.base);
-        const Kml__Result *result = NULL;
 
         body.claim_hash = km_bytes(hash, sizeof(hash));
-        KM_STEP(km_change_propose(call, &command, &result));
-        if (result->rv != CKR_OK)
-            return km_call_rv(call, result->rv, result->reason);
+        KM_STEP(km_change_require(call, &command));
 
         KM_STEP(read_invitation(call, join));
     }

@@ -89,11 +89,7 @@ KM_DEFINE_OP(km_op_hsm_survey, km_effects_of_operation, .execute = execute_surve
 
 static enum km_flow commit(struct km_call *call, Kml__Command *command)
 {
-    const Kml__Result *result = NULL;
-
-    KM_STEP(km_change_propose(call, command, &result));
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
+    KM_STEP(km_change_require(call, command));
 
     call->is_committed = true;
     return km_call_done(call);

@@ -119,7 +119,6 @@ static enum km_flow parse_change(struct km_call *call)
         [KMW__MASTER_KEY_CHANGE__STEP__RETIRE] = KM_OPERATION_MASTER_KEY_RETIRE,
     };
     const Kmw__MasterKeyChange *in = call->in->master_key_change;
-    const size_t text_size = KM_HEX_SIZE(KM_MASTER_CHECK_LEN);
 
     if ((size_t)in->step >= KM_COUNT(operations) || in->check.len != KM_MASTER_CHECK_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
@@ -133,12 +132,7 @@ static enum km_flow parse_change(struct km_call *call)
     /* A server that has lost the current key must not block the rotation to a key that it has. */
     call->needs_no_master_key = call->operation == KM_OPERATION_MASTER_KEY_PREPARE;
 
-    char *text = km_call_alloc(call, text_size, 1);
-    KM_CHECK_MEMORY(call, text);
-
-    km_call_audit_text(call, "master_key",
-                       km_hex_encode(in->check.data, in->check.len, text, text_size));
-    return KM_FLOW_CONTINUE;
+    return km_call_audit_hex(call, "master_key", in->check);
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Command *command)

@@ -93,13 +93,7 @@ enum km_flow km_call_audit_server(struct km_call *call, const Kmw__Server *serve
     if (server->first_key.len != KM_TLS_KEY_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint must have 32 bytes");
 
-    const size_t size = KM_HEX_SIZE(KM_TLS_KEY_LEN);
-    char *hex = km_call_alloc(call, size, 1);
-    KM_CHECK_MEMORY(call, hex);
-
-    km_call_audit_text(call, "tls_key",
-                       km_hex_encode(server->first_key.data, KM_TLS_KEY_LEN, hex, size));
-    return KM_FLOW_CONTINUE;
+    return km_call_audit_hex(call, "tls_key", server->first_key);
 }
 
 enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server,

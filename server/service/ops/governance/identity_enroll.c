@@ -169,7 +169,6 @@ static enum km_flow execute_enroll(struct km_call *call)
     Kml__IdentityEnroll body = KML__IDENTITY_ENROLL__INIT;
     Kml__Command command = km_command_of(&body.base);
     struct issued *issued = NULL;
-    const Kml__Result *result = NULL;
     unsigned days = lifetimes_of(call).invited_days;
 
     if (days == 0)
@@ -184,9 +183,7 @@ static enum km_flow execute_enroll(struct km_call *call)
     body.is_retry = in->is_retry;
 
     audit_certificate(call, issued);
-    KM_STEP(km_change_propose(call, &command, &result));
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
+    KM_STEP(km_change_require(call, &command));
 
     call->is_committed = true;
     return km_call_reply(call, &issued->reply.base);

@@ -42,12 +42,7 @@ static enum km_flow parse_revoke(struct km_call *call)
     if (in->key.len == 0)
         return KM_FLOW_CONTINUE;
 
-    char *key = km_call_alloc(call, KM_HEX_SIZE(KM_TLS_KEY_LEN), 1);
-    KM_CHECK_MEMORY(call, key);
-
-    km_hex_encode(in->key.data, in->key.len, key, KM_HEX_SIZE(KM_TLS_KEY_LEN));
-    km_call_audit_text(call, "fingerprint", key);
-    return KM_FLOW_CONTINUE;
+    return km_call_audit_hex(call, "fingerprint", in->key);
 }
 
 /* True if the request would revoke the certificates of `who` for `key`. A NULL `key` stands for

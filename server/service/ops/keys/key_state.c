@@ -35,12 +35,7 @@ static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinar
     if (fingerprint->len != KM_FINGERPRINT_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
 
-    char *text = km_call_alloc(call, 2 * KM_FINGERPRINT_LEN + 1, 1);
-    KM_CHECK_MEMORY(call, text);
-
-    km_hex_encode(fingerprint->data, KM_FINGERPRINT_LEN, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
-    km_call_audit_text(call, "fingerprint", text);
-    return KM_FLOW_CONTINUE;
+    return km_call_audit_hex(call, "fingerprint", *fingerprint);
 }
 
 static enum km_flow parse_state(struct km_call *call)
@@ -236,16 +231,13 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 static enum km_flow disable_unrotated(struct km_call *call, Kml__Command command)
 {
     Kml__KeyState body = *command.key_state;
-    const Kml__Result *result = NULL;
     const Kml__Series *series;
 
     body.skips_lease_wait = true;
     command.key_state = &body;
 
     KM_STEP(km_change_check_number(call));
-    KM_STEP(km_change_propose(call, &command, &result));
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
+    KM_STEP(km_change_require(call, &command));
 
     /* The key's first rotation may have overtaken this request. Its versions were not authorized,
      * so start again. */

@@ -15,10 +15,7 @@
 /* Parses "client/NAME". Only clients own tokens and try PINs. */
 static enum km_flow parse_client(struct km_call *call, const char *who, struct km_identity *ret)
 {
-    char uri[KM_IDENTITY_MAX];
-    int len = snprintf(uri, sizeof(uri), "spiffe://%s/%s", call->service->conf.cluster, who);
-
-    if (len >= (int)sizeof(uri) || km_identity_parse(uri, ret) != KM_OK ||
+    if (km_identity_parse_who(call->service->conf.cluster, who, ret) != KM_OK ||
         ret->role != KM_ROLE_CLIENT)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the identity must have the form client/NAME");
     return KM_FLOW_CONTINUE;
