@@ -56,8 +56,7 @@ bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
     if (!mech || mech->key_type != CKK_RSA)
         return false;
 
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata = km_metadata_unpack(object);
     if (!metadata)
         return false;
 

@@ -9,6 +9,7 @@
 #include "server/service/call/audit.h"
 #include "server/service/objects/change.h"
 #include "common/wire/message.h"
+#include "server/object/metadata.h"
 
 #include <errno.h>
 #include <semaphore.h>
@@ -111,8 +112,7 @@ static bool replace_if_pending(void *arg, const struct km_object *object)
         (!audit(job, object) || !propose(run, &record, object->version)))
         step = KM_REWRAP_STOP;
 
-    free(record.metadata.data);
-    free(record.seal.data);
+    km_object_clear(&record);
     kml__metadata__free_unpacked(metadata, NULL);
     return step != KM_REWRAP_STOP;
 }

@@ -90,6 +90,18 @@ enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret)
     return KM_OK;
 }
 
+Kml__Metadata *km_metadata_unpack(const Kml__Object *record)
+{
+    return kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
+}
+
+void km_object_clear(Kml__Object *record)
+{
+    free(record->metadata.data);
+    free(record->seal.data);
+    kml__object__init(record);
+}
+
 /* Returns the index of the attribute, or the index at which to insert it. */
 static size_t lower_bound(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {

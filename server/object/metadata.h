@@ -27,6 +27,12 @@ enum km_err km_metadata_new(Kml__Metadata **ret) KM_CHECKED;
 /* Makes a deep copy. Errors: KM_ERR_NOMEM. */
 enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret) KM_CHECKED;
 
+/* Unpacks a record's metadata without authenticating it. NULL: malformed, or out of memory. */
+Kml__Metadata *km_metadata_unpack(const Kml__Object *record);
+
+/* Frees a record's malloc'ed metadata and seal, and leaves it empty. */
+void km_object_clear(Kml__Object *record);
+
 /* Sets a random id, and CKA_UNIQUE_ID to the id in hexadecimal. Errors: KM_ERR_NOMEM,
  * KM_ERR_CRYPTO. */
 enum km_err km_metadata_set_random_id(Kml__Metadata *metadata) KM_CHECKED;

@@ -21,9 +21,7 @@
 
 static const ProtobufCBinaryData *get_attr(const void *object, CK_ATTRIBUTE_TYPE type)
 {
-    const Kml__Attr *attr = km_metadata_find(object, type);
-
-    return attr ? &attr->value : NULL;
+    return km_metadata_value(object, type);
 }
 
 const struct km_param_set *km_metadata_param_set(const Kml__Metadata *metadata)

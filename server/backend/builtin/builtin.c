@@ -62,13 +62,6 @@ static enum km_backend_result builtin_mac(struct km_backend *backend, const char
 
 /* --- sealing --- */
 
-static void object_clear(Kml__Object *object)
-{
-    free(object->metadata.data);
-    free(object->seal.data);
-    kml__object__init(object);
-}
-
 /* Packs the metadata, computing its secret_id if that is requested. The id is a MAC, so that it
  * cannot be used to test guesses of the secret. */
 static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadata,
@@ -99,7 +92,7 @@ static enum km_err seal_object(struct builtin *b, const Kml__Metadata *metadata,
     if (err == KM_OK)
         *ret = object;
     else
-        object_clear(&object);
+        km_object_clear(&object);
     return err;
 }
 
@@ -161,7 +154,7 @@ static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_
         return KM_OK;
     }
 
-    metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    metadata = km_metadata_unpack(object);
     if (!metadata)
         return KM_ERR_CORRUPT;
     if (object->seal.len == 0) {
@@ -248,7 +241,7 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
     if (err == KM_OK && public_metadata)
         *ret_public = public_object;
     else
-        object_clear(&public_object);
+        km_object_clear(&public_object);
 
     error->rv = km_err_rv(err);
     return result_from_err(err);
@@ -296,7 +289,7 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
     if (err == KM_OK)
         *ret = object;
     else
-        object_clear(&object);
+        km_object_clear(&object);
 
     km_secret_free(&copy);
     km_secret_free(&secret);
@@ -390,8 +383,7 @@ static void builtin_use_batch(struct km_backend *backend, struct km_key_use *use
 static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
 {
     struct km_key_cache *cache = as_builtin(backend)->cache;
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata = km_metadata_unpack(object);
 
     km_key_cache_evict(cache, object);
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN && !metadata->is_session)

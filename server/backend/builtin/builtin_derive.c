@@ -27,13 +27,6 @@ static enum km_backend_result result_from_rv(CK_RV rv, struct km_error *error)
     return rv == CKR_OK ? KM_BE_OK : KM_BE_ARG;
 }
 
-static void object_clear(Kml__Object *object)
-{
-    free(object->metadata.data);
-    free(object->seal.data);
-    kml__object__init(object);
-}
-
 /* --- deriving --- */
 
 /* Returns 0 if the template gives no length. The mechanism's default length then applies, and
@@ -104,7 +97,7 @@ static enum km_backend_result create_objects(struct km_backend *backend,
     }
 
     for (size_t i = 0; i < done && result != KM_BE_OK; i++)
-        object_clear(&ret[i]);
+        km_object_clear(&ret[i]);
     return result;
 }
 

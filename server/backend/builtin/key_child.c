@@ -174,10 +174,8 @@ void km_key_reply_fini(struct km_key_reply *reply)
     km_wipe(reply->message.data.data, reply->message.data.len);
     free(reply->message.data.data);
 
-    for (size_t i = 0; i < reply->message.n_objects; i++) {
-        free(reply->objects[i].metadata.data);
-        free(reply->objects[i].seal.data);
-    }
+    for (size_t i = 0; i < reply->message.n_objects; i++)
+        km_object_clear(&reply->objects[i]);
 }
 
 /* --- the process --- */

@@ -41,7 +41,7 @@ bool km_child_reply_take_metadata(const Kml__Object *object, Kml__Metadata *meta
     if (!object)
         return false;
 
-    Kml__Metadata *made = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *made = km_metadata_unpack(object);
     if (!made)
         return false;
 

@@ -111,8 +111,7 @@ void km_hsm_destroy_removed(struct km_service *service, const struct km_object *
 
 static bool is_committed(const Kml__Object *object, const ProtobufCBinaryData *ids, size_t n_ids)
 {
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata = km_metadata_unpack(object);
     bool is_committed = !metadata; /* keep a key that cannot be identified */
 
     for (size_t i = 0; i < n_ids && !is_committed; i++)

@@ -252,8 +252,7 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Request *request,
     if (result != KM_BE_OK)
         return result;
 
-    metadata =
-        kml__metadata__unpack(NULL, request->object->metadata.len, request->object->metadata.data);
+    metadata = km_metadata_unpack(request->object);
     rv = metadata ? km_library_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
         rv = destroy_native(p11, session, metadata, &seal->key);
@@ -320,7 +319,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     if (result != KM_BE_OK)
         return result;
 
-    metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    metadata = km_metadata_unpack(object);
     rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     if (km_fault_of(rv) == KM_FAULT_FULL) {
         km_key_cache_evict_idle(p11->cache, 0);

@@ -428,8 +428,7 @@ bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const u
         can = generate(p11, generator, 0, public_metadata, metadata, &object, &error) == KM_BE_OK;
     }
 
-    free(object.metadata.data);
-    free(object.seal.data);
+    km_object_clear(&object);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     return can;

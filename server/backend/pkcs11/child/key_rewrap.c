@@ -7,6 +7,7 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/wire/message.h"
+#include "server/object/metadata.h"
 
 /* Unwraps the key so that it can be wrapped again, and wraps it under the KEK that `to` and the
  * request's metadata select. */
@@ -58,8 +59,7 @@ static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Request *r
     if (result != KM_BE_OK)
         return result;
 
-    *ret_metadata =
-        kml__metadata__unpack(NULL, request->object->metadata.len, request->object->metadata.data);
+    *ret_metadata = km_metadata_unpack(request->object);
     if (*ret_metadata)
         return KM_BE_OK;
 

@@ -298,10 +298,7 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Request *request,
 static enum km_backend_result forget(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
-    Kml__Metadata *metadata = request->object
-                                  ? kml__metadata__unpack(NULL, request->object->metadata.len,
-                                                          request->object->metadata.data)
-                                  : NULL;
+    Kml__Metadata *metadata = request->object ? km_metadata_unpack(request->object) : NULL;
 
     (void)ret;
     (void)error;
@@ -417,10 +414,7 @@ enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *reques
                                         struct km_p11_reply *ret, struct km_error *error)
 {
     static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
-    Kml__Metadata *metadata = request->object
-                                  ? kml__metadata__unpack(NULL, request->object->metadata.len,
-                                                          request->object->metadata.data)
-                                  : NULL;
+    Kml__Metadata *metadata = request->object ? km_metadata_unpack(request->object) : NULL;
     /* Loading an adopted key already verifies its content. */
     const struct km_mech *mech =
         metadata && !km_hsm_is_adopted(request->object) ? signing_mech(metadata) : NULL;
@@ -564,8 +558,7 @@ void km_p11_reply_clear(struct km_p11_reply *reply)
     if (reply->message.data.data)
         km_wipe(reply->message.data.data, reply->message.data.len);
     free(reply->message.data.data);
-    free(reply->object.metadata.data);
-    free(reply->object.seal.data);
+    km_object_clear(&reply->object);
     free(reply->public_object.metadata.data);
 
     for (size_t i = 0; i < reply->message.n_mechanisms; i++)

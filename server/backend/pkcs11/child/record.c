@@ -90,8 +90,7 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
         return CKR_OK;
     }
 
-    free(object.metadata.data);
-    free(object.seal.data);
+    km_object_clear(&object);
     return rv;
 }
 
@@ -104,8 +103,7 @@ Kmh__Seal *km_record_read(const Kml__Object *object)
 static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result,
                                      const char *reason, unsigned set, struct km_error *error)
 {
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata = km_metadata_unpack(object);
     char id[2 * KM_OBJECT_ID_LEN + 1] = "with malformed metadata";
     char number[16] = "";
 

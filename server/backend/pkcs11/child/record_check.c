@@ -81,8 +81,7 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Me
 static CK_RV load_opened(struct km_p11 *p11, const Kml__Object *record, const struct km_keyset *set,
                          const Kmh__Seal *seal, struct test_key *ret)
 {
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
+    Kml__Metadata *metadata = km_metadata_unpack(record);
 
     if (!metadata)
         return CKR_HOST_MEMORY;
@@ -180,8 +179,7 @@ static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_
 static CK_RV compare(struct km_p11 *p11, const Kml__Object *record, const Kml__Object *predecessor,
                      CK_OBJECT_HANDLE original)
 {
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
+    Kml__Metadata *metadata = km_metadata_unpack(record);
     struct test_key old = {.handle = original};
     struct test_key key = {0};
     uint8_t challenge[CHALLENGE_LEN];
@@ -223,9 +221,7 @@ CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object 
     if (rv == CKR_OK)
         return CKR_OK;
 
-    free(record->metadata.data);
-    free(record->seal.data);
-    kml__object__init(record);
+    km_object_clear(record);
 
     /* km_p11_map_error names the last failed call, which must not be an unrelated one. */
     if (rv != km_refusal_last_rv())

@@ -63,8 +63,7 @@ bool km_p11_can_wrap_with(const struct km_mech *mech)
 static CK_RV import_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Object *object,
                            struct operand *ret)
 {
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata = km_metadata_unpack(object);
     const Kml__Attr *n = metadata ? km_metadata_find(metadata, CKA_MODULUS) : NULL;
     const Kml__Attr *e = metadata ? km_metadata_find(metadata, CKA_PUBLIC_EXPONENT) : NULL;
     struct km_attrs attrs = {.n = 0};

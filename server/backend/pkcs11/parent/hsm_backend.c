@@ -350,7 +350,7 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
     if (km_hsm_set_of(key) != 0) {
         request.other = (Kml__Object *)key;
     } else {
-        metadata = kml__metadata__unpack(NULL, key->metadata.len, key->metadata.data);
+        metadata = km_metadata_unpack(key);
         result =
             metadata ? h->builtin->ops->reveal(h->builtin, key, &secrets, error) : KM_BE_NO_MEMORY;
         request.data = km_bytes(secrets.data, secrets.len);
@@ -378,7 +378,7 @@ static bool may_depend_on_plaintext(enum km_backend_result result, CK_RV rv)
 static CK_RV check_wrapped_len(const Kml__Object *with, const struct km_mech *mech, size_t len,
                                struct km_error *error)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, with->metadata.len, with->metadata.data);
+    Kml__Metadata *metadata = km_metadata_unpack(with);
 
     if (!metadata)
         return km_fail_rv(error, CKR_HOST_MEMORY, "%s", km_err_text(KM_ERR_NOMEM));

@@ -83,8 +83,7 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, con
                           "an object returns only to a token with the label that it had");
 
     ret->source = source;
-    ret->metadata =
-        kml__metadata__unpack(NULL, source->record->metadata.len, source->record->metadata.data);
+    ret->metadata = km_metadata_unpack(source->record);
     KM_CHECK_MEMORY(call, ret->metadata && km_call_own_message(call, &ret->metadata->base));
     if (ret->metadata->id.len != KM_ID_LEN || ret->metadata->token.len != KM_ID_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an object of the backup is malformed");
