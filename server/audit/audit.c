@@ -306,8 +306,6 @@ static enum km_err resume(struct km_audit *audit, const char *dir, struct km_err
 enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_class class,
                           struct km_audit **ret, struct km_error *error)
 {
-    pthread_condattr_t attr;
-
     if (strlen(dir) > KM_AUDIT_DIR_LEN_MAX)
         return km_fail(error, KM_ERR_IO, "the path of the audit directory is too long");
 
@@ -326,11 +324,8 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
     audit->stop_bytes = UINT64_MAX;
     pthread_mutex_init(&audit->lock, NULL);
     pthread_mutex_init(&audit->copies_lock, NULL);
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&audit->has_work, &attr);
-    pthread_cond_init(&audit->is_durable, &attr);
-    pthread_condattr_destroy(&attr);
+    km_cond_init_monotonic(&audit->has_work);
+    km_cond_init_monotonic(&audit->is_durable);
 
     enum km_err err = resume(audit, dir, error);
     if (!err)

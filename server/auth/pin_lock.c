@@ -6,6 +6,7 @@
 #include "server/auth/pin_lock.h"
 
 #include "common/util/clock.h"
+#include "server/util/thread.h"
 
 #include <assert.h>
 #include <pthread.h>
@@ -28,17 +29,13 @@ struct km_pin_locks {
 
 struct km_pin_locks *km_pin_locks_new(void)
 {
-    pthread_condattr_t attr;
     struct km_pin_locks *locks = calloc(1, sizeof(*locks));
 
     if (!locks)
         return NULL;
 
     pthread_mutex_init(&locks->mutex, NULL);
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&locks->released, &attr);
-    pthread_condattr_destroy(&attr);
+    km_cond_init_monotonic(&locks->released);
     return locks;
 }
 

@@ -564,13 +564,9 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, cons
         return err;
     }
 
-    pthread_condattr_t monotonic;
-    pthread_condattr_init(&monotonic);
-    pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_mutex_init(&disk->lock, NULL);
-    pthread_cond_init(&disk->work, &monotonic);
+    km_cond_init_monotonic(&disk->work);
     pthread_cond_init(&disk->call_done, NULL);
-    pthread_condattr_destroy(&monotonic);
     list_init(&disk->queue);
     list_init(&disk->done);
     list_init(&disk->gets);

@@ -10,6 +10,7 @@
 
 #include "common/util/clock.h"
 #include "common/wire/message.h"
+#include "server/util/thread.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -28,16 +29,12 @@ struct waiter {
 static struct waiter *waiter_new(void)
 {
     struct waiter *waiter = calloc(1, sizeof(*waiter));
-    pthread_condattr_t attr;
 
     if (!waiter)
         return NULL;
 
     pthread_mutex_init(&waiter->lock, NULL);
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&waiter->cond, &attr);
-    pthread_condattr_destroy(&attr);
+    km_cond_init_monotonic(&waiter->cond);
     return waiter;
 }
 

@@ -7,6 +7,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/hash_table.h"
+#include "server/util/thread.h"
 
 #include <assert.h>
 #include <pthread.h>
@@ -61,11 +62,7 @@ struct km_fair_share *km_fair_share_new(size_t capacity, size_t reserve)
     if (!share)
         return NULL;
 
-    pthread_condattr_t attr;
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&share->waiter_charged, &attr);
-    pthread_condattr_destroy(&attr);
+    km_cond_init_monotonic(&share->waiter_charged);
 
     pthread_mutex_init(&share->lock, NULL);
     TAILQ_INIT(&share->waiters);

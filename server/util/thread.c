@@ -62,3 +62,13 @@ bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *nam
 
     return rv == 0;
 }
+
+void km_cond_init_monotonic(pthread_cond_t *cond)
+{
+    pthread_condattr_t attr;
+
+    pthread_condattr_init(&attr);
+    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
+    pthread_cond_init(cond, &attr);
+    pthread_condattr_destroy(&attr);
+}

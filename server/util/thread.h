@@ -21,4 +21,7 @@ void km_thread_restore_signals(const sigset_t *old);
 bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name,
                      void *(*run)(void *), void *arg);
 
+/* Initializes a condition variable whose timed waits use CLOCK_MONOTONIC. */
+void km_cond_init_monotonic(pthread_cond_t *cond);
+
 #endif

@@ -457,7 +457,6 @@ bool km_supervisor_mechanism_info(struct km_supervisor *supervisor, CK_MECHANISM
 enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervisor **ret)
 {
     struct km_supervisor *supervisor = calloc(1, sizeof(*supervisor));
-    pthread_condattr_t attr;
 
     if (!supervisor)
         return KM_ERR_NOMEM;
@@ -481,11 +480,8 @@ enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervis
     km_ipc_init(&supervisor->control, -1);
     snprintf(supervisor->status.reason, sizeof(supervisor->status.reason), "connecting to the HSM");
     pthread_mutex_init(&supervisor->lock, NULL);
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&supervisor->wake, &attr);
-    pthread_cond_init(&supervisor->free, &attr);
-    pthread_condattr_destroy(&attr);
+    km_cond_init_monotonic(&supervisor->wake);
+    km_cond_init_monotonic(&supervisor->free);
 
     if (!km_thread_start(&supervisor->thread, NULL, "km-supervisor", supervise, supervisor)) {
         free((char *)supervisor->conf.program);
