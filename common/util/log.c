@@ -116,18 +116,6 @@ void km_log_set_level(enum km_log_level level)
     atomic_store(&current_level, (int)level);
 }
 
-enum km_err km_log_level_parse(const char *text, enum km_log_level *ret_level)
-{
-    for (size_t i = 0; i < N_LEVELS; i++) {
-        if (strcmp(text, levels[i].text) == 0) {
-            *ret_level = (enum km_log_level)i;
-            return KM_OK;
-        }
-    }
-
-    return KM_ERR_ARG;
-}
-
 /* Formats the current UTC time. The date is computed here because gmtime_r takes a lock. */
 static int put_time(char *out, size_t len)
 {

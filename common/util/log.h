@@ -27,9 +27,6 @@ void km_log_guard_stderr(void);
 /* Changes the level and keeps the target. */
 void km_log_set_level(enum km_log_level level);
 
-/* Parses "error", "warn", "info" or "debug". Errors: KM_ERR_ARG. */
-enum km_err km_log_level_parse(const char *text, enum km_log_level *ret_level) KM_CHECKED;
-
 /* Writes one line, unless `level` is above the current level. Preserves errno. */
 void km_log(enum km_log_level level, const char *format, ...) __attribute__((format(printf, 2, 3)));
 

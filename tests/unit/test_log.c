@@ -43,18 +43,6 @@ static const char *take_text(void)
     return text;
 }
 
-static void level_names_are_parsed(void **state)
-{
-    (void)state;
-    enum km_log_level level = KM_LOG_ERROR;
-    assert_int_equal(km_log_level_parse("debug", &level), KM_OK);
-    assert_int_equal(level, KM_LOG_DEBUG);
-    assert_int_equal(km_log_level_parse("warn", &level), KM_OK);
-    assert_int_equal(level, KM_LOG_WARN);
-    assert_int_equal(km_log_level_parse("loud", &level), KM_ERR_ARG);
-    assert_int_equal(km_log_level_parse("", &level), KM_ERR_ARG);
-}
-
 static void unknown_targets_and_levels_are_refused(void **state)
 {
     (void)state;
@@ -159,7 +147,6 @@ static void a_forked_child_logs_its_own_pid(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(level_names_are_parsed),
         cmocka_unit_test(unknown_targets_and_levels_are_refused),
         cmocka_unit_test(a_line_has_time_program_pid_level_and_text),
         cmocka_unit_test(messages_above_the_level_are_not_written),
