@@ -90,7 +90,9 @@ CK_RV km_cipher_length_error(const struct km_operation *op)
                                                        : CKR_ENCRYPTED_DATA_LEN_RANGE;
 }
 
-size_t km_cipher_ready_len(const struct km_operation *op, size_t len)
+/* Returns how many of `len` buffered bytes can be processed before the end of the message is
+ * known. */
+static size_t ready_len(const struct km_operation *op, size_t len)
 {
     const struct rule *rule = rule_of(op);
 
@@ -147,7 +149,9 @@ static bool tagged_len(const struct km_operation *op, size_t len, size_t *ret)
     return op->mech->scheme != KM_MS_CCM || text == op->param->data_len;
 }
 
-CK_RV km_cipher_last_len(const struct km_operation *op, size_t len, size_t *ret, bool *ret_is_exact)
+/* Computes the output length for the final `len` bytes of a message. It is only an upper bound
+ * if `*ret_is_exact` is false. Errors: km_cipher_length_error. */
+static CK_RV last_len(const struct km_operation *op, size_t len, size_t *ret, bool *ret_is_exact)
 {
     const struct rule *rule = rule_of(op);
     bool is_valid = false;
@@ -392,7 +396,7 @@ static CK_RV finish(struct km_session *session, struct km_operation *op, const u
     bool is_done;
 
     if (!op->has_result) {
-        KM_TRY(km_cipher_last_len(op, len, &bound, &is_exact));
+        KM_TRY(last_len(op, len, &bound, &is_exact));
         if (!out || (is_exact && *out_len < bound))
             return km_copy_out(NULL, bound, out, out_len);
 
@@ -438,7 +442,7 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
     KM_REQUIRE_BYTES(in, in_len);
     KM_REQUIRE(in_len <= KM_BUFFERED_MAX && op->text.len <= KM_BUFFERED_MAX + BLOCK - in_len,
                km_cipher_length_error(op));
-    usable = km_cipher_ready_len(op, op->text.len + in_len);
+    usable = ready_len(op, op->text.len + in_len);
     if (!out || *out_len < usable)
         return km_copy_out(NULL, usable, out, out_len);
 

@@ -21,15 +21,6 @@ CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, cons
 CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BYTE *out,
                       CK_ULONG *out_len);
 
-/* Returns how many of `len` buffered bytes can be processed before the end of the message is
- * known. */
-size_t km_cipher_ready_len(const struct km_operation *op, size_t len);
-
-/* Computes the output length for the final `len` bytes of a message. It is only an upper bound
- * if `*ret_is_exact` is false. Errors: km_cipher_length_error. */
-CK_RV km_cipher_last_len(const struct km_operation *op, size_t len, size_t *ret,
-                         bool *ret_is_exact);
-
 /* Returns CKR_DATA_LEN_RANGE when encrypting and CKR_ENCRYPTED_DATA_LEN_RANGE when decrypting. */
 CK_RV km_cipher_length_error(const struct km_operation *op);
 

@@ -12,7 +12,8 @@
 #include <stdio.h>
 #include <string.h>
 
-const char *km_hsm_mode_name(int mode)
+/* Returns "wrap" or "native". */
+static const char *mode_name(int mode)
 {
     return mode == KM_HSM_NATIVE ? "native" : "wrap";
 }
@@ -91,7 +92,7 @@ bool km_keyset_list_conflicts(const struct km_keyset_list *held,
         km_error_set(
             error,
             "the cluster's key sets were made in %s mode; set mode = %s in [hsm] and restart",
-            km_hsm_mode_name(listed->mode), km_hsm_mode_name(listed->mode));
+            mode_name(listed->mode), mode_name(listed->mode));
         return true;
     }
 

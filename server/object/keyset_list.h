@@ -49,9 +49,6 @@ struct km_keyset_list {
     struct km_keyset_info sets[KM_KEYSETS_MAX]; /* ascending */
 };
 
-/* Returns "wrap" or "native". */
-const char *km_hsm_mode_name(int mode);
-
 /* True if `set` (may be NULL) has a check value for `role`. */
 bool km_keyset_has_role(const struct km_keyset_info *set, int role);
 

@@ -32,7 +32,8 @@ static const struct {
 };
 #define N_USAGES KM_COUNT(usages)
 
-uint32_t km_lineage_usage_of_attr(CK_ATTRIBUTE_TYPE type)
+/* Returns the km_key_usage bit that an attribute such as CKA_SIGN grants, or 0. */
+static uint32_t usage_of_attr(CK_ATTRIBUTE_TYPE type)
 {
     for (size_t i = 0; i < N_USAGES; i++)
         if (usages[i].type == type)
@@ -104,9 +105,9 @@ static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t 
         /* The _RECOVER attributes share a usage bit with CKA_SIGN and CKA_VERIFY, which they
          * must not clear. */
         if (attr->value.len == 1 && attr->value.data[0] != 0)
-            granted |= km_lineage_usage_of_attr(attr->type);
+            granted |= usage_of_attr(attr->type);
         else if (attr->type != CKA_SIGN_RECOVER && attr->type != CKA_VERIFY_RECOVER)
-            denied |= km_lineage_usage_of_attr(attr->type);
+            denied |= usage_of_attr(attr->type);
     }
 
     *ret = granted | ~denied;

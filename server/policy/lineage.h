@@ -26,9 +26,6 @@ enum km_key_usage {
     KM_USAGE_ALL = (1 << 9) - 1,
 };
 
-/* Returns the km_key_usage bit that an attribute such as CKA_SIGN grants, or 0. */
-uint32_t km_lineage_usage_of_attr(CK_ATTRIBUTE_TYPE type);
-
 /* Returns the key's security strength in bits (SP 800-57 part 1, table 2; SP 800-56B, table 4),
  * or 0 if it is unknown. */
 unsigned km_lineage_strength(const Kml__Metadata *metadata);

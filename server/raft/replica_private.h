@@ -506,9 +506,6 @@ void km_watermarks_tick(struct km_replica *replica);
  * watermark. */
 bool km_watermarks_have_quorum(struct km_replica *replica);
 
-/* Sends this server's watermark to `id`. */
-void km_watermarks_announce(struct km_replica *replica, uint64_t id);
-
 /* Appends this server's watermark to the Raft message `data` and updates `*len`. Returns the
  * reallocated message. If out of memory, frees it and returns NULL. */
 uint8_t *km_watermarks_attach(struct km_replica *replica, uint8_t *data, size_t *len);
@@ -558,9 +555,6 @@ void km_proposals_on_reply(struct km_replica *replica, uint64_t from,
 /* [any] The asynchronous form of km_replica_await_revocations. It proposes a Tick command that
  * waits like a revocation. */
 void km_replica_propose_lease_wait(struct km_replica *replica, km_propose_cb cb, void *arg);
-
-/* Frees `proposal` with its command and result. Accepts NULL. */
-void km_proposal_free(struct km_proposal *proposal);
 
 /* --- replica_read.c --- */
 

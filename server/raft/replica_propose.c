@@ -20,7 +20,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-void km_proposal_free(struct km_proposal *proposal)
+/* Frees `proposal` with its command and result. Accepts NULL. */
+static void proposal_free(struct km_proposal *proposal)
 {
     if (!proposal)
         return;
@@ -64,7 +65,7 @@ static void finish(struct km_proposal *proposal, enum km_err err)
     else
         proposal->cb(proposal->arg, err, err == KM_OK ? proposal->index : 0,
                      err == KM_OK ? proposal->result : NULL);
-    km_proposal_free(proposal);
+    proposal_free(proposal);
 }
 
 void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal)
@@ -427,7 +428,7 @@ void km_proposals_on_request(struct km_replica *replica, uint64_t from,
     return;
 
 refuse:
-    km_proposal_free(proposal);
+    proposal_free(proposal);
     km_replica_send_control(replica, from, KM_PEER_PROPOSE_REPLY, &refusal);
 }
 
@@ -550,7 +551,7 @@ static void post(struct km_replica *replica, Kml__Command *command, bool waits_f
     if (km_replica_post(replica, request))
         return;
 
-    km_proposal_free(proposal);
+    proposal_free(proposal);
     free(request);
     cb(arg, KM_ERR_CLOSED, 0, NULL);
 }

@@ -187,7 +187,8 @@ void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
     km_replica_fatal(replica, reason);
 }
 
-void km_watermarks_announce(struct km_replica *replica, uint64_t id)
+/* Sends this server's watermark to `id`. */
+static void announce_to(struct km_replica *replica, uint64_t id)
 {
     struct km_peer_watermark own = km_io_watermark(replica->io);
 
@@ -207,7 +208,7 @@ void km_watermarks_tick(struct km_replica *replica)
     replica->watermark_sent_us = now_us;
     for (size_t i = 0; i < replica->n_peers; i++)
         if (replica->is_started || !replica->peers[i].has_replied)
-            km_watermarks_announce(replica, replica->peers[i].id);
+            announce_to(replica, replica->peers[i].id);
     if (replica->has_unsaved_watermarks)
         replica->disk->ops->save_peer_watermarks(replica->disk, replica->peer_watermarks,
                                                  replica->n_peer_watermarks);

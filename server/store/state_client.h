@@ -57,10 +57,6 @@ enum km_request_status km_client_classify(const struct km_state *state, uint64_t
                                           struct km_client_result **ret_result,
                                           struct km_error *error);
 
-/* Registers a session for `identity`, evicting another one if a limit is reached. */
-struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
-                                        const char *identity);
-
 /* Removes and frees a session with its cached results. */
 void km_client_drop(struct km_state *state, struct km_client_session *client);
 

@@ -11,26 +11,13 @@
 
 /* --- store_identity.c --- */
 
-/* Returns the record of the identity `who` (borrowed), or NULL. */
-const Kml__Identity *km_identity_find(const struct km_state *state, const char *who);
-
 /* As km_store_server_invitation, but the result is borrowed. */
 const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *state,
                                                        const Kml__Credential *credential);
 
-/* True unless `invitation` is NULL, has expired, or is from an inviter who has been revoked. */
-bool km_invitation_is_open(const struct km_state *state, const Kml__Invitation *invitation);
-
 /* As km_store_standing. */
 enum km_standing km_identity_standing(const struct km_state *state,
                                       const Kml__Credential *credential);
-
-/* Returns the position in `record` for another key: its end, or that of a key that can be forgotten
- * without admitting anyone. Returns -1 if there is none. */
-int km_identity_free_position(const Kml__Identity *record);
-
-/* As km_store_is_sighting_new. */
-bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighting *sighting);
 
 /* Refuses the current command, and returns false, if its actor has been revoked. */
 bool km_identity_check_actor(const struct km_state *state, struct km_outcome *ret);

@@ -181,8 +181,9 @@ static struct km_client_session *choose_eviction(const struct km_state *state,
     return least_recently_used_of(group);
 }
 
-struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
-                                        const char *identity)
+/* Registers a session for `identity`, evicting another one if a limit is reached. */
+static struct km_client_session *add_client(struct km_state *state, uint64_t session,
+                                            const char *identity)
 {
     const struct km_client_group *group = group_find(state, identity);
     if (group && group->n >= KM_CLIENTS_PER_IDENTITY)
@@ -498,6 +499,6 @@ bool km_apply_client_register(struct km_state *state, const Kml__ClientRegister 
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
 
     /* The log index is unique, so it serves as the session number. */
-    ret->session = km_client_add(state, state->index, body->identity)->session;
+    ret->session = add_client(state, state->index, body->identity)->session;
     return true;
 }

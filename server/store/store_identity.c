@@ -24,7 +24,8 @@ Kml__Credential km_credential_of(const struct km_identity *identity)
     return credential;
 }
 
-const Kml__Identity *km_identity_find(const struct km_state *state, const char *who)
+/* Returns the record of the identity `who` (borrowed), or NULL. */
+static const Kml__Identity *find_identity(const struct km_state *state, const char *who)
 {
     return km_table_get(state, KM_TABLE_IDENTITIES, who, strlen(who));
 }
@@ -40,13 +41,14 @@ Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryDa
 /* Revoking a name revokes each of its known keys, so a key that is not was enrolled later. */
 static bool is_revoked(const struct km_state *state, const char *who, ProtobufCBinaryData key)
 {
-    const Kml__Identity *record = km_identity_find(state, who);
+    const Kml__Identity *record = find_identity(state, who);
     const Kml__IdentityKey *entry = km_identity_key(record, key);
 
     return entry ? entry->revocation != NULL : record && record->revocation;
 }
 
-bool km_invitation_is_open(const struct km_state *state, const Kml__Invitation *invitation)
+/* True unless `invitation` is NULL, has expired, or is from an inviter who has been revoked. */
+static bool is_invitation_open(const struct km_state *state, const Kml__Invitation *invitation)
 {
     return invitation && state->time_ms < invitation->expires_ms && invitation->inviter &&
            !is_revoked(state, invitation->inviter->who, invitation->inviter->key);
@@ -55,7 +57,7 @@ bool km_invitation_is_open(const struct km_state *state, const Kml__Invitation *
 static bool is_invited(const struct km_state *state, const Kml__Invitation *invitation,
                        ProtobufCBinaryData key)
 {
-    return km_invitation_is_open(state, invitation) && km_bytes_cmp(invitation->key, key) == 0;
+    return is_invitation_open(state, invitation) && km_bytes_cmp(invitation->key, key) == 0;
 }
 
 struct invitation_search {
@@ -92,7 +94,7 @@ enum km_standing km_identity_standing(const struct km_state *state,
         return is_revoked(state, credential->who, credential->key) ? KM_STANDING_REVOKED
                                                                    : KM_STANDING_ACTIVE;
 
-    const Kml__Identity *record = km_identity_find(state, credential->who);
+    const Kml__Identity *record = find_identity(state, credential->who);
     const Kml__IdentityKey *entry = km_identity_key(record, credential->key);
 
     if (entry && entry->revocation)
@@ -111,7 +113,9 @@ static bool may_be_forgotten(const Kml__Identity *record, const Kml__IdentityKey
     return !entry->revocation || record->revocation;
 }
 
-int km_identity_free_position(const Kml__Identity *record)
+/* Returns the position in `record` for another key: its end, or that of a key that can be forgotten
+ * without admitting anyone. Returns -1 if there is none. */
+static int free_position(const Kml__Identity *record)
 {
     int oldest = -1;
 
@@ -125,15 +129,16 @@ int km_identity_free_position(const Kml__Identity *record)
     return oldest;
 }
 
-/* A key displaces only one that expires earlier, so that many keys cannot cause endless writes. */
-bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighting *sighting)
+/* As km_store_is_sighting_new.
+ * A key displaces only one that expires earlier, so that many keys cannot cause endless writes. */
+static bool is_sighting_new(const struct km_state *state, const Kml__Sighting *sighting)
 {
     const Kml__Credential *credential = sighting->credential;
 
     if (km_identity_standing(state, credential) != KM_STANDING_ACTIVE)
         return false;
 
-    const Kml__Identity *record = km_identity_find(state, credential->who);
+    const Kml__Identity *record = find_identity(state, credential->who);
     if (!record) {
         bool is_client = strncmp(credential->who, "client/", strlen("client/")) == 0;
 
@@ -147,7 +152,7 @@ bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighti
         return entry->not_after_s < sighting->not_after_s ||
                MAX(sighting->not_before_s, state->time_ms / 1000) < entry->not_before_s;
 
-    int position = km_identity_free_position(record);
+    int position = free_position(record);
     return position >= 0 && ((size_t)position == record->n_keys ||
                              record->keys[position]->not_after_s < sighting->not_after_s);
 }
@@ -163,7 +168,7 @@ struct draft {
 
 static void draft_begin(const struct km_state *state, char *who, struct draft *ret)
 {
-    const Kml__Identity *old = km_identity_find(state, who);
+    const Kml__Identity *old = find_identity(state, who);
 
     ret->record = old ? *old : (Kml__Identity)KML__IDENTITY__INIT;
     ret->record.who = who;
@@ -184,7 +189,7 @@ static Kml__IdentityKey *draft_key(struct draft *draft, ProtobufCBinaryData key)
     if (entry)
         return entry;
 
-    int position = km_identity_free_position(&draft->record);
+    int position = free_position(&draft->record);
     if (position < 0)
         return NULL;
     if ((size_t)position == draft->record.n_keys)
@@ -258,7 +263,7 @@ static bool remove_if_expired(void *arg, ProtobufCBinaryData who, const void *va
 {
     struct km_state *state = arg;
     const Kml__Identity *record = value;
-    bool is_needed = record->revocation || km_invitation_is_open(state, record->invitation);
+    bool is_needed = record->revocation || is_invitation_open(state, record->invitation);
 
     for (size_t i = 0; i < record->n_keys; i++)
         is_needed |=
@@ -274,7 +279,7 @@ static bool check_quota(const struct km_state *state, const char *who, struct km
 {
     const char *officer = state->command->actor->who;
 
-    if (km_identity_find(state, who) ||
+    if (find_identity(state, who) ||
         km_count(state, KM_COUNT_IDENTITIES, officer, strlen(officer)) < KM_REVOCATIONS_PER_OFFICER)
         return true;
 
@@ -287,7 +292,7 @@ static bool check_quota(const struct km_state *state, const char *who, struct km
 
 static bool make_room(struct km_state *state, const char *who, struct km_outcome *ret)
 {
-    if (km_identity_find(state, who) ||
+    if (find_identity(state, who) ||
         km_count(state, KM_COUNT_IDENTITIES, "", 0) < KM_IDENTITIES_MAX)
         return true;
 
@@ -457,7 +462,7 @@ bool km_apply_identity_seen(struct km_state *state, const Kml__IdentitySeen *bod
         const Kml__Sighting *sighting = body->sightings[i];
         struct draft draft;
 
-        if (!km_identity_is_sighting_new(state, sighting))
+        if (!is_sighting_new(state, sighting))
             continue;
 
         draft_begin(state, sighting->credential->who, &draft);
@@ -538,7 +543,7 @@ bool km_store_is_revoked(struct km_store *store, const char *who, const uint8_t 
 bool km_store_is_sighting_new(struct km_store *store, const Kml__Sighting *sighting)
 {
     pthread_rwlock_rdlock(&store->lock);
-    bool is_new = km_identity_is_sighting_new(store->state, sighting);
+    bool is_new = is_sighting_new(store->state, sighting);
     pthread_rwlock_unlock(&store->lock);
     return is_new;
 }

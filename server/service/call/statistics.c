@@ -284,7 +284,8 @@ static void collect_rotations(struct km_statistics *statistics, struct km_sample
                          (double)overdue);
 }
 
-void km_statistics_collect(struct km_statistics *statistics, struct km_samples *samples)
+/* Adds the statistics to `samples`. */
+static void collect_statistics(struct km_statistics *statistics, struct km_samples *samples)
 {
     collect_requests(statistics, samples);
 
@@ -313,5 +314,5 @@ void km_service_collect_metrics(struct km_service *service, struct km_samples *s
 {
     if (service->conf.collect_metrics)
         service->conf.collect_metrics(service->conf.collect_metrics_arg, samples);
-    km_statistics_collect(service->statistics, samples);
+    collect_statistics(service->statistics, samples);
 }

@@ -24,9 +24,6 @@ void km_statistics_count(struct km_statistics *statistics, const struct km_call 
  * does not know. */
 void km_statistics_set_overdue(struct km_statistics *statistics, long long n);
 
-/* Adds the statistics to `samples`. */
-void km_statistics_collect(struct km_statistics *statistics, struct km_samples *samples);
-
 /* Adds all metrics of this server to `samples`. Any thread. */
 void km_service_collect_metrics(struct km_service *service, struct km_samples *samples);
 

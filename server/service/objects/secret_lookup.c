@@ -53,7 +53,8 @@ enum km_flow km_named_secret_lookup(struct km_call *call, const char *name,
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_named_secret_refuse_missing(struct km_call *call, CK_RV rv)
+/* Replies with `rv` that the caller has no such secret. */
+static enum km_flow refuse_missing(struct km_call *call, CK_RV rv)
 {
     return km_call_rv(call, rv,
                       "there is no such secret or version, or the caller may not see it; see "
@@ -76,7 +77,7 @@ enum km_flow km_named_secret_require_visible(struct km_call *call,
                                              CK_RV invalid)
 {
     if (!version->stored)
-        return km_named_secret_refuse_missing(call, invalid);
+        return refuse_missing(call, invalid);
 
     struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,
                                         .key = &version->policy_object};
@@ -88,7 +89,7 @@ enum km_flow km_named_secret_require_visible(struct km_call *call,
     call->rule = decision.rule;
     call->hidden_object = version->policy_object.metadata;
     call->is_denied_by_omission = decision.is_by_policy;
-    return km_named_secret_refuse_missing(call, invalid);
+    return refuse_missing(call, invalid);
 }
 
 enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,

@@ -26,9 +26,6 @@ enum km_flow km_named_secret_lookup(struct km_call *call, const char *name,
 enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,
                                      struct km_resolved_object *ret);
 
-/* Replies with `rv` that the caller has no such secret. */
-enum km_flow km_named_secret_refuse_missing(struct km_call *call, CK_RV rv);
-
 /* Refuses the call with `invalid` if `version` was not found or is hidden from the caller. */
 enum km_flow km_named_secret_require_visible(struct km_call *call,
                                              const struct km_resolved_object *version,

@@ -146,10 +146,6 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
                      Kml__Metadata *metadata, Kmh__Seal__Form form, const ProtobufCBinaryData *key,
                      Kml__Object *ret);
 
-/* Decodes a seal without authenticating it. NULL if it is malformed. Free it with
- * kmh__seal__free_unpacked. */
-Kmh__Seal *km_record_read(const Kml__Object *object);
-
 /* Authenticates a record in the HSM. On KM_BE_OK, `*ret` is its seal, which the caller frees,
  * and `ret_set` is its key set. */
 enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object,

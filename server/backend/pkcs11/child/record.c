@@ -94,7 +94,9 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     return rv;
 }
 
-Kmh__Seal *km_record_read(const Kml__Object *object)
+/* Decodes a seal without authenticating it. NULL if it is malformed. Free it with
+ * kmh__seal__free_unpacked. */
+static Kmh__Seal *read_seal(const Kml__Object *object)
 {
     return km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
 }
@@ -121,7 +123,7 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
                                       Kmh__Seal **ret, struct km_keyset *ret_set,
                                       struct km_error *error)
 {
-    Kmh__Seal *seal = km_record_read(object);
+    Kmh__Seal *seal = read_seal(object);
     uint8_t tag[KM_TAG_LEN];
     CK_SESSION_HANDLE session;
     unsigned number = seal ? seal->set : 0;
