@@ -29,9 +29,7 @@
 #include "server/service/call/caller.h"
 #include "server/service/state/warnings.h"
 
-#include <errno.h>
 #include <fcntl.h>
-#include <limits.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>

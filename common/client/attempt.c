@@ -21,7 +21,6 @@
 #include "common/wire/message.h"
 
 #include <errno.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -22,7 +22,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <time.h>
 #include <unistd.h>
 
 /* The pause after a round in which no server answered. It doubles up to PAUSE_MAX_MS. */

@@ -6,7 +6,6 @@
 
 #include "common/util/conf.h"
 #include "common/util/hex.h"
-#include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"

@@ -8,7 +8,6 @@
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
-#include "module/core/remote.h"
 
 #define KEYS_MAX 16
 

@@ -4,7 +4,6 @@
  * and each event is reported once. Servers send no notifications, so a blocked call fetches the
  * list of tokens every POLL_MS, on the application's thread.
  */
-#include "common/util/fork_barrier.h"
 #include "module/api/guard.h"
 #include "module/core/token_list.h"
 

@@ -6,7 +6,6 @@
  */
 #include "common/crypto/symmetric.h"
 #include "common/pkcs11/attr.h"
-#include "common/util/secret.h"
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"

@@ -5,7 +5,6 @@
  */
 #include "module/core/operation.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 const struct km_operation_row km_operation_rows[KM_OPERATIONS] = {

@@ -14,7 +14,6 @@
 #include "module/core/local.h"
 #include "common/wire/message.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 bool km_session_object_is_local(const Kmw__Template *template)

@@ -5,7 +5,6 @@
  */
 #include "module/core/supported_mechanisms.h"
 
-#include "module/core/check.h"
 #include "module/core/remote.h"
 
 #include <stdlib.h>

@@ -11,7 +11,6 @@
  */
 #include "common/audit/segment.h"
 #include "common/util/clock.h"
-#include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "server/audit/audit_private.h"

@@ -11,7 +11,6 @@
 #include "server/disk/crc32c.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <string.h>
 
 #define REBUILD "rebuild this server under a new id"

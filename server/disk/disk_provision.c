@@ -12,7 +12,6 @@
 #include <errno.h>
 #include <libgen.h>
 #include <fcntl.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>

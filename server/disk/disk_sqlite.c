@@ -17,15 +17,12 @@
 #include "server/disk/disk_sqlite.h"
 
 #include "common/util/clock.h"
-#include "common/util/log.h"
-#include "server/disk/disk_load.h"
 #include "server/disk/disk_writer.h"
 #include "server/util/thread.h"
 
 #include <assert.h>
 #include <pthread.h>
 #include <stdatomic.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>

@@ -10,7 +10,6 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
-#include "server/service/objects/change.h"
 
 #include <stdio.h>
 #include <string.h>

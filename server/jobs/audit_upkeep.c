@@ -7,7 +7,6 @@
 
 #include "common/wire/message.h"
 #include "server/disk/directory.h"
-#include "server/service/objects/change.h"
 #include "server/service/state/policy_cache.h"
 
 #include <limits.h>

@@ -9,7 +9,6 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/call/audit.h"
-#include "server/service/objects/change.h"
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
 

@@ -7,7 +7,6 @@
 
 #include "common/util/clock.h"
 #include "server/disk/old_log.h"
-#include "server/service/objects/change.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/state/health.h"
 #include "server/service/state/usage.h"

@@ -7,16 +7,13 @@
  */
 #include "server/jobs/keyset_rotation.h"
 
-#include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/log_limiter.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/jobs/rewrap.h"
-#include "server/object/metadata.h"
 #include "server/service/call/audit.h"
-#include "server/service/objects/change.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

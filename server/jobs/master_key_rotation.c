@@ -14,9 +14,7 @@
 #include "common/wire/message.h"
 #include "server/auth/login.h"
 #include "server/jobs/rewrap.h"
-#include "server/object/metadata.h"
 #include "server/service/call/audit.h"
-#include "server/service/objects/change.h"
 #include "server/service/state/health.h"
 #include "server/service/state/master_keys.h"
 

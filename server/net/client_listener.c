@@ -14,18 +14,15 @@
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
-#include "common/wire/sp.h"
 #include "server/net/admission.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>
 #include <stdatomic.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 #include <sys/resource.h>
-#include <time.h>
 
 #define HANDSHAKE_FRAMES_MAX 4u /* a client needs two, or three after a HelloRetryRequest */
 #define REFUSAL_MS 300          /* time for a TLS alert to reach a refused client */

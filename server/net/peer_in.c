@@ -15,7 +15,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 #define UNAUTHENTICATED_MAX 64
 #define BUFFER_KEPT (1024u * 1024) /* bytes of buffer that a connection keeps between messages */

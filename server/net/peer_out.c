@@ -14,7 +14,6 @@
 #include "common/util/bytes.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "common/wire/sp.h"
 #include "server/net/dialer.h"
 #include "server/net/lookup.h"
 

@@ -9,7 +9,6 @@
 #include "common/wire/message.h"
 
 #include <openssl/evp.h>
-#include <stdio.h>
 #include <string.h>
 
 /* Returns "wrap" or "native". */

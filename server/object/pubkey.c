@@ -10,10 +10,8 @@
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>
-#include <openssl/err.h>
 #include <openssl/x509.h>
 
-#include <stdlib.h>
 #include <string.h>
 
 #define PUBLIC_LEN_MAX 2592 /* ML-DSA-87 */

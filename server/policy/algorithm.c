@@ -10,7 +10,6 @@
 #include "server/policy/key_class.h"
 #include "server/policy/rules.h"
 
-#include <string.h>
 #include <sys/param.h>
 
 #define RSA_LEGACY_BITS 1024

@@ -12,8 +12,6 @@
 #include "server/policy/rotation.h"
 #include "server/policy/rules.h"
 
-#include <string.h>
-
 #define FULL_TAG_BITS 128
 #define MECHANISM_LEN 8 /* bytes of an element of CKA_ALLOWED_MECHANISMS */
 

@@ -10,7 +10,6 @@
 #include "server/raft/io_private.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

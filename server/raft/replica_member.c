@@ -8,8 +8,6 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/util/log.h"
-
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>

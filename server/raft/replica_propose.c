@@ -18,7 +18,6 @@
 
 #include <assert.h>
 #include <stdlib.h>
-#include <string.h>
 
 /* Frees `proposal` with its command and result. Accepts NULL. */
 static void proposal_free(struct km_proposal *proposal)

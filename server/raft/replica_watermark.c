@@ -20,7 +20,6 @@
 #include "server/raft/replica_private.h"
 
 #include "common/util/bytes.h"
-#include "common/util/log.h"
 #include "server/disk/disk_full.h"
 
 #include <stdio.h>

@@ -9,13 +9,11 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
-#include "server/backend/backend.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
 #include "common/util/result.h"
 
 #include <inttypes.h>
-#include <limits.h>
 #include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>

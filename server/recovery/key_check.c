@@ -22,7 +22,6 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 #include <unistd.h>
 
 #define HSM_START_MAX_MS (5 * 60 * 1000)

@@ -13,7 +13,6 @@
 #include "server/recovery/known_servers.h"
 
 #include "common/policy/policy.h"
-#include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/disk/disk_load.h"

@@ -5,7 +5,6 @@
  */
 #include "server/recovery/recovery.h"
 
-#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/terminal.h"
 #include "server/backend/storage_key.h"

@@ -13,7 +13,6 @@
 #include "server/store/state_series.h"
 #include "server/store/state_token.h"
 
-#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 

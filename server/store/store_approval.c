@@ -10,7 +10,6 @@
 #include "server/store/state_cluster.h"
 
 #include <endian.h>
-#include <stdlib.h>
 #include <string.h>
 
 bool km_approval_is_open(const Kml__Approval *approval, uint64_t policy_version, uint64_t now_ms)

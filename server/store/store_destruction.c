@@ -6,7 +6,6 @@
  */
 #include "server/store/store_destruction.h"
 
-#include "server/store/store_series.h"
 #include "server/store/state_object.h"
 #include "server/store/state_series.h"
 #include "server/store/state_token.h"

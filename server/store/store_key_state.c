@@ -6,7 +6,6 @@
 #include "server/store/state_object.h"
 #include "server/store/state_series.h"
 #include "server/store/state_token.h"
-#include "server/store/store_series.h"
 
 #define ACTIVE KML__KEY_STATUS__STATE__ACTIVE
 #define SUSPENDED KML__KEY_STATUS__STATE__SUSPENDED

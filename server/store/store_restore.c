@@ -11,7 +11,6 @@
 #include "server/store/state_object.h"
 #include "server/store/state_token.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 struct reader {

@@ -18,7 +18,6 @@
 #include <openssl/rand.h>
 
 #include <stdlib.h>
-#include <string.h>
 
 #define CACHE_KEYS 4096
 #define CACHE_IDLE_S 600 /* an unused key is wiped after this time */

@@ -8,7 +8,6 @@
 
 #include "common/util/array.h"
 #include "common/wire/message.h"
-#include "server/object/pubkey.h"
 
 #include <openssl/ec.h>
 #include <openssl/err.h>

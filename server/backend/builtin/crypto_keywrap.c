@@ -7,7 +7,6 @@
 #include "server/backend/builtin/derive_wrap.h"
 
 #include "common/pkcs11/attr.h"
-#include "server/backend/backend.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 

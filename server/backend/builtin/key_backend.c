@@ -10,7 +10,6 @@
 #include "server/backend/builtin/key_process.h"
 #include "server/backend/process/messages.h"
 #include "server/backend/process/monitor.h"
-#include "server/object/metadata.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -18,7 +18,6 @@
 #include <openssl/rand.h>
 #include <openssl/rsa.h>
 
-#include <stdlib.h>
 #include <string.h>
 
 /* --- generating --- */

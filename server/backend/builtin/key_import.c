@@ -9,7 +9,6 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
-#include "server/backend/backend.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -21,7 +20,6 @@
 #include <openssl/param_build.h>
 #include <openssl/rsa.h>
 
-#include <stdlib.h>
 #include <string.h>
 
 #define PRIME_BITS_MAX 2304 /* half the longest modulus, and room for unbalanced primes */

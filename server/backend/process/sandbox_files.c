@@ -17,7 +17,6 @@
 #include <linux/landlock.h>
 #include <openssl/crypto.h>
 #include <stdint.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>

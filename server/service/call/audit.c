@@ -12,7 +12,6 @@
 #include "server/service/call/call.h"
 #include "server/service/call/caller.h"
 #include "server/service/call/result.h"
-#include "server/service/call/sync.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_series.h"
 #include "common/util/hex.h"

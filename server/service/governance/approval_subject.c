@@ -16,7 +16,6 @@
 #include <endian.h>
 #include <inttypes.h>
 #include <openssl/rand.h>
-#include <openssl/sha.h>
 #include <stdarg.h>
 #include <string.h>
 

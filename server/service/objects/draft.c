@@ -5,7 +5,6 @@
  */
 #include "server/service/objects/draft.h"
 
-#include "common/util/clock.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm_record.h"
 #include "server/backend/router.h"

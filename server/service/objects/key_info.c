@@ -7,7 +7,6 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
-#include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/object/metadata.h"
 #include "server/policy/algorithm.h"

@@ -10,7 +10,6 @@
 
 #include "common/util/clock.h"
 #include "server/backend/router.h"
-#include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 #include "server/service/call/call.h"
 #include "server/service/call/progress.h"

@@ -12,7 +12,6 @@
  */
 #include "server/service/objects/resolve.h"
 
-#include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"

@@ -8,7 +8,6 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
-#include "server/object/metadata.h"
 #include "server/service/call/call.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"

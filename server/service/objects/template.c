@@ -16,7 +16,6 @@
 #include "server/service/objects/template_rules.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -11,7 +11,6 @@
 #include "server/service/objects/template_rules.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 static CK_RV change_attr(Kml__Metadata *metadata, const Kmw__Attr *attr, unsigned allowed,
                          bool is_so, struct km_error *error)

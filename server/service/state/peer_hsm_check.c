@@ -9,7 +9,6 @@
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
-#include "common/wire/sp.h"
 #include "common/wire/message.h"
 
 #include <pthread.h>

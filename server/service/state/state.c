@@ -8,8 +8,6 @@
 #include "server/store/store_identity.h"
 #include "common/wire/message.h"
 
-#include <stdlib.h>
-
 const struct km_policies *km_service_policies(const struct km_service *service)
 {
     return km_policy_cache_get(service->policy_cache, NULL);

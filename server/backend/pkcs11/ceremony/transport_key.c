@@ -7,7 +7,6 @@
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
 
 #include <openssl/rand.h>
 

@@ -12,7 +12,6 @@
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #define SEARCH_MS 1000 /* less than the parent's timeout for a key operation */

@@ -12,7 +12,6 @@
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 static CK_KEY_TYPE hsm_key_type(CK_KEY_TYPE type)

@@ -10,9 +10,6 @@
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
-#include <openssl/rand.h>
-
-#include <stdlib.h>
 #include <string.h>
 
 #define WRAPPED_MAX 16384

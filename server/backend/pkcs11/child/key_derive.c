@@ -8,7 +8,6 @@
 
 #include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
-#include "server/object/pubkey.h"
 
 #include <assert.h>
 #include <stdlib.h>

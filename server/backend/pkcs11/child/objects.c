@@ -6,10 +6,8 @@
 
 #include "common/util/clock.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #define PAGE_OBJECTS 256
 #define PAGE_MS 500 /* a slow HSM returns shorter pages */

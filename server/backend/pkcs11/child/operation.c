@@ -8,7 +8,6 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
 
 #include <stdlib.h>
 #include <string.h>

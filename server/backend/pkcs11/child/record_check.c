@@ -13,7 +13,6 @@
 
 #include <openssl/crypto.h>
 #include <openssl/rand.h>
-#include <stdlib.h>
 
 #define CHALLENGE_LEN 32
 

@@ -12,12 +12,8 @@
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/cluster/hsm_objects.h"
 #include "server/service/ops/operations.h"
-#include "server/store/store_members.h"
-
-#include "common/util/clock.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #define AUDITED_NAME_SIZE 129
 

@@ -4,11 +4,9 @@
  * check value and can be repeated. Runs on a thread that may block.
  */
 #include "common/util/array.h"
-#include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/router.h"
-#include "server/object/metadata.h"
 #include "server/service/ops/operations.h"
 
 #include <pthread.h>

@@ -5,7 +5,6 @@
  * block.
  */
 #include "common/policy/policy.h"
-#include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "server/service/call/caller.h"

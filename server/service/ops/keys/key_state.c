@@ -13,7 +13,6 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
-#include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/objects/key_info.h"
@@ -22,7 +21,6 @@
 #include "server/service/ops/operations.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <string.h>
 
 static bool is_key(uint64_t class)

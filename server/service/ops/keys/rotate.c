@@ -10,8 +10,6 @@
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/generate.h"
 
-#include <string.h>
-
 #define PROCESSING_USAGES (KM_USAGE_DECRYPT | KM_USAGE_UNWRAP | KM_USAGE_DECAPSULATE)
 
 /* What `prepare` passes to `execute`. */

@@ -9,7 +9,6 @@
 #include "server/service/ops/pkcs11/token.h"
 #include "server/store/store_table.h"
 
-#include <stdio.h>
 #include <string.h>
 
 /* Parses "client/NAME". Only clients own tokens and try PINs. */

@@ -7,7 +7,6 @@
  */
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
-#include "server/object/metadata.h"
 #include "server/service/objects/generated_iv.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/objects/version_select.h"
