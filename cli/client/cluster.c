@@ -15,8 +15,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 #include <sys/param.h>
+#include <time.h>
 #include <unistd.h>
 
 #define DEFAULT_CONFIG CLI_CONF_DIR "/client.conf"
@@ -97,8 +97,10 @@ static const struct {
  * may have been removed long ago. */
 enum status_rank { RANK_NO_LEASE, RANK_FOLLOWER, RANK_LEADER };
 
-/* It lives as long as the process. */
+/* These live as long as the process. */
 static struct km_client *command_client;
+static Kmw__Reply **kept_replies;
+static size_t n_kept_replies;
 
 /* The longest round trip between servers in the last status. */
 static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
@@ -169,21 +171,18 @@ enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_cli
 
 struct km_client *cluster_connect(void)
 {
-    if (command_client)
-        return command_client;
-
-    enum cli_exit code = cluster_open(cli_options.config, cli_options.timeout_s, &command_client);
-    if (code != CLI_OK)
-        cli_exit(code);
+    if (!command_client)
+        cli_exit_on_failure(
+            cluster_open(cli_options.config, cli_options.timeout_s, &command_client));
 
     return command_client;
 }
 
-struct km_client *cluster_connect_for_reconfigure(unsigned timeout_s)
+void cluster_connect_for_reconfigure(unsigned timeout_s)
 {
     assert(!command_client);
     cli_options.timeout_s = MIN(timeout_s, CLUSTER_STEP_S);
-    return cluster_connect();
+    cluster_connect();
 }
 
 bool cluster_has_role(struct km_client *client, enum km_role role)
@@ -413,15 +412,6 @@ enum cli_exit cluster_try_find_token(struct km_client *client, const char *label
     else
         km_error_set(error, "more than one token has the label '%s'", label);
     return CLI_REFUSED;
-}
-
-enum cli_exit cluster_find_token(struct km_client *client, const char *label,
-                                 Kmw__Reply **ret_reply, Kmw__TokenInfo **ret)
-{
-    struct km_error error = {0};
-    enum cli_exit code = cluster_try_find_token(client, label, ret_reply, ret, &error);
-
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
 static void remember_round_trips(const Kmw__ClusterStatusReply *status)
@@ -654,11 +644,11 @@ Kmw__Reply *cluster_fetch_status_except(const char *name)
     return best;
 }
 
-static enum cli_exit fetch_progress(struct km_client *client, cluster_progress_fn progress_of,
-                                    const void *arg, enum cluster_progress *ret)
+static enum cli_exit fetch_progress(cluster_progress_fn progress_of, const void *arg,
+                                    enum cluster_progress *ret)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    enum cli_exit code = cluster_fetch_status(client, &reply);
+    enum cli_exit code = cluster_fetch_status(cluster_connect(), &reply);
 
     if (code != CLI_OK)
         return code;
@@ -668,9 +658,8 @@ static enum cli_exit fetch_progress(struct km_client *client, cluster_progress_f
     return CLI_OK;
 }
 
-enum cli_exit cluster_reconfigure(struct km_client *client, Kmw__Request *request,
-                                  unsigned timeout_s, cluster_progress_fn progress_of,
-                                  const void *arg)
+enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
+                                  cluster_progress_fn progress_of, const void *arg)
 {
     KM_WAITING_FOR("the cluster to complete the change");
     const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
@@ -679,9 +668,9 @@ enum cli_exit cluster_reconfigure(struct km_client *client, Kmw__Request *reques
 
     for (;;) {
         struct km_error error = {0};
-        enum cli_exit result = cluster_try_call(client, request, NULL, &error);
+        enum cli_exit result = cluster_try_call(cluster_connect(), request, NULL, &error);
 
-        enum cli_exit code = fetch_progress(client, progress_of, arg, &progress);
+        enum cli_exit code = fetch_progress(progress_of, arg, &progress);
 
         /* The status may come from a server that has not applied the change yet. The number of
          * polls is bounded, because a removed server never applies it. */
@@ -692,7 +681,7 @@ enum cli_exit cluster_reconfigure(struct km_client *client, Kmw__Request *reques
                 break;
 
             nanosleep(&pause, NULL);
-            code = fetch_progress(client, progress_of, arg, &progress);
+            code = fetch_progress(progress_of, arg, &progress);
         }
 
         if (code != CLI_OK)
@@ -739,6 +728,57 @@ const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint6
     return cluster_find(status, id);
 }
 
+static Kmw__Reply *keep_reply(Kmw__Reply *reply)
+{
+    assert(reply);
+    kept_replies = reallocarray(kept_replies, n_kept_replies + 1, sizeof(*kept_replies));
+    cli_check_allocation(kept_replies != NULL);
+    kept_replies[n_kept_replies++] = reply;
+    return reply;
+}
+
+Kmw__Reply *cluster_call_or_exit(ProtobufCMessage *body)
+{
+    Kmw__Request request = cluster_request(body);
+    Kmw__Reply *reply = NULL;
+
+    cli_exit_on_failure(cluster_call(cluster_connect(), &request, &reply));
+    return keep_reply(reply);
+}
+
+Kmw__Reply *cluster_change_or_exit(const Kmw__TokenInfo *token, ProtobufCMessage *body)
+{
+    Kmw__Request request = cluster_request(body);
+    Kmw__Reply *reply = NULL;
+
+    if (token)
+        request.token = token->id;
+    cli_exit_on_failure(cluster_call_once(cluster_connect(), &request, &reply));
+    return keep_reply(reply);
+}
+
+const Kmw__TokenInfo *cluster_require_token(struct km_client *client, const char *label)
+{
+    struct km_error error = {0};
+    Kmw__Reply *reply = NULL;
+    Kmw__TokenInfo *token = NULL;
+
+    enum cli_exit code = cluster_try_find_token(client, label, &reply, &token, &error);
+    if (code != CLI_OK)
+        cli_exit(KM_LOG_FAILURE(code, "%s", error.reason));
+
+    keep_reply(reply);
+    return token;
+}
+
+const Kmw__ClusterStatusReply *cluster_require_status(void)
+{
+    Kmw__Reply *reply = NULL;
+
+    cli_exit_on_failure(cluster_fetch_status(cluster_connect(), &reply));
+    return keep_reply(reply)->cluster_status;
+}
+
 static const Kmw__Server *find_last_selected(const struct cluster_selector *selector,
                                              Kmw__Server *const *servers, size_t n)
 {
@@ -749,30 +789,29 @@ static const Kmw__Server *find_last_selected(const struct cluster_selector *sele
     return NULL;
 }
 
-enum cli_exit cluster_select(struct km_client *client, const struct cluster_selector *selector,
-                             Kmw__Reply **ret_reply, const Kmw__Server **ret)
+const Kmw__Server *cluster_require_server(const struct cluster_selector *selector,
+                                          const Kmw__ClusterStatusReply **ret_status)
 {
     char id[16];
 
     if (!selector->name == (selector->id == 0))
-        return KM_LOG_FAILURE(CLI_USAGE,
-                              "give either a server's name or --id; see `keymoot cluster status`");
+        cli_exit(KM_LOG_FAILURE(
+            CLI_USAGE, "give either a server's name or --id; see `keymoot cluster status`"));
 
-    enum cli_exit code = cluster_fetch_status(client, ret_reply);
-    if (code != CLI_OK)
-        return code;
+    const Kmw__ClusterStatusReply *status = cluster_require_status();
+    if (ret_status)
+        *ret_status = status;
 
-    const Kmw__ClusterStatusReply *status = (*ret_reply)->cluster_status;
-    *ret = find_last_selected(selector, status->servers, status->n_servers);
-    if (!*ret)
-        *ret = find_last_selected(selector, status->removed, status->n_removed);
-    if (*ret)
-        return CLI_OK;
+    const Kmw__Server *server = find_last_selected(selector, status->servers, status->n_servers);
+    if (!server)
+        server = find_last_selected(selector, status->removed, status->n_removed);
+    if (server)
+        return server;
 
     snprintf(id, sizeof(id), "%u", selector->id);
-    return KM_LOG_FAILURE(CLI_REFUSED,
-                          "the cluster has no server %s%s; see `keymoot cluster status`",
-                          selector->name ? "named " : "", selector->name ? selector->name : id);
+    cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+                            "the cluster has no server %s%s; see `keymoot cluster status`",
+                            selector->name ? "named " : "", selector->name ? selector->name : id));
 }
 
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status)

@@ -50,8 +50,8 @@ enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_cli
  * with CLI_CONF if that fails. */
 struct km_client *cluster_connect(void);
 
-/* As cluster_connect, for a membership change that may take `timeout_s` in total. */
-struct km_client *cluster_connect_for_reconfigure(unsigned timeout_s);
+/* Opens the command's client for a membership change that may take `timeout_s` in total. */
+void cluster_connect_for_reconfigure(unsigned timeout_s);
 
 /* Creates a client that connects only to `server`; see km_client_conf for `is_pinned`. Logs the
  * reason and returns NULL on failure. */
@@ -110,10 +110,6 @@ enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
 enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret);
 
 /* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
-enum cli_exit cluster_find_token(struct km_client *client, const char *label,
-                                 Kmw__Reply **ret_reply, Kmw__TokenInfo **ret);
-
-/* As cluster_find_token, but returns the reason instead of logging it. */
 enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
                                      Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
                                      struct km_error *error);
@@ -146,17 +142,33 @@ const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t 
 /* As cluster_find, but also finds removed servers. */
 const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id);
 
-/* Fetches the status, and points `*ret` at the selected server in it: a member or, so that its
- * removal can be completed, the last such server that was removed. The caller frees `*ret_reply`,
- * also after a failure. */
-enum cli_exit cluster_select(struct km_client *client, const struct cluster_selector *selector,
-                             Kmw__Reply **ret_reply, const Kmw__Server **ret);
-
 /* Returns the highest feature level that all members support, or 0 if one has not reported its
  * level. */
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);
 
-/* --- membership changes --- */
+/* --- requests that a command cannot do without ---
+ *
+ * On failure, these log the reason and exit, so the caller must have nothing to undo or to wipe.
+ * Their results are borrowed, and live as long as the process. */
+
+/* cluster_call with the command's client, for the operation `body`. */
+Kmw__Reply *cluster_call_or_exit(ProtobufCMessage *body);
+
+/* Likewise cluster_call_once, within `token` unless that is NULL. */
+Kmw__Reply *cluster_change_or_exit(const Kmw__TokenInfo *token, ProtobufCMessage *body);
+
+/* Returns the token with `label`. Its id has 16 bytes. */
+const Kmw__TokenInfo *cluster_require_token(struct km_client *client, const char *label);
+
+/* cluster_fetch_status with the command's client. */
+const Kmw__ClusterStatusReply *cluster_require_status(void);
+
+/* Returns the selected server: a member or, so that its removal can be completed, the last such
+ * server that was removed. `*ret_status`, unless that is NULL, gets the status that lists it. */
+const Kmw__Server *cluster_require_server(const struct cluster_selector *selector,
+                                          const Kmw__ClusterStatusReply **ret_status);
+
+/* --- membership changes, with the command's client --- */
 
 enum cluster_progress {
     CLUSTER_DONE,
@@ -173,22 +185,18 @@ typedef enum cluster_progress (*cluster_progress_fn)(const Kmw__ClusterStatusRep
 /* Repeats the membership change `request` until it is done or `timeout_s` has passed. The status
  * decides the outcome, because a server replies within a few seconds even if the change takes
  * longer, a lost reply may hide a success, and the leader may change. */
-enum cli_exit cluster_reconfigure(struct km_client *client, Kmw__Request *request,
-                                  unsigned timeout_s, cluster_progress_fn progress_of,
-                                  const void *arg);
+enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
+                                  cluster_progress_fn progress_of, const void *arg);
 
 /* Prints what the removal of `server`, a current or removed member in `status`, would do. */
-void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
-                           const Kmw__Server *server);
+void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server);
 
 /* Removes `server` or completes its removal, publishes the revocation of its keys and prints the
  * lines for client.conf. `successor` is the server that replaces it, or NULL. */
-enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server,
-                             Kmw__Server *successor, unsigned timeout_s);
+enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s);
 
-/* Calls cluster_select, cluster_print_removal and, after a confirmation, cluster_remove. */
-enum cli_exit cluster_confirm_and_remove(struct km_client *client,
-                                         const struct cluster_selector *selector,
+/* Calls cluster_require_server, cluster_print_removal and, after a confirmation, cluster_remove. */
+enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector,
                                          unsigned timeout_s);
 
 /* A format, which takes the path of an encrypted master key file. */

@@ -19,6 +19,7 @@
 #include "common/wire/timers.h"
 #include "cli/core/diff.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -152,20 +153,6 @@ void key_list_free(struct key_list *list)
     *list = (struct key_list){0};
 }
 
-enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_t ret[16])
-{
-    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
-    Kmw__TokenInfo *token = NULL;
-
-    enum cli_exit code = cluster_find_token(client, label, &tokens, &token);
-
-    if (code != CLI_OK)
-        return code;
-
-    memcpy(ret, token->id.data, 16);
-    return CLI_OK;
-}
-
 /* Sends the requests through `login` or, if that is NULL, through `client` to `token`. */
 static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
                                  ProtobufCBinaryData token, const struct key_selector *selector,
@@ -204,16 +191,6 @@ enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
                           const struct key_selector *selector, struct key_list *ret)
 {
     return fetch_pages(NULL, client, token, selector, ret);
-}
-
-enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
-                       uint8_t ret_token[16], struct key_list *ret)
-{
-    enum cli_exit code = key_find_token(client, cli_options.token, ret_token);
-
-    if (code != CLI_OK)
-        return code;
-    return key_find_in(client, km_bytes(ret_token, 16), selector, ret);
 }
 
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
@@ -272,31 +249,30 @@ static void drop_older_versions(struct key_list *list)
     list->n = 1;
 }
 
-enum cli_exit key_find_one(struct login *login, const struct key_selector *selector,
-                           struct key_list *ret)
+const Kmw__KeyInfo *key_require_one(struct login *login, const struct key_selector *selector)
 {
+    static struct key_list list;
     struct key_selector by_key = *selector;
 
+    assert(list.n == 0);
     if (!selector->id && !selector->label && !selector->object)
-        return KM_LOG_FAILURE(CLI_USAGE, "give the key's label, or --id or --object");
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "give the key's label, or --id or --object"));
 
     by_key.is_by_key = !selector->object;
 
-    enum cli_exit code = key_find_with_login(login, &by_key, ret);
-    if (code != CLI_OK)
-        return code;
-    if (ret->n == 0)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "the token has no such key, or the policy hides it from this "
-                              "identity; see `keymoot key list`");
+    cli_exit_on_failure(key_find_with_login(login, &by_key, &list));
+    if (list.n == 0)
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+                                "the token has no such key, or the policy hides it from this "
+                                "identity; see `keymoot key list`"));
 
-    drop_public_keys(ret);
-    drop_by_waiting(ret, selector->prefers_waiting);
-    drop_older_versions(ret);
-    if (ret->n > 1)
-        return KM_LOG_FAILURE(CLI_REFUSED, "this names more than one key; select one with "
-                                           "--object, as `keymoot key list --json` shows it");
-    return CLI_OK;
+    drop_public_keys(&list);
+    drop_by_waiting(&list, selector->prefers_waiting);
+    drop_older_versions(&list);
+    if (list.n > 1)
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "this names more than one key; select one with "
+                                             "--object, as `keymoot key list --json` shows it"));
+    return list.keys[0];
 }
 
 enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret)
@@ -307,26 +283,23 @@ enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Km
     return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
-enum cli_exit key_select_version(struct login *login, const struct key_selector *selector,
-                                 unsigned number, Kmw__Reply **ret_reply, const Kmw__KeyInfo **ret)
+const Kmw__KeyShowReply *key_require_versions(struct login *login, const Kmw__KeyInfo *key)
 {
-    struct key_list found = {0};
+    static Kmw__Reply *reply;
 
-    enum cli_exit code = key_find_one(login, selector, &found);
-    if (code == CLI_OK)
-        code = key_fetch_versions(login, found.keys[0]->id, ret_reply);
-    if (code == CLI_OK && number == 0)
-        number = found.keys[0]->key_version;
+    assert(!reply);
+    cli_exit_on_failure(key_fetch_versions(login, key->id, &reply));
+    return reply->key_show;
+}
 
-    key_list_free(&found);
-    if (code != CLI_OK)
-        return code;
+const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned number)
+{
+    const Kmw__KeyInfo *version = key_find_version(show, number);
 
-    *ret = key_find_version((*ret_reply)->key_show, number);
-    if (!*ret)
-        return KM_LOG_FAILURE(CLI_REFUSED, "the key has no version %u; see `keymoot key show`",
-                              number);
-    return CLI_OK;
+    if (!version)
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "the key has no version %u; see `keymoot key show`",
+                                number));
+    return version;
 }
 
 static int compare_keys(const void *first, const void *second)

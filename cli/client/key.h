@@ -19,8 +19,7 @@ struct key_selector {
     bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
     bool wants_certificates; /* instead of keys */
     bool wants_secrets;      /* instead of keys */
-    bool prefers_waiting;    /* if several keys match, key_find_one takes the one that waits to be
-                                erased */
+    bool prefers_waiting;    /* key_require_one prefers a key that waits to be erased */
 };
 
 /* clang-format off */
@@ -44,35 +43,29 @@ struct key_list {
     void *arg;
 };
 
-/* Appends the keys of the command's token that match `selector` to the list `ret`, in the server's
- * order, and writes the token's id to `ret_token`. Free the list with key_list_free. Returns CLI_OK
- * or the exit status. */
-enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
-                       uint8_t ret_token[16], struct key_list *ret);
-
-/* As key_find, in the token with the id `token`. */
+/* Appends the keys that match `selector` in the token with the id `token` to the list `ret`, in the
+ * server's order. Free the list with key_list_free. Returns CLI_OK or the exit status. */
 enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
                           const struct key_selector *selector, struct key_list *ret);
 
-/* As key_find, in the token of `login`. This also works for clients. */
+/* As key_find_in, in the token of `login`. This also works for clients. */
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
                                   struct key_list *ret);
 
-/* As key_find_with_login, but refuses a selector that does not name exactly one key, and leaves
- * only that key in the list. For a pair, that is the private key. A label selects the current
- * version. */
-enum cli_exit key_find_one(struct login *login, const struct key_selector *selector,
-                           struct key_list *ret);
+/* Returns the key that `selector` names, or exits unless there is exactly one. For a pair, that is
+ * the private key. A label selects the current version. A command may call this once; the result
+ * lives as long as the process. */
+const Kmw__KeyInfo *key_require_one(struct login *login, const struct key_selector *selector);
 
 /* Describes the key that the object `id` belongs to. The reply's `key_show` has `key` and at least
  * one version. The caller frees it with kmw__reply__free_unpacked. */
 enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret);
 
-/* As key_find_one and key_fetch_versions. Points `*ret` at version `number` in the reply or, if
- * that is 0, at the version that `selector` names. The caller frees `*ret_reply`, also after a
- * failure. */
-enum cli_exit key_select_version(struct login *login, const struct key_selector *selector,
-                                 unsigned number, Kmw__Reply **ret_reply, const Kmw__KeyInfo **ret);
+/* As key_fetch_versions, but exits on failure. The result is as for key_require_one. */
+const Kmw__KeyShowReply *key_require_versions(struct login *login, const Kmw__KeyInfo *key);
+
+/* As key_find_version, but exits if there is none. */
+const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned number);
 
 /* Writes `pem`, a block of `type`, to standard output if `path` is NULL. Otherwise it writes that
  * file, and replaces an existing one only if it is of the same type, keeping its owner and mode. */
@@ -83,9 +76,6 @@ void key_list_sort(struct key_list *list);
 
 /* Frees the list's content and zeroes it. */
 void key_list_free(struct key_list *list);
-
-/* Looks up the id of the token with this label. Errors: those of cluster_find_token. */
-enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_t ret[16]);
 
 /* Decodes 1 to `max` bytes of hexadecimal. Returns false, without logging, for any other text. */
 bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len);

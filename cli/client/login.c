@@ -14,13 +14,13 @@
 #include "common/wire/message.h"
 #include "server/backend/secret_source.h"
 
+#include <assert.h>
 #include <errno.h>
 #include <openssl/rand.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
-#include <assert.h>
 
 #define TICKET_MAX 1024
 
@@ -135,9 +135,7 @@ struct login *login_connect(void)
 {
     assert(!command_login);
 
-    enum cli_exit code = login_open(cli_options.token, cli_options.pin_file, &command_login);
-    if (code != CLI_OK)
-        cli_exit(code);
+    cli_exit_on_failure(login_open(cli_options.token, cli_options.pin_file, &command_login));
 
     atexit(close_command_login);
     return command_login;

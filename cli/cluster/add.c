@@ -137,8 +137,7 @@ static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM
 }
 
 /* Adds `server` in the place of the server `replaces` (0: none), and prints the outcome. */
-static enum cli_exit add(struct km_client *client, Kmw__Server *server, uint64_t replaces,
-                         unsigned timeout_s)
+static enum cli_exit add(Kmw__Server *server, uint64_t replaces, unsigned timeout_s)
 {
     Kmw__ClusterAdd add = KMW__CLUSTER_ADD__INIT;
     Kmw__Request request = cluster_request(&add.base);
@@ -148,7 +147,7 @@ static enum cli_exit add(struct km_client *client, Kmw__Server *server, uint64_t
     km_result_set("server=%s id=%" PRIu64 " role=%s", server->name, server->id, server->role);
 
     char last_message[MESSAGE_SIZE] = "";
-    enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of,
+    enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of,
                                              &(struct joining){server, last_message});
     if (code == CLI_OK)
         printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, server->role);
@@ -211,16 +210,14 @@ enum cli_exit cli_cluster_add(void)
     if (!read_first_key(certificate, &server, key))
         return CLI_USAGE;
 
-    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
-    return add(client, &server, 0 /* replaces */, timeout_s);
+    cluster_connect_for_reconfigure(timeout_s);
+    return add(&server, 0 /* replaces */, timeout_s);
 }
 
 /* An address that is NULL stays as it is. */
-static enum cli_exit move(struct km_client *client, const Kmw__Server *server, const char *address,
-                          const char *peer)
+static void move(const Kmw__Server *server, const char *address, const char *peer)
 {
     Kmw__ClusterMove body = KMW__CLUSTER_MOVE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
 
     body.id = server->id;
     body.address = address ? (char *)address : server->address;
@@ -228,12 +225,9 @@ static enum cli_exit move(struct km_client *client, const Kmw__Server *server, c
     km_result_set("server=%s id=%" PRIu64 " address=%s peer_address=%s", server->name, server->id,
                   body.address, body.peer_address);
 
-    enum cli_exit code = cluster_call(client, &request, NULL);
-    if (code == CLI_OK)
-        km_print(stdout, "server %s (%" PRIu64 ") is advertised at %s, peer address %s\n",
-                 server->name, server->id, body.address, body.peer_address);
-
-    return code;
+    cluster_call_or_exit(&body.base);
+    km_print(stdout, "server %s (%" PRIu64 ") is advertised at %s, peer address %s\n", server->name,
+             server->id, body.address, body.peer_address);
 }
 
 enum cli_exit cli_cluster_move(void)
@@ -260,44 +254,37 @@ enum cli_exit cli_cluster_move(void)
     if ((address && !is_address_valid(address)) || (peer && !is_address_valid(peer)))
         return CLI_USAGE;
 
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    const Kmw__Server *server = NULL;
-
-    enum cli_exit code = cluster_select(cluster_connect(), &selector, &reply, &server);
-    return code == CLI_OK ? move(cluster_connect(), server, address, peer) : code;
+    move(cluster_require_server(&selector, NULL), address, peer);
+    return CLI_OK;
 }
 
 /* Polls the status until server `id` is down, or DOWN_POLLS_MAX times. Returns the last status. */
-static enum cli_exit wait_until_down(struct km_client *client, unsigned id, Kmw__Reply **ret)
+static const Kmw__ClusterStatusReply *wait_until_down(unsigned id)
 {
     KM_WAITING_FOR("server %u to be reported as down", id);
     const struct timespec pause = {.tv_nsec = 200 * 1000 * 1000};
 
     for (int polls = 1;; polls++) {
-        enum cli_exit code = cluster_fetch_status(client, ret);
-        const Kmw__Server *server =
-            code == CLI_OK ? cluster_find((*ret)->cluster_status, id) : NULL;
+        const Kmw__ClusterStatusReply *status = cluster_require_status();
+        const Kmw__Server *server = cluster_find(status, id);
         if (!server || !server->is_up || polls == DOWN_POLLS_MAX)
-            return code;
+            return status;
 
-        kmw__reply__free_unpacked(*ret, NULL);
-        *ret = NULL;
         nanosleep(&pause, NULL);
     }
 }
 
 /* Names are unique among the members, so if the name stays the same, the old server is removed
  * first. */
-static enum cli_exit replace(struct km_client *client, const Kmw__Server *old, Kmw__Server *new,
-                             unsigned timeout_s)
+static enum cli_exit replace(const Kmw__Server *old, Kmw__Server *new, unsigned timeout_s)
 {
     bool is_same = strcmp(old->name, new->name) == 0;
-    enum cli_exit code = is_same ? cluster_remove(client, old, new, timeout_s) : CLI_OK;
+    enum cli_exit code = is_same ? cluster_remove(old, new, timeout_s) : CLI_OK;
 
     if (code == CLI_OK)
-        code = add(client, new, old->id, timeout_s);
+        code = add(new, old->id, timeout_s);
     if (code == CLI_OK && !is_same)
-        code = cluster_remove(client, old, new, timeout_s);
+        code = cluster_remove(old, new, timeout_s);
     if (code != CLI_OK)
         fprintf(stderr, "the replacement is not complete; repeat this command to continue\n");
     return code;
@@ -339,22 +326,18 @@ enum cli_exit cli_cluster_replace(void)
         "directory, and start keymootd.",
         "--id 3 --by 4 --certificate c.crt",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
-    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
-    enum cli_exit code =
-        name ? cluster_fetch_status(client, &reply) : wait_until_down(client, id, &reply);
-    if (code != CLI_OK)
-        return code;
+    cluster_connect_for_reconfigure(timeout_s);
+    const Kmw__ClusterStatusReply *status = name ? cluster_require_status() : wait_until_down(id);
 
-    const Kmw__Server *old = cluster_find_any(reply->cluster_status, id);
+    const Kmw__Server *old = cluster_find_any(status, id);
     if (!old)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "the cluster has no server %u; see `keymoot cluster status`", id);
 
     /* A member with the new id and name is left from an interrupted run. */
-    const Kmw__Server *taken = cluster_find_any(reply->cluster_status, by);
+    const Kmw__Server *taken = cluster_find_any(status, by);
     if (taken &&
         (taken == old || taken->is_revoked || strcmp(taken->name, name ? name : old->name) != 0))
         return KM_LOG_FAILURE(
@@ -378,13 +361,10 @@ enum cli_exit cli_cluster_replace(void)
             CLI_REFUSED, "server %s (%u) is up: stop it first, or give the new one another --name",
             old->name, id);
 
-    cluster_print_removal(client, reply->cluster_status, old);
+    cluster_print_removal(status, old);
     km_print(stdout, "To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
              new.address, new.peer_address);
     km_result_set("server=%s id=%" PRIu64 " role=%s", new.name, new.id, new.role);
-    code = cli_confirm("Replace this server?");
-    if (code == CLI_PROCEED)
-        code = replace(client, old, &new, timeout_s);
-
-    return code;
+    cli_confirm_or_exit("Replace this server?");
+    return replace(old, &new, timeout_s);
 }

@@ -20,7 +20,7 @@ struct adoption {
     uint8_t id[ID_MAX];
     size_t id_len;
     bool is_all;
-    uint8_t token[16];
+    const Kmw__TokenInfo *token;
     Kmw__HsmAdopt body;
 };
 
@@ -107,7 +107,7 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     Kmw__Request request = cluster_request(&adoption->body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    request.token = km_bytes(adoption->token, sizeof(adoption->token));
+    request.token = adoption->token->id;
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
 
@@ -224,11 +224,9 @@ enum cli_exit cli_hsm_adopt(void)
     if (dry_run)
         km_result_set("dry_run=%d", true);
 
-    enum cli_exit code = hsm_objects_open(config, 0, &objects);
-    if (code == CLI_OK)
-        code = key_find_token(objects.client, token, adoption.token);
-    if (code == CLI_OK)
-        code = adopt_selected(&objects, &adoption);
+    cli_exit_on_failure(hsm_objects_open(config, 0, &objects));
+    adoption.token = cluster_require_token(objects.client, token);
+    enum cli_exit code = adopt_selected(&objects, &adoption);
 
     hsm_objects_close(&objects);
     OPENSSL_free(adoption.body.public_key.data);

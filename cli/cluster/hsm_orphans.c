@@ -123,25 +123,21 @@ enum cli_exit cli_hsm_orphans(void)
         "--server-config /etc/keymoot/server.conf",
     };
     struct hsm_objects objects;
+    enum cli_exit code = CLI_OK;
 
     cli_parse(&usage);
 
-    enum cli_exit code = hsm_objects_open(config, min_age_s, &objects);
-    if (code != CLI_OK)
-        goto out;
+    cli_exit_on_failure(hsm_objects_open(config, min_age_s, &objects));
 
     size_t n_orphans = print_objects(&objects);
     printf("Orphans: %zu%s\n", n_orphans,
            n_orphans > 0 && !removes ? "; add --destroy to destroy them" : "");
     km_result_set("orphans=%zu destroyed=%u", n_orphans, 0u);
-    if (n_orphans == 0 || !removes)
-        goto out;
-
-    code = cli_confirm("Destroy these orphans in the HSM?");
-    if (code == CLI_PROCEED)
+    if (n_orphans > 0 && removes) {
+        cli_confirm_or_exit("Destroy these orphans in the HSM?");
         code = remove_orphans(&objects, min_age_s);
+    }
 
-out:
     hsm_objects_close(&objects);
     return code;
 }

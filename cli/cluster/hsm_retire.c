@@ -21,15 +21,11 @@ static enum cli_exit run(const char *help,
         CLI_TIMEOUT_OPTION("time to wait for a reply (default: 30)"), {0}};
     const struct cli_usage usage = {options, help, "--config operator.conf --dry-run"};
     Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
-    Kmw__Request request = cluster_request(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_options.timeout_s = TIMEOUT_S;
     cli_parse(&usage);
 
-    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
-    if (code != CLI_OK)
-        return code;
+    const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
     if (!reply->hsm_survey->listed)
         return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
     km_result_merge(json_pack("{s:[]}", "key_sets"));
@@ -117,11 +113,11 @@ static bool has_hsm(const Kmw__HsmSurveyReply *survey, const Kmw__Server *server
 
 static enum cli_exit destroy_everywhere(const Kmw__HsmSurveyReply *survey, Kmw__Request *request)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *status = NULL;
-    enum cli_exit code = cluster_fetch_status(cluster_connect(), &status);
+    const Kmw__ClusterStatusReply *status = cluster_require_status();
+    enum cli_exit code = CLI_OK;
 
-    for (size_t i = 0; status && i < status->cluster_status->n_servers; i++) {
-        const Kmw__Server *server = status->cluster_status->servers[i];
+    for (size_t i = 0; i < status->n_servers; i++) {
+        const Kmw__Server *server = status->servers[i];
         struct km_error error = {0};
 
         if (!has_hsm(survey, server))
@@ -153,9 +149,8 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
     body.current = listed->sets[listed->n_sets - 1]->number;
     km_result_set("current=%u", body.current);
 
-    enum cli_exit code = needs_commit ? cluster_call(cluster_connect(), &request, NULL) : CLI_OK;
-    if (code != CLI_OK)
-        return code;
+    if (needs_commit)
+        cluster_call_or_exit(&body.base);
 
     if (!print_old_sets(survey))
         return report_nothing_to_retire(survey, body.current);
@@ -165,14 +160,11 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
            "Spare HSMs must have key set %u: check each with keymoot backup verify first.\n",
            body.current);
 
-    code = cli_confirm("Destroy these key sets?");
-    if (code != CLI_PROCEED)
-        return code;
+    cli_confirm_or_exit("Destroy these key sets?");
 
     body.step = KMW__HSM_RETIRE__STEP__COMMIT;
-    code = needs_commit ? cluster_call(cluster_connect(), &request, NULL) : CLI_OK;
-    if (code != CLI_OK)
-        return code;
+    if (needs_commit)
+        cluster_call_or_exit(&body.base);
 
     body.step = KMW__HSM_RETIRE__STEP__DESTROY;
     return destroy_everywhere(survey, &request);
@@ -211,9 +203,7 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
         stdout,
         "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
 
-    enum cli_exit code = cli_confirm("Forget these key sets?");
-    if (code != CLI_PROCEED)
-        return code;
+    cli_confirm_or_exit("Forget these key sets?");
 
     return cluster_call(cluster_connect(), &request, NULL);
 }

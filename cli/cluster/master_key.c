@@ -34,7 +34,7 @@ struct member {
 
 /* The members' reports about the master key and their key files. */
 struct survey {
-    Kmw__Reply *cluster;
+    const Kmw__ClusterStatusReply *cluster;
     struct member members[SERVERS_MAX];
     size_t n_members;
     const Kmw__MasterKeyStatusReply *state; /* from a member with a lease, if there is one */
@@ -126,35 +126,27 @@ static enum cli_exit run_step(const Kmw__Server *server, Kmw__MasterKeyChange__S
     return send_change(server, &body, NULL);
 }
 
-/* Fills a zeroed survey. The caller calls survey_close, also on failure. */
-static enum cli_exit survey_open(struct survey *survey, bool needs_lease)
+/* Asks all members, or exits. The result lives as long as the process. */
+static const struct survey *require_survey(bool needs_lease)
 {
-    enum cli_exit code = cluster_fetch_status(cluster_connect(), &survey->cluster);
-    if (code != CLI_OK)
-        return code;
+    static struct survey survey;
+    const Kmw__ClusterStatusReply *cluster = cluster_require_status();
 
-    const Kmw__ClusterStatusReply *cluster = survey->cluster->cluster_status;
+    survey.cluster = cluster;
     for (size_t i = 0; i < cluster->n_servers && i < SERVERS_MAX; i++) {
         struct member member = fetch_key_status(cluster->servers[i]);
 
-        survey->members[survey->n_members++] = member;
-        if (member.keys && (member.keys->lease_valid || (!survey->state && !needs_lease)))
-            survey->state = member.keys;
+        survey.members[survey.n_members++] = member;
+        if (member.keys && (member.keys->lease_valid || (!survey.state && !needs_lease)))
+            survey.state = member.keys;
     }
 
-    if (survey->state)
-        return CLI_OK;
+    if (survey.state)
+        return &survey;
 
     km_log(KM_LOG_ERROR,
            "no server knows the current state of the master key; see `keymoot cluster status`");
-    return CLI_UNREACHABLE;
-}
-
-static void survey_close(struct survey *survey)
-{
-    for (size_t i = 0; i < survey->n_members; i++)
-        kmw__reply__free_unpacked(survey->members[i].reply, NULL);
-    kmw__reply__free_unpacked(survey->cluster, NULL);
+    cli_exit(CLI_UNREACHABLE);
 }
 
 /* --- status --- */
@@ -236,7 +228,6 @@ static void print_status(const struct survey *survey, bool is_json)
 
 enum cli_exit cli_master_key_status(void)
 {
-    struct survey survey = {0};
     const struct cli_usage usage = {
         NULL /* options */,
         "Each server rereads its key files. Keys are identified by check values, which reveal "
@@ -246,11 +237,8 @@ enum cli_exit cli_master_key_status(void)
 
     cli_parse(&usage);
 
-    enum cli_exit code = survey_open(&survey, false /* needs_lease */);
-    if (code == CLI_OK)
-        print_status(&survey, cli_options.is_json);
-    survey_close(&survey);
-    return code;
+    print_status(require_survey(false /* needs_lease */), cli_options.is_json);
+    return CLI_OK;
 }
 
 /* --- rotate --- */
@@ -483,7 +471,7 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
         puts("Take a backup now, with the new key file as --master-key.\n"
              "Keep a copy of the old key: earlier backups still need it.\n"
              "Then, on each server, move the new key file over the old one.");
-    if (!generates && survey->cluster->cluster_status->is_master_key_encrypted)
+    if (!generates && survey->cluster->is_master_key_encrypted)
         puts("If you installed a plain file, encrypt it with `keymoot master-key protect`.");
 
     puts("If the old key was disclosed, also run `keymoot master-key retire`.");
@@ -492,7 +480,6 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
 
 enum cli_exit cli_master_key_rotate(void)
 {
-    struct survey survey = {0};
     unsigned stall_s = STALL_S;
     bool generates = false;
     const struct km_option options[] = {
@@ -513,20 +500,13 @@ enum cli_exit cli_master_key_rotate(void)
     cli_parse(&usage);
 
     setvbuf(stdout, NULL, _IOLBF, 0);
-    enum cli_exit code = survey_open(&survey, true /* needs_lease */);
-    if (code == CLI_OK)
-        code = rotate(&survey, generates, stall_s);
-
-    survey_close(&survey);
-    return code;
+    return rotate(require_survey(true /* needs_lease */), generates, stall_s);
 }
 
 /* --- retire --- */
 
 static enum cli_exit retire(const struct survey *survey)
 {
-    enum cli_exit code;
-
     km_result_set("master_key=%s retired_keys=%zu", format_check(survey->state->check).text,
                   survey->state->n_old_keys);
     if (survey->state->n_old_keys > 0) {
@@ -535,11 +515,10 @@ static enum cli_exit retire(const struct survey *survey)
              "Logins, token objects and PINs are not affected.\n"
              "If an old key was disclosed, also change the PINs, which ends all logins.");
 
-        code = cli_confirm("Retire the old master keys now?");
-        if (code != CLI_PROCEED)
-            return code;
+        cli_confirm_or_exit("Retire the old master keys now?");
 
-        code = run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
+        enum cli_exit code =
+            run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
         if (code != CLI_OK)
             return code;
     }
@@ -550,7 +529,6 @@ static enum cli_exit retire(const struct survey *survey)
 
 enum cli_exit cli_master_key_retire(void)
 {
-    struct survey survey = {0};
     const struct cli_usage usage = {
         NULL /* options */,
         "This destroys the session keys that were made under old master keys; logins stay valid. "
@@ -560,9 +538,5 @@ enum cli_exit cli_master_key_retire(void)
 
     cli_parse(&usage);
 
-    enum cli_exit code = survey_open(&survey, true /* needs_lease */);
-    if (code == CLI_OK)
-        code = retire(&survey);
-    survey_close(&survey);
-    return code;
+    return retire(require_survey(true /* needs_lease */));
 }

@@ -121,13 +121,10 @@ enum cli_exit cli_cluster_metrics(void)
         "officer or auditor certificate. The exit status is 3 if a server does not answer.",
         "keymoot_decryptions_total --config operator.conf",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
 
-    enum cli_exit code = cluster_fetch_status(cluster_connect(), &reply);
-    if (code == CLI_OK)
-        code = print_all(&listing, reply->cluster_status);
+    enum cli_exit code = print_all(&listing, cluster_require_status());
 
     free(listing.names.items);
     return code;

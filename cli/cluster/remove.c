@@ -28,7 +28,7 @@ static void print_keys(const Kmw__Server *server)
 }
 
 /* Prints the HSMs that remain, since some keys may exist only in the removed server's HSM. */
-static void print_hsms(struct km_client *client, const Kmw__Server *server)
+static void print_hsms(const Kmw__Server *server)
 {
     Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
     Kmw__Request request = cluster_request(&body.base);
@@ -36,7 +36,7 @@ static void print_hsms(struct km_client *client, const Kmw__Server *server)
     bool has_hsm = false;
     size_t n_working = 0;
 
-    if (cluster_try_call(client, &request, &reply, NULL) != CLI_OK)
+    if (cluster_try_call(cluster_connect(), &request, &reply, NULL) != CLI_OK)
         return;
 
     const Kmw__HsmSurveyReply *survey = reply->hsm_survey;
@@ -59,8 +59,7 @@ static void print_hsms(struct km_client *client, const Kmw__Server *server)
     }
 }
 
-void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
-                           const Kmw__Server *server)
+void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server)
 {
     size_t n_voters = 0;
     size_t n_up = 0;
@@ -79,7 +78,7 @@ void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusRep
            2 * n_up > n_voters ? "" : ": NOT A MAJORITY");
     km_result_set("removed_server=%s removed_id=%" PRIu64 " other_voters=%zu other_voters_up=%zu",
                   server->name, server->id, n_voters, n_up);
-    print_hsms(client, server);
+    print_hsms(server);
 
     if (server->tls_keys.len == 0)
         printf("It never connected, so the cluster knows no certificate key to revoke.\n");
@@ -106,8 +105,8 @@ static void resend(const Kmw__ClusterStatusReply *status, Kmw__Request *request)
 
 /* Waits for a status in which the list of keys of the server `name` is final. That server may be
  * compromised and may only have pretended to execute `request`, so the others are asked. */
-static enum cli_exit wait_for_revocation(struct km_client *client, Kmw__Request *request,
-                                         const char *name, unsigned timeout_s, Kmw__Reply **ret)
+static enum cli_exit wait_for_revocation(Kmw__Request *request, const char *name,
+                                         unsigned timeout_s, Kmw__Reply **ret)
 {
     KM_WAITING_FOR("the revocation of server %s", name);
     const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
@@ -116,7 +115,7 @@ static enum cli_exit wait_for_revocation(struct km_client *client, Kmw__Request 
 
     for (unsigned polls = 1; km_boot_ms() < end_ms; polls++) {
         Kmw__Reply *reply = cluster_fetch_status_except(name);
-        enum cli_exit code = reply ? CLI_OK : cluster_fetch_status(client, &reply);
+        enum cli_exit code = reply ? CLI_OK : cluster_fetch_status(cluster_connect(), &reply);
         if (code != CLI_OK)
             return code;
 
@@ -164,8 +163,7 @@ static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, c
     return code;
 }
 
-enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server,
-                             Kmw__Server *successor, unsigned timeout_s)
+enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s)
 {
     Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
     Kmw__Request request = cluster_request(&body.base);
@@ -174,11 +172,11 @@ enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server
     body.id = server->id;
     body.successor = successor;
 
-    enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of, server);
+    enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, server);
     if (code != CLI_OK)
         return code;
 
-    code = wait_for_revocation(client, &request, server->name, timeout_s, &reply);
+    code = wait_for_revocation(&request, server->name, timeout_s, &reply);
     if (code == CLI_OK)
         printf("server %s (%" PRIu64 ") was removed\n", server->name, server->id);
 
@@ -197,23 +195,15 @@ enum cli_exit cluster_remove(struct km_client *client, const Kmw__Server *server
     return code;
 }
 
-enum cli_exit cluster_confirm_and_remove(struct km_client *client,
-                                         const struct cluster_selector *selector,
+enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector,
                                          unsigned timeout_s)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    const Kmw__Server *server = NULL;
+    const Kmw__ClusterStatusReply *status = NULL;
+    const Kmw__Server *server = cluster_require_server(selector, &status);
 
-    enum cli_exit code = cluster_select(client, selector, &reply, &server);
-    if (code != CLI_OK)
-        return code;
-
-    cluster_print_removal(client, reply->cluster_status, server);
-    code = cli_confirm("Remove this server?");
-    if (code == CLI_PROCEED)
-        code = cluster_remove(client, server, NULL /* successor */, timeout_s);
-
-    return code;
+    cluster_print_removal(status, server);
+    cli_confirm_or_exit("Remove this server?");
+    return cluster_remove(server, NULL /* successor */, timeout_s);
 }
 
 enum cli_exit cli_cluster_remove(void)
@@ -233,6 +223,6 @@ enum cli_exit cli_cluster_remove(void)
     };
 
     cli_parse(&usage);
-    return cluster_confirm_and_remove(cluster_connect_for_reconfigure(timeout_s), &selector,
-                                      timeout_s);
+    cluster_connect_for_reconfigure(timeout_s);
+    return cluster_confirm_and_remove(&selector, timeout_s);
 }

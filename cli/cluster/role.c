@@ -7,8 +7,8 @@
 
 #include "common/util/log.h"
 
-#include <string.h>
 #include <inttypes.h>
+#include <string.h>
 
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
@@ -32,21 +32,17 @@ static enum cli_exit assign(const char *role, const char *text)
     const struct cli_usage usage = {options, text, "d"};
     Kmw__ClusterAssign assign = KMW__CLUSTER_ASSIGN__INIT;
     Kmw__Request request = cluster_request(&assign.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    const Kmw__Server *server = NULL;
 
     cli_parse(&usage);
 
-    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
-    enum cli_exit code = cluster_select(client, &selector, &reply, &server);
-    if (code != CLI_OK)
-        return code;
+    cluster_connect_for_reconfigure(timeout_s);
+    const Kmw__Server *server = cluster_require_server(&selector, NULL);
 
     assign.id = server->id;
     assign.role = (char *)role;
     km_result_set("id=%" PRIu64 " name=%s role=%s", server->id, server->name, role);
 
-    code = cluster_reconfigure(client, &request, timeout_s, progress_of, &assign);
+    enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, &assign);
     if (code == CLI_OK)
         printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, role);
     return code;
@@ -84,20 +80,18 @@ enum cli_exit cli_cluster_auto_promote(void)
         "--voters 3 --after 600",
     };
     Kmw__ClusterAutoPromote keep = KMW__CLUSTER_AUTO_PROMOTE__INIT;
-    Kmw__Request request = cluster_request(&keep.base);
 
     cli_parse(&usage);
     keep.voters = voters;
     keep.after_s = voters > 0 ? after_s : 0;
     km_result_set("voters=%u after_s=%u", keep.voters, keep.after_s);
 
-    enum cli_exit code = cluster_call(cluster_connect(), &request, NULL);
-
-    if (code == CLI_OK && voters > 0)
+    cluster_call_or_exit(&keep.base);
+    if (voters > 0)
         printf("automatic promotion is on: target of %u voters, each replaced if down for %u s\n",
                voters, after_s);
-    else if (code == CLI_OK)
+    else
         printf("automatic promotion is off\n");
 
-    return code;
+    return CLI_OK;
 }

@@ -61,21 +61,18 @@ enum cli_exit cli_cluster_set(void)
                        "or run `keymoot cluster status` to see the settings");
 
     Kmw__ClusterSet set = KMW__CLUSTER_SET__INIT;
-    Kmw__Request request = cluster_request(&set.base);
     set.election_ms = election_ms;
     set.lease_ms = lease_ms;
     set.sets_leader_zone = zone != NULL;
     if (zone && strcmp(zone, "none") != 0)
         set.leader_zone = (char *)zone;
 
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
-    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
-    if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_CLUSTER_SETTINGS) {
+    const Kmw__Reply *reply = cluster_call_or_exit(&set.base);
+    if (reply->result_case == KMW__REPLY__RESULT_CLUSTER_SETTINGS) {
         cluster_print_settings(reply->cluster_settings);
         if (election_ms != 0 || lease_ms != 0)
             warn_about_lease(reply->cluster_settings);
     }
 
-    return code;
+    return CLI_OK;
 }

@@ -7,8 +7,8 @@
 
 #include "common/util/log.h"
 
-#include <string.h>
 #include <inttypes.h>
+#include <string.h>
 
 /* The next leader, as the operator named it. Exactly one field is set. */
 struct target {
@@ -33,10 +33,9 @@ static bool can_lead(const Kmw__Server *server, struct km_error *error)
     CLUSTER_AUTO_FREE Kmw__Reply *reply =
         server->is_up ? cluster_fetch_server_status(server) : NULL;
     const char *problem = reply ? reply->cluster_status->problem : "it is not reachable";
-    bool is_serving = problem[0] == '\0';
 
     km_error_set(error, "%s", problem);
-    return is_serving;
+    return problem[0] == '\0';
 }
 
 static void log_unknown_target(const Kmw__ClusterStatusReply *status, const struct target *target)
@@ -88,8 +87,7 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
     return status->leader == transfer->id ? CLUSTER_DONE : CLUSTER_NOT_BEGUN;
 }
 
-static enum cli_exit transfer_to(struct km_client *client, const Kmw__Server *server,
-                                 unsigned timeout_s)
+static enum cli_exit transfer_to(const Kmw__Server *server, unsigned timeout_s)
 {
     Kmw__ClusterTransfer transfer = KMW__CLUSTER_TRANSFER__INIT;
     Kmw__Request request = cluster_request(&transfer.base);
@@ -97,7 +95,7 @@ static enum cli_exit transfer_to(struct km_client *client, const Kmw__Server *se
     transfer.id = server->id;
     km_result_set("server=%s id=%" PRIu64 " zone=%s", server->name, server->id, server->zone);
 
-    enum cli_exit code = cluster_reconfigure(client, &request, timeout_s, progress_of, &transfer);
+    enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, &transfer);
     if (code == CLI_OK)
         printf("server %s in zone %s is the leader\n", server->name, server->zone);
     return code;
@@ -135,18 +133,12 @@ enum cli_exit cli_cluster_transfer(void)
     if (!target.name == !target.zone)
         return KM_LOG_FAILURE(CLI_USAGE, "give either a server's name or --zone ZONE");
 
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    cluster_connect_for_reconfigure(timeout_s);
+    const Kmw__ClusterStatusReply *status = cluster_require_status();
+    const Kmw__Server *server = choose(status, &target);
 
-    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
-    enum cli_exit code = cluster_fetch_status(client, &reply);
-
-    if (code == CLI_OK) {
-        const Kmw__Server *server = choose(reply->cluster_status, &target);
-
-        code = server ? transfer_to(client, server, timeout_s) : CLI_REFUSED;
-        if (code == CLI_OK)
-            warn_about_preferred_zone(reply->cluster_status->settings, server);
-    }
-
+    enum cli_exit code = server ? transfer_to(server, timeout_s) : CLI_REFUSED;
+    if (code == CLI_OK)
+        warn_about_preferred_zone(status->settings, server);
     return code;
 }

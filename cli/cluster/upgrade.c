@@ -17,15 +17,9 @@ enum cli_exit cli_cluster_upgrade(void)
         "operator certificate.",
         "--config operator.conf",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
-    struct km_client *client = cluster_connect();
-    enum cli_exit code = cluster_fetch_status(client, &reply);
-    if (code != CLI_OK)
-        return code;
-
-    const Kmw__ClusterStatusReply *status = reply->cluster_status;
+    const Kmw__ClusterStatusReply *status = cluster_require_status();
     unsigned level = cluster_common_level(status);
 
     for (size_t i = 0; i < status->n_servers; i++) {
@@ -40,23 +34,19 @@ enum cli_exit cli_cluster_upgrade(void)
                   MAX(level, status->feature_level));
     if (level <= status->feature_level) {
         printf("the cluster stays at feature level %u\n", status->feature_level);
-        return code;
+        return CLI_OK;
     }
 
     printf("This raises the feature level of cluster %s from %u to %u.\n"
            "No server can return to the previous release afterwards.\n",
            status->cluster, status->feature_level, level);
-    code = cli_confirm("Raise the feature level?");
-    if (code != CLI_PROCEED)
-        return code;
+    cli_confirm_or_exit("Raise the feature level?");
 
     Kmw__ClusterUpgrade upgrade = KMW__CLUSTER_UPGRADE__INIT;
-    Kmw__Request request = cluster_request(&upgrade.base);
     upgrade.level = level;
 
-    code = cluster_call(client, &request, NULL);
-    if (code == CLI_OK)
-        printf("the cluster is at feature level %u\n", level);
+    cluster_call_or_exit(&upgrade.base);
+    printf("the cluster is at feature level %u\n", level);
 
-    return code;
+    return CLI_OK;
 }

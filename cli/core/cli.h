@@ -126,9 +126,15 @@ void cli_parse(const struct cli_usage *usage);
 /* Calls km_confirm. Returns CLI_PROCEED if the command may proceed, or the exit status. */
 enum cli_exit cli_confirm(const char *question);
 
+/* As cli_confirm, but returns only if the command may proceed. */
+void cli_confirm_or_exit(const char *question);
+
 /* Prints the JSON result and exits with `code`. A write error on standard output, such as a full
  * disk, makes that a failure. */
 _Noreturn void cli_exit(enum cli_exit code);
+
+/* Calls cli_exit unless `code` is CLI_OK. */
+void cli_exit_on_failure(enum cli_exit code);
 
 /* Keeps the secrets in this process's memory out of core dumps, until it executes a program. */
 enum cli_exit cli_disable_core_dumps(void);

@@ -7,11 +7,11 @@
 #include "common/util/array.h"
 #include "common/util/log.h"
 
+#include <assert.h>
 #include <errno.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
-#include <assert.h>
-#include <stdlib.h>
 
 #define HELP_WIDTH 78 /* leaves two columns for the backslash of a continued example */
 #define NAME_SIZE 64
@@ -243,6 +243,12 @@ void cli_exit(enum cli_exit code)
     exit(code == CLI_OK ? CLI_FAILED : code);
 }
 
+void cli_exit_on_failure(enum cli_exit code)
+{
+    if (code != CLI_OK)
+        cli_exit(code);
+}
+
 enum cli_exit cli_confirm(const char *question)
 {
     static const enum cli_exit codes[] = {
@@ -252,6 +258,14 @@ enum cli_exit cli_confirm(const char *question)
     };
 
     return codes[km_confirm(&cli_options.confirm, question)];
+}
+
+void cli_confirm_or_exit(const char *question)
+{
+    enum cli_exit code = cli_confirm(question);
+
+    if (code != CLI_PROCEED)
+        cli_exit(code);
 }
 
 enum cli_exit cli_disable_core_dumps(void)

@@ -77,16 +77,12 @@ enum cli_exit cli_alerts(void)
         "runs `keymoot alerts clear ID`.",
         "--config auditor.conf",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     Kmw__AlertList list = KMW__ALERT_LIST__INIT;
-    Kmw__Request request = cluster_request(&list.base);
 
     cli_parse(&usage);
-    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
-    if (code == CLI_OK)
-        print_alerts(reply->alert_list, cli_options.is_json);
+    print_alerts(cluster_call_or_exit(&list.base)->alert_list, cli_options.is_json);
 
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit cli_alerts_clear(void)
@@ -104,15 +100,13 @@ enum cli_exit cli_alerts_clear(void)
         "3 --config officer.conf",
     };
     Kmw__AlertClear clear = KMW__ALERT_CLEAR__INIT;
-    Kmw__Request request = cluster_request(&clear.base);
 
     cli_parse(&usage);
     clear.id = id;
     km_result_set("id=%u", id);
 
-    enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
-    if (code == CLI_OK)
-        printf("alert %u was cleared\n", id);
+    cluster_change_or_exit(NULL /* token */, &clear.base);
+    printf("alert %u was cleared\n", id);
 
-    return code;
+    return CLI_OK;
 }

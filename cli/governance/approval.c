@@ -24,33 +24,32 @@
 
 /* --- requests --- */
 
-/* Sends a request about the approval `id` (0: all). The caller frees `*ret` in any case. */
-static enum cli_exit call(Kmw__Request__OpCase op, uint64_t id, Kmw__Reply **ret)
+/* Sends a request about the approval `id` (0: all), or exits. The caller frees the reply. */
+static Kmw__Reply *call(Kmw__Request__OpCase op, uint64_t id)
 {
     Kmw__ApprovalList list = KMW__APPROVAL_LIST__INIT;
     Kmw__ApprovalVote vote = KMW__APPROVAL_VOTE__INIT;
     Kmw__Request request =
         cluster_request(op == KMW__REQUEST__OP_APPROVAL_LIST ? &list.base : &vote.base);
+    Kmw__Reply *reply = NULL;
 
     list.id = vote.id = id;
     request.op_case = op; /* both votes have the same message */
 
-    enum cli_exit code = cluster_call(cluster_connect(), &request, ret);
-    if (code == CLI_OK && id != 0 && (*ret)->approvals->n_approvals != 1)
-        return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
-    return code;
+    cli_exit_on_failure(cluster_call(cluster_connect(), &request, &reply));
+    if (id != 0 && reply->approvals->n_approvals != 1) {
+        cluster_free_reply(&reply);
+        cli_exit(KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY));
+    }
+    return reply;
 }
 
 /* Extends the `n_digits` hexadecimal digits in `*id` to the one id that begins with them. */
 static enum cli_exit complete_id(const char *text, size_t n_digits, uint64_t *id)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */);
     const uint64_t prefix = *id;
     size_t n = 0;
-
-    enum cli_exit code = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */, &reply);
-    if (code != CLI_OK)
-        return code;
 
     for (size_t i = 0; i < reply->approvals->n_approvals; i++) {
         uint64_t each = reply->approvals->approvals[i]->id;
@@ -234,12 +233,8 @@ static int compare_age(const void *a, const void *b)
 
 static enum cli_exit list(bool shows_all)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */);
     size_t n = 0;
-
-    enum cli_exit code = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */, &reply);
-    if (code != CLI_OK)
-        return code;
 
     const Kmw__ApprovalListReply *all = reply->approvals;
     Kmw__ApprovalInfo **shown = calloc(all->n_approvals + 1, sizeof(*shown));
@@ -286,18 +281,14 @@ enum cli_exit cli_approval_list(void)
 
 static enum cli_exit show(uint64_t id)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
-    enum cli_exit code = call(KMW__REQUEST__OP_APPROVAL_LIST, id, &reply);
-    if (code != CLI_OK)
-        return code;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, id);
 
     /* An officer must see the change before confirming a vote. */
     print_json(reply->approvals->approvals[0]);
     if (!cli_options.is_json || (cli_invocation.command->flags & CLI_TAKES_CONFIRM))
-        code = print_text(reply->approvals->approvals[0]);
+        return print_text(reply->approvals->approvals[0]);
 
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit cli_approval_show(void)
@@ -319,19 +310,13 @@ enum cli_exit cli_approval_show(void)
 
 static enum cli_exit approve(uint64_t id)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
     enum cli_exit code = show(id);
     if (code != CLI_OK)
         return code;
 
-    code = cli_confirm("Approve this change?");
-    if (code != CLI_PROCEED)
-        return code;
+    cli_confirm_or_exit("Approve this change?");
 
-    code = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id, &reply);
-    if (code != CLI_OK)
-        return code;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id);
 
     const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
     unsigned missing = votes_missing(approval);
@@ -365,22 +350,18 @@ enum cli_exit cli_approval_approve(void)
 
 static enum cli_exit reject(uint64_t id)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
-    enum cli_exit code = call(KMW__REQUEST__OP_APPROVAL_REJECT, id, &reply);
-    if (code != CLI_OK)
-        return code;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_REJECT, id);
 
     print_json(reply->approvals->approvals[0]);
     if (strcmp(reply->approvals->approvals[0]->state, "used") == 0)
-        code = KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_REFUSED,
                               "approval " ID_FORMAT " was already used; it now allows no retries, "
                               "but the change has probably been made",
                               id);
-    else
-        printf("approval " ID_FORMAT " is rejected\n", id);
 
-    return code;
+    printf("approval " ID_FORMAT " is rejected\n", id);
+
+    return CLI_OK;
 }
 
 enum cli_exit cli_approval_reject(void)

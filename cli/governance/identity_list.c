@@ -45,7 +45,7 @@ static void listing_fini(struct listing *listing)
     free(listing->entries);
 }
 
-static enum cli_exit fetch(struct km_client *client, const char *only, struct listing *listing)
+static enum cli_exit fetch(const char *only, struct listing *listing)
 {
     Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
     Kmw__Request request = cluster_request(&body.base);
@@ -54,7 +54,7 @@ static enum cli_exit fetch(struct km_client *client, const char *only, struct li
 
     for (;;) {
         Kmw__Reply *reply = NULL;
-        enum cli_exit code = cluster_call(client, &request, &reply);
+        enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
         if (code != CLI_OK)
             return code;
 
@@ -109,11 +109,10 @@ static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool
     cli_table_cell(table, "%s", info->serial);
 }
 
-enum cli_exit identity_print(struct km_client *client, const char *only, bool is_json,
-                             size_t *ret_n)
+enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
 {
     struct listing listing = {0};
-    enum cli_exit code = fetch(client, only, &listing);
+    enum cli_exit code = fetch(only, &listing);
 
     if (code == CLI_OK && (listing.n > 0 || is_json)) {
         struct cli_table *table = cli_table_new("identities", columns, is_json);
@@ -132,13 +131,13 @@ enum cli_exit identity_print(struct km_client *client, const char *only, bool is
     return code;
 }
 
-enum cli_exit identity_print_active_keys(struct km_client *client, const char *who)
+enum cli_exit identity_print_active_keys(const char *who)
 {
     struct listing listing = {0};
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
     size_t n = 0;
 
-    enum cli_exit code = fetch(client, who, &listing);
+    enum cli_exit code = fetch(who, &listing);
 
     for (size_t i = 0; code == CLI_OK && i < listing.n; i++) {
         const Kmw__IdentityInfo *info = listing.entries[i];
@@ -181,7 +180,7 @@ enum cli_exit cli_identity_list(void)
     if (code != CLI_OK)
         return code;
 
-    code = identity_print(cluster_connect(), only, cli_options.is_json, &n);
+    code = identity_print(only, cli_options.is_json, &n);
     if (code == CLI_OK && n == 0 && !cli_options.is_json)
         printf("the cluster has not seen %s\n", only ? only : "any identity");
 

@@ -27,26 +27,25 @@ static enum cli_exit revoke_server(const struct revoke_options *opt, const char 
         return KM_LOG_FAILURE(CLI_USAGE,
                               "a server is revoked with all its keys; omit --fingerprint");
 
-    struct km_client *client = cluster_connect_for_reconfigure(timeout_s);
-    if (!cluster_has_role(client, KM_ROLE_OPERATOR))
+    cluster_connect_for_reconfigure(timeout_s);
+    if (!cluster_has_role(cluster_connect(), KM_ROLE_OPERATOR))
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "revoking %s removes it from the cluster, which an operator does; "
                               "repeat this command with an operator's --config",
                               opt->who);
 
-    return cluster_confirm_and_remove(client, &selector, timeout_s);
+    return cluster_confirm_and_remove(&selector, timeout_s);
 }
 
-/* The revocation does not depend on the list, which the policy may withhold. */
-static enum cli_exit show_and_confirm(struct km_client *client, const struct revoke_options *opt,
-                                      bool *ret_is_listed)
+/* The revocation does not depend on the list, which the policy may withhold. Returns whether it was
+ * shown. */
+static bool show_and_confirm(const struct revoke_options *opt)
 {
     size_t n = 0;
 
-    enum cli_exit code = identity_print(client, opt->who, false /* is_json */, &n);
-    *ret_is_listed = code == CLI_OK;
+    enum cli_exit code = identity_print(opt->who, false /* is_json */, &n);
     if (code == CLI_UNREACHABLE)
-        return code;
+        cli_exit(code);
     if (code == CLI_OK && n == 0)
         km_log(KM_LOG_WARN, "the cluster has not seen %s; check the spelling", opt->who);
 
@@ -59,7 +58,8 @@ static enum cli_exit show_and_confirm(struct km_client *client, const struct rev
             "This permanently revokes all certificates of %s, including those that the offline "
             "CA issues later.\n",
             opt->who);
-    return cli_confirm("Revoke?");
+    cli_confirm_or_exit("Revoke?");
+    return code == CLI_OK;
 }
 
 static enum cli_exit revoke_identity(const struct revoke_options *opt)
@@ -67,7 +67,6 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     Kmw__IdentityRevoke body = KMW__IDENTITY_REVOKE__INIT;
     Kmw__Request request = cluster_request(&body.base);
     uint8_t key[KM_TLS_KEY_LEN];
-    bool is_listed = false;
 
     /* The policy writes fingerprints with this prefix. */
     const char *hex = opt->key && strncmp(opt->key, "sha256:", 7) == 0 ? opt->key + 7 : opt->key;
@@ -83,16 +82,12 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     body.allows_lockout = opt->allows_lockout;
     km_result_set("identity=%s key=%s", opt->who, hex);
 
-    struct km_client *client = cluster_connect();
-    enum cli_exit code = show_and_confirm(client, opt, &is_listed);
-    if (code != CLI_PROCEED)
-        return code;
-
-    code = cluster_call_once(client, &request, NULL);
+    bool is_listed = show_and_confirm(opt);
+    enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
     if (code == CLI_OK)
         printf("%s%s is revoked on all servers\n", opt->key ? "this key of " : "", opt->who);
     if (code == CLI_OK && opt->key && is_listed)
-        identity_print_active_keys(client, opt->who);
+        identity_print_active_keys(opt->who);
     if (code == CLI_UNREACHABLE)
         km_log(KM_LOG_ERROR, "some servers may still serve %s; repeat this command", opt->who);
 

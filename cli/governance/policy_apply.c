@@ -8,6 +8,7 @@
 #include "cli/governance/policy_file.h"
 
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -18,18 +19,13 @@ struct change {
     const char *comment;
     bool is_report_only;
 
-    Kmw__Reply *in_force;
+    const Kmw__PolicyReply *in_force;
 };
 
 /* clang-format off */
 #define COMMENT_OPTION(change) \
     {"comment", KM_OPT_TEXT, &(change)->comment, "TEXT", .help = "a note for the history"}
 /* clang-format on */
-
-static enum cli_exit begin(struct change *change)
-{
-    return policy_fetch(cluster_connect(), POLICY_IN_FORCE, &change->in_force);
-}
 
 static enum cli_exit check_text(struct cli_text text)
 {
@@ -58,37 +54,34 @@ static enum cli_exit print_warnings(struct cli_text text)
 
 static bool is_in_force(const struct change *change, ProtobufCBinaryData text)
 {
-    ProtobufCBinaryData current = change->in_force->policy->text;
-
-    return current.len == text.len && text.len > 0 && !memcmp(current.data, text.data, text.len);
+    return text.len > 0 && km_bytes_equal(change->in_force->text, text);
 }
 
 static enum cli_exit print_diff(const struct change *change, struct cli_text text)
 {
-    const Kmw__PolicyReply *policy = change->in_force->policy;
+    const Kmw__PolicyReply *policy = change->in_force;
     char name[48];
 
     snprintf(name, sizeof(name), "version %" PRIu64 " (in force)", policy->version);
     return cli_print_diff((struct cli_text){name, policy->text}, text);
 }
 
-static enum cli_exit send_change(const struct change *change, ProtobufCBinaryData text)
+static void send_change(const struct change *change, ProtobufCBinaryData text)
 {
     Kmw__PolicyApply apply = KMW__POLICY_APPLY__INIT;
-    Kmw__Request request = cluster_request(&apply.base);
 
     apply.text = text;
-    apply.expect_version = change->in_force->policy->version;
+    apply.expect_version = change->in_force->version;
     apply.is_report_only = change->is_report_only;
     if (change->comment)
         apply.comment = (char *)change->comment;
 
-    return cluster_call_once(cluster_connect(), &request, NULL);
+    cluster_change_or_exit(NULL /* token */, &apply.base);
 }
 
 static enum cli_exit apply_text(const struct change *change, struct cli_text text)
 {
-    uint64_t version = change->in_force->policy->version;
+    uint64_t version = change->in_force->version;
 
     km_result_set("version=%" PRIu64 " differs=%d report_only=%d", version,
                   !is_in_force(change, text.data), change->is_report_only);
@@ -104,13 +97,9 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
         return code;
 
     cli_options.confirm.yes |= change->is_report_only;
-    code = cli_confirm("Apply this policy?");
-    if (code != CLI_PROCEED)
-        return code;
+    cli_confirm_or_exit("Apply this policy?");
 
-    code = send_change(change, text.data);
-    if (code != CLI_OK)
-        return code;
+    send_change(change, text.data);
 
     km_result_set("version=%" PRIu64, change->is_report_only ? version : version + 1);
     if (change->is_report_only)
@@ -139,19 +128,17 @@ enum cli_exit cli_policy_diff(void)
 
     cli_parse(&usage);
 
-    enum cli_exit code = policy_file_read(text.name, &text.data.data, &text.data.len);
+    cli_exit_on_failure(policy_file_read(text.name, &text.data.data, &text.data.len));
+    change.in_force = policy_fetch(POLICY_IN_FORCE);
+
+    enum cli_exit code = print_diff(&change, text);
     if (code == CLI_OK)
-        code = begin(&change);
-    if (code == CLI_OK)
-        code = print_diff(&change, text);
-    if (code == CLI_OK)
-        km_result_set("version=%" PRIu64 " differs=%d", change.in_force->policy->version,
+        km_result_set("version=%" PRIu64 " differs=%d", change.in_force->version,
                       !is_in_force(&change, text.data));
     if (code == CLI_OK && !is_in_force(&change, text.data))
         code = CLI_FAILED;
 
     free(text.data.data);
-    cluster_free_reply(&change.in_force);
     return code;
 }
 
@@ -176,54 +163,44 @@ enum cli_exit cli_policy_apply(void)
 
     cli_parse(&usage);
 
-    enum cli_exit code = policy_file_read(text.name, &text.data.data, &text.data.len);
-    if (code == CLI_OK)
-        code = check_text(text);
-    if (code == CLI_OK)
-        code = begin(&change);
-    if (code == CLI_OK)
-        code = apply_text(&change, text);
+    cli_exit_on_failure(policy_file_read(text.name, &text.data.data, &text.data.len));
+    cli_exit_on_failure(check_text(text));
+    change.in_force = policy_fetch(POLICY_IN_FORCE);
+
+    enum cli_exit code = apply_text(&change, text);
 
     free(text.data.data);
-    cluster_free_reply(&change.in_force);
     return code;
 }
 
 static enum cli_exit end_report_only(const struct change *change)
 {
-    km_result_set("version=%" PRIu64 " report_only=%d", change->in_force->policy->version, false);
-    if (!change->in_force->policy->report_only) {
+    km_result_set("version=%" PRIu64 " report_only=%d", change->in_force->version, false);
+    if (!change->in_force->report_only) {
         puts("No policy is in report-only mode.");
         return CLI_OK;
     }
 
     cli_options.confirm.yes = true;
-    enum cli_exit code = cli_confirm("End report-only mode?");
-    if (code != CLI_PROCEED)
-        return code;
+    cli_confirm_or_exit("End report-only mode?");
 
-    code = send_change(change, (ProtobufCBinaryData){0});
-    if (code == CLI_OK)
-        puts("Report-only mode has ended.");
-    return code;
+    send_change(change, (ProtobufCBinaryData){0});
+    puts("Report-only mode has ended.");
+    return CLI_OK;
 }
 
 static enum cli_exit roll_back(struct change change, unsigned version)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *old = NULL;
+    const Kmw__PolicyReply *old = policy_fetch(version);
     char name[32];
     char comment[48];
-
-    enum cli_exit code = policy_fetch(cluster_connect(), version, &old);
-    if (code != CLI_OK)
-        return code;
 
     snprintf(name, sizeof(name), "version %u", version);
     snprintf(comment, sizeof(comment), "rollback to %s", name);
     if (!change.comment)
         change.comment = comment;
 
-    return apply_text(&change, (struct cli_text){name, old->policy->text});
+    return apply_text(&change, (struct cli_text){name, old->text});
 }
 
 enum cli_exit cli_policy_rollback(void)
@@ -250,10 +227,6 @@ enum cli_exit cli_policy_rollback(void)
         return KM_LOG_FAILURE(CLI_USAGE, "give either a version from `keymoot policy history` or "
                                          "--report-only");
 
-    enum cli_exit code = begin(&change);
-    if (code == CLI_OK)
-        code = change.is_report_only ? end_report_only(&change) : roll_back(change, version);
-
-    cluster_free_reply(&change.in_force);
-    return code;
+    change.in_force = policy_fetch(POLICY_IN_FORCE);
+    return change.is_report_only ? end_report_only(&change) : roll_back(change, version);
 }

@@ -8,8 +8,8 @@
 #include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
 
-#include "common/policy/check.h"
 #include "common/policy/action.h"
+#include "common/policy/check.h"
 #include "common/policy/selector.h"
 #include "common/policy/syntax.h"
 #include "common/util/clock.h"
@@ -21,7 +21,6 @@
 
 #define NEAR_RULES_MAX 10
 #define CAUSES_SIZE 512
-#define CLASS_SIZE 256
 
 struct arguments {
     const char *action;
@@ -32,7 +31,6 @@ struct arguments {
 
     struct km_query query;
     uint8_t address[KM_ADDRESS_LEN];
-    char class[CLASS_SIZE]; /* of `key` */
 };
 
 /* A rule that does not decide, although one might expect it to. */
@@ -56,9 +54,6 @@ static enum cli_exit look_up_key(struct arguments *arguments)
 {
     const struct key_selector selector = {.label = arguments->key};
     struct km_query *query = &arguments->query;
-    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
-    Kmw__TokenInfo *token = NULL;
-    struct key_list found = {0};
 
     if (query->class)
         return KM_LOG_FAILURE(CLI_USAGE, "--key finds the key's class; leave out --class");
@@ -66,18 +61,10 @@ static enum cli_exit look_up_key(struct arguments *arguments)
     context_require_token();
     query->token = cli_options.token;
 
-    enum cli_exit code = cluster_find_token(cluster_connect(), query->token, &tokens, &token);
-    if (code == CLI_OK)
-        code = key_find_one(login_connect(), &selector, &found);
-
-    if (code == CLI_OK) {
-        snprintf(arguments->class, CLASS_SIZE, "%s", found.keys[0]->key_class);
-        query->class = arguments->class;
-        query->is_owner |= strcmp(token->owner, query->who) == 0;
-    }
-
-    key_list_free(&found);
-    return code;
+    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), query->token);
+    query->class = key_require_one(login_connect(), &selector)->key_class;
+    query->is_owner |= strcmp(token->owner, query->who) == 0;
+    return CLI_OK;
 }
 
 static enum cli_exit complete_query(struct arguments *arguments)
@@ -116,18 +103,10 @@ static enum cli_exit complete_query(struct arguments *arguments)
 
 static enum cli_exit load_from_cluster(struct explanation *explanation, struct km_policy **ret)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    const Kmw__PolicyReply *policy = policy_fetch(POLICY_IN_FORCE);
 
-    enum cli_exit code = policy_fetch(cluster_connect(), POLICY_IN_FORCE, &reply);
-    if (code == CLI_OK) {
-        const Kmw__PolicyReply *policy = reply->policy;
-
-        snprintf(explanation->source, sizeof(explanation->source), "version %" PRIu64,
-                 policy->version);
-        code = policy_parse(explanation->source, policy->text.data, policy->text.len, ret);
-    }
-
-    return code;
+    snprintf(explanation->source, sizeof(explanation->source), "version %" PRIu64, policy->version);
+    return policy_parse(explanation->source, policy->text.data, policy->text.len, ret);
 }
 
 /* Keys keep a class that the policy no longer has, so this is not an error. */

@@ -7,14 +7,13 @@
 
 #include "cli/client/cluster.h"
 
-#define POLICY_IN_FORCE UINT_MAX /* instead of a version */
-#define POLICY_REPORT_ONLY                                                 \
-    (UINT_MAX - 1) /* instead of a version: the policy in report-only mode \
-                    */
+/* Instead of a version: */
+#define POLICY_IN_FORCE UINT_MAX
+#define POLICY_REPORT_ONLY (UINT_MAX - 1)
+
 #define POLICY_VERSION_MAX (UINT_MAX - 2)
 
-/* Fetches the text of `version`, and the history. `(*ret)->policy` is not NULL. Ownership and
- * errors are as for cluster_call. */
-enum cli_exit policy_fetch(struct km_client *client, unsigned version, Kmw__Reply **ret);
+/* Fetches the text of `version`, and the history, with cluster_call_or_exit. */
+const Kmw__PolicyReply *policy_fetch(unsigned version);
 
 #endif

@@ -8,18 +8,17 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 
-#include <string.h>
 #include <inttypes.h>
+#include <string.h>
 
-enum cli_exit policy_fetch(struct km_client *client, unsigned version, Kmw__Reply **ret)
+const Kmw__PolicyReply *policy_fetch(unsigned version)
 {
     Kmw__PolicyGet get = KMW__POLICY_GET__INIT;
-    Kmw__Request request = cluster_request(&get.base);
 
     get.has_version = version <= POLICY_VERSION_MAX;
     get.version = get.has_version ? version : 0;
     get.is_report_only = version == POLICY_REPORT_ONLY;
-    return cluster_call(client, &request, ret);
+    return cluster_call_or_exit(&get.base)->policy;
 }
 
 enum cli_exit cli_policy_show(void)
@@ -38,20 +37,15 @@ enum cli_exit cli_policy_show(void)
         "The output is the file that was applied, with its comments.",
         ">policy.yaml",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
     if (is_report_only && version != POLICY_IN_FORCE)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --version or --report-only");
 
-    enum cli_exit code =
-        policy_fetch(cluster_connect(), is_report_only ? POLICY_REPORT_ONLY : version, &reply);
-    if (code == CLI_OK) {
-        km_result_set("version_in_force=%" PRIu64, reply->policy->version);
-        cli_print_document("policy", reply->policy->text);
-    }
-
-    return code;
+    const Kmw__PolicyReply *policy = policy_fetch(is_report_only ? POLICY_REPORT_ONLY : version);
+    km_result_set("version_in_force=%" PRIu64, policy->version);
+    cli_print_document("policy", policy->text);
+    return CLI_OK;
 }
 
 static void add_row(struct cli_table *table, const Kmw__PolicyVersion *version, const char *state,
@@ -108,13 +102,10 @@ enum cli_exit cli_policy_history(void)
         "The cluster keeps the last 64 versions. The audit log has the SHA-256 of each one.",
         "--json",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
 
-    enum cli_exit code = policy_fetch(cluster_connect(), POLICY_IN_FORCE, &reply);
-    if (code == CLI_OK)
-        print_history(reply->policy, cli_options.is_json);
+    print_history(policy_fetch(POLICY_IN_FORCE), cli_options.is_json);
 
-    return code;
+    return CLI_OK;
 }

@@ -315,31 +315,25 @@ static enum cli_exit write_csr(const char *path, const X509_REQ *csr)
     return code;
 }
 
-static enum cli_exit run(const struct csr_options *opt)
+static enum cli_exit run(const struct csr_options *opt, X509_REQ *csr)
 {
-    struct login *login = NULL;
-    CLUSTER_AUTO_FREE Kmw__Reply *versions = NULL;
-    const Kmw__KeyInfo *key = NULL;
-    X509_REQ *csr = X509_REQ_new();
+    struct login *login = login_connect();
 
-    cli_check_allocation(csr != NULL);
-
-    enum cli_exit code = set_names(opt, csr);
-    if (code == CLI_OK)
-        login = login_connect();
-    if (code == CLI_OK && !login_is_client(login))
-        code = KM_LOG_FAILURE(CLI_REFUSED, "only a client can sign a certificate request; give "
+    if (!login_is_client(login))
+        return KM_LOG_FAILURE(CLI_REFUSED, "only a client can sign a certificate request; give "
                                            "the application's client.conf with --config");
-    if (code == CLI_OK)
-        code = key_select_version(login, &opt->selector, opt->version, &versions, &key);
-    if (code == CLI_OK)
-        code = sign_with(login, key, csr);
+
+    const Kmw__KeyInfo *named = key_require_one(login, &opt->selector);
+    const Kmw__KeyShowReply *show = key_require_versions(login, named);
+    unsigned number = opt->version > 0 ? opt->version : named->key_version;
+    const Kmw__KeyInfo *key = key_require_version(show, number);
+
+    enum cli_exit code = sign_with(login, key, csr);
     if (code == CLI_OK)
         code = write_csr(opt->out, csr);
     if (code == CLI_OK && opt->version == 0)
-        warn_of_prepared_version(versions->key_show, key);
+        warn_of_prepared_version(show, key);
 
-    X509_REQ_free(csr);
     return code;
 }
 
@@ -367,8 +361,14 @@ enum cli_exit cli_key_csr(void)
     };
 
     cli_parse(&usage);
-    enum cli_exit code = run(&opt);
+    X509_REQ *csr = X509_REQ_new();
+    cli_check_allocation(csr != NULL);
 
+    enum cli_exit code = set_names(&opt, csr);
+    if (code == CLI_OK)
+        code = run(&opt, csr);
+
+    X509_REQ_free(csr);
     free(opt.alt_names.items);
     return code;
 }

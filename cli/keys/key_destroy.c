@@ -93,15 +93,18 @@ static void print_selected(const struct options *opt, const Kmw__KeyShowReply *s
     cli_table_free(table);
 }
 
-/* Sets `*ret_erase_ms` to the last time at which something will be erased, or to 0. */
-static enum cli_exit send_request(struct login *login, const struct options *opt,
-                                  const struct target *target, uint64_t *ret_erase_ms)
+/* Returns the last time at which something will be erased, or 0. Exits on failure. */
+static uint64_t send_request(struct login *login, const struct options *opt,
+                             const struct target *target)
 {
     struct km_error error = {0};
     Kmw__Key key = key_reference(target->listed->id, opt->version);
-    enum cli_exit code = key_request_destroy(login, key, opt->cancels, ret_erase_ms, &error);
+    uint64_t erase_ms = 0;
+    enum cli_exit code = key_request_destroy(login, key, opt->cancels, &erase_ms, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    if (code != CLI_OK)
+        cli_exit(KM_LOG_FAILURE(code, "%s", error.reason));
+    return erase_ms;
 }
 
 /* --- destroying --- */
@@ -173,14 +176,14 @@ static bool is_its_certificate(const struct options *opt, const struct target *t
 }
 
 /* Prints the key's certificates, or its copies, if it has any. */
-static enum cli_exit print_remaining(struct login *login, const struct options *opt,
-                                     const struct target *target, bool wants_certificates)
+static void print_remaining(struct login *login, const struct options *opt,
+                            const struct target *target, bool wants_certificates)
 {
     const struct key_selector selector = {.wants_certificates = wants_certificates};
     struct key_list list = {0};
     size_t n = 0;
 
-    enum cli_exit code = key_find_with_login(login, &selector, &list);
+    cli_exit_on_failure(key_find_with_login(login, &selector, &list));
     for (size_t i = 0; i < list.n; i++)
         if (wants_certificates ? is_its_certificate(opt, target, list.keys[i])
                                : is_copy(opt, target, list.keys[i]))
@@ -197,7 +200,6 @@ static enum cli_exit print_remaining(struct login *login, const struct options *
     }
 
     key_list_free(&list);
-    return code;
 }
 
 static bool has_backend(const struct options *opt, const Kmw__KeyShowReply *show,
@@ -243,7 +245,6 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
                              const struct target *target)
 {
     char time[CLI_TIME_SIZE];
-    uint64_t erase_ms;
 
     enum cli_exit code = check_whole_key(opt, target);
     if (code == CLI_OK)
@@ -252,19 +253,12 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
         return code;
 
     explain(opt, target);
-    code = print_remaining(login, opt, target, false /* wants_certificates */);
-    if (code == CLI_OK)
-        code = print_remaining(login, opt, target, true /* wants_certificates */);
-    if (code != CLI_OK)
-        return code;
+    print_remaining(login, opt, target, false /* wants_certificates */);
+    print_remaining(login, opt, target, true /* wants_certificates */);
 
-    code = cli_confirm("Destroy it?");
-    if (code != CLI_PROCEED)
-        return code;
+    cli_confirm_or_exit("Destroy it?");
 
-    code = send_request(login, opt, target, &erase_ms);
-    if (code != CLI_OK)
-        return code;
+    uint64_t erase_ms = send_request(login, opt, target);
 
     km_result_set("erase_at=%s", cli_format_time(erase_ms, time));
     if (erase_ms == 0)
@@ -278,8 +272,8 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
 /* --- canceling --- */
 
 /* The servers do not refuse a label that is in use, because any application could then keep a key
- * from being saved. Returns CLI_PROCEED or the exit status. */
-static enum cli_exit confirm_label(struct login *login, const struct target *target)
+ * from being saved. */
+static void confirm_label(struct login *login, const struct target *target)
 {
     const Kmw__KeyInfo *key = target->listed;
     struct key_list list = {0};
@@ -291,8 +285,7 @@ static enum cli_exit confirm_label(struct login *login, const struct target *tar
     enum cli_exit code = key_find_with_login(
         login, &(struct key_selector){.label = label, .is_by_key = true}, &list);
     free(label);
-    if (code != CLI_OK)
-        return code;
+    cli_exit_on_failure(code);
 
     for (size_t i = 0; i < list.n; i++) {
         Kmw__KeyInfo *other = list.keys[i];
@@ -309,14 +302,13 @@ static enum cli_exit confirm_label(struct login *login, const struct target *tar
     }
 
     key_list_free(&list);
-    return n > 0 || cli_options.confirm.dry_run ? cli_confirm("Restore it?") : CLI_PROCEED;
+    if (n > 0 || cli_options.confirm.dry_run)
+        cli_confirm_or_exit("Restore it?");
 }
 
 static enum cli_exit cancel(struct login *login, const struct options *opt,
                             const struct target *target)
 {
-    uint64_t erase_ms;
-
     km_result_set("canceled=%zu", count_versions(opt, target->show).waiting);
     if (count_versions(opt, target->show).waiting == 0) {
         printf("No destruction of %s is scheduled.\n", target->name);
@@ -326,45 +318,27 @@ static enum cli_exit cancel(struct login *login, const struct options *opt,
     printf("This restores %s in token '%s':\n\n", target->name, cli_options.token);
     print_selected(opt, target->show);
 
-    enum cli_exit code = confirm_label(login, target);
-    if (code != CLI_PROCEED)
-        return code;
+    confirm_label(login, target);
 
-    code = send_request(login, opt, target, &erase_ms);
-    if (code == CLI_OK)
-        printf("Canceled the destruction of %s.\n", target->name);
-    return code;
+    send_request(login, opt, target);
+    printf("Canceled the destruction of %s.\n", target->name);
+    return CLI_OK;
 }
 
 /* --- the command --- */
 
 static enum cli_exit run(struct login *login, const struct options *opt)
 {
-    struct key_list list = {0};
-    struct target target = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct target target = {.listed = key_require_one(login, &opt->selector)};
 
-    enum cli_exit code = key_find_one(login, &opt->selector, &list);
-    if (code == CLI_OK)
-        code = key_fetch_versions(login, list.keys[0]->id, &reply);
-    if (code != CLI_OK)
-        goto out;
-
-    target.listed = list.keys[0];
-    target.show = reply->key_show;
+    target.show = key_require_versions(login, target.listed);
     name_target(opt, &target);
 
     if (count_versions(opt, target.show).selected == 0)
-        code = KM_LOG_FAILURE(
+        return KM_LOG_FAILURE(
             CLI_REFUSED, "%s does not exist or was erased; see `keymoot key show`", target.name);
-    else if (opt->cancels)
-        code = cancel(login, opt, &target);
-    else
-        code = destroy(login, opt, &target);
 
-out:
-    key_list_free(&list);
-    return code;
+    return opt->cancels ? cancel(login, opt, &target) : destroy(login, opt, &target);
 }
 
 enum cli_exit cli_key_destroy(void)

@@ -55,14 +55,14 @@ static enum cli_exit create_object(struct login *login, struct key_template *tem
 }
 
 /* The servers refuse other roles too, but only after the key has been sent. */
-static enum cli_exit open_as_client(struct login **ret)
+static struct login *connect_as_client(void)
 {
-    *ret = login_connect();
-    if (!login_is_client(*ret))
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "only a client can import a key; use --config with a client "
-                              "certificate, or `keymoot key create`");
-    return CLI_OK;
+    struct login *login = login_connect();
+    if (!login_is_client(login))
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+                                "only a client can import a key; use --config with a client "
+                                "certificate, or `keymoot key create`"));
+    return login;
 }
 
 /* --- secret keys --- */
@@ -83,7 +83,6 @@ static enum cli_exit import_secret(const struct options *opt)
 {
     const struct key_algorithm *algorithm = key_algorithm_find(opt->key.algorithm);
     struct km_secret value = KM_SECRET_EMPTY;
-    struct login *login = NULL;
     struct key_template template;
     struct new_key key;
 
@@ -97,10 +96,11 @@ static enum cli_exit import_secret(const struct options *opt)
                               "--certificate and --passphrase-file are only for private keys");
 
     enum cli_exit code = new_key_init(&opt->key, algorithm->key_type, &key);
-    if (code == CLI_OK)
-        code = open_as_client(&login);
-    if (code == CLI_OK)
-        code = key_file_read(opt->file, &value);
+    if (code != CLI_OK)
+        return code;
+
+    struct login *login = connect_as_client();
+    code = key_file_read(opt->file, &value);
     if (code == CLI_OK)
         code = check_length(algorithm, value.len);
 
@@ -326,12 +326,10 @@ static enum cli_exit create_missing(struct login *login, const struct pair *pair
 
 static enum cli_exit import_pair(const struct options *opt)
 {
-    struct login *login = NULL;
+    struct login *login = connect_as_client();
     struct pair pair = {0};
 
-    enum cli_exit code = open_as_client(&login);
-    if (code == CLI_OK)
-        code = read_pair(opt, &pair);
+    enum cli_exit code = read_pair(opt, &pair);
     if (code == CLI_OK)
         code = find_existing(login, &pair);
     if (code == CLI_OK)

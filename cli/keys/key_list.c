@@ -162,9 +162,11 @@ static enum cli_exit list_token(struct listing *listing, struct km_client *clien
 }
 
 /* A token that refuses the request does not keep the others from being listed. */
-static enum cli_exit list_tokens(struct listing *listing, struct km_client *client,
-                                 const Kmw__TokenListReply *tokens)
+static enum cli_exit list_all_tokens(struct listing *listing)
 {
+    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
+    const Kmw__TokenListReply *tokens = cluster_call_or_exit(&body.base)->token_list;
+    struct km_client *client = cluster_connect();
     enum cli_exit result = CLI_OK;
 
     /* Trying one PIN on every token would lock this identity out of the others. */
@@ -186,18 +188,6 @@ static enum cli_exit list_tokens(struct listing *listing, struct km_client *clie
     }
 
     return result;
-}
-
-static enum cli_exit list_all_tokens(struct listing *listing)
-{
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
-    struct km_client *client = cluster_connect();
-    enum cli_exit code = cluster_list_tokens(client, &reply);
-    if (code == CLI_OK)
-        code = list_tokens(listing, client, reply->token_list);
-
-    return code;
 }
 
 static void print_table(const struct listing *listing, enum cli_exit code)

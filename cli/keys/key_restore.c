@@ -52,8 +52,7 @@ struct job {
 
     uint8_t id[KEY_ID_MAX]; /* from --id */
     size_t id_len;
-    Kmw__Reply *tokens;
-    Kmw__TokenInfo *token; /* within `tokens` */
+    const Kmw__TokenInfo *token;
     struct km_backup backup;
     struct km_secret old_key;       /* the backup's master key, for --reseal */
     struct km_backend *old_backend; /* likewise */
@@ -493,10 +492,9 @@ static enum cli_exit run(struct job *job)
 
     /* Check the token and the role before the custodians are asked for their shares. */
     enum cli_exit code = cli_disable_core_dumps();
-    if (code == CLI_OK)
-        code = cluster_find_token(cluster_connect(), cli_options.token, &job->tokens, &job->token);
     if (code != CLI_OK)
         return code;
+    job->token = cluster_require_token(cluster_connect(), cli_options.token);
     if (!cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "restoring a key needs the role officer; check --config");
@@ -553,6 +551,5 @@ enum cli_exit cli_key_restore(void)
         job.new_backend->ops->close(job.new_backend);
     free(job.objects);
     km_secret_free(&job.old_key);
-    kmw__reply__free_unpacked(job.tokens, NULL);
     return code;
 }

@@ -23,72 +23,59 @@ struct command {
     bool is_compromised;
 
     struct login *login;
-    Kmw__Reply *before; /* the key's versions */
+    const Kmw__KeyShowReply *before; /* the key's versions */
     Kmw__Reply *after;
 };
 
 /* --- common steps --- */
 
-static enum cli_exit fetch_key(struct command *command)
-{
-    const struct key_selector *selector = &command->selector;
-    struct key_list list = {0};
-
-    enum cli_exit code = key_find_one(command->login, selector, &list);
-    if (code == CLI_OK)
-        code = key_fetch_versions(command->login, list.keys[0]->id, &command->before);
-    if (code == CLI_OK && command->version == 0 && (selector->id || selector->object))
-        command->version = list.keys[0]->key_version;
-
-    key_list_free(&list);
-    if (code == CLI_OK && command->version > 0 &&
-        !key_find_version(command->before->key_show, command->version))
-        return KM_LOG_FAILURE(CLI_REFUSED, "the key has no version %u; see `keymoot key show`",
-                              command->version);
-    return code;
-}
-
 static enum cli_exit run(struct command *command, enum cli_exit (*step)(struct command *command))
 {
+    const struct key_selector *selector = &command->selector;
+
     command->login = login_connect();
+    const Kmw__KeyInfo *key = key_require_one(command->login, selector);
+    command->before = key_require_versions(command->login, key);
 
-    enum cli_exit code = fetch_key(command);
-    if (code == CLI_OK)
-        code = step(command);
+    if (command->version == 0 && (selector->id || selector->object))
+        command->version = key->key_version;
+    if (command->version > 0)
+        key_require_version(command->before, command->version);
 
-    kmw__reply__free_unpacked(command->before, NULL);
+    enum cli_exit code = step(command);
     kmw__reply__free_unpacked(command->after, NULL);
     return code;
 }
 
 static Kmw__Key reference_to(const struct command *command, uint32_t number)
 {
-    return key_reference(command->before->key_show->key->series, number);
+    return key_reference(command->before->key->series, number);
 }
 
-/* Sends the change. `*ret` is then the version that it made, or else command->version. */
-static enum cli_exit change(struct command *command, Kmw__Request *request,
-                            const Kmw__KeyInfo **ret)
+/* Sends the change, or exits. Returns the version that it made, or else command->version. */
+static const Kmw__KeyInfo *change(struct command *command, ProtobufCMessage *body)
 {
+    Kmw__Request request = cluster_request(body);
     uint32_t number = command->version;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = login_call(command->login, request, true /* is_change */, &reply);
-    if (code != CLI_OK)
-        return code;
+    cli_exit_on_failure(login_call(command->login, &request, true /* is_change */, &reply));
 
     if (reply->result_case == KMW__REPLY__RESULT_OBJECTS && reply->objects->n_objects > 0)
         number = reply->objects->objects[0]->key_version;
+    cluster_free_reply(&reply);
 
-    code = key_fetch_versions(command->login, command->before->key_show->key->id, &command->after);
-    *ret = code == CLI_OK ? key_find_version(command->after->key_show, number) : NULL;
-    if (*ret)
-        return CLI_OK;
+    enum cli_exit code =
+        key_fetch_versions(command->login, command->before->key->id, &command->after);
+    const Kmw__KeyInfo *version =
+        code == CLI_OK ? key_find_version(command->after->key_show, number) : NULL;
+    if (version)
+        return version;
 
-    return KM_LOG_FAILURE(code == CLI_OK ? CLI_FAILED : code,
-                          "the change was made, but version %u cannot be shown; see `keymoot key "
-                          "show`",
-                          number);
+    cli_exit(KM_LOG_FAILURE(code == CLI_OK ? CLI_FAILED : code,
+                            "the change was made, but version %u cannot be shown; see `keymoot key "
+                            "show`",
+                            number));
 }
 
 static const char *mode_name(const Kmw__Reply *versions)
@@ -113,7 +100,7 @@ static json_t *version_json(const struct command *command, const Kmw__KeyInfo *v
 
 static bool has_usage(const struct command *command, const char *name)
 {
-    const Kmw__KeyShowReply *show = command->before->key_show;
+    const Kmw__KeyShowReply *show = command->before;
 
     for (size_t i = 0; i < show->n_usages; i++)
         if (strcmp(show->usages[i], name) == 0)
@@ -131,10 +118,10 @@ static void warn_of_derivation(const struct command *command)
 
 /* --- rotate --- */
 
-static enum cli_exit confirm_replacement(const struct command *command)
+static void confirm_replacement(const struct command *command)
 {
     if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
-        return CLI_PROCEED;
+        return;
 
     km_print(stderr,
              "Version %u and its copies would be revoked as compromised, and the key would get a "
@@ -142,13 +129,13 @@ static enum cli_exit confirm_replacement(const struct command *command)
              command->version);
     warn_of_derivation(command);
     km_result_merge(json_pack("{s:{s:I}}", "revoked", "version", (json_int_t)command->version));
-    return cli_confirm("Revoke and replace this version?");
+    cli_confirm_or_exit("Revoke and replace this version?");
 }
 
 static void print_new_version(const struct command *command, const Kmw__KeyInfo *version)
 {
     const Kmw__KeyShowReply *show = command->after->key_show;
-    bool is_new = !key_find_version(command->before->key_show, version->key_version);
+    bool is_new = !key_find_version(command->before, version->key_version);
     bool replaces_current =
         is_new && command->is_compromised && command->version == show->key->key_version;
     bool needs_promotion = show->mode == KMW__ROTATION_MODE__ROTATION_STAGED && !replaces_current;
@@ -213,7 +200,7 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
 
     print_new_version(command, version);
     cli_json_print(version_json(command, version));
-    km_result_set("is_new=%d", !key_find_version(command->before->key_show, version->key_version));
+    km_result_set("is_new=%d", !key_find_version(command->before, version->key_version));
 
     if (revoked) {
         print_revoked_version(revoked);
@@ -223,19 +210,15 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
 
 static enum cli_exit rotate(struct command *command)
 {
-    uint32_t current = command->before->key_show->key->key_version;
+    uint32_t current = command->before->key->key_version;
     Kmw__Key key = reference_to(command, current);
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
-    const Kmw__KeyInfo *version = NULL;
 
     if (command->is_compromised) {
         if (command->version == 0)
             command->version = current;
 
-        enum cli_exit answer = confirm_replacement(command);
-        if (answer != CLI_PROCEED)
-            return answer;
+        confirm_replacement(command);
 
         body.compromised_version = command->version;
     }
@@ -243,10 +226,8 @@ static enum cli_exit rotate(struct command *command)
     body.key = &key;
     body.mode = command->mode;
 
-    enum cli_exit code = change(command, &request, &version);
-    if (code == CLI_OK)
-        print_rotation(command, version);
-    return code;
+    print_rotation(command, change(command, &body.base));
+    return CLI_OK;
 }
 
 static bool read_mode(const char *text, Kmw__RotationMode *ret)
@@ -314,11 +295,9 @@ static uint32_t version_to_promote(const Kmw__KeyShowReply *show)
 static enum cli_exit promote(struct command *command)
 {
     Kmw__KeyPromote body = KMW__KEY_PROMOTE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
-    const Kmw__KeyInfo *version = NULL;
 
     if (command->version == 0)
-        command->version = version_to_promote(command->before->key_show);
+        command->version = version_to_promote(command->before);
     if (command->version == 0)
         return KM_LOG_FAILURE(CLI_REFUSED, "the key has no prepared version; run `keymoot key "
                                            "rotate`, or name a version with --version");
@@ -327,11 +306,9 @@ static enum cli_exit promote(struct command *command)
 
     body.key = &key;
 
-    enum cli_exit code = change(command, &request, &version);
-    if (code != CLI_OK)
-        return code;
+    const Kmw__KeyInfo *version = change(command, &body.base);
 
-    uint32_t previous = command->before->key_show->key->key_version;
+    uint32_t previous = command->before->key->key_version;
 
     cli_json_print(version_json(command, version));
     if (previous == command->version)
@@ -364,13 +341,13 @@ enum cli_exit cli_key_promote(void)
 
 /* --- retire --- */
 
-static enum cli_exit confirm_retirement(const struct command *command)
+static void confirm_retirement(const struct command *command)
 {
-    const Kmw__KeyInfo *version = key_find_version(command->before->key_show, command->version);
+    const Kmw__KeyInfo *version = key_find_version(command->before, command->version);
     char time[CLI_TIME_SIZE];
 
     if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
-        return CLI_PROCEED;
+        return;
 
     km_print(stderr,
              "Version %u and its copies would no longer sign, encrypt or wrap. This cannot be "
@@ -379,33 +356,27 @@ static enum cli_exit confirm_retirement(const struct command *command)
              version->last_use_ms > 0 ? cli_format_time(version->last_use_ms, time) : "none");
     warn_of_derivation(command);
     km_result_set("version=%u", command->version);
-    return cli_confirm("Retire this version?");
+    cli_confirm_or_exit("Retire this version?");
 }
 
 static enum cli_exit retire(struct command *command)
 {
     Kmw__Key key = reference_to(command, command->version);
     Kmw__KeyRetire body = KMW__KEY_RETIRE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
-    const Kmw__KeyInfo *version = NULL;
 
     if (command->version == 0)
         return KM_LOG_FAILURE(CLI_USAGE, "name the version with --version; see `keymoot key show`");
-    if (key_find_version(command->before->key_show, command->version)->is_current)
+    if (key_find_version(command->before, command->version)->is_current)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u is the current version; rotate the key or promote "
                               "another version first",
                               command->version);
 
-    enum cli_exit answer = confirm_retirement(command);
-    if (answer != CLI_PROCEED)
-        return answer;
+    confirm_retirement(command);
 
     body.key = &key;
 
-    enum cli_exit code = change(command, &request, &version);
-    if (code != CLI_OK)
-        return code;
+    const Kmw__KeyInfo *version = change(command, &body.base);
 
     cli_json_print(version_json(command, version));
     printf("Version %u is deactivated.%s\n", command->version,

@@ -233,18 +233,11 @@ enum cli_exit cli_key_show(void)
         "A client needs the token's user PIN. Operators, officers and auditors need none.",
         "tls --token web",
     };
-    struct key_list list = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
 
     struct login *login = login_connect();
-    enum cli_exit code = key_find_one(login, &selector, &list);
-    if (code == CLI_OK)
-        code = key_fetch_versions(login, list.keys[0]->id, &reply);
-    if (code == CLI_OK)
-        print_key(cli_options.token, reply->key_show, cli_options.is_json);
-
-    key_list_free(&list);
-    return code;
+    const Kmw__KeyInfo *key = key_require_one(login, &selector);
+    print_key(cli_options.token, key_require_versions(login, key), cli_options.is_json);
+    return CLI_OK;
 }

@@ -158,20 +158,17 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
 /* Shows every object that a revocation would affect, copies included, and asks. That takes a
  * listing of the whole token, which must not delay a revocation with --yes; its result names the
  * same objects. */
-static enum cli_exit confirm_revocation(struct km_client *client, const struct options *opt,
-                                        const Kmw__KeySetState *body)
+static void confirm_revocation(const Kmw__TokenInfo *token, const struct options *opt,
+                               const Kmw__KeySetState *body)
 {
     const struct key_selector all = {.wants_secrets = opt->selector.wants_secrets};
     struct key_list list = {0};
-    uint8_t token[16];
     size_t n = 0;
 
     if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
-        return CLI_PROCEED;
+        return;
 
-    enum cli_exit code = key_find(client, &all, token, &list);
-    if (code != CLI_OK)
-        return code;
+    cli_exit_on_failure(key_find_in(cluster_connect(), token->id, &all, &list));
 
     const Kmw__KeyInfo *named = find_named(&list, body);
     if (named)
@@ -185,44 +182,33 @@ static enum cli_exit confirm_revocation(struct km_client *client, const struct o
     if (cli_options.is_json)
         key_print(list.keys, n, true /* is_json */);
     key_list_free(&list);
-    return cli_confirm("Revoke this key?");
+    cli_confirm_or_exit("Revoke this key?");
 }
 
-static enum cli_exit change(struct km_client *client, const struct options *opt, uint8_t token[16],
+static enum cli_exit change(const Kmw__TokenInfo *token, const struct options *opt,
                             Kmw__KeySetState body)
 {
-    Kmw__Request request = cluster_request(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
     if (body.state == KMW__KEY_STATE__KEY_DEACTIVATED ||
-        body.state == KMW__KEY_STATE__KEY_COMPROMISED) {
-        enum cli_exit answer = confirm_revocation(client, opt, &body);
-        if (answer != CLI_PROCEED)
-            return answer;
-    }
+        body.state == KMW__KEY_STATE__KEY_COMPROMISED)
+        confirm_revocation(token, opt, &body);
 
-    request.token = km_bytes(token, 16);
+    const Kmw__Reply *reply = cluster_change_or_exit(token, &body.base);
+    if (reply->result_case != KMW__REPLY__RESULT_KEY_LIST)
+        return CLI_OK;
 
-    enum cli_exit code = cluster_call_once(client, &request, &reply);
-    if (code != CLI_OK)
-        return code;
-    if (reply->result_case == KMW__REPLY__RESULT_KEY_LIST) {
-        const Kmw__KeyListReply *done = reply->key_list;
-        key_print(done->keys, done->n_keys, cli_options.is_json);
-        if (!cli_options.is_json && done->n_keys > 0)
-            printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "",
-                   done->n_keys, done->n_keys == 1 ? "" : "s");
+    const Kmw__KeyListReply *done = reply->key_list;
+    key_print(done->keys, done->n_keys, cli_options.is_json);
+    if (!cli_options.is_json && done->n_keys > 0)
+        printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "",
+               done->n_keys, done->n_keys == 1 ? "" : "s");
 
-        /* A mistyped fingerprint must not look like a success. */
-        if (done->n_keys == 0 && body.n_ids == 0) {
-            km_log(KM_LOG_ERROR,
-                   "the state is recorded, but no object on the token has this fingerprint now; "
-                   "check it against `keymoot key list --json`");
-            code = CLI_FAILED;
-        }
-    }
-
-    return code;
+    /* A mistyped fingerprint must not look like a success. */
+    if (done->n_keys == 0 && body.n_ids == 0)
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "the state is recorded, but no object on the token has this fingerprint now; "
+            "check it against `keymoot key list --json`");
+    return CLI_OK;
 }
 
 static enum cli_exit change_by_attributes(struct km_client *client, const struct options *opt,
@@ -231,9 +217,9 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
     const struct key_selector *selector = &opt->selector;
     ProtobufCBinaryData ids[KEYS_MAX];
     struct key_list list = {0};
-    uint8_t token[16];
+    const Kmw__TokenInfo *token = cluster_require_token(client, cli_options.token);
 
-    enum cli_exit code = key_find(client, selector, token, &list);
+    enum cli_exit code = key_find_in(client, token->id, selector, &list);
 
     if (code == CLI_OK)
         code = check_selection(selector, &list, cli_options.is_json);
@@ -245,7 +231,7 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
         body.ids = ids;
         for (size_t i = 0; i < list.n && i < KEYS_MAX; i++)
             ids[body.n_ids++] = list.keys[i]->id;
-        code = change(client, opt, token, body);
+        code = change(token, opt, body);
     }
 
     key_list_free(&list);
@@ -257,7 +243,6 @@ static enum cli_exit change_by_fingerprint(struct km_client *client, const struc
 {
     const struct key_selector *selector = &opt->selector;
     uint8_t fingerprint[FINGERPRINT_LEN];
-    uint8_t token[16];
     size_t len = 0;
 
     if (!key_read_hex(selector->fingerprint, fingerprint, sizeof(fingerprint), &len) ||
@@ -267,8 +252,7 @@ static enum cli_exit change_by_fingerprint(struct km_client *client, const struc
 
     body.fingerprint = km_bytes(fingerprint, len);
 
-    enum cli_exit code = key_find_token(client, cli_options.token, token);
-    return code == CLI_OK ? change(client, opt, token, body) : code;
+    return change(cluster_require_token(client, cli_options.token), opt, body);
 }
 
 static enum cli_exit run(struct options *opt, Kmw__KeyState state)

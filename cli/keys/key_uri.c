@@ -160,8 +160,6 @@ static enum cli_exit run(struct uri_options *opt)
 {
     char pin_path[PATH_MAX] = "";
     struct stat status;
-    CLUSTER_AUTO_FREE Kmw__Reply *versions = NULL;
-    const Kmw__KeyInfo *key = NULL;
 
     if (opt->out && !opt->is_pem)
         return KM_LOG_FAILURE(CLI_USAGE, "--out writes a key file; add --pem");
@@ -175,12 +173,11 @@ static enum cli_exit run(struct uri_options *opt)
     if (!login_pin_file(cli_options.pin_file))
         cli_options.pin_file = opt->pin_source;
 
-    enum cli_exit code =
-        key_select_version(login_connect(), &opt->selector, opt->version, &versions, &key);
-    if (code == CLI_OK)
-        code = print_uri(opt, key, pin_path);
-
-    return code;
+    struct login *login = login_connect();
+    const Kmw__KeyInfo *named = key_require_one(login, &opt->selector);
+    const Kmw__KeyShowReply *show = key_require_versions(login, named);
+    unsigned number = opt->version > 0 ? opt->version : named->key_version;
+    return print_uri(opt, key_require_version(show, number), pin_path);
 }
 
 enum cli_exit cli_key_uri(void)

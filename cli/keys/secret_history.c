@@ -81,7 +81,7 @@ enum cli_exit cli_secret_history(void)
 
 /* --- delete --- */
 
-/* Returns CLI_PROCEED or the exit status. */
+/* Exits if the user declines. */
 static enum cli_exit confirm_deletion(struct login *login, const struct delete_options *options)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
@@ -90,18 +90,16 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
     if (code != CLI_OK)
         return code;
 
-    if (options->version != 0 && !key_find_version(reply->key_show, options->version)) {
-        code = KM_LOG_FAILURE(CLI_REFUSED,
+    if (options->version != 0 && !key_find_version(reply->key_show, options->version))
+        return KM_LOG_FAILURE(CLI_REFUSED,
                               "secret '%s' has no version %u; see `keymoot secret "
                               "history`",
                               options->name, options->version);
-    } else {
-        print_versions(reply->key_show, options->version, false /* is_json */);
-        print_versions(reply->key_show, options->version, true /* is_json */);
-        code = cli_confirm("Delete the versions shown?");
-    }
 
-    return code;
+    print_versions(reply->key_show, options->version, false /* is_json */);
+    print_versions(reply->key_show, options->version, true /* is_json */);
+    cli_confirm_or_exit("Delete the versions shown?");
+    return CLI_OK;
 }
 
 static enum cli_exit delete_versions(struct login *login, const struct delete_options *options)
@@ -154,9 +152,6 @@ enum cli_exit cli_secret_delete(void)
         return KM_LOG_FAILURE(CLI_USAGE, "--cancel cannot be combined with --dry-run");
 
     struct login *login = login_connect();
-    enum cli_exit code = wanted.cancels ? CLI_PROCEED : confirm_deletion(login, &wanted);
-    if (code == CLI_PROCEED)
-        code = delete_versions(login, &wanted);
-
-    return code;
+    enum cli_exit code = wanted.cancels ? CLI_OK : confirm_deletion(login, &wanted);
+    return code == CLI_OK ? delete_versions(login, &wanted) : code;
 }

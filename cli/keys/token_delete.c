@@ -9,13 +9,12 @@
 
 #define KEYS_SHOWN_MAX 50
 
-static enum cli_exit show(struct km_client *client, const char *label, const Kmw__TokenInfo *token)
+static void show(struct km_client *client, const char *label, const Kmw__TokenInfo *token)
 {
+    const struct key_selector secrets = {.wants_secrets = true};
     struct key_list list = {0};
 
-    enum cli_exit code = key_find_in(client, token->id, &(struct key_selector){0}, &list);
-    if (code != CLI_OK)
-        return code;
+    cli_exit_on_failure(key_find_in(client, token->id, &(struct key_selector){0}, &list));
 
     km_print(stdout, "Token '%s' in slot %" PRIu64 " has %" PRIu64 " object%s, of which %zu %s.\n",
              label, token->slot, token->objects, token->objects == 1 ? "" : "s", list.n,
@@ -23,11 +22,7 @@ static enum cli_exit show(struct km_client *client, const char *label, const Kmw
     km_result_set("token=%s slot=%" PRIu64 " objects=%" PRIu64 " keys=%zu", label, token->slot,
                   token->objects, list.n);
 
-    code = key_find_in(client, token->id, &(struct key_selector){.wants_secrets = true}, &list);
-    if (code != CLI_OK) {
-        key_list_free(&list);
-        return code;
-    }
+    cli_exit_on_failure(key_find_in(client, token->id, &secrets, &list));
 
     if (list.n > 0)
         key_print(list.keys, list.n < KEYS_SHOWN_MAX ? list.n : KEYS_SHOWN_MAX,
@@ -41,31 +36,6 @@ static enum cli_exit show(struct km_client *client, const char *label, const Kmw
         "Deleting the token destroys all its objects and stops the applications that use it. Data "
         "that its keys have encrypted can no longer be decrypted.\n");
     key_list_free(&list);
-    return CLI_OK;
-}
-
-static enum cli_exit delete_token(struct km_client *client, const Kmw__TokenInfo *token)
-{
-    Kmw__TokenDelete body = KMW__TOKEN_DELETE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
-
-    enum cli_exit code = show(client, cli_options.token, token);
-    if (code != CLI_OK)
-        return code;
-
-    code = cli_confirm("Delete this token?");
-    if (code != CLI_PROCEED)
-        return code;
-
-    body.token = token->id;
-    body.instance = token->instance;
-    body.version = token->version;
-
-    code = cluster_call_once(client, &request, NULL);
-    if (code == CLI_OK)
-        printf("Destroyed token '%s'.\n", cli_options.token);
-
-    return code;
 }
 
 enum cli_exit cli_token_delete(void)
@@ -82,14 +52,18 @@ enum cli_exit cli_token_delete(void)
         "token with the same label.",
         "web --dry-run",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
-    Kmw__TokenInfo *token = NULL;
+    Kmw__TokenDelete body = KMW__TOKEN_DELETE__INIT;
 
     cli_parse(&usage);
 
-    enum cli_exit code = cluster_find_token(cluster_connect(), cli_options.token, &tokens, &token);
-    if (code == CLI_OK)
-        code = delete_token(cluster_connect(), token);
+    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
+    show(cluster_connect(), cli_options.token, token);
+    cli_confirm_or_exit("Delete this token?");
 
-    return code;
+    body.token = token->id;
+    body.instance = token->instance;
+    body.version = token->version;
+    cluster_change_or_exit(NULL /* token */, &body.base);
+    printf("Destroyed token '%s'.\n", cli_options.token);
+    return CLI_OK;
 }

@@ -126,12 +126,10 @@ enum cli_exit cli_token_list(void)
         "that have entered wrong PINs or are locked out.",
         "--config client.conf",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
 
     cli_parse(&usage);
-    enum cli_exit code = cluster_list_tokens(cluster_connect(), &reply);
-    if (code != CLI_OK)
-        return code;
+    const Kmw__TokenListReply *list = cluster_call_or_exit(&body.base)->token_list;
 
     struct cli_table *tokens = cli_table_new("tokens", columns, cli_options.is_json);
     struct cli_table *failures =
@@ -139,18 +137,18 @@ enum cli_exit cli_token_list(void)
 
     cli_table_set_optional(tokens, "SERIAL,INSTANCE,SLOT,CONSISTENCY");
 
-    for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
-        add_row(tokens, reply->token_list->tokens[i]);
-        add_failure_rows(failures, reply->token_list->tokens[i]);
+    for (size_t i = 0; i < list->n_tokens; i++) {
+        add_row(tokens, list->tokens[i]);
+        add_failure_rows(failures, list->tokens[i]);
     }
 
     if (cli_options.is_json)
-        print_json(reply->token_list, tokens, failures);
+        print_json(list, tokens, failures);
     else
-        print_text(reply->token_list, tokens, failures);
+        print_text(list, tokens, failures);
 
     cli_table_free(tokens);
     cli_table_free(failures);
 
-    return code;
+    return CLI_OK;
 }

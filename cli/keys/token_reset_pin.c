@@ -15,8 +15,7 @@ struct options {
     bool generates;
 };
 
-static enum cli_exit reset(struct km_client *client, const struct options *opt,
-                           const Kmw__TokenInfo *token)
+static enum cli_exit reset(const struct options *opt, const Kmw__TokenInfo *token)
 {
     const char *name = opt->is_so ? "SO PIN" : "user PIN";
     Kmw__PinReset body = KMW__PIN_RESET__INIT;
@@ -28,11 +27,9 @@ static enum cli_exit reset(struct km_client *client, const struct options *opt,
              name, opt->label);
     km_result_set("token=%s is_so=%d pin_file=%s", opt->label, opt->is_so, opt->pin_file);
 
-    enum cli_exit code = cli_confirm("Reset the PIN?");
-    if (code != CLI_PROCEED)
-        return code;
+    cli_confirm_or_exit("Reset the PIN?");
 
-    code = pin_obtain(name, opt->pin_file, opt->generates, &pin);
+    enum cli_exit code = pin_obtain(name, opt->pin_file, opt->generates, &pin);
 
     body.user_type = opt->is_so ? CKU_SO : CKU_USER;
     body.pin = km_bytes(pin.data, pin.len);
@@ -40,7 +37,7 @@ static enum cli_exit reset(struct km_client *client, const struct options *opt,
     request.token = token->id;
 
     if (code == CLI_OK)
-        code = cluster_call_once(client, &request, NULL);
+        code = cluster_call_once(cluster_connect(), &request, NULL);
     if (code == CLI_OK)
         printf("Reset the %s of token '%s'.\n", name, opt->label);
 
@@ -66,14 +63,8 @@ enum cli_exit cli_token_reset_pin(void)
         "is only locked out, use `keymoot token unlock`.",
         "web --so --generate --pin-file web.new-so-pin",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
-    Kmw__TokenInfo *token = NULL;
 
     cli_parse(&usage);
 
-    enum cli_exit code = cluster_find_token(cluster_connect(), opt.label, &tokens, &token);
-    if (code == CLI_OK)
-        code = reset(cluster_connect(), &opt, token);
-
-    return code;
+    return reset(&opt, cluster_require_token(cluster_connect(), opt.label));
 }

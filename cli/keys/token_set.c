@@ -9,16 +9,6 @@
 
 #include <string.h>
 
-static bool read_consistency(const char *text, bool *ret_is_strict)
-{
-    *ret_is_strict = strcmp(text, "strict") == 0;
-    if (*ret_is_strict || strcmp(text, "lease") == 0)
-        return true;
-
-    km_log(KM_LOG_ERROR, "--consistency takes lease or strict, not '%s'", text);
-    return false;
-}
-
 enum cli_exit cli_token_set(void)
 {
     const char *consistency = NULL;
@@ -40,27 +30,17 @@ enum cli_exit cli_token_set(void)
 
     cli_parse(&usage);
 
-    bool is_strict;
-    if (!read_consistency(consistency, &is_strict))
-        return CLI_USAGE;
-
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    Kmw__TokenInfo *token = NULL;
     Kmw__TokenSet set = KMW__TOKEN_SET__INIT;
-    Kmw__Request request = cluster_request(&set.base);
+    set.is_strict = strcmp(consistency, "strict") == 0;
+    if (!set.is_strict && strcmp(consistency, "lease") != 0)
+        return KM_LOG_FAILURE(CLI_USAGE, "--consistency takes lease or strict, not '%s'",
+                              consistency);
 
-    struct km_client *client = cluster_connect();
-    enum cli_exit code = cluster_find_token(client, cli_options.token, &reply, &token);
-    if (code != CLI_OK)
-        return code;
-
-    set.is_strict = is_strict;
-    request.token = token->id;
+    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
     km_result_set("token=%s consistency=%s", cli_options.token, consistency);
 
-    code = cluster_call_once(client, &request, NULL);
-    if (code == CLI_OK)
-        printf("token %s was updated\n", cli_options.token);
+    cluster_change_or_exit(token, &set.base);
+    printf("token %s was updated\n", cli_options.token);
 
-    return code;
+    return CLI_OK;
 }

@@ -17,19 +17,14 @@ static bool has_failures(const Kmw__TokenInfo *token, const char *identity)
     return false;
 }
 
-static enum cli_exit unlock(struct km_client *client, const char *label,
-                            const Kmw__TokenInfo *token, const char *identity)
+static void unlock(const char *label, const char *identity)
 {
+    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), label);
     Kmw__TokenUnlock body = KMW__TOKEN_UNLOCK__INIT;
-    Kmw__Request request = cluster_request(&body.base);
     const char *whose = identity[0] != '\0' ? identity : "all identities";
 
     body.identity = (char *)identity;
-    request.token = token->id;
-
-    enum cli_exit code = cluster_call_once(client, &request, NULL);
-    if (code != CLI_OK)
-        return code;
+    cluster_change_or_exit(token, &body.base);
 
     km_result_set("token=%s identity=%s had_failures=%d", label, identity,
                   has_failures(token, identity));
@@ -37,8 +32,6 @@ static enum cli_exit unlock(struct km_client *client, const char *label,
         printf("Cleared the failed attempts of %s on token '%s'.\n", whose, label);
     else
         printf("Token '%s' had no such failed attempts; see `keymoot token list`.\n", label);
-
-    return CLI_OK;
 }
 
 enum cli_exit cli_token_unlock(void)
@@ -60,17 +53,12 @@ enum cli_exit cli_token_unlock(void)
         "shows who is locked out.",
         "web --identity client/web-1",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
-    Kmw__TokenInfo *token = NULL;
 
     cli_parse(&usage);
 
     if (is_for_all == (identity != NULL))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --identity or --all");
 
-    enum cli_exit code = cluster_find_token(cluster_connect(), label, &tokens, &token);
-    if (code == CLI_OK)
-        code = unlock(cluster_connect(), label, token, is_for_all ? "" : identity);
-
-    return code;
+    unlock(label, is_for_all ? "" : identity);
+    return CLI_OK;
 }

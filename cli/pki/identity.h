@@ -33,10 +33,9 @@ ProtobufCBinaryData identity_bio_bytes(BIO *bio);
 
 /* Prints what the cluster knows of the identity `only`, or of all if it is NULL. `*ret_n` is the
  * number of entries; a text table without any is not printed. */
-enum cli_exit identity_print(struct km_client *client, const char *only, bool is_json,
-                             size_t *ret_n);
+enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n);
 
 /* Prints the fingerprint of each key of `who` that is neither revoked nor expired. */
-enum cli_exit identity_print_active_keys(struct km_client *client, const char *who);
+enum cli_exit identity_print_active_keys(const char *who);
 
 #endif

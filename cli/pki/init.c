@@ -61,11 +61,8 @@ enum cli_exit cli_pki_init(void)
         km_print(stdout,
                  "This destroys the CA key %s. The new CA accepts none of its certificates.\n",
                  paths.key);
-    if (replaces_key || cli_options.confirm.dry_run) {
-        enum cli_exit answer = cli_confirm("Replace the CA?");
-        if (answer != CLI_PROCEED)
-            return answer;
-    }
+    if (replaces_key || cli_options.confirm.dry_run)
+        cli_confirm_or_exit("Replace the CA?");
 
     if (create_ca(dir, cluster, &paths, is_forced, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);

@@ -284,28 +284,23 @@ static enum cli_exit invite(struct invite *job)
 static enum cli_exit withdraw(struct invite *job)
 {
     Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *status = NULL;
 
     kmw__server__init(&job->server);
     job->server.name = (char *)job->member.name;
     body.server = &job->server;
 
-    struct km_client *client = cluster_connect();
-    enum cli_exit code = cluster_call_once(client, &request, NULL);
-    if (code == CLI_OK) {
-        printf("Withdrew the invitation of server %s.\n", job->server.name);
-        km_result_set("server=%s withdrawn=%d", job->server.name, true);
-        code = cluster_fetch_status(client, &status);
-    }
+    cluster_change_or_exit(NULL /* token */, &body.base);
+    printf("Withdrew the invitation of server %s.\n", job->server.name);
+    km_result_set("server=%s withdrawn=%d", job->server.name, true);
 
-    if (code == CLI_OK && cluster_is_member(status->cluster_status, job->server.name))
+    const Kmw__ClusterStatusReply *status = cluster_require_status();
+    if (cluster_is_member(status, job->server.name))
         km_log(KM_LOG_WARN, "server %s is a member; see `keymoot cluster remove`",
                job->server.name);
-    else if (code == CLI_OK)
-        edit_confs(job, status->cluster_status->cluster, NULL);
+    else
+        edit_confs(job, status->cluster, NULL);
 
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit cli_cluster_invite(void)
