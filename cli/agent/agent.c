@@ -92,7 +92,6 @@ static void run_until(const sigset_t *signals, struct agent *agent)
 static enum cli_exit serve(struct agent *agent, const struct settings *settings)
 {
     struct km_error error = {0};
-    struct agent_http *http = NULL;
     sigset_t signals;
 
     signal(SIGPIPE, SIG_IGN);
@@ -101,7 +100,7 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
     sigaddset(&signals, SIGTERM);
     sigprocmask(SIG_BLOCK, &signals, NULL);
 
-    if (agent_http_open(agent, settings->address, &http, &error) != KM_OK)
+    if (agent_http_open(agent, settings->address, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
                               error.reason);
 
@@ -114,7 +113,7 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
     run_until(&signals, agent);
 
     sd_notify(0, "STOPPING=1");
-    agent_http_close(http);
+    local_http_close(&agent->http);
     return CLI_OK;
 }
 

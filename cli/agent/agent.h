@@ -9,6 +9,7 @@
 
 #include "cli/agent/request.h"
 #include "cli/client/login.h"
+#include "cli/core/local_http.h"
 
 #include "common/util/secret.h"
 
@@ -18,21 +19,17 @@ struct agent {
     struct login *login;
     const char *mount; /* the token's label */
     struct km_secret bearer_token;
+    struct local_http http;
     atomic_bool is_cluster_unavailable; /* until agent_check_cluster succeeds */
     atomic_uint n_waiting;              /* requests that agent_mariadb_read is retrying */
 };
 
 /* --- http.c --- */
 
-struct agent_http;
-
-/* Starts serving on the loopback `address`. Its threads inherit the caller's signal mask. Borrows
- * `agent`. Errors: KM_ERR_NET, KM_ERR_NOMEM. */
-enum km_err agent_http_open(struct agent *agent, const char *address, struct agent_http **ret,
+/* Starts serving on the loopback `address`. Its threads inherit the caller's signal mask. Stop it
+ * with local_http_close. Errors: KM_ERR_NET, KM_ERR_NOMEM. */
+enum km_err agent_http_open(struct agent *agent, const char *address,
                             struct km_error *error) KM_CHECKED;
-
-/* Closes all connections, waits for their threads and frees `http`. */
-void agent_http_close(struct agent_http *http);
 
 /* --- answer.c --- */
 

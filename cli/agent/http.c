@@ -4,17 +4,11 @@
  * body is read.
  */
 #include "cli/agent/agent.h"
-#include "cli/core/local_http.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #define BODY_MAX ((size_t)128 * 1024)
-
-struct agent_http {
-    struct agent *agent;
-    struct local_http server;
-};
 
 /* The body of an authenticated request. */
 struct upload {
@@ -25,14 +19,14 @@ struct upload {
 
 /* --- requests --- */
 
-static enum km_err authenticate(struct agent_http *http, struct MHD_Connection *connection,
+static enum km_err authenticate(struct agent *agent, struct MHD_Connection *connection,
                                 struct km_error *error)
 {
     const char *token = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "X-Vault-Token");
 
     if (MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Origin"))
         return km_fail(error, KM_ERR_IDENTITY, "web pages may not use the agent");
-    if (!local_http_authenticate(&http->server, connection, token))
+    if (!local_http_authenticate(&agent->http, connection, token))
         return km_fail(error, KM_ERR_IDENTITY, "X-Vault-Token is not the agent's bearer token");
 
     return KM_OK;
@@ -70,12 +64,12 @@ static enum MHD_Result respond(struct MHD_Connection *connection, struct agent_r
     return result;
 }
 
-static enum MHD_Result begin_request(struct agent_http *http, struct MHD_Connection *connection,
+static enum MHD_Result begin_request(struct agent *agent, struct MHD_Connection *connection,
                                      const struct agent_input *input, void **ret_upload)
 {
     struct km_error error = {0};
 
-    enum km_err err = authenticate(http, connection, &error);
+    enum km_err err = authenticate(agent, connection, &error);
     if (err)
         return respond(connection, agent_refuse(input, err, error.reason));
 
@@ -105,14 +99,14 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
                                   const char *method, const char *http_version, const char *piece,
                                   size_t *piece_len, void **state)
 {
-    struct agent_http *http = arg;
+    struct agent *agent = arg;
     struct upload *upload = *state;
     struct agent_input input = {.method = method, .path = path};
     size_t len = *piece_len;
 
     (void)http_version;
     if (!upload)
-        return begin_request(http, connection, &input, state);
+        return begin_request(agent, connection, &input, state);
 
     *piece_len = 0;
     if (len > 0)
@@ -124,7 +118,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     input.list = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "list");
     input.body = upload->data;
     input.body_len = upload->len;
-    return respond(connection, agent_answer(http->agent, &input, local_http_socket(connection)));
+    return respond(connection, agent_answer(agent, &input, local_http_socket(connection)));
 }
 
 static void on_request_end(void *arg, struct MHD_Connection *connection, void **state,
@@ -146,30 +140,11 @@ static void on_request_end(void *arg, struct MHD_Connection *connection, void **
 
 /* --- the server --- */
 
-enum km_err agent_http_open(struct agent *agent, const char *address, struct agent_http **ret,
-                            struct km_error *error)
+enum km_err agent_http_open(struct agent *agent, const char *address, struct km_error *error)
 {
-    struct agent_http *http = malloc(sizeof(*http));
-
-    cli_check_allocation(http != NULL);
-    *http = (struct agent_http){.agent = agent,
-                                .server = {.on_request = on_request,
-                                           .on_request_end = on_request_end,
-                                           .arg = http,
-                                           .bearer_token = &agent->bearer_token}};
-
-    enum km_err err = local_http_open(&http->server, address, error);
-    if (err) {
-        free(http);
-        return err;
-    }
-
-    *ret = http;
-    return KM_OK;
-}
-
-void agent_http_close(struct agent_http *http)
-{
-    local_http_close(&http->server);
-    free(http);
+    agent->http = (struct local_http){.on_request = on_request,
+                                      .on_request_end = on_request_end,
+                                      .arg = agent,
+                                      .bearer_token = &agent->bearer_token};
+    return local_http_open(&agent->http, address, error);
 }
