@@ -313,8 +313,7 @@ enum cli_exit audit_cluster_open(struct audit_cluster *cluster)
     if (code != CLI_OK)
         return code;
 
-    cluster->sources = calloc(AUDIT_SOURCES_MAX, sizeof(*cluster->sources));
-    cli_check_allocation(cluster->sources != NULL);
+    cluster->sources = cli_calloc(AUDIT_SOURCES_MAX, sizeof(*cluster->sources));
     for (size_t i = 0; i < conf.n_servers; i++)
         add_source(cluster, &conf.servers[i]);
 

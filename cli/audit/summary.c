@@ -97,8 +97,7 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
     if (row || HASH_COUNT(summary->rows) == ROWS_MAX)
         return row;
 
-    row = calloc(1, sizeof(*row));
-    cli_check_allocation(row != NULL);
+    row = cli_calloc(1, sizeof(*row));
     row->key = key;
     row->first_ms = UINT64_MAX;
     HASH_ADD(hh, summary->rows, key, sizeof(key), row);

@@ -18,11 +18,10 @@ static void print_last(struct audit_cluster *cluster, struct audit_cursor *curso
                        bool is_json)
 {
     struct audit_merge merge = audit_merge_of(cluster, NULL /* filter */);
-    struct audit_record *ring = calloc(n + 1, sizeof(*ring));
+    struct audit_record *ring = cli_calloc(n + 1, sizeof(*ring));
     size_t n_read = 0;
 
     /* One more record is read, so that every log has a position. */
-    cli_check_allocation(ring != NULL);
     for (size_t i = 0; i < merge.n; i++)
         if (merge.streams[i].end > n)
             merge.streams[i].next = merge.streams[i].end - n;

@@ -90,9 +90,7 @@ enum cli_exit login_open(const char *token, const char *pin_file, struct login *
     if (cli_disable_core_dumps() != CLI_OK)
         return CLI_FAILED;
 
-    struct login *login = calloc(1, sizeof(*login));
-    if (!login)
-        return KM_LOG_FAILURE(CLI_FAILED, "out of memory");
+    struct login *login = cli_calloc(1, sizeof(*login));
 
     pthread_mutex_init(&login->lock, NULL);
     login->label = token;

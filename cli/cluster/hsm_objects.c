@@ -60,19 +60,17 @@ static enum cli_exit open_client(const char *config, struct km_client **ret)
 }
 
 /* Moves the objects out of `page`. */
-static enum cli_exit take_page(Kmw__HsmListReply *page, struct hsm_objects *objects)
+static void take_page(Kmw__HsmListReply *page, struct hsm_objects *objects)
 {
     Kmw__HsmObject **list =
         realloc(objects->list, (objects->n + page->n_objects + 1) * sizeof(*list));
 
-    if (!list)
-        return KM_LOG_FAILURE(CLI_FAILED, "out of memory");
+    cli_check_allocation(list != NULL);
 
     objects->list = list;
     for (size_t i = 0; i < page->n_objects; i++)
         list[objects->n++] = page->objects[i];
     page->n_objects = 0;
-    return CLI_OK;
 }
 
 enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hsm_objects *ret)
@@ -91,7 +89,7 @@ enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hs
 
         if (code == CLI_OK) {
             list.after = reply->hsm_list->next;
-            code = take_page(reply->hsm_list, ret);
+            take_page(reply->hsm_list, ret);
         }
 
         if (list.after == 0)

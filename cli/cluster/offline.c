@@ -25,8 +25,7 @@ static enum cli_exit run_in_daemon(enum km_offline_command command, struct cli_u
 
     cli_parse(&usage);
 
-    char **arguments = calloc(argc + 2, sizeof(*arguments));
-    cli_check_allocation(arguments != NULL);
+    char **arguments = cli_calloc(argc + 2, sizeof(*arguments));
 
     arguments[0] = "keymootd";
     arguments[1] = (char *)km_offline_modes[command];

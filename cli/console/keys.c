@@ -69,9 +69,8 @@ struct console_keys {
 
 struct console_keys *console_keys_new(void)
 {
-    struct console_keys *keys = calloc(1, sizeof(*keys));
+    struct console_keys *keys = cli_calloc(1, sizeof(*keys));
 
-    cli_check_allocation(keys != NULL);
     for (enum field field = 0; field < N_COUNTED; field++)
         cli_check_allocation((keys->counts[field] = json_object()) != NULL);
     for (size_t i = 0; i < N_PERIODS; i++)

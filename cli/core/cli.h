@@ -208,6 +208,9 @@ void cli_json_print(json_t *value);
 /* Logs "out of memory" and exits. */
 _Noreturn void cli_out_of_memory(void);
 
+/* calloc(3) that exits if memory runs out. `n` may be 0. */
+void *cli_calloc(size_t n, size_t size);
+
 /* Exits unless `has_succeeded`. It is a macro so that the static analyzer can see that. */
 #define cli_check_allocation(has_succeeded) ((has_succeeded) ? (void)0 : cli_out_of_memory())
 

@@ -50,6 +50,14 @@ void cli_out_of_memory(void)
     exit(KM_LOG_FAILURE(CLI_FAILED, "out of memory"));
 }
 
+void *cli_calloc(size_t n, size_t size)
+{
+    void *memory = calloc(MAX(n, 1), size);
+
+    cli_check_allocation(memory != NULL);
+    return memory;
+}
+
 void cli_json_print(json_t *value)
 {
     cli_check_allocation(value != NULL);

@@ -199,10 +199,9 @@ static void print_text(const json_t *results)
  * the certificate is unusable, the role is taken to be `presumed`. */
 static void add_client(struct doctor *doctor, const char *path, enum doctor_role presumed)
 {
-    struct doctor_view *view = calloc(1, sizeof(*view));
+    struct doctor_view *view = cli_calloc(1, sizeof(*view));
     enum doctor_role role = presumed;
 
-    cli_check_allocation(view != NULL);
     doctor_view_read(view, path, false /* is_server */);
     if (view->tls)
         role = km_tls_self(view->tls)->role == KM_ROLE_CLIENT ? DOCTOR_APPLICATION : DOCTOR_ADMIN;

@@ -131,9 +131,8 @@ static enum cli_exit confirm(const struct drill_options *options, const char *qu
 
 static struct drill_report new_report(size_t n, bool is_all)
 {
-    struct drill_result *results = calloc(n, sizeof(*results));
+    struct drill_result *results = cli_calloc(n, sizeof(*results));
 
-    cli_check_allocation(results != NULL);
     return (struct drill_report){.results = results, .n = n, .is_all = is_all};
 }
 

@@ -42,8 +42,7 @@ static struct load_call *collect(const struct drill_load *load, enum drill_kind 
     for (unsigned i = 0; (log = drill_load_log(load, i)); i++)
         max += log->n;
 
-    struct load_call *calls = calloc(max, sizeof(*calls));
-    cli_check_allocation(calls != NULL);
+    struct load_call *calls = cli_calloc(max, sizeof(*calls));
 
     *ret_n = 0;
     for (unsigned i = 0; (log = drill_load_log(load, i)); i++)
@@ -117,9 +116,8 @@ static void measure_kind(const struct drill_load *load, enum drill_kind kind,
 
     /* The end times and durations of the successful calls. */
     struct load_call *calls = collect(load, kind, &n_calls);
-    uint64_t *ends = calloc(n_calls + 1, sizeof(*ends));
-    uint64_t *durations = calloc(n_calls + 1, sizeof(*durations));
-    cli_check_allocation(ends && durations);
+    uint64_t *ends = cli_calloc(n_calls + 1, sizeof(*ends));
+    uint64_t *durations = cli_calloc(n_calls + 1, sizeof(*durations));
 
     for (const struct load_call *call = calls; call < calls + n_calls; call++) {
         stats->longest_ms = MAX(stats->longest_ms, drill_ms(call->start_ns, call->end_ns));

@@ -245,8 +245,7 @@ static json_int_t count_newer_keys(const struct rehearsal *rehearsal, struct dri
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     json_int_t n = -1;
 
-    comparison.ids = calloc(comparison.n_ids + 1, ID_LEN);
-    cli_check_allocation(comparison.ids != NULL);
+    comparison.ids = cli_calloc(comparison.n_ids + 1, ID_LEN);
 
     bool is_ready = km_hex_decode(rehearsal->ids_hex, comparison.ids, comparison.n_ids * ID_LEN) &&
                     cluster_open(cli_options.config, cli_options.timeout_s, &client) == CLI_OK &&

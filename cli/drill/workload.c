@@ -167,10 +167,9 @@ static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE se
 
 enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret)
 {
-    struct drill_load *load = calloc(1, sizeof(*load));
+    struct drill_load *load = cli_calloc(1, sizeof(*load));
     struct km_error error = {0};
 
-    cli_check_allocation(load != NULL);
     if (options->conf)
         setenv("KEYMOOT_CONF", options->conf, true /* overwrite */);
 

@@ -237,8 +237,7 @@ static enum cli_exit list(bool shows_all)
     size_t n = 0;
 
     const Kmw__ApprovalListReply *all = reply->approvals;
-    Kmw__ApprovalInfo **shown = calloc(all->n_approvals + 1, sizeof(*shown));
-    cli_check_allocation(shown != NULL);
+    Kmw__ApprovalInfo **shown = cli_calloc(all->n_approvals + 1, sizeof(*shown));
 
     for (size_t i = 0; i < all->n_approvals; i++)
         if (shows_all || is_open(all->approvals[i]))

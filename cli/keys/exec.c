@@ -73,8 +73,7 @@ static bool add_binding(struct bindings *bindings, const char *option)
 
 static bool parse_bindings(const struct km_option_list *options, struct bindings *ret)
 {
-    ret->items = calloc(options->n, sizeof(*ret->items));
-    cli_check_allocation(ret->items != NULL);
+    ret->items = cli_calloc(options->n, sizeof(*ret->items));
 
     for (size_t i = 0; i < options->n; i++)
         if (!add_binding(ret, options->items[i]))

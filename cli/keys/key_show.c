@@ -58,9 +58,8 @@ static const struct cli_column version_columns[] = {
 static void mechanisms_cell(struct cli_table *table, const ProtobufCBinaryData *list)
 {
     size_t n = list->len / 8;
-    const char **names = calloc(n + 1, sizeof(*names));
+    const char **names = cli_calloc(n + 1, sizeof(*names));
 
-    cli_check_allocation(names != NULL);
     for (size_t i = 0; i < n; i++) {
         const struct km_mech *mech = km_mech(km_attr_get_u64(&list->data[8 * i]));
 
