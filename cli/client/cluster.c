@@ -710,6 +710,11 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
     }
 }
 
+bool cluster_is_hsm_working(const Kmw__HsmStatus *hsm)
+{
+    return hsm && (strcmp(hsm->state, "up") == 0 || strcmp(hsm->state, "busy") == 0);
+}
+
 const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id)
 {
     for (size_t i = 0; i < status->n_servers; i++) {

@@ -136,6 +136,9 @@ Kmw__Reply *cluster_fetch_status_except(const char *name);
 bool cluster_status_outranks(const Kmw__ClusterStatusReply *status,
                              const Kmw__ClusterStatusReply *other);
 
+/* True if the HSM is up or busy. `hsm` may be NULL. */
+bool cluster_is_hsm_working(const Kmw__HsmStatus *hsm);
+
 /* Returns the member with `id`, or NULL. */
 const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id);
 

@@ -79,8 +79,7 @@ static void job_fini(struct job *job)
     kmw__backup_header__free_unpacked(job->summary, NULL);
     kmw__reply__free_unpacked(job->first, NULL);
     kmw__reply__free_unpacked(job->status, NULL);
-    if (job->signer)
-        km_tls_unref(job->signer);
+    km_tls_unref(job->signer);
     km_client_conf_fini(&job->conf);
 }
 

@@ -27,11 +27,6 @@ static void add(json_t *results, const char *check, const char *status, json_t *
     cli_check_allocation(json_array_append_new(results, result) == 0);
 }
 
-bool cluster_is_hsm_working(const Kmw__HsmStatus *hsm)
-{
-    return hsm && (strcmp(hsm->state, "up") == 0 || strcmp(hsm->state, "busy") == 0);
-}
-
 /* What works outside one zone. */
 struct survivors {
     size_t n_voters; /* of the whole cluster, up or not */

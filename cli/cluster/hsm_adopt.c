@@ -36,44 +36,26 @@ static const struct cli_column columns[] = {
     {0},
 };
 
-static bool equals(const ProtobufCBinaryData *bytes, const void *data, size_t len)
-{
-    return bytes->len == len && (len == 0 || memcmp(bytes->data, data, len) == 0);
-}
-
 /* Keys from before a restore or recovery may have belonged to any token, so --all skips them. */
 static bool is_selected(const struct adoption *adoption, const Kmw__HsmObject *object)
 {
     if (adoption->is_all)
         return object->kind == KMW__HSM_OBJECT__KIND__FOREIGN;
-    if (adoption->label && !equals(&object->cka_label, adoption->label, strlen(adoption->label)))
+    if (adoption->label && !km_bytes_equal(object->cka_label, km_text_bytes(adoption->label)))
         return false;
 
-    return !adoption->id_text || equals(&object->id, adoption->id, adoption->id_len);
-}
-
-static void servers_cell(struct cli_table *table, char *const *names, size_t n)
-{
-    char text[KM_SERVERS_MAX * (KM_NAME_MAX + 1)] = "";
-    size_t len = 0;
-
-    for (size_t i = 0; i < n && len < sizeof(text); i++)
-        len += (size_t)snprintf(text + len, sizeof(text) - len, "%s%s", i > 0 ? "," : "", names[i]);
-    cli_table_cell(table, "%s", text);
+    return !adoption->id_text ||
+           km_bytes_equal(object->id, km_bytes(adoption->id, adoption->id_len));
 }
 
 static void add_row(struct cli_table *table, const Kmw__HsmObject *object, const char *result,
                     const Kmw__HsmAdoptReply *reply)
 {
-    char fingerprint[KM_HEX_SIZE(16)];
-
-    km_hex_encode(reply->fingerprint.data, reply->fingerprint.len, fingerprint,
-                  sizeof(fingerprint));
     key_name_cells(table, &object->id, &object->cka_label, object->class_, object->key_type);
     cli_table_cell(table, "%s", result);
-    servers_cell(table, reply->holders, reply->n_holders);
-    servers_cell(table, reply->unknown, reply->n_unknown);
-    cli_table_cell(table, "%s", fingerprint);
+    cli_table_list(table, ",", reply->holders, reply->n_holders);
+    cli_table_list(table, ",", reply->unknown, reply->n_unknown);
+    key_hex_cell(table, &reply->fingerprint);
 }
 
 static void report(struct cli_table *table, const Kmw__HsmAdopt *body,

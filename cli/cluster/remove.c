@@ -46,7 +46,7 @@ static void print_hsms(const Kmw__Server *server)
 
         if (strcmp(hsm->server, server->name) == 0)
             has_hsm = true;
-        else if (strcmp(hsm->state, "up") == 0 || strcmp(hsm->state, "busy") == 0)
+        else if (cluster_is_hsm_working(hsm))
             n_working++;
     }
 

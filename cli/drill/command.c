@@ -5,6 +5,7 @@
  */
 #include "cli/drill/drill.h"
 #include "cli/core/process.h"
+#include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 
 #include "common/util/array.h"
@@ -26,32 +27,14 @@
 
 /* --- the expired certificate --- */
 
-/* Copies the content of a memory BIO to the string `ret`. Returns false if it does not fit. */
-static bool copy_text(BIO *bio, char *ret, size_t size)
+/* Copies a memory BIO to the string `ret`, and frees it. Returns false if it does not fit. */
+static bool take_text(BIO *bio, char *ret, size_t size)
 {
-    char *text;
-    long len = BIO_get_mem_data(bio, &text);
+    ProtobufCBinaryData text = identity_bio_bytes(bio);
 
-    if (len <= 0 || (size_t)len >= size)
-        return false;
-
-    snprintf(ret, size, "%.*s", (int)len, text);
-    return true;
-}
-
-static bool store_expired(struct drill_fault *fault, X509 *cert, EVP_PKEY *key)
-{
-    BIO *cert_pem = BIO_new(BIO_s_mem());
-    BIO *key_pem = BIO_new(BIO_s_mem());
-
-    bool is_stored = cert_pem && key_pem && PEM_write_bio_X509(cert_pem, cert) == 1 &&
-                     PEM_write_bio_PKCS8PrivateKey(key_pem, key, NULL, NULL, 0, NULL, NULL) == 1 &&
-                     copy_text(cert_pem, fault->expired_cert, sizeof(fault->expired_cert)) &&
-                     copy_text(key_pem, fault->expired_key, sizeof(fault->expired_key));
-
-    BIO_free(cert_pem);
-    BIO_free(key_pem);
-    return is_stored;
+    snprintf(ret, size, "%.*s", (int)text.len, (const char *)text.data);
+    BIO_free(bio);
+    return text.len < size;
 }
 
 enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *error)
@@ -72,7 +55,9 @@ enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *erro
         err = km_issuer_generate_key(&key, error);
     if (!err)
         err = km_issuer_certify(&ca, &id, key, 0 /* days */, &cert, error);
-    if (!err && !store_expired(fault, cert, key))
+    if (!err && (!take_text(identity_certificate_pem(cert), fault->expired_cert,
+                            sizeof(fault->expired_cert)) ||
+                 !take_text(identity_key_pem(key), fault->expired_key, sizeof(fault->expired_key))))
         err = km_fail(error, KM_ERR_CRYPTO, "cannot encode the expired certificate");
 
     X509_free(cert);

@@ -19,11 +19,6 @@ static bool is_voter(const Kmw__Server *server)
     return strcmp(server->role, "voter") == 0;
 }
 
-static bool is_working(const Kmw__HsmStatus *hsm)
-{
-    return hsm && (strcmp(hsm->state, "up") == 0 || strcmp(hsm->state, "busy") == 0);
-}
-
 enum cli_exit drill_check_status(const Kmw__ClusterStatusReply *status)
 {
     if (status->n_servers > KM_SERVERS_MAX)
@@ -53,7 +48,7 @@ static unsigned hsms_needed_by(const Kmw__Server *server)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
     const Kmw__HsmStatus *hsm = reply ? reply->cluster_status->hsm : NULL;
-    unsigned n = is_working(hsm) ? MAX(hsm->min_hsms, 1) : 0;
+    unsigned n = cluster_is_hsm_working(hsm) ? MAX(hsm->min_hsms, 1) : 0;
 
     return n;
 }
@@ -248,7 +243,7 @@ static enum km_err check_own_status(const Kmw__Server *server, const Kmw__Cluste
         return km_fail(error, KM_ERR_BUSY, "server %s: %s", server->name, own->master_key_warning);
     if (self->applied < commit_index)
         return km_fail(error, KM_ERR_BUSY, "server %s has not caught up", server->name);
-    if (own->hsm && !is_working(own->hsm))
+    if (own->hsm && !cluster_is_hsm_working(own->hsm))
         return km_fail(error, KM_ERR_BUSY, "the HSM of server %s is %s", server->name,
                        own->hsm->state);
     return KM_OK;

@@ -82,7 +82,8 @@ static enum cli_exit send_claim(struct join *job, bool is_ready, Kmw__Reply **re
 
 static bool has_invited_certificate(const struct join *job)
 {
-    return setup_has_file(&job->setup, "server/server.crt", job->invitation->server_certificate);
+    return setup_file_equals(setup_path(&job->setup, "server/server.crt").text,
+                             job->invitation->server_certificate);
 }
 
 static enum cli_exit refuse_earlier_server(const struct setup *setup)
@@ -103,7 +104,7 @@ static enum cli_exit check_existing_files(const struct join *job)
     if (has_invited_certificate(job))
         return CLI_OK;
     if (km_file_exists(setup_path(setup, ca).text) &&
-        !setup_has_file(setup, ca, job->invitation->ca))
+        !setup_file_equals(setup_path(setup, ca).text, job->invitation->ca))
         return setup_refuse_file(setup, ca);
     if (km_file_exists(job->claim_path.text))
         return CLI_OK;

@@ -127,23 +127,11 @@ static enum cli_exit prepare_directory(struct enrollment *job)
     return check_links(job);
 }
 
-static bool has_content(const char *path, ProtobufCBinaryData expected)
-{
-    uint8_t *data = NULL;
-    size_t len = 0;
-    bool is_equal = km_file_read(path, FILE_MAX, &data, &len, NULL) == KM_OK &&
-                    len == expected.len && memcmp(data, expected.data, len) == 0;
-
-    km_wipe(data, len);
-    free(data);
-    return is_equal;
-}
-
 /* Not even --force replaces a PIN file, which may be the only copy of another cluster's PIN. */
 static enum cli_exit choose_pin_file(struct enrollment *job)
 {
     snprintf(job->pin_file, PATH_MAX, "%.*s/%.32s.pin", DIR_MAX, job->dir, job->invitation->token);
-    if (km_file_exists(job->pin_file) && !has_content(job->pin_file, job->invitation->pin))
+    if (km_file_exists(job->pin_file) && !setup_file_equals(job->pin_file, job->invitation->pin))
         return KM_LOG_FAILURE(CLI_FAILED,
                               "%s differs from the invitation's PIN; move the file away, and "
                               "repeat this command",
@@ -205,7 +193,7 @@ static enum cli_exit choose_key(struct enrollment *job)
 
     for (enum file file = CERTIFICATE; !job->is_forced && file < N_FILES; file++)
         if (km_file_exists(job->paths[file]) &&
-            !(file == CA && has_content(job->paths[CA], job->invitation->ca)))
+            !(file == CA && setup_file_equals(job->paths[CA], job->invitation->ca)))
             return refuse_to_replace(job->paths[file]);
 
     struct km_file_edit edit;
@@ -369,7 +357,7 @@ static enum cli_exit write_files(const struct enrollment *job)
         err = install_private(job, job->pin_file, job->invitation->pin, &error);
     if (!err)
         err = install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), &error);
-    if (!err && !was_finished && !has_content(job->paths[CA], job->invitation->ca))
+    if (!err && !was_finished && !setup_file_equals(job->paths[CA], job->invitation->ca))
         err = install(job->paths[CA], 0644, job->invitation->ca, &error);
 
     bool keeps_conf = !err && (was_finished || conf_fits(job));

@@ -492,13 +492,12 @@ void setup_act_as_server(const struct setup *setup, bool is_server)
         exit(CLI_FAILED);
 }
 
-bool setup_has_file(const struct setup *setup, const char *name, ProtobufCBinaryData content)
+bool setup_file_equals(const char *path, ProtobufCBinaryData content)
 {
     uint8_t *data = NULL;
     size_t len = 0;
-    bool is_equal =
-        km_file_read(setup_path(setup, name).text, FILE_MAX, &data, &len, NULL) == KM_OK &&
-        len == content.len && CRYPTO_memcmp(data, content.data, len) == 0;
+    bool is_equal = km_file_read(path, FILE_MAX, &data, &len, NULL) == KM_OK &&
+                    len == content.len && CRYPTO_memcmp(data, content.data, len) == 0;
 
     km_wipe(data, len);
     free(data);
@@ -518,7 +517,7 @@ enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode
 {
     struct km_error error = {0};
 
-    if (setup_has_file(setup, name, content))
+    if (setup_file_equals(setup_path(setup, name).text, content))
         return CLI_OK;
 
     enum km_err err = km_file_write(setup_path(setup, name).text, mode, content.data, content.len,

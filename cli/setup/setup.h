@@ -138,8 +138,8 @@ void setup_close(struct setup *setup);
  * owns the directory and could otherwise redirect root's writes. Exits the process on failure. */
 void setup_act_as_server(const struct setup *setup, bool is_server);
 
-/* True if the file `name` exists and has `content`. */
-bool setup_has_file(const struct setup *setup, const char *name, ProtobufCBinaryData content);
+/* True if the file `path` has exactly this content, which may be a secret. */
+bool setup_file_equals(const char *path, ProtobufCBinaryData content);
 
 /* Writes the file `name`, unless it exists with `content`. Other content is an error. */
 enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode_t mode,
