@@ -24,10 +24,9 @@ static const struct drill drills[] = {
 
 volatile sig_atomic_t drill_interrupts;
 
-/* The connection to the cluster, and its status when that was last fetched. */
+/* The options, and the cluster's status when that was last fetched. */
 struct session {
     struct drill_options options;
-    struct km_client *client;
     Kmw__Reply *status;
 };
 
@@ -59,15 +58,10 @@ static void catch_signals(void)
 
 static enum cli_exit refresh_status(struct session *session)
 {
-    enum cli_exit code = CLI_OK;
-
     kmw__reply__free_unpacked(session->status, NULL);
     session->status = NULL;
 
-    if (!session->client)
-        code = cluster_open(cli_options.config, 0, &session->client);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(session->client, &session->status);
+    enum cli_exit code = cluster_fetch_status(cluster_connect(), &session->status);
     return code == CLI_OK ? drill_check_status(session->status->cluster_status) : code;
 }
 
@@ -96,7 +90,6 @@ static enum cli_exit session_open(struct session *session)
 static void session_fini(struct session *session)
 {
     kmw__reply__free_unpacked(session->status, NULL);
-    km_client_free(session->client);
     free(session->options.skip.items);
 }
 
@@ -181,7 +174,7 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
 
     struct drill_report report = new_report(1, false /* is_all */);
     drill_result_init(report.results, drill->name, drill->description);
-    drill_run_fault(&fault, session->client, report.results);
+    drill_run_fault(&fault, report.results);
 
     code = publish(&report, &session->options);
     free_report(&report);
@@ -345,7 +338,7 @@ static bool run_planned(struct session *session, const struct drill *drill, cons
         return true;
     }
 
-    return drill_run_fault(&fault, session->client, result);
+    return drill_run_fault(&fault, result);
 }
 
 static void run_plan(struct session *session, struct plan *plan)

@@ -120,7 +120,7 @@ bool drill_reports_problem(const Kmw__Server *server);
 
 /* Checks that there is a leader, and that every server is up, serves, has caught up, has its
  * master key in a file, and has a working HSM if it has one. Errors: KM_ERR_BUSY. */
-enum km_err drill_check_health(struct km_client *client, struct km_error *error) KM_CHECKED;
+enum km_err drill_check_health(struct km_error *error) KM_CHECKED;
 
 /* --- commands on the targets (command.c) --- */
 
@@ -143,8 +143,7 @@ enum km_err drill_check_restart(const struct drill_fault *fault, struct km_error
 
 /* Waits for full health, injects the fault under load, ends it and waits for full health again
  * (fault.c). Returns false if no further fault should be injected. */
-bool drill_run_fault(const struct drill_fault *fault, struct km_client *client,
-                     struct drill_result *ret);
+bool drill_run_fault(const struct drill_fault *fault, struct drill_result *ret);
 
 /* Rehearses the restore of the backup options->from (restore.c). */
 void drill_run_restore(const struct drill_options *options, struct drill_result *ret);

@@ -42,7 +42,6 @@ struct watcher {
 
 struct run {
     const struct drill_fault *fault;
-    struct km_client *client;
     struct drill_result *result;
     struct drill_load *load;
     struct watcher watcher;
@@ -129,7 +128,7 @@ static bool wait_for_health(const struct run *run, int interrupts_max, struct km
     const struct drill_options *options = run->fault->options;
     const int64_t deadline_ms = km_now_ms() + (int64_t)options->timeout_s * 1000;
 
-    while (drill_check_health(run->client, error) != KM_OK) {
+    while (drill_check_health(error) != KM_OK) {
         if (km_now_ms() >= deadline_ms || drill_interrupts > interrupts_max)
             return false;
         usleep(POLL_US);
@@ -294,10 +293,9 @@ static void describe_fault(const struct drill_fault *fault, struct drill_result 
     result->limits = limits_of(fault);
 }
 
-bool drill_run_fault(const struct drill_fault *fault, struct km_client *client,
-                     struct drill_result *ret)
+bool drill_run_fault(const struct drill_fault *fault, struct drill_result *ret)
 {
-    struct run run = {.fault = fault, .client = client, .result = ret};
+    struct run run = {.fault = fault, .result = ret};
     struct km_error error = {0};
     bool may_continue = false;
 

@@ -264,12 +264,12 @@ static enum km_err check_server(const Kmw__Server *server, uint64_t commit_index
     return err;
 }
 
-enum km_err drill_check_health(struct km_client *client, struct km_error *error)
+enum km_err drill_check_health(struct km_error *error)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     enum km_err err = KM_OK;
 
-    if (cluster_try_status(client, &reply, error) != CLI_OK)
+    if (cluster_try_status(cluster_connect(), &reply, error) != CLI_OK)
         return KM_ERR_BUSY;
 
     const Kmw__ClusterStatusReply *status = reply->cluster_status;
