@@ -110,8 +110,7 @@ enum km_err agent_kv_delete(struct login *login, const struct agent_request *req
 
     km_secret_free(&value.bytes);
 
-    err = secret_put(login, request->name, &update, &reply, &stored, error);
-    return err;
+    return secret_put(login, request->name, &update, &reply, &stored, error);
 }
 
 enum km_err agent_kv_metadata(struct login *login, const struct agent_request *request,

@@ -12,16 +12,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-static enum km_err fail_reply(struct km_error *error)
-{
-    return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
-}
-
-static enum km_err fail_memory(struct km_error *error)
-{
-    return km_fail(error, KM_ERR_NOMEM, "out of memory");
-}
-
 static enum km_err send_request(struct login *login, Kmw__Request *request, bool is_change,
                                 Kmw__Reply **ret, struct km_error *error)
 {
@@ -61,7 +51,7 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
     const Kmw__Attr *attr = object ? km_attr_find(object->attrs, object->n_attrs, CKA_VALUE) : NULL;
 
     if (!attr || attr->value.len == 0 || attr->value.len > KM_SECRET_VALUE_MAX)
-        return fail_reply(error);
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     ret->version = object->key_version;
     ret->created_ms = object->created_ms;
@@ -156,7 +146,7 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
     struct secret_entry *entries =
         reallocarray(list->entries, list->n + page->n_keys + 1, sizeof(*entries));
     if (!entries)
-        return fail_memory(error);
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     list->entries = entries;
     for (size_t i = 0; i < page->n_keys; i++) {
@@ -169,7 +159,7 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
 
         char *name = strndup(label, version->label.len);
         if (!name)
-            return fail_memory(error);
+            return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
         entries[list->n++] = (struct secret_entry){
             .name = name,

@@ -153,15 +153,11 @@ static bool parse_selection(struct adoption *adoption)
 {
     const char *id = adoption->id_text;
 
-    if (adoption->is_all == (adoption->label || id)) {
-        km_log(KM_LOG_ERROR, "select objects either with a label or --id, or with --all");
-        return false;
-    }
+    if (adoption->is_all == (adoption->label || id))
+        return KM_LOG_FAILURE(false, "select objects either with a label or --id, or with --all");
 
-    if (id && id[0] && !key_read_hex(id, adoption->id, ID_MAX, &adoption->id_len)) {
-        km_log(KM_LOG_ERROR, "--id takes the object's CKA_ID in hexadecimal, not '%s'", id);
-        return false;
-    }
+    if (id && id[0] && !key_read_hex(id, adoption->id, ID_MAX, &adoption->id_len))
+        return KM_LOG_FAILURE(false, "--id takes the object's CKA_ID in hexadecimal, not '%s'", id);
 
     return true;
 }

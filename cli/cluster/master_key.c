@@ -451,10 +451,8 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
         return KM_LOG_FAILURE(code, "the master key was not changed");
 
     code = run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__SWITCH, target);
-    if (code != CLI_OK) {
-        km_log(KM_LOG_ERROR, "keep both key files until this command has succeeded");
-        return code;
-    }
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "keep both key files until this command has succeeded");
 
     printf("The master key is %s %s.\n", is_repeated ? "already" : "now",
            format_check(target).text);

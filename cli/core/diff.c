@@ -23,7 +23,8 @@ static bool is_layout(ProtobufCBinaryData text, size_t i)
     return text.data[i] == '\n' || text.data[i] == '\t';
 }
 
-void cli_print_text(FILE *out, ProtobufCBinaryData text)
+/* Writes `text` to `out`. Exits the process if memory runs out. */
+static void print_text(FILE *out, ProtobufCBinaryData text)
 {
     if (text.len == 0)
         return;
@@ -46,7 +47,7 @@ void cli_print_document(const char *name, ProtobufCBinaryData text)
     if (cli_options.is_json)
         cli_json_print(json_pack("{s:o?}", name, json_stringn((char *)text.data, text.len)));
     else
-        cli_print_text(stdout, text);
+        print_text(stdout, text);
 }
 
 /* Returns a memory file that child processes inherit, and its path. NULL: see errno. */
@@ -58,7 +59,7 @@ static FILE *open_text(ProtobufCBinaryData text, char *ret_path, size_t path_siz
     if (!file)
         return NULL;
 
-    cli_print_text(file, text);
+    print_text(file, text);
     cli_check_allocation(fflush(file) == 0);
     snprintf(ret_path, path_size, "/proc/self/fd/%d", fd);
     return file;

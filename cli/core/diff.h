@@ -16,10 +16,7 @@ struct cli_text {
     ProtobufCBinaryData data;
 };
 
-/* Writes `text` to `out`. Exits the process if memory runs out. */
-void cli_print_text(FILE *out, ProtobufCBinaryData text);
-
-/* Prints `text` to standard output like that or, with --json, makes it the field `name`. */
+/* Prints `text` to standard output or, with --json, makes it the field `name`. */
 void cli_print_document(const char *name, ProtobufCBinaryData text);
 
 /* Prints a unified diff to standard output, using diff(1). Prints nothing if the texts are equal.

@@ -119,9 +119,6 @@ void doctor_probe_all(struct doctor *doctor, unsigned timeout_ms);
 /* Returns the entry for the server `name` in view->members, or NULL. */
 const Kmw__Server *doctor_find_member(const struct doctor_view *view, const char *name);
 
-/* Returns a probe of the server `name`, if possible one that was answered, or NULL. */
-const struct doctor_probe *doctor_find_probe(const struct doctor_view *view, const char *name);
-
 /* True if the members are known, all servers have one history, and `probe` is not for one of them.
  * That includes a member's earlier address in server.conf, if nothing answers there. */
 bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe);

@@ -295,7 +295,8 @@ const Kmw__Server *doctor_find_member(const struct doctor_view *view, const char
     return NULL;
 }
 
-const struct doctor_probe *doctor_find_probe(const struct doctor_view *view, const char *name)
+/* Returns a probe of the server `name`, if possible one that was answered, or NULL. */
+static const struct doctor_probe *find_probe(const struct doctor_view *view, const char *name)
 {
     const struct doctor_probe *found = NULL;
 
@@ -322,7 +323,7 @@ bool doctor_is_former_member(const struct doctor_view *view, const struct doctor
 static void add_member(struct doctor_view *view, const Kmw__Server *member, bool with_peer_port)
 {
     struct km_client_server server = cluster_address_of(member);
-    const struct doctor_probe *known = doctor_find_probe(view, member->name);
+    const struct doctor_probe *known = find_probe(view, member->name);
 
     if (!known || doctor_is_former_member(view, known))
         add_probe(view, &server, with_peer_port ? member->peer_address : "",
@@ -377,7 +378,7 @@ static void make_report(struct doctor *doctor)
 
     doctor->report = (struct cluster_report){status, doctor->report_replies};
     for (size_t i = 0; status && i < status->n_servers; i++) {
-        const struct doctor_probe *probe = doctor_find_probe(admin, status->servers[i]->name);
+        const struct doctor_probe *probe = find_probe(admin, status->servers[i]->name);
 
         doctor->report_replies[i] = probe ? probe->status_reply : NULL;
     }

@@ -48,9 +48,8 @@ static unsigned hsms_needed_by(const Kmw__Server *server)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
     const Kmw__HsmStatus *hsm = reply ? reply->cluster_status->hsm : NULL;
-    unsigned n = cluster_is_hsm_working(hsm) ? MAX(hsm->min_hsms, 1) : 0;
 
-    return n;
+    return hsm && cluster_is_hsm_working(hsm) ? MAX(hsm->min_hsms, 1) : 0;
 }
 
 bool drill_hsm_works(const Kmw__Server *server)
@@ -223,9 +222,7 @@ enum km_err drill_choose_targets(struct drill_fault *fault, const char *name,
 bool drill_reports_problem(const Kmw__Server *server)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
-    bool has_problem = reply && reply->cluster_status->problem[0] != '\0';
-
-    return has_problem;
+    return reply && reply->cluster_status->problem[0] != '\0';
 }
 
 static enum km_err check_own_status(const Kmw__Server *server, const Kmw__ClusterStatusReply *own,
@@ -258,10 +255,7 @@ static enum km_err check_server(const Kmw__Server *server, uint64_t commit_index
         return KM_OK;
 
     CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
-    enum km_err err =
-        check_own_status(server, reply ? reply->cluster_status : NULL, commit_index, error);
-
-    return err;
+    return check_own_status(server, reply ? reply->cluster_status : NULL, commit_index, error);
 }
 
 enum km_err drill_check_health(struct km_error *error)

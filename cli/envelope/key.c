@@ -14,12 +14,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-static enum cli_exit fail_reply(struct km_error *error)
-{
-    km_error_set(error, CLUSTER_MALFORMED_REPLY);
-    return CLI_FAILED;
-}
-
 enum cli_exit envelope_open_token(const char *label, const char *pin_file,
                                   struct envelope_token *ret)
 {
@@ -64,9 +58,7 @@ bool envelope_is_compromised(const struct envelope_token *token, const struct en
         return false;
 
     const Kmw__KeyInfo *version = key_find_version(reply->key_show, key->version);
-    bool is_compromised = version && version->state == KMW__KEY_STATE__KEY_COMPROMISED;
-
-    return is_compromised;
+    return version && version->state == KMW__KEY_STATE__KEY_COMPROMISED;
 }
 
 enum cli_exit envelope_find_current(const struct envelope_token *token,
@@ -117,17 +109,17 @@ enum cli_exit envelope_find_key(const struct envelope_token *token, const char *
                      "key '%s' cannot decrypt (CKA_DECRYPT is false); use a key from "
                      "`keymoot key create --usage encrypt`",
                      label);
-        code = CLI_REFUSED;
-    } else if (object->series.len == sizeof(key.series)) {
-        snprintf(key.token, sizeof(key.token), "%s", token->label);
-        snprintf(key.label, sizeof(key.label), "%s", label);
-        memcpy(key.series, object->series.data, sizeof(key.series));
-        code = envelope_find_current(token, &key, ret, error);
-    } else {
-        code = fail_reply(error);
+        return CLI_REFUSED;
+    }
+    if (object->series.len != sizeof(key.series)) {
+        km_error_set(error, CLUSTER_MALFORMED_REPLY);
+        return CLI_FAILED;
     }
 
-    return code;
+    snprintf(key.token, sizeof(key.token), "%s", token->label);
+    snprintf(key.label, sizeof(key.label), "%s", label);
+    memcpy(key.series, object->series.data, sizeof(key.series));
+    return envelope_find_current(token, &key, ret, error);
 }
 
 bool envelope_is_same_key(const struct envelope_key *a, const struct envelope_key *b)

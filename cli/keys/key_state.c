@@ -102,13 +102,12 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "token '%s' has no such secret; see `keymoot secret list`",
                               cli_options.token);
-    if (list->n == 0) {
-        km_log(KM_LOG_ERROR,
-               "token '%s' has no such key; see `keymoot key list`, or use --fingerprint if the "
-               "key's objects may have been renamed or destroyed",
-               cli_options.token);
-        return CLI_REFUSED;
-    }
+    if (list->n == 0)
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "token '%s' has no such key; see `keymoot key list`, or use --fingerprint if the "
+            "key's objects may have been renamed or destroyed",
+            cli_options.token);
 
     if (!is_one_key(list))
         problem = "this names more than one key";

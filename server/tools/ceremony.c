@@ -55,61 +55,36 @@ __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
     return EXIT_FAILURE;
 }
 
-static bool write_output(struct work *w, ProtobufCBinaryData content)
-{
-    if (km_ceremony_files_write(&w->files, content, &w->error))
-        return true;
-
-    failed("%s", w->error.reason);
-    return false;
-}
-
 /* --- the running server --- */
 
-static struct km_client *server(struct work *w)
-{
-    const struct km_server_credentials self = {w->conf.cluster, w->conf.certificate, w->conf.key,
-                                               w->conf.ca, w->conf.id};
-    struct km_client *client =
-        km_server_client_new(&self, w->conf.name, w->conf.listen_address, KM_PEER_REQUEST_MS);
-
-    if (!client)
-        failed("cannot read the server certificate %s", w->conf.certificate);
-    return client;
-}
-
-/* Sends a request. Returns the reply, or prints an error and returns NULL. */
-static Kmw__Reply *send_request(struct work *w, struct km_client *client, Kmw__Request *request,
-                                Kmw__Reply__ResultCase expected)
+/* Returns the status of the running server's HSM, or prints an error and returns NULL. */
+static Kmw__Reply *request_status(struct work *w)
 {
     KM_WAITING_FOR("server %s", w->conf.name);
+    const struct km_server_credentials self = {w->conf.cluster, w->conf.certificate, w->conf.key,
+                                               w->conf.ca, w->conf.id};
+    Kmw__HsmCheck check = KMW__HSM_CHECK__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
 
-    if (!err && reply->rv == CKR_OK && reply->result_case == expected)
+    struct km_client *client =
+        km_server_client_new(&self, w->conf.name, w->conf.listen_address, KM_PEER_REQUEST_MS);
+    if (!client) {
+        failed("cannot read the server certificate %s", w->conf.certificate);
+        return NULL;
+    }
+
+    request.op_case = KMW__REQUEST__OP_HSM_CHECK;
+    request.hsm_check = &check;
+    enum km_err err = km_client_call(client, &request, true /* retryable */, &reply);
+    km_client_free(client);
+    if (!err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK)
         return reply;
 
     failed("this command needs server %s at %s to be running and connected to its cluster: %s",
            w->conf.name, w->conf.listen_address, err ? km_err_text(err) : reply->reason);
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
     return NULL;
-}
-
-/* Returns a reply with the status of the running server's HSM, or NULL. */
-static Kmw__Reply *request_status(struct work *w)
-{
-    Kmw__HsmCheck check = KMW__HSM_CHECK__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    struct km_client *client = server(w);
-
-    request.op_case = KMW__REQUEST__OP_HSM_CHECK;
-    request.hsm_check = &check;
-
-    Kmw__Reply *reply =
-        client ? send_request(w, client, &request, KMW__REPLY__RESULT_HSM_CHECK) : NULL;
-    km_client_free(client);
-    return reply;
 }
 
 static void read_cluster(struct work *w)
@@ -180,10 +155,10 @@ static int request(struct work *w)
     if (km_hsm_request(&w->conf.hsm.conf, &w->credentials, &file, fingerprint, &w->error))
         return failed("%s", w->error.reason);
 
-    bool is_written = write_output(w, file);
+    bool is_written = km_ceremony_files_write(&w->files, file, &w->error);
     free(file.data);
     if (!is_written)
-        return EXIT_FAILURE;
+        return failed("%s", w->error.reason);
 
     printf("Wrote %s, a request for the cluster's key sets. Its fingerprint is:\n\n"
            "    %s\n\n"
@@ -296,30 +271,28 @@ static int sponsor(struct work *w)
     char typed[KM_HSM_FINGERPRINT_LEN];
     const char *path = w->files.out;
     ProtobufCBinaryData grant = {0, NULL};
-    int code = EXIT_FAILURE;
 
     struct km_keyset_list held;
     if (!check_hsm(w, &held))
         return failed("%s", w->error.reason);
 
-    if (check_request(w, &info) && read_fingerprint(w, info.server, typed)) {
-        if (km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &w->files.in, typed, so_pin(w),
-                           &grant, &w->error))
-            failed("%s", w->error.reason);
-        else if (write_output(w, grant)) {
-            km_print(
-                stdout,
-                "Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
-                "Copy it to that server, and run there:\n"
-                "    keymoot hsm join %s\n",
-                path, info.server, path);
-            km_result_set("grant=%s server=%s", path, info.server);
-            code = EXIT_SUCCESS;
-        }
-    }
+    if (!check_request(w, &info) || !read_fingerprint(w, info.server, typed))
+        return EXIT_FAILURE;
 
+    enum km_err err = km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &w->files.in, typed,
+                                     so_pin(w), &grant, &w->error);
+    bool is_written = !err && km_ceremony_files_write(&w->files, grant, &w->error);
     free(grant.data);
-    return code;
+    if (!is_written)
+        return failed("%s", w->error.reason);
+
+    km_print(stdout,
+             "Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
+             "Copy it to that server, and run there:\n"
+             "    keymoot hsm join %s\n",
+             path, info.server, path);
+    km_result_set("grant=%s server=%s", path, info.server);
+    return EXIT_SUCCESS;
 }
 
 /* True if the rotation to `newest` is not known to be finished, so that the command resumes it. */
