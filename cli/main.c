@@ -13,7 +13,6 @@
 
 #include <locale.h>
 #include <openssl/crypto.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 

@@ -14,7 +14,6 @@
 #include <malloc.h>
 #include <signal.h>
 #include <stdlib.h>
-#include <string.h>
 #include <systemd/sd-daemon.h>
 
 #define DEFAULT_ADDRESS "127.0.0.1:8200"

@@ -7,7 +7,6 @@
 
 #include "cli/client/key_request.h"
 #include "cli/client/key_template.h"
-#include "common/pkcs11/attr.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"

@@ -15,7 +15,6 @@
 #include "server/backend/secret_source.h"
 
 #include <assert.h>
-#include <errno.h>
 #include <openssl/rand.h>
 #include <pthread.h>
 #include <stdatomic.h>

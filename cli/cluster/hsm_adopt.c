@@ -6,11 +6,9 @@
 #include "cli/cluster/hsm_objects.h"
 #include "cli/core/daemon.h"
 
-#include "common/util/hex.h"
 #include "common/wire/message.h"
 
 #include <openssl/pem.h>
-#include <string.h>
 
 #define ID_MAX 1024
 

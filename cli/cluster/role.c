@@ -5,8 +5,6 @@
  */
 #include "cli/client/cluster.h"
 
-#include "common/util/log.h"
-
 #include <inttypes.h>
 #include <string.h>
 

@@ -8,7 +8,6 @@
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
-#include "common/util/log.h"
 #include "common/wire/timers.h"
 
 #include <inttypes.h>

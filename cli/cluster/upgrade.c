@@ -5,7 +5,6 @@
  */
 #include "cli/client/cluster.h"
 
-#include "common/util/log.h"
 #include <sys/param.h>
 
 enum cli_exit cli_cluster_upgrade(void)

@@ -8,7 +8,6 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/client/context.h"
-#include "cli/setup/setup.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -8,11 +8,9 @@
 
 #include "common/util/clock.h"
 #include "common/util/conf.h"
-#include "common/util/sanitize.h"
 #include "common/wire/sp.h"
 
 #include <pthread.h>
-#include <stdlib.h>
 #include <string.h>
 
 struct task {

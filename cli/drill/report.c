@@ -9,7 +9,6 @@
 
 #include <assert.h>
 #include <stdarg.h>
-#include <string.h>
 #include <unistd.h>
 
 const char *const drill_outcome_names[] = {"passed", "FAILED", "skipped"};

@@ -9,8 +9,6 @@
 #include "cli/client/context.h"
 #include "common/util/log.h"
 
-#include <stdlib.h>
-
 struct arguments {
     struct envelope_io_options io;
     const char *key;

@@ -6,7 +6,6 @@
 #include "cli/client/cluster.h"
 
 #include "common/util/hex.h"
-#include "common/util/log.h"
 
 #include <stdlib.h>
 

@@ -5,7 +5,6 @@
 #include "cli/client/cluster.h"
 
 #include "common/util/log.h"
-#include "common/wire/message.h"
 
 #include <string.h>
 

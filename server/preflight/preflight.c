@@ -6,7 +6,6 @@
  */
 #include "server/preflight/preflight.h"
 
-#include "common/util/file.h"
 #include "server/backend/builtin/key_backend.h"
 #include "server/backend/process/monitor.h"
 #include "server/backend/process/sandbox.h"

@@ -13,7 +13,6 @@
 
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"
-#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/terminal.h"
 #include "common/util/wait.h"

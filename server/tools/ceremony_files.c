@@ -8,7 +8,6 @@
 #include "server/tools/ceremony_files.h"
 
 #include "common/util/file.h"
-#include "common/wire/message.h"
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"

@@ -14,7 +14,6 @@
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/backend/pkcs11/token/library.h"
-#include "server/backend/seal.h"
 #include "server/object/metadata.h"
 
 #include <stdio.h>
