@@ -122,7 +122,7 @@ enum cli_exit cli_audit_checkpoint(void)
     struct audit_cluster cluster = {.wants_checkpoints = true};
     const char *path = NULL;
     const struct km_option options[] = {
-        {"out", KM_OPT_TEXT, &path, "PATH",
+        {"out", KM_OPT_OUTPUT, &path, "PATH",
          .help = "append to this file, or to a file for each day in this directory (default: "
                  "standard output)"},
         AUDIT_TIMEOUT_OPTION,

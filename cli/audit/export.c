@@ -137,7 +137,7 @@ enum cli_exit cli_audit_export(void)
     struct audit_cluster cluster = {0};
     struct export export = {0};
     const struct km_option options[] = {
-        {"out", KM_OPT_TEXT, &export.path, "FILE",
+        {"out", KM_OPT_OUTPUT, &export.path, "FILE",
          .help = "append to this file (default: standard output)"},
         {"cursor", KM_OPT_TEXT, &export.cursor_path, "FILE",
          .help = "continue after the records that this file names, and update it"},

@@ -29,7 +29,7 @@ struct key_selector {
     {"object", KM_OPT_TEXT, &(selector)->object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}
 #define KEY_OUT_OPTION(target) \
-    {"out", KM_OPT_TEXT, target, "FILE", .help = "the file to write (default: standard output)"}
+    {"out", KM_OPT_OUTPUT, target, "FILE", .help = "the file to write (default: standard output)"}
 /* clang-format on */
 
 struct key_list {

@@ -26,7 +26,7 @@ struct envelope_io_options {
 /* Rows for option tables. */
 /* clang-format off */
 #define ENVELOPE_IO_OPTIONS(options) \
-    {"out", KM_OPT_TEXT, &(options)->output, "FILE", \
+    {"out", KM_OPT_OUTPUT, &(options)->output, "FILE", \
      .help = "file to create (default: standard output)"}, \
     {"force", KM_OPT_FLAG, &(options)->is_forced, NULL, .help = "replace that file if it exists"}, \
     {"quiet", KM_OPT_FLAG, &(options)->is_quiet, NULL, .help = "do not show progress"}

@@ -151,7 +151,7 @@ enum cli_exit cli_secret_get(void)
         SECRET_VERSION_OPTION(&wanted.version, "version to read (default: the current one)"),
         {"field", KM_OPT_TEXT, &wanted.field, "FIELD",
          .help = "read only this field of a secret that has fields"},
-        {"out", KM_OPT_TEXT, &wanted.out, "FILE",
+        {"out", KM_OPT_OUTPUT, &wanted.out, "FILE",
          .help = "create or replace this file, with mode 0600 (default: standard output)"},
         {0},
     };

@@ -134,6 +134,7 @@ class Commands(SecretCommandTest):
         stored = json.loads(self.output(self.secret("put", "a", "--json", stdin=value)))
         self.assertEqual(stored, {"name": "a", "version": 1, "awaits_backup": False})
         self.assertEqual(self.output(self.secret("get", "a")), value)
+        self.assertEqual(self.output(self.secret("get", "a", "--out", "-")), value)
         self.assert_fails(self.secret("get", "a", "--field", "x"), 1, "has no fields")
 
         out.write_text("readable by all")
