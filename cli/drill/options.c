@@ -14,6 +14,7 @@
 
 /* A server that crashes repeatedly, as with a full disk, reaches the unit's start limit. */
 #define SYSTEMD_START "systemctl reset-failed keymootd; systemctl start keymootd"
+#define SYSTEMD_CHECK "keymootd --config /etc/keymoot/server.conf --check"
 #define SYSTEMD_STOP "systemctl stop keymootd"
 
 #define LOAD_EXAMPLE "--client-context prod-drill --run 'ssh root@{host}' --go"
@@ -98,13 +99,14 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
          .help = "prefix that runs a command on a server, such as 'ssh root@{host}' (default: ask "
                  "the operator to run it)"},
         {"start", KM_OPT_TEXT, &opt->start, "COMMAND",
-         .help = "command that starts a server (default: start keymootd.service)"},
+         .help = "command that starts a server (default: start keymootd.service); with it, --stop, "
+                 "--check, --data-dir and --certificate have no defaults"},
         {"stop", KM_OPT_TEXT, &opt->stop, "COMMAND",
          .help = "command that keeps a killed server from being restarted (default: stop "
-                 "keymootd.service; with --start, none)"},
+                 "keymootd.service)"},
         {"check", KM_OPT_TEXT, &opt->check, "COMMAND",
-         .help = "command that must succeed on a server before it is killed or stopped (default: "
-                 "keymootd --config /etc/keymoot/server.conf --check)"},
+         .help = "command that must succeed on a server before it is killed or stopped "
+                 "(default: " SYSTEMD_CHECK ")"},
         {"pid-file", KM_OPT_TEXT, &opt->pid_file, "FILE",
          .help = "file on a server with its process id (default: find the process by its port)"},
         {"data-dir", KM_OPT_TEXT, &opt->data, "DIR",
@@ -135,7 +137,6 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
     add_rows(table, rows);
     opt->load.module = module ? module : KM_MODULE_FILE;
     opt->load.threads = 8;
-    opt->check = "keymootd --config /etc/keymoot/server.conf --check";
     opt->seconds = 5;
     opt->timeout_s = 60;
     opt->limits.errors = is_outage ? DRILL_ERRORS_ANY : 0;
@@ -153,10 +154,14 @@ static void parse(struct table *table, struct cli_usage usage, struct drill_opti
     if (opt->is_unit) {
         opt->start = SYSTEMD_START;
         opt->stop = opt->stop ? opt->stop : SYSTEMD_STOP;
+        opt->check = opt->check ? opt->check : SYSTEMD_CHECK;
         opt->data = opt->data ? opt->data : "/var/lib/keymoot";
         opt->certificate = opt->certificate ? opt->certificate : "/etc/keymoot/server/server";
     }
 
+    if (!opt->check)
+        cli_exit(KM_LOG_FAILURE(
+            CLI_USAGE, "--start needs a check too; add --check 'keymootd --config FILE --check'"));
     if (opt->html && !drill_may_write_page(opt->html))
         cli_exit(CLI_FAILED);
 }

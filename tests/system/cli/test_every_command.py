@@ -222,7 +222,8 @@ class Walk:
             self.step(f"drill {drill} {load} --dry-run {OPERATOR}", "targets dry_run=true")
 
         # The defaults would hit the machine's own server instead of this one.
-        self.step(f"drill fill-disk b {load} --start true {OPERATOR}", status=4)
+        self.step(f"drill fill-disk b {load} --start true {OPERATOR}", status=2)
+        self.step(f"drill fill-disk b {load} --start true --check true {OPERATOR}", status=4)
         Path("b.pid").write_text(str(self.cluster.servers[1].process.pid))
         commands = "--run eval --check true --pid-file b.pid --module none"
         output = self.step(f"drill kill-server b {load} {commands} --yes {OPERATOR}", status=4)
