@@ -385,6 +385,21 @@ static void check_hsm(struct doctor *doctor, const char *server, const Kmw__HsmS
     doctor_remedy(doctor, "on server %s, %s", server, hsm_remedy(hsm));
 }
 
+/* A server reads [hsm] only when it starts. */
+static void check_hsm_is_in_use(struct doctor *doctor)
+{
+    const struct doctor_view *view = &doctor->views[DOCTOR_SERVER];
+
+    DOCTOR_EACH_PROBE (probe, view) {
+        if (view->hsm_pin && probe->list && !probe->list->hsm &&
+            strcmp(probe->server.name, view->name) == 0) {
+            doctor_add(doctor, DOCTOR_ERROR, "server %s runs without the HSM in %s", view->name,
+                       view->path);
+            doctor_remedy(doctor, "systemctl restart keymootd");
+        }
+    }
+}
+
 void doctor_check_hsms(struct doctor *doctor)
 {
     const struct doctor_view *view =
@@ -393,6 +408,7 @@ void doctor_check_hsms(struct doctor *doctor)
     unsigned n_working = 0;
     unsigned min_hsms = 0;
 
+    check_hsm_is_in_use(doctor);
     DOCTOR_EACH_PROBE (probe, view) {
         if (!probe->list || doctor_is_former_member(view, probe))
             continue;

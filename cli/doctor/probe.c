@@ -72,6 +72,7 @@ static const struct km_conf_row server_rows[] = {
     SETTING("address", address, KM_CONF_STRING),
     SETTING("peer_address", peer_address, KM_CONF_STRING),
     SETTING("data_dir", data_dir, KM_CONF_PATH),
+    {"hsm", "pin", KM_CONF_STRING, .offset = offsetof(struct doctor_view, hsm_pin)},
     {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
     {0},
 };

@@ -134,7 +134,7 @@ static int init(struct work *w)
     }
 
     km_print(stdout,
-             "Key set 1 is in the token %s. Server %s now creates new keys in this HSM.\n"
+             "Key set 1 is in the token %s. Server %s will create new keys in this HSM.\n"
              "%s\n",
              w->conf.hsm.token, w->conf.name,
              w->conf.hsm.conf.quirks.mode == KM_HSM_NATIVE
@@ -483,6 +483,12 @@ static int run_command(struct work *w, int (*run)(struct work *w))
 
     if (code == EXIT_SUCCESS && (run == init || run == join))
         code = test_master_key(w);
+
+    if (w->cluster.needs_restart)
+        km_print(stderr,
+                 "warning: server %s runs without its HSM, so its new keys are not in it; run "
+                 "`systemctl restart keymootd`\n",
+                 w->conf.name);
 
     km_ceremony_files_close(&w->files);
     close(fd);

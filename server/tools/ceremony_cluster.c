@@ -47,13 +47,14 @@ static bool is_listening(const char *address)
     return is_connected;
 }
 
-static struct km_client *connect_to_member(const struct km_server_conf *conf)
+static struct km_client *connect_to_member(const struct km_server_conf *conf, bool *ret_is_self)
 {
     const struct km_server_credentials self = {conf->cluster, conf->certificate, conf->key,
                                                conf->ca, conf->id};
 
     /* A connection to a wildcard address reaches this machine. */
-    if (is_listening(conf->listen_address))
+    *ret_is_self = is_listening(conf->listen_address);
+    if (*ret_is_self)
         return km_server_client_new(&self, conf->name, conf->listen_address, SURVEY_MS);
 
     for (size_t i = 0; i < conf->n_members; i++)
@@ -101,9 +102,10 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
     Kmw__HsmSurvey survey = KMW__HSM_SURVEY__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
+    bool is_self;
 
     memset(ret, 0, sizeof(*ret));
-    struct km_client *client = connect_to_member(conf);
+    struct km_client *client = connect_to_member(conf, &is_self);
     if (!client)
         return false;
 
@@ -115,6 +117,7 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
                        reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY;
     if (is_answered) {
         decode_survey(reply->hsm_survey, conf->name, ret);
+        ret->needs_restart = is_self && ret->n_peers == reply->hsm_survey->n_hsms;
         accept_revocations(client, reply->hsm_survey);
     }
 

@@ -13,6 +13,7 @@ struct km_cluster_keysets {
     struct km_keyset_list listed;             /* the log's sets, with their records counted */
     struct km_peer_hsm peers[KM_SERVERS_MAX]; /* the HSMs of the other members */
     size_t n_peers;
+    bool needs_restart; /* this server was started before its configuration had an HSM */
 };
 
 /* Asks this server or, if it is not listening, one in [members]. Returns false, with `ret` empty,

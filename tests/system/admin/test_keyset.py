@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """HSM key sets are compared by content, and nothing that a key needs is destroyed."""
 
+import re
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -46,6 +47,24 @@ class KeySetTest(ClusterTest):
 
 
 class Mismatch(KeySetTest):
+    def test_a_server_that_was_started_without_its_hsm_is_reported(self):
+        self.cluster = self.start_cluster(1, hsm=True)
+        (a,) = self.cluster.servers
+
+        def reports():
+            self.cluster.operator().list_tokens()
+            init = self.cluster.keymoot("hsm", "init", config=a.config).stderr
+            doctor = self.cluster.keymoot("doctor", "--dir", a.directory, "--timeout", "60").stdout
+            return ["runs without" in text for text in (init, doctor)]
+
+        self.assertEqual(reports(), [False, False])
+        text = a.config.read_text()
+        a.stop()
+        a.config.write_text(re.sub(r"\[hsm][^[]*", "", text))
+        a.start()
+        a.config.write_text(text)
+        self.assertEqual(reports(), [True, True])
+
     def test_an_hsm_with_its_own_init_is_refused_until_it_discards_and_joins(self):
         self.prepare(2)
         self.cluster.stop()
