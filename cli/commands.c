@@ -145,6 +145,8 @@ enum cli_exit cli_fail_unknown(int n, char **words)
     const char *similar = find_similar(group, typed);
     char prefix[32] = "";
 
+    if (typed[0] == '-' && n > 2)
+        return KM_LOG_FAILURE(CLI_USAGE, "'%s' is an option; put it after the command", typed);
     if (group)
         snprintf(prefix, sizeof(prefix), "%s ", group);
     if (similar)

@@ -135,7 +135,7 @@ enum cli_exit cli_audit_checkpoint(void)
         "change them. `keymoot audit verify` needs them to verify an export.\n"
         "If a server does not answer, the lines of the others are written and the exit status is "
         "3.",
-        "--config auditor.conf --out checkpoints.jsonl",
+        "--context prod-auditor --out checkpoints.jsonl",
     };
 
     cli_parse(&usage);

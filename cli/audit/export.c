@@ -151,7 +151,7 @@ enum cli_exit cli_audit_export(void)
         "be moved away between two runs.\n"
         "The exit status is 3 if records are missing. Those of a server that is down are exported "
         "by a later run.",
-        "--config auditor.conf --out audit.jsonl --cursor audit.cursor",
+        "--context prod-auditor --out audit.jsonl --cursor audit.cursor",
     };
 
     cli_parse(&usage);

@@ -151,7 +151,7 @@ enum cli_exit cli_audit_search(void)
         "what it did under other labels, and the deletion of its token.\n"
         "With --key, --summary shows who used the key, and what else they touched. The exit status "
         "is 3 if records are missing.",
-        "--config auditor.conf --key card-1 --since 7d --summary",
+        "--context prod-auditor --key card-1 --since 7d --summary",
     };
 
     cli_parse(&usage);

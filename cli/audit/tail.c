@@ -100,7 +100,7 @@ enum cli_exit cli_audit_tail(void)
         "Each line has the time, the server's id and the record's number, the identity, the "
         "operation and its outcome. The records of a server that is down are read from a copy. The "
         "exit status is 3 if records are missing.",
-        "--config auditor.conf --follow",
+        "--context prod-auditor --follow",
     };
 
     cli_parse(&usage);

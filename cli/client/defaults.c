@@ -51,10 +51,10 @@ void context_apply(bool uses_current)
     if (context_read(cli_options.context, &context, &error) != KM_OK)
         give_up(KM_LOG_FAILURE(CLI_CONF, "%s", error.reason));
     if (context_check(&context, &error) != KM_OK)
-        give_up(KM_LOG_FAILURE(CLI_CONF,
-                               "cannot use context %s: %s; run `keymoot context remove %s`, and "
-                               "add it again if you need it",
-                               cli_options.context, error.reason, cli_options.context));
+        give_up(KM_LOG_FAILURE(
+            CLI_CONF,
+            "cannot use context %s: %s; restore its files, or run `keymoot context remove %s`",
+            cli_options.context, error.reason, cli_options.context));
 
     cli_options.config = context.config;
     if (!cli_options.token)

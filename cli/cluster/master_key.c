@@ -232,7 +232,7 @@ enum cli_exit cli_master_key_status(void)
         NULL /* options */,
         "Each server rereads its key files. Keys are identified by check values, which reveal "
         "nothing about them.",
-        "--config operator.conf",
+        "--context prod-operator",
     };
 
     cli_parse(&usage);
@@ -492,7 +492,7 @@ enum cli_exit cli_master_key_rotate(void)
         "Without --generate, first install the new key on every server, next to the old key file "
         "and with \".next\" appended to its name. Applications keep running. Repeat the command if "
         "it is interrupted.",
-        "--generate --config operator.conf",
+        "--generate --context prod-operator",
     };
 
     cli_parse(&usage);
@@ -531,7 +531,7 @@ enum cli_exit cli_master_key_retire(void)
         NULL /* options */,
         "This destroys the session keys that were made under old master keys; logins stay valid. "
         "Use it if an old key was disclosed. The servers never retire a key by themselves.",
-        "--config operator.conf --dry-run",
+        "--context prod-operator --dry-run",
     };
 
     cli_parse(&usage);

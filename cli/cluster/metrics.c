@@ -119,7 +119,7 @@ enum cli_exit cli_cluster_metrics(void)
         options,
         "The samples are those of each server's /metrics page. The command requires an operator, "
         "officer or auditor certificate. The exit status is 3 if a server does not answer.",
-        "keymoot_decryptions_total --config operator.conf",
+        "keymoot_decryptions_total --context prod-operator",
     };
 
     cli_parse(&usage);

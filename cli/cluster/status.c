@@ -555,7 +555,7 @@ enum cli_exit cli_cluster_status(void)
         "UP: the reporting server is in contact with this one. SERVING: it accepts key "
         "operations. LAG: the committed log entries that it has not applied. LEVEL: the highest "
         "feature level that it supports. ROUND TRIP: the shortest of the last few seconds.",
-        "--config operator.conf",
+        "--context prod-operator",
     };
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 

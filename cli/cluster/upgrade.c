@@ -14,7 +14,7 @@ enum cli_exit cli_cluster_upgrade(void)
         "Raises the feature level, which enables the data formats of the new release. All servers "
         "must run that release, and none can be downgraded afterwards. The command requires an "
         "operator certificate.",
-        "--config operator.conf",
+        "--context prod-operator",
     };
 
     cli_parse(&usage);

@@ -153,7 +153,7 @@ enum cli_exit cli_console(void)
         "certificate shows all of this, and an operator's all but the audit log.\n"
         "The command prints an address with a random access token, and runs until SIGTERM or "
         "SIGINT.",
-        "--config auditor.conf",
+        "--context prod-auditor",
     };
 
     cli_parse(&usage);

@@ -286,7 +286,7 @@ enum cli_exit cli_doctor(void)
         "each problem. An administrator's certificate adds the checks of the whole cluster. Run it "
         "as root on a server, and as the application's user elsewhere. It changes nothing.\n"
         "The exit status is 0 if all is well, 7 after warnings and 8 after errors.",
-        "--config operator.conf",
+        "--context prod-operator",
     };
 
     cli_parse(&usage);

@@ -245,7 +245,7 @@ void drill_parse_restore(struct drill_options *ret)
                 "backup in memory and tests every key. It reports how long that took, the "
                 "backup's age, and the keys that the cluster has gained since. It changes nothing "
                 "in the cluster, and writes no key to a file.",
-        .example = "monday.kmb --config operator.conf --max-age 26h --html restore.html",
+        .example = "monday.kmb --context prod-operator --max-age 26h --html restore.html",
     };
     struct table table = {0};
 

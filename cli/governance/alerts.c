@@ -59,7 +59,7 @@ static void print_alerts(Kmw__AlertListReply *list, bool is_json)
 
     struct cli_table *table = cli_table_new("alerts", columns, is_json);
 
-    cli_table_set_optional(table, "FIRST,KIND,KEY,TOKEN,SOURCE");
+    cli_table_set_optional(table, "FIRST,KEY,TOKEN,SOURCE,KIND");
     for (size_t i = 0; i < list->n_alerts; i++)
         add_row(table, list->alerts[i]);
 
@@ -74,7 +74,7 @@ enum cli_exit cli_alerts(void)
         "The rules are in the `alerts` section of the policy. There is one alert for each rule and "
         "identity; SOURCE, TOKEN and KEY describe its last event. It stays open until an officer "
         "runs `keymoot alerts clear ID`.",
-        "--config auditor.conf",
+        "--context prod-auditor",
     };
     Kmw__AlertList list = KMW__ALERT_LIST__INIT;
 
@@ -96,7 +96,7 @@ enum cli_exit cli_alerts_clear(void)
         options,
         "The command requires an officer certificate. If the alert blocks its identity, that block "
         "ends. If the certificate may be stolen, run `keymoot identity revoke` first.",
-        "3 --config officer.conf",
+        "3 --context prod-officer",
     };
     Kmw__AlertClear clear = KMW__ALERT_CLEAR__INIT;
 

@@ -269,7 +269,7 @@ enum cli_exit cli_approval_list(void)
         "A command or PKCS#11 call that the policy makes subject to approval is refused and "
         "appears here. MISSING is the number of votes that it still needs. Once it is approved, "
         "the requester repeats it.",
-        "--config officer.conf",
+        "--context prod-officer",
     };
 
     cli_parse(&usage);
@@ -340,7 +340,7 @@ enum cli_exit cli_approval_approve(void)
         "The command shows the change and asks for confirmation. It requires the certificate key "
         "that the policy pins under `approvers`. The last vote does not make the change: the "
         "requester repeats the command or call.",
-        "5f0c2a91d3e8b746 --config officer.conf",
+        "5f0c2a91d3e8b746 --context prod-officer",
     };
 
     cli_parse(&usage);
@@ -371,7 +371,7 @@ enum cli_exit cli_approval_reject(void)
         options,
         "One rejection, by an approver or by the requester, ends the approval whatever votes it "
         "has. If the requester repeats the change, it gets a new approval without votes.",
-        "5f0c2a91d3e8b746 --config officer.conf",
+        "5f0c2a91d3e8b746 --context prod-officer",
     };
 
     cli_parse(&usage);

@@ -169,7 +169,7 @@ enum cli_exit cli_identity_list(void)
         "offline CA appears about a second after its first use. KEY is the start of the key's "
         "fingerprint; --json has all of it, and the serial number. `keymoot cluster status` lists "
         "the servers.",
-        "--config officer.conf",
+        "--context prod-officer",
     };
     struct km_identity identity;
     size_t n = 0;

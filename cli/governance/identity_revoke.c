@@ -114,7 +114,7 @@ enum cli_exit cli_identity_revoke(void)
         "new key under the same name. The command requires an officer certificate.\n"
         "For server/NAME it does what `keymoot cluster remove` does, and requires an operator "
         "certificate.",
-        "client/web-1 --reason 'host compromised' --config officer.conf",
+        "client/web-1 --reason 'host compromised' --context prod-officer",
     };
     struct km_identity identity;
 

@@ -248,7 +248,7 @@ enum cli_exit cli_key_list(void)
         "A key is noncompliant if its rotation is overdue, or if its algorithm is retiring or no "
         "longer allowed. If --noncompliant finds one, the exit status is 6.\n"
         "A client needs the user PIN of each token. Operators, officers and auditors need none.",
-        "--noncompliant --config auditor.conf",
+        "--noncompliant --context prod-auditor",
     };
 
     cli_parse(&usage);

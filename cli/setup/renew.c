@@ -16,6 +16,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 struct renewal {
     const char *config;
@@ -93,8 +94,13 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
     X509 *cert = NULL;
     long long now_s = (long long)time(NULL);
 
-    if (!renewal->is_forced && now_s < (identity->not_before + identity->not_after) / 2)
+    if (!renewal->is_forced && now_s < (identity->not_before + identity->not_after) / 2) {
+        /* A timer or the agent repeats this, so tell only a person. */
+        if (!renewal->ignores_offline && isatty(STDOUT_FILENO))
+            km_print(stdout, "%s is not due; --force renews it now.\n", identity->who);
         return CLI_OK;
+    }
+
     if (!renewal->is_forced && now_s > identity->not_after)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "%s has expired; ask an officer for a new invitation, and use "

@@ -310,7 +310,9 @@ bool km_source_path(const char *source, char *ret)
 
     if (strncmp(source, "credential:", 11) == 0)
         return credential_path(source + 11, ret, &error) == KM_OK;
-    return colon && snprintf(ret, PATH_MAX, "%s", colon + 1) < PATH_MAX;
+    if (strncmp(source, "file:", 5) != 0 && strncmp(source, "passphrase-file:", 16) != 0)
+        return false;
+    return snprintf(ret, PATH_MAX, "%s", colon + 1) < PATH_MAX;
 }
 
 enum km_err km_source_sync(const char *source, struct km_error *error)

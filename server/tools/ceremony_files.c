@@ -173,6 +173,12 @@ bool km_ceremony_files_open(struct km_ceremony_files *files,
         snprintf(files->so_pin_source, sizeof(files->so_pin_source), "%s%s",
                  km_source_path(options->so_pin, path) ? "" : "file:", options->so_pin);
         files->so_pin = files->so_pin_source;
+
+        /* The message leaves out the value, which may be the PIN itself. */
+        if (!km_source_path(files->so_pin, path) || !km_file_exists(path)) {
+            km_error_set(error, "--so-pin-file names no file; check the path");
+            return false;
+        }
     }
 
     if (!options->attestation != !options->trust_anchor) {
