@@ -72,6 +72,8 @@ static enum cli_exit session_open(struct session *session)
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     struct km_client *application = NULL;
 
+    /* Resolve the default now, because the load will set KEYMOOT_CONF for the module. */
+    cli_options.config = cluster_find_config(cli_options.config);
     enum cli_exit code = refresh_status(session);
     if (code == CLI_OK)
         code = cluster_open(load_config, 0, &application);
@@ -83,7 +85,7 @@ static enum cli_exit session_open(struct session *session)
         return KM_LOG_FAILURE(CLI_CONF,
                               "%s and the load's %s are for different clusters; name the right "
                               "operator with --context or --config",
-                              cluster_find_config(cli_options.config), load_config);
+                              cli_options.config, load_config);
     return code;
 }
 
