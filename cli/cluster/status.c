@@ -224,12 +224,10 @@ static void print_round_trips(const struct cluster_report *report)
     size_t n = report->status->n_servers;
     struct km_error remedy = {0};
 
-    if (n < 2)
+    if (n < 2 || n > KM_SERVERS_MAX)
         return;
 
-    struct cli_column *headings = calloc(n + 2, sizeof(*headings));
-    cli_check_allocation(headings != NULL);
-    headings[0] = (struct cli_column){"ROUND TRIP (ms)", ""};
+    struct cli_column headings[KM_SERVERS_MAX + 2] = {{"ROUND TRIP (ms)", ""}};
     for (size_t i = 0; i < n; i++)
         headings[i + 1] = (struct cli_column){report->status->servers[i]->name, ""};
 
@@ -250,7 +248,6 @@ static void print_round_trips(const struct cluster_report *report)
     printf("\n");
     cli_table_print(table);
     cli_table_free(table);
-    free(headings);
 
     if (cluster_timers_are_too_short(report, &remedy))
         km_print(

@@ -23,7 +23,7 @@
 #include <unistd.h>
 #include <wchar.h>
 
-#define COLUMNS_MAX 16 /* of a text table */
+#define COLUMNS_MAX 40 /* of a text table; one has a column for each server */
 #define LABEL_SIZE 128
 #define LABEL_WIDTH_MIN 16
 #define LIST_SIZE 1024

@@ -42,8 +42,10 @@ class CompromisedServer(ClusterTest):
         self.addCleanup(self.impostor.close)
 
     def preview_drill(self, reply):
-        self.impostor.reply = reply
-        load = ["--client-config", "unused", "--token", "unused", "--pin-file", "unused"]
+        tokens = {"token_list": {}}
+        self.impostor.answer = lambda request: tokens if request.HasField("token_list") else reply
+        config = self.cluster.directory / "client.conf"
+        load = ["--client-config", config, "--token", "unused", "--pin-file", "unused"]
         return self.cluster.keymoot("drill", "kill-leader", *load, "--run", "ssh {host}")
 
     def test_a_drill_shows_the_whole_command(self):
@@ -63,6 +65,14 @@ class CompromisedServer(ClusterTest):
             result = self.preview_drill(reply)
             self.assertNotEqual(result.returncode, 0, reply)
             self.assertNotIn("kill -KILL", result.stderr)
+
+    def test_the_status_shows_any_number_of_servers(self):
+        for n in 16, 32, 50:
+            servers = [member(1, id=i, name=f"s{i}") for i in range(1, n + 1)]
+            for server in servers:
+                server["address"] = "%s:%d" % self.cluster.servers[0].address
+            self.impostor.reply = status({}, servers=servers)
+            self.assertGreaterEqual(self.cluster.keymoot("cluster", "status").returncode, 0)
 
     def test_free_text_is_sanitized(self):
         servers = [member(1, is_up=False, problem=HOSTILE, role=HOSTILE)]
