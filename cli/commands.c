@@ -145,7 +145,7 @@ enum cli_exit cli_fail_unknown(int n, char **words)
     const char *similar = find_similar(group, typed);
     char prefix[32] = "";
 
-    if (typed[0] == '-' && n > 2)
+    if (typed[0] == '-' && n > 1 && !group)
         return KM_LOG_FAILURE(CLI_USAGE, "'%s' is an option; put it after the command", typed);
     if (group)
         snprintf(prefix, sizeof(prefix), "%s ", group);

@@ -527,7 +527,7 @@ enum cli_exit cli_backup(void)
 {
     struct job job = {.header = KMW__BACKUP_HEADER__INIT};
     const struct km_option options[] = {
-        {"out", KM_OPT_TEXT, &job.out, "FILE", .help = "backup file to create; never overwritten",
+        {"out", KM_OPT_PATH, &job.out, "FILE", .help = "backup file to create; never overwritten",
          .is_required = true},
         {"quorum", KM_OPT_NUMBER, &job.quorum, "M", .help = "number of shares needed to restore",
          .is_required = true, .min = 1, .max = KM_SHARES_MAX},

@@ -230,7 +230,7 @@ enum cli_exit cli_pki_issue(void)
         {"csr", KM_OPT_TEXT, &opt.csr, "FILE",
          .help = "certify the public key of this signing request, and write no key"},
         {"days", KM_OPT_NUMBER, &opt.days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
-        {"out", KM_OPT_TEXT, &opt.out, "PREFIX",
+        {"out", KM_OPT_PATH, &opt.out, "PREFIX",
          .help = "write PREFIX.crt and PREFIX.key (default: DIR/NAME)"},
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace existing files"},
         {0},

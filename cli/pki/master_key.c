@@ -12,7 +12,7 @@ enum cli_exit cli_pki_master_key(void)
 {
     const char *out = NULL;
     const struct km_option options[] = {
-        {"out", KM_OPT_TEXT, &out, "FILE", .help = "key file to create; never overwritten",
+        {"out", KM_OPT_PATH, &out, "FILE", .help = "key file to create; never overwritten",
          .is_required = true},
         {0},
     };

@@ -164,8 +164,11 @@ static enum km_err set_value(struct parser *parser, const struct km_option *opti
         break;
     case KM_OPT_TEXT:
     case KM_OPT_OUTPUT:
+    case KM_OPT_PATH:
         if (value[0] == '\0')
             return fail_option(option, "is empty", error);
+        if (option->kind == KM_OPT_PATH && strcmp(value, "-") == 0)
+            return fail_option(option, "cannot be standard output", error);
         if (option->kind == KM_OPT_OUTPUT && strcmp(value, "-") == 0)
             value = NULL;
         *(const char **)option->target = value;

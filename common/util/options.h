@@ -17,6 +17,7 @@ enum km_option_kind {
     KM_OPT_FLAG,     /* bool */
     KM_OPT_TEXT,     /* const char *, borrowed from argv; never empty */
     KM_OPT_OUTPUT,   /* likewise a path; "-" gives NULL, which stands for standard output */
+    KM_OPT_PATH,     /* likewise, but "-" is an error */
     KM_OPT_NUMBER,   /* unsigned, within [min, max] */
     KM_OPT_DURATION, /* unsigned milliseconds, within [min, max]; see duration.h */
     KM_OPT_LIST,     /* struct km_option_list; the option may be repeated */

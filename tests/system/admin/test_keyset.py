@@ -62,6 +62,7 @@ class Mismatch(KeySetTest):
         a.stop()
         a.config.write_text(re.sub(r"\[hsm][^[]*", "", text))
         a.start()
+        self.cluster.operator().list_tokens()
         a.config.write_text(text)
         self.assertEqual(reports(), [True, True])
 

@@ -100,6 +100,8 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "--ca-dir is missing" pki init --cluster prod
     expect 2 "CLUSTER, --server, --zone and --host are missing" cluster create
     expect 2 "--client-config, --token and --pin-file" drill kill-leader --token web
+    expect 2 "--out cannot be standard output" pki master-key --out -
+    expect 2 "put it after the command" --json status
     expect 2 "'web-1' has no role" pki issue web-1 --dir "$pki"
     expect 2 "LABEL is missing" key create
     expect 2 "LABEL is given twice" key destroy www --label mail --token web
