@@ -43,7 +43,7 @@ static void offer_name(const char *name)
 /* Returns the reply to `body`, or exits. */
 static Kmw__Reply *fetch(ProtobufCMessage *body)
 {
-    Kmw__Request request = cluster_request(body);
+    Kmw__Request request = km_request_of(body);
     Kmw__Reply *reply = NULL;
 
     enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
@@ -75,7 +75,7 @@ static void offer_labels(struct key_template *template)
     for (size_t i = 0; i < tokens->token_list->n_tokens; i++) {
         const Kmw__TokenInfo *token = tokens->token_list->tokens[i];
         Kmw__KeyList body = KMW__KEY_LIST__INIT;
-        Kmw__Request request = cluster_request(&body.base);
+        Kmw__Request request = km_request_of(&body.base);
         CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
         if (cli_options.token && strcmp(cli_options.token, token->label) != 0)

@@ -124,7 +124,7 @@ static bool has_valid_heads(const Kmw__Reply *reply)
 static void ask_heads(struct audit_cluster *cluster, struct audit_source *source)
 {
     Kmw__AuditHeads body = KMW__AUDIT_HEADS__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     body.wants_checkpoint = cluster->wants_checkpoints;
 

@@ -63,7 +63,7 @@ static bool is_seamless(const struct audit_stream *stream)
 static void try_source(struct audit_stream *stream, struct audit_source *source)
 {
     Kmw__AuditRead body = KMW__AUDIT_READ__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     if (!source || !audit_source_head(source, stream->log) || is_seamless(stream))
         return;

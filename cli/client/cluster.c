@@ -260,21 +260,6 @@ void cluster_free_reply(Kmw__Reply **reply)
     kmw__reply__free_unpacked(*reply, NULL);
 }
 
-Kmw__Request cluster_request(ProtobufCMessage *body)
-{
-    const ProtobufCFieldDescriptor *field = kmw__request__descriptor.fields;
-    Kmw__Request ret = KMW__REQUEST__INIT;
-
-    while (field->descriptor != body->descriptor) {
-        field++;
-        assert(field < kmw__request__descriptor.fields + kmw__request__descriptor.n_fields);
-    }
-
-    ret.op_case = field->id;
-    memcpy((char *)&ret + field->offset, &body, sizeof(void *));
-    return ret;
-}
-
 static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *reply,
                                  struct km_error *error)
 {
@@ -335,7 +320,7 @@ enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
                                    struct km_error *error)
 {
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, error);
@@ -368,7 +353,7 @@ static enum cli_exit try_list_tokens(struct km_client *client, const char *wante
                                      Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
-    Kmw__Request request = cluster_request(&list.base);
+    Kmw__Request request = km_request_of(&list.base);
 
     list.wanted_label = (char *)wanted_label;
     return cluster_try_call(client, &request, ret, error);
@@ -437,7 +422,7 @@ static unsigned single_server_timeout_ms(void)
 enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__ClusterStatus status = KMW__CLUSTER_STATUS__INIT;
-    Kmw__Request request = cluster_request(&status.base);
+    Kmw__Request request = km_request_of(&status.base);
 
     enum cli_exit code = cluster_try_call(client, &request, ret, error);
     if (code == CLI_OK)
@@ -744,7 +729,7 @@ static Kmw__Reply *keep_reply(Kmw__Reply *reply)
 
 Kmw__Reply *cluster_call_or_exit(ProtobufCMessage *body)
 {
-    Kmw__Request request = cluster_request(body);
+    Kmw__Request request = km_request_of(body);
     Kmw__Reply *reply = NULL;
 
     cli_exit_on_failure(cluster_call(cluster_connect(), &request, &reply));
@@ -753,7 +738,7 @@ Kmw__Reply *cluster_call_or_exit(ProtobufCMessage *body)
 
 Kmw__Reply *cluster_change_or_exit(const Kmw__TokenInfo *token, ProtobufCMessage *body)
 {
-    Kmw__Request request = cluster_request(body);
+    Kmw__Request request = km_request_of(body);
     Kmw__Reply *reply = NULL;
 
     if (token)

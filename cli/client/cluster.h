@@ -12,6 +12,7 @@
 #include "cli/core/cli.h"
 
 #include "common/client/client.h"
+#include "common/wire/message.h"
 
 #include <limits.h>
 
@@ -76,9 +77,6 @@ void cluster_free_reply(Kmw__Reply **reply);
 
 /* Marks a local pointer whose reply is freed when it goes out of scope. */
 #define CLUSTER_AUTO_FREE __attribute__((cleanup(cluster_free_reply)))
-
-/* Returns a request for the operation whose message has the type of `body`, which it borrows. */
-Kmw__Request cluster_request(ProtobufCMessage *body);
 
 /* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK and has the
  * result that cluster.c lists for the operation, if any. With a NULL `ret`, it drops the reply. */

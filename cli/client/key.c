@@ -158,7 +158,7 @@ static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
                                  struct key_list *ret)
 {
     Kmw__KeyList list = KMW__KEY_LIST__INIT;
-    Kmw__Request request = cluster_request(&list.base);
+    Kmw__Request request = km_request_of(&list.base);
     struct key_template template;
     uint8_t id[KEY_ID_MAX];
 

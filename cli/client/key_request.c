@@ -33,7 +33,7 @@ enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **r
                                struct km_error *error)
 {
     Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.key = &key;
@@ -63,7 +63,7 @@ enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancel
                                   uint64_t *ret_erase_ms, struct km_error *error)
 {
     Kmw__KeyDestroy body = KMW__KEY_DESTROY__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.key = &key;
@@ -86,7 +86,7 @@ enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **re
                               struct km_error *error)
 {
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.key = &key;
@@ -104,7 +104,7 @@ enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **re
 static enum cli_exit request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
                                  Kmw__Reply **ret, struct km_error *error)
 {
-    Kmw__Request request = cluster_request(&body->base);
+    Kmw__Request request = km_request_of(&body->base);
 
     request.needs_hsm = needs_hsm;
     return login_try_call(login, &request, false /* is_change */, ret, error);

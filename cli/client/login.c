@@ -148,7 +148,7 @@ bool login_is_client(const struct login *login)
 static enum cli_exit send_pin(struct login *login, struct access *access, struct km_error *error)
 {
     Kmw__Login body = KMW__LOGIN__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     uint8_t attempt[16];
 
@@ -334,7 +334,7 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
 {
     struct key_template template;
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
 
     key_template_init(&template);

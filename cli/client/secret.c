@@ -79,7 +79,7 @@ enum km_err secret_get(struct login *login, const char *name, uint32_t version,
 {
     Kmw__Key key;
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.key = &key;
@@ -101,7 +101,7 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
                        Kmw__Reply **ret_reply, const Kmw__Object **ret, struct km_error *error)
 {
     Kmw__SecretPut body = KMW__SECRET_PUT__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.name = (char *)name;
@@ -217,7 +217,7 @@ static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTR
 {
     struct key_template template;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *previous = NULL; /* holds body.after */
     struct secret_list list = {0};
     enum km_err err;

@@ -209,7 +209,7 @@ static void read_notice(struct survey *survey, const struct km_tls *tls, Protobu
 static void ask(struct survey *survey, struct km_client *client, struct candidate *candidate)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     struct km_error error = {0};
     Kmw__Reply *reply = NULL;
 

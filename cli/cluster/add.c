@@ -140,7 +140,7 @@ static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM
 static enum cli_exit add(Kmw__Server *server, uint64_t replaces, unsigned timeout_s)
 {
     Kmw__ClusterAdd add = KMW__CLUSTER_ADD__INIT;
-    Kmw__Request request = cluster_request(&add.base);
+    Kmw__Request request = km_request_of(&add.base);
 
     add.server = server;
     add.replaces = replaces;

@@ -178,7 +178,7 @@ static enum cli_exit fetch_snapshot(struct job *job)
     }
 
     do {
-        Kmw__Request request = cluster_request(&position.base);
+        Kmw__Request request = km_request_of(&position.base);
         Kmw__Reply *reply = NULL;
 
         /* The first request copies the whole state, and a retry would only begin that again. */
@@ -456,7 +456,7 @@ static enum cli_exit record_backup(const struct job *job, uint64_t index)
 {
     uint32_t key_sets[KM_KEYSETS_MAX];
     Kmw__BackupDone done = KMW__BACKUP_DONE__INIT;
-    Kmw__Request request = cluster_request(&done.base);
+    Kmw__Request request = km_request_of(&done.base);
 
     done.index = index;
     done.key_sets = key_sets;

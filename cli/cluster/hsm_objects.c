@@ -76,7 +76,7 @@ static void take_page(Kmw__HsmListReply *page, struct hsm_objects *objects)
 enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hsm_objects *ret)
 {
     Kmw__HsmList list = KMW__HSM_LIST__INIT;
-    Kmw__Request request = cluster_request(&list.base);
+    Kmw__Request request = km_request_of(&list.base);
 
     list.min_age_s = min_age_s;
 

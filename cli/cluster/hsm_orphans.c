@@ -76,7 +76,7 @@ static size_t print_objects(const struct hsm_objects *objects)
 static enum cli_exit remove_orphans(const struct hsm_objects *objects, unsigned min_age_s)
 {
     Kmw__HsmRemove body = KMW__HSM_REMOVE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     enum cli_exit result = CLI_OK;
     size_t n_removed = 0;
 

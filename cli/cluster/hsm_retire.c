@@ -143,7 +143,7 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
     const Kmw__HsmKeySets *listed = survey->listed;
     bool needs_commit = listed->n_sets > 1 && !listed->sets[listed->n_sets - 2]->is_retired;
     Kmw__HsmRetire body = KMW__HSM_RETIRE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     body.step = KMW__HSM_RETIRE__STEP__CHECK;
     body.current = listed->sets[listed->n_sets - 1]->number;
@@ -185,7 +185,7 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
 {
     const Kmw__HsmKeySets *listed = survey->listed;
     Kmw__HsmReset body = KMW__HSM_RESET__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     for (size_t i = 0; i < listed->n_sets; i++) {
         if (listed->sets[i]->records > 0)

@@ -83,7 +83,7 @@ static enum cli_exit call_server(const Kmw__Server *server, Kmw__Request *reques
 static struct member fetch_key_status(const Kmw__Server *server)
 {
     Kmw__MasterKeyStatus body = KMW__MASTER_KEY_STATUS__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     struct member ret = {.server = server};
 
     body.reads_files = server != NULL;
@@ -99,7 +99,7 @@ static struct member fetch_key_status(const Kmw__Server *server)
 static enum cli_exit send_change(const Kmw__Server *server, Kmw__MasterKeyChange *body,
                                  Kmw__Reply **ret)
 {
-    Kmw__Request request = cluster_request(&body->base);
+    Kmw__Request request = km_request_of(&body->base);
     struct km_error error = {0};
 
     if (body->seed.len > 0)

@@ -31,7 +31,7 @@ static void print_keys(const Kmw__Server *server)
 static void print_hsms(const Kmw__Server *server)
 {
     Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     bool has_hsm = false;
     size_t n_working = 0;
@@ -166,7 +166,7 @@ static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, c
 enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s)
 {
     Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.id = server->id;

@@ -29,7 +29,7 @@ static enum cli_exit assign(const char *role, const char *text)
     };
     const struct cli_usage usage = {options, text, "d"};
     Kmw__ClusterAssign assign = KMW__CLUSTER_ASSIGN__INIT;
-    Kmw__Request request = cluster_request(&assign.base);
+    Kmw__Request request = km_request_of(&assign.base);
 
     cli_parse(&usage);
 

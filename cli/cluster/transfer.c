@@ -90,7 +90,7 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
 static enum cli_exit transfer_to(const Kmw__Server *server, unsigned timeout_s)
 {
     Kmw__ClusterTransfer transfer = KMW__CLUSTER_TRANSFER__INIT;
-    Kmw__Request request = cluster_request(&transfer.base);
+    Kmw__Request request = km_request_of(&transfer.base);
 
     transfer.id = server->id;
     km_result_set("server=%s id=%" PRIu64 " zone=%s", server->name, server->id, server->zone);

@@ -76,7 +76,7 @@ enum cli_exit cli_whoami(void)
 static bool add_server(struct cli_table *table, const Kmw__Server *server)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     bool is_up = cluster_try_call_server(server, &request, &reply, NULL) == CLI_OK;
@@ -99,7 +99,7 @@ enum cli_exit cli_status(void)
         "--json",
     };
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     struct km_identity self;
     bool is_serving = false;

@@ -174,7 +174,7 @@ static enum km_err fetch_list(struct km_client *client, const struct task *task)
 {
     struct doctor_probe *probe = task->probe;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     uint64_t sent_ms = km_utc_ms();
     int64_t start_ms = km_now_ms();
 
@@ -198,7 +198,7 @@ static enum km_err fetch_list(struct km_client *client, const struct task *task)
 static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
 {
     Kmw__PolicyGet body = KMW__POLICY_GET__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     struct km_error error = {0};
 
@@ -209,7 +209,7 @@ static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
 static void fetch_status(struct km_client *client, struct doctor_probe *probe)
 {
     Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
 
     if (cluster_try_call(client, &request, &reply, &probe->status_error) != CLI_OK)

@@ -75,7 +75,7 @@ static void *run_watcher(void *arg)
 
     while (!watcher->stop) {
         Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
-        Kmw__Request request = cluster_request(&body.base);
+        Kmw__Request request = km_request_of(&body.base);
         CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
         if (cluster_try_call(watcher->client, &request, &reply, NULL) == CLI_OK)

@@ -29,12 +29,13 @@ static Kmw__Reply *call(Kmw__Request__OpCase op, uint64_t id)
 {
     Kmw__ApprovalList list = KMW__APPROVAL_LIST__INIT;
     Kmw__ApprovalVote vote = KMW__APPROVAL_VOTE__INIT;
-    Kmw__Request request =
-        cluster_request(op == KMW__REQUEST__OP_APPROVAL_LIST ? &list.base : &vote.base);
+    Kmw__Request request = km_request_of(&list.base);
     Kmw__Reply *reply = NULL;
 
     list.id = vote.id = id;
-    request.op_case = op; /* both votes have the same message */
+    request.op_case = op;
+    if (op != KMW__REQUEST__OP_APPROVAL_LIST)
+        request.approval_approve = &vote; /* approval_reject has the same type and place */
 
     cli_exit_on_failure(cluster_call(cluster_connect(), &request, &reply));
     if (id != 0 && reply->approvals->n_approvals != 1) {

@@ -128,7 +128,7 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
                                  EVP_PKEY *key, X509 **ret)
 {
     Kmw__IdentityInvite body = KMW__IDENTITY_INVITE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.who = (char *)opt->who;

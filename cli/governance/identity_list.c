@@ -48,7 +48,7 @@ static void listing_fini(struct listing *listing)
 static enum cli_exit fetch(const char *only, struct listing *listing)
 {
     Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     body.only = (char *)(only ? only : "");
 

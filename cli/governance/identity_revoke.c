@@ -65,7 +65,7 @@ static bool show_and_confirm(const struct revoke_options *opt)
 static enum cli_exit revoke_identity(const struct revoke_options *opt)
 {
     Kmw__IdentityRevoke body = KMW__IDENTITY_REVOKE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     uint8_t key[KM_TLS_KEY_LEN];
 
     /* The policy writes fingerprints with this prefix. */

@@ -58,7 +58,7 @@ static void request_pair(const struct new_key *key, const struct key_algorithm *
     ret->pair.private_template = &ret->template.message;
     ret->pair.needs_unused_label = true;
 
-    ret->request = cluster_request(&ret->pair.base);
+    ret->request = km_request_of(&ret->pair.base);
 }
 
 static void request_secret(const struct new_key *key, const struct key_algorithm *algorithm,
@@ -73,7 +73,7 @@ static void request_secret(const struct new_key *key, const struct key_algorithm
     ret->secret.template_ = &ret->template.message;
     ret->secret.needs_unused_label = true;
 
-    ret->request = cluster_request(&ret->secret.base);
+    ret->request = km_request_of(&ret->secret.base);
 }
 
 static enum cli_exit generate(const struct new_key *key, const struct key_algorithm *algorithm)

@@ -45,7 +45,7 @@ struct pair {
 static enum cli_exit create_object(struct login *login, struct key_template *template)
 {
     Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     body.template_ = &template->message;
     body.needs_unused_label = km_attr_bool(template->pointers, template->message.n_attrs,

@@ -301,7 +301,7 @@ static enum cli_exit send_request(const struct job *job, struct object *objects,
 {
     ProtobufCBinaryData packed[KM_OBJECTS_PER_COMMAND];
     Kmw__KeyRestore body = KMW__KEY_RESTORE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     for (size_t i = 0; i < n; i++)

@@ -55,7 +55,7 @@ static Kmw__Key reference_to(const struct command *command, uint32_t number)
 /* Sends the change, or exits. Returns the version that it made, or else command->version. */
 static const Kmw__KeyInfo *change(struct command *command, ProtobufCMessage *body)
 {
-    Kmw__Request request = cluster_request(body);
+    Kmw__Request request = km_request_of(body);
     uint32_t number = command->version;
     Kmw__Reply *reply = NULL;
 

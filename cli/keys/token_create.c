@@ -22,7 +22,7 @@ static enum cli_exit send_request(struct km_client *client, const struct options
                                   const struct km_secret *so_pin, const struct km_secret *user_pin)
 {
     Kmw__TokenCreate body = KMW__TOKEN_CREATE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.label = (char *)opt->label;

@@ -19,7 +19,7 @@ static enum cli_exit reset(const struct options *opt, const Kmw__TokenInfo *toke
 {
     const char *name = opt->is_so ? "SO PIN" : "user PIN";
     Kmw__PinReset body = KMW__PIN_RESET__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     struct km_secret pin = KM_SECRET_EMPTY;
 
     km_print(stdout,

@@ -175,7 +175,7 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
                                  const char *pending, Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     Kmw__Server server = KMW__SERVER__INIT;
     struct km_client *client = NULL;
     const char *sign = job->server ? strchr(job->server, '=') : NULL;

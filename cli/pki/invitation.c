@@ -110,7 +110,7 @@ enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft,
 static enum cli_exit fetch_servers(struct invitation_draft *draft)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     enum cli_exit code = cluster_call(draft->client, &request, &draft->servers);
     if (code != CLI_OK)

@@ -187,7 +187,7 @@ static void edit_confs(const struct invite *job, const char *cluster,
 static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509 **ret)
 {
     Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     uint8_t check[KM_MASTER_CHECK_LEN];
 

@@ -71,7 +71,7 @@ static enum cli_exit send_claim(struct join *job, bool is_ready, Kmw__Reply **re
                                 struct km_error *error)
 {
     Kmw__ClusterJoin body = KMW__CLUSTER_JOIN__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     body.claim = km_bytes(job->claim, CLAIM_LEN);
     body.is_ready = is_ready;

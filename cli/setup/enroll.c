@@ -215,7 +215,7 @@ static enum cli_exit request_certificate(struct enrollment *job)
 {
     struct invitation_files files = {0};
     Kmw__IdentityEnroll body = KMW__IDENTITY_ENROLL__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     struct km_error error = {0};
     struct km_client *client = NULL;
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;

@@ -88,7 +88,7 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
 {
     const struct km_identity *identity = &renewal->identity;
     Kmw__IdentityRenew body = KMW__IDENTITY_RENEW__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
     struct km_client *client = NULL;
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     X509 *cert = NULL;

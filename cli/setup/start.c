@@ -238,7 +238,7 @@ enum cli_exit setup_await_serving(const struct setup *setup, const char *config,
     KM_WAITING_FOR("server %s to serve", setup->self->name);
     struct km_client_server server = cluster_address_of(setup->self);
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = cluster_request(&body.base);
+    Kmw__Request request = km_request_of(&body.base);
 
     snprintf(server.address, sizeof(server.address), "%s", setup->listen_address);
     *ret_n = 0;
