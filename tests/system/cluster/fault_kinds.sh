@@ -350,11 +350,12 @@ flip_bit() {
     printf %b "\\x$(printf %x $((byte ^ 1 << $2 % 8)))" |
         dd of="$1" bs=1 seek="$at" conv=notrunc status=none
 }
+# Prints nothing while the server is still checking its files.
 files_seen() {
-    if cluster_is_up "$c" "$1"; then
-        echo "without effect" # the stores are compared at the end of the round
-    else
+    if ! cluster_is_up "$c" "$1"; then
         echo "refused: $(last_error "$1")"
+    elif [ "$(member "$1" serving)" = true ]; then
+        echo "without effect" # the stores are compared at the end of the round
     fi
 }
 # A server that refuses its files is rebuilt from the others, under a new id.
