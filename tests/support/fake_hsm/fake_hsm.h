@@ -34,6 +34,7 @@
  *   abort-login         abort in C_Login
  *   fail-once           fail the first EC key generation
  *   unreadable          fail every other C_GetTokenInfo; abort in a search before it is repeated
+ *   unreadable-login    fail every other C_Login
  *
  *   forge HEX           send these bytes to the parent as the reply to an EC key generation
  *   probe-files DIR     abort at loading if the sandbox allows any access to DIR

@@ -260,6 +260,11 @@ static CK_RV begin_search(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULO
 
 static CK_RV login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_BYTE *pin, CK_ULONG len)
 {
+    static bool has_failed;
+
+    has_failed = !has_failed && is_set("unreadable-login");
+    if (has_failed)
+        return CKR_GENERAL_ERROR;
     if (is_set("abort-login"))
         abort();
     if (read_number("flags") & CKF_USER_PIN_LOCKED)

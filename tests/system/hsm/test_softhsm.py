@@ -100,6 +100,12 @@ class Races(ClusterTest):
             wait_until(lambda: calls() > 2, "the call has been repeated")
         self.assertEqual(cluster.status().hsm.restarts, 0)
 
+    def test_a_login_is_repeated_while_the_token_is_unreadable(self):
+        cluster, server = self.start_with_fake_hsm()
+
+        with fake_hsm.setting(server, "unreadable-login"):
+            keyset.hsm(cluster, server, "init")
+
     def test_no_search_begins_while_the_token_is_unreadable(self):
         """SoftHSMv2 would find no new object afterwards."""
         cluster, server = self.start_with_fake_hsm()

@@ -261,6 +261,14 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     rv = km_library_session_take(library, &session);
     if (rv == CKR_OK) {
         rv = library->f->C_Login(session, user, pin.data, pin.len);
+
+        /* SoftHSMv2 fails before it checks the PIN while another process logs in, so try again. */
+        for (int attempt = 1;
+             rv == CKR_GENERAL_ERROR && km_library_is_softhsm(library) && attempt < READ_ATTEMPTS;
+             attempt++) {
+            nanosleep(&retry_pause, NULL);
+            rv = library->f->C_Login(session, user, pin.data, pin.len);
+        }
         km_library_session_release(library, session, CKR_OK);
     }
 

@@ -94,7 +94,7 @@ CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret);
 /* Checks that the token's flags (PKCS#11 v3.2 3.2) allow its use. Errors: KM_ERR_IO. */
 enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *error) KM_CHECKED;
 
-/* Logs in with the PIN from `source`, without retrying. Errors: KM_ERR_DENIED (the PIN is wrong
+/* Logs in with the PIN from `source`, checked only once. Errors: KM_ERR_DENIED (the PIN is wrong
  * or locked, or one more failure would lock it), KM_ERR_CONF (it cannot be read), KM_ERR_IO. */
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
                              struct km_error *error) KM_CHECKED;
