@@ -223,7 +223,7 @@ void cli_parse(const struct cli_usage *usage)
         exit(cli_invocation.usage_status);
     }
 
-    /* With --json, that path leads to standard error, which may be a log. */
+    /* With --json, /dev/stdout leads to standard error, which may be a log, so refuse it. */
     const struct km_option *out = km_options_find(options, "--out");
     const char *path = out ? *(const char **)out->target : NULL;
     if (cli_options.is_json && path && strcmp(path, "/dev/stdout") == 0)

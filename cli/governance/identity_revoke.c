@@ -37,8 +37,8 @@ static enum cli_exit revoke_server(const struct revoke_options *opt, const char 
     return cluster_confirm_and_remove(&selector, timeout_s);
 }
 
-/* The revocation does not depend on the list, which the policy may withhold. Returns whether it was
- * shown. */
+/* Lists the identity's keys, and exits unless the user confirms. Returns false if they could not be
+ * listed: the policy may forbid that, which must not prevent the revocation. */
 static bool show_and_confirm(const struct revoke_options *opt)
 {
     size_t n = 0;

@@ -117,6 +117,8 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
                        reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY;
     if (is_answered) {
         decode_survey(reply->hsm_survey, conf->name, ret);
+
+        /* A server lists its own HSM too, so one that lists only its peers' has none. */
         ret->needs_restart = is_self && ret->n_peers == reply->hsm_survey->n_hsms;
         accept_revocations(client, reply->hsm_survey);
     }
