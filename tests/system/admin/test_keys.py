@@ -572,11 +572,9 @@ class LastUse(KeyTest):
         wait_until(lambda: self.last_uses()["marker"], "the later use is recorded")
         self.assertEqual(self.last_uses()["key"], first_ms)
 
-        clock.set_offset(2 * HOUR)
+        clock.advance_cluster(2 * HOUR, self.user)
 
         def use_is_recorded():
-            # A new registration advances the cluster time. The old one may expire with the jump.
-            self.user.clone().next_change()
             self.assert_ok(self.user.encrypt(key, GCM))
             return self.last_uses()["key"] > first_ms + HOUR * 1000
 

@@ -138,7 +138,7 @@ class Orphans(ClusterTest):
         self.assert_ok(user.encrypt(kept))  # waits for the HSM
         self.assertIn("see --min-age", self.cluster.run(*remedy, config=self.server.config))
 
-        clock.set_offset(2 * HOUR)
+        clock.advance_cluster(2 * HOUR, user)
         user = user.without_login().login()
         newer = user.generate_aes()
         self.assertIn("destroyed: 1", self.cluster.run(*remedy, config=self.server.config))

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The policy's rate limits, and the maximum age of a login."""
 
-import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -108,38 +107,19 @@ class LoginAge(ClusterTest):
         unlimited = cluster.new_token("unlimited")
         key, other_key = user.generate_aes(), unlimited.generate_aes()
 
-        def cluster_time_s():
-            suspended = cluster.officer(unlimited.token).set_state(
-                "KEY_SUSPENDED", unlimited.clone().generate_aes()
-            )
-            return self.assert_ok(suspended).key_list.keys[0].since_ms / 1000
-
-        def has_time(expected_s):
-            try:
-                return cluster_time_s() > expected_s
-            except AssertionError as error:
-                # The time may jump between a client's registration and its change.
-                self.assertIn("registration expired", str(error))
-                return False
-
-        def advance(hours):
-            clock.set_offset(hours * HOUR)
-            expected_s = time.time() + (hours - 0.5) * HOUR
-            wait_until(lambda: has_time(expected_s), "the cluster has the new time")
-
-        advance(11)
+        clock.advance_cluster(11 * HOUR, unlimited)
         change = {"user_type": ck.CKU_USER, "old_pin": USER_PIN, "new_pin": USER_PIN}
         user.ticket = self.assert_ok(user.clone().call(pin_set=change)).login.ticket
         self.assert_ok(user.encrypt(key))
         application.run("login", "generate")
 
-        advance(13)
+        clock.advance_cluster(13 * HOUR, unlimited)
         self.assert_refused(user.encrypt(key), "USER_NOT_LOGGED_IN", "login_max_age")
         self.assert_ok(unlimited.encrypt(other_key))
         self.assert_ok(user.login().encrypt(key))
         application.run("generate")
 
-        advance(24)
+        clock.advance_cluster(24 * HOUR, unlimited)
         self.assertFalse(application.succeeds("generate"))
         self.assertIn("login_max_age", application.log())
         application.run("login", "generate")
