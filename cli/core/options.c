@@ -12,6 +12,8 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
 #define HELP_WIDTH 78 /* leaves two columns for the backslash of a continued example */
 #define NAME_SIZE 64
@@ -195,6 +197,14 @@ static void list_options(const struct km_option *own, struct km_option ret[KM_OP
         ret[n] = (struct km_option)KM_JSON_OPTION(&cli_options.is_json);
 }
 
+static bool is_standard_output(const char *path)
+{
+    struct stat named, output;
+
+    return stat(path, &named) == 0 && fstat(STDOUT_FILENO, &output) == 0 &&
+           named.st_dev == output.st_dev && named.st_ino == output.st_ino;
+}
+
 void cli_parse(const struct cli_usage *usage)
 {
     struct km_option options[KM_OPTIONS_MAX + 1] = {0};
@@ -226,7 +236,7 @@ void cli_parse(const struct cli_usage *usage)
     /* With --json, /dev/stdout leads to standard error, which may be a log, so refuse it. */
     const struct km_option *out = km_options_find(options, "--out");
     const char *path = out ? *(const char **)out->target : NULL;
-    if (cli_options.is_json && path && strcmp(path, "/dev/stdout") == 0)
+    if (cli_options.is_json && path && is_standard_output(path))
         exit(KM_LOG_FAILURE(CLI_USAGE, "--json needs standard output; give --out another file"));
 
     if (cli_options.is_json)

@@ -373,7 +373,9 @@ class ForScripts(Walk, ClusterTest):
             self.assertEqual(base64.b64decode(result["value_base64"]), value)
             self.assertEqual(result.get("value"), text)
         assert_one_error_with_a_remedy(f"rewrap --json {CLIENT}".split())
-        assert_one_error_with_a_remedy(f"audit export --out /dev/stdout --json {OFFICER}".split())
+        for path in "/dev/stdout", "/dev/fd/1":
+            refused = run(f"audit export --out {path} --json {OFFICER}".split())
+            self.assertIn("give --out another file", refused.stderr)
 
     def backups(self):
         super().backups()
