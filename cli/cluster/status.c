@@ -513,10 +513,9 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
 /* Asks each server about itself, and prints the result. */
 static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
 {
-    struct cluster_report report = {status, calloc(status->n_servers + 1, sizeof(*report.replies))};
+    struct cluster_report report = {status, cli_calloc(status->n_servers, sizeof(*report.replies))};
     struct cli_table *table = cli_table_new("servers", columns, is_json);
 
-    cli_check_allocation(report.replies != NULL);
     for (size_t i = 0; i < status->n_servers; i++) {
         if (status->servers[i]->is_up)
             report.replies[i] = cluster_fetch_server_status(status->servers[i]);

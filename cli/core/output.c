@@ -66,9 +66,8 @@ void cli_json_print(json_t *value)
 
 struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, bool is_json)
 {
-    struct cli_table *table = calloc(1, sizeof(*table));
+    struct cli_table *table = cli_calloc(1, sizeof(*table));
 
-    cli_check_allocation(table != NULL);
     table->name = name;
     table->columns = columns;
 

@@ -8,6 +8,7 @@
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
+#include "common/wire/message.h"
 
 #define KEYS_MAX 16
 
@@ -79,7 +80,7 @@ static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_
     struct km_input_key base = {0};
     struct km_input_key other = {0};
     Kmw__KeyDerive op = KMW__KEY_DERIVE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     bool is_on_token = false;
     CK_RV rv = km_input_key_init(session, base_handle, CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &base);
 
@@ -96,8 +97,6 @@ static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_
         if (other.cached)
             op.mechanism->other = &other.key;
 
-        request.op_case = KMW__REQUEST__OP_KEY_DERIVE;
-        request.key_derive = &op;
         request.export_id = km_session_export_id(session); /* the result may reveal the key */
         rv = km_key_creation_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n,
                                   d->handles);

@@ -143,7 +143,7 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     KM_SESSION(session, hSession);
     struct km_input_key kem_key = {0};
     Kmw__KeyDecapsulate op = KMW__KEY_DECAPSULATE__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     const struct km_mech *mech = NULL;
     bool is_on_token = false;
     CK_RV rv;
@@ -161,8 +161,6 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     if (rv == CKR_OK) {
         op.private_key = &kem_key.key;
         op.ciphertext = km_bytes(pCiphertext, ulCiphertextLen);
-        request.op_case = KMW__REQUEST__OP_KEY_DECAPSULATE;
-        request.key_decapsulate = &op;
         rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
                                   1, &phKey);
     }

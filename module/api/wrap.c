@@ -227,7 +227,7 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     struct km_input_key wrapping_key = {0};
     struct wrap_param w = {0};
     Kmw__KeyUnwrap op = KMW__KEY_UNWRAP__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
     const struct km_mech *mech = NULL;
     bool is_on_token = false;
     CK_RV rv;
@@ -250,8 +250,6 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
         op.unwrapping_key = &wrapping_key.key;
         op.mechanism = w.param;
         op.wrapped = km_bytes(wrapped, wrapped_size);
-        request.op_case = KMW__REQUEST__OP_KEY_UNWRAP;
-        request.key_unwrap = &op;
         rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
                                   1, &ret);
     }

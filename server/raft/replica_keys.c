@@ -183,15 +183,13 @@ static void on_recorded(void *arg, enum km_err err, uint64_t index, const Kml__R
 
 static bool revoke_if_removed(struct km_replica *replica, const Kml__ServerRecord *record)
 {
-    Kml__Command command = KML__COMMAND__INIT;
     Kml__ServerRevoke body = KML__SERVER_REVOKE__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     if (record->id == 0 || record->is_removed || km_replica_is_member(replica, record->id))
         return false;
 
     body.id = record->id;
-    command.body_case = KML__COMMAND__BODY_SERVER_REVOKE;
-    command.server_revoke = &body;
     km_proposals_submit(replica, &command, on_recorded);
     return true;
 }
@@ -199,8 +197,8 @@ static bool revoke_if_removed(struct km_replica *replica, const Kml__ServerRecor
 static bool bind_if_changed(struct km_replica *replica, const struct raft_server *server)
 {
     const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, server->id);
-    Kml__Command command = KML__COMMAND__INIT;
     Kml__ServerBind body = KML__SERVER_BIND__INIT;
+    Kml__Command command = km_command_of(&body.base);
     struct km_member member;
     struct km_link_keys keys;
 
@@ -221,8 +219,6 @@ static bool bind_if_changed(struct km_replica *replica, const struct raft_server
     body.id = server->id;
     body.name = member.name;
     body.address = server->address;
-    command.body_case = KML__COMMAND__BODY_SERVER_BIND;
-    command.server_bind = &body;
     km_proposals_submit(replica, &command, on_recorded);
     return true;
 }

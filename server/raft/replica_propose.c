@@ -301,27 +301,23 @@ void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_p
 
 void km_proposals_set_initial_level(struct km_replica *replica)
 {
-    Kml__Command command = KML__COMMAND__INIT;
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.level = KM_FEATURE_LEVEL;
-    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
-    command.feature_level = &body;
     km_proposals_submit(replica, &command, NULL);
 }
 
 void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb)
 {
-    Kml__Command command = KML__COMMAND__INIT;
     Kml__HistoryBegin body = KML__HISTORY_BEGIN__INIT;
+    Kml__Command command = km_command_of(&body.base);
     uint64_t id[KM_HISTORY_LEN / sizeof(uint64_t)];
 
     for (size_t i = 0; i < KM_COUNT(id); i++)
         id[i] = replica->platform->random(replica->platform);
 
     body.history = km_bytes(id, sizeof(id));
-    command.body_case = KML__COMMAND__BODY_HISTORY_BEGIN;
-    command.history_begin = &body;
     km_proposals_submit(replica, &command, cb);
 }
 

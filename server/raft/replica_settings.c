@@ -128,14 +128,12 @@ bool km_replica_lease_wait_is_over(const struct km_replica *replica,
 
 void km_settings_submit_initial(struct km_replica *replica)
 {
-    Kml__Command command = KML__COMMAND__INIT;
     Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.is_initial = true;
     body.election_ms = replica->conf.initial_election_ms;
     body.lease_ms = km_recommended_lease_ms(body.election_ms);
-    command.body_case = KML__COMMAND__BODY_SETTINGS_CHANGE;
-    command.settings_change = &body;
     km_proposals_submit(replica, &command, NULL);
 }
 
@@ -154,24 +152,20 @@ static uint64_t newly_expired_server(const struct km_replica *replica)
 
 static void submit_expired(struct km_replica *replica, uint64_t id)
 {
-    Kml__Command command = KML__COMMAND__INIT;
     Kml__ServerRevoke body = KML__SERVER_REVOKE__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.id = id;
     body.has_lease_expired = true;
-    command.body_case = KML__COMMAND__BODY_SERVER_REVOKE;
-    command.server_revoke = &body;
     km_proposals_submit(replica, &command, NULL);
 }
 
 static void submit_settled(struct km_replica *replica)
 {
-    Kml__Command command = KML__COMMAND__INIT;
     Kml__LeaseSettled body = KML__LEASE_SETTLED__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     body.index = replica->settings_index;
-    command.body_case = KML__COMMAND__BODY_LEASE_SETTLED;
-    command.lease_settled = &body;
     km_proposals_submit(replica, &command, NULL);
 }
 

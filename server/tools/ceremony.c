@@ -19,6 +19,7 @@
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/service/state/peer_hsm_check.h"
 #include "common/util/result.h"
+#include "common/wire/message.h"
 
 #include <assert.h>
 #include <ctype.h>
@@ -63,7 +64,7 @@ static Kmw__Reply *request_status(struct work *w)
     const struct km_server_credentials self = {w->conf.cluster, w->conf.certificate, w->conf.key,
                                                w->conf.ca, w->conf.id};
     Kmw__HsmCheck check = KMW__HSM_CHECK__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&check.base);
     Kmw__Reply *reply = NULL;
 
     struct km_client *client =
@@ -73,8 +74,6 @@ static Kmw__Reply *request_status(struct work *w)
         return NULL;
     }
 
-    request.op_case = KMW__REQUEST__OP_HSM_CHECK;
-    request.hsm_check = &check;
     enum km_err err = km_client_call(client, &request, true /* retryable */, &reply);
     km_client_free(client);
     if (!err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK)

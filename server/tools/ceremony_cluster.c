@@ -9,6 +9,7 @@
 #include "common/wire/revocation.h"
 #include "common/wire/sp.h"
 #include "common/util/result.h"
+#include "common/wire/message.h"
 
 #include <inttypes.h>
 #include <netdb.h>
@@ -100,7 +101,7 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
                              struct km_cluster_keysets *ret)
 {
     Kmw__HsmSurvey survey = KMW__HSM_SURVEY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&survey.base);
     Kmw__Reply *reply = NULL;
     bool is_self;
 
@@ -110,8 +111,6 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
         return false;
 
     survey.skips_peers = !with_peers;
-    request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
-    request.hsm_survey = &survey;
 
     bool is_answered = km_client_call(client, &request, true /* retryable */, &reply) == KM_OK &&
                        reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY;
