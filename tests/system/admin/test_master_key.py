@@ -19,6 +19,7 @@ from fixture.master_key import check_value
 WRONG = "master key is not the cluster's"
 REPLACED = "master key was replaced by a rotation"
 HTTP_PORT = 6499
+PIN_ATTEMPTS_MAX = 10
 
 
 class Application:
@@ -235,6 +236,34 @@ class Rotation(MasterKeyTest):
         user = self.app.connect(server)
         self.assert_ok(user.submit(destroy))
         self.assert_refused(user.encrypt(user.import_secret(value)), "KEY_FUNCTION_NOT_PERMITTED")
+
+    def test_wrong_pins_stay_counted_and_a_retry_counts_once_for_each_key(self):
+        self.start(1)
+        user = self.app.user
+        request = user.login_request(b"wrong")
+
+        def assert_counted(count, result="PIN_INCORRECT"):
+            for _ in range(2):  # the second is a retry under the same master key
+                self.assert_refused(user.submit(request), result)
+                (token,) = self.cluster.officer().list_tokens().tokens
+                self.assertEqual([entry.failed for entry in token.pin_failures], [count])
+
+        assert_counted(1)
+        master_key.rotate(self.cluster)
+        assert_counted(2)
+
+        # The attempt id stays the same, which must not make different guesses count as one.
+        for count in range(3, PIN_ATTEMPTS_MAX):
+            request.login.pin = b"guess %d" % count
+            assert_counted(count)
+
+        request.login.pin = b"last guess"
+        assert_counted(PIN_ATTEMPTS_MAX, "PIN_LOCKED")
+
+        master_key.rotate(self.cluster)
+        self.cluster.run("master-key", "retire", "--yes")
+        self.cluster.restart()
+        self.assert_refused(user.clone().try_pin(USER_PIN), "PIN_LOCKED")
 
     def test_a_retired_key_is_neither_needed_nor_accepted(self):
         (server,) = self.start(1)
