@@ -20,6 +20,9 @@
 #define PAUSE_US 2000 /* between a thread's calls; a drill is not a stress test */
 #define PIN_MAX 255
 #define LABEL "keymoot drill"
+#define POLICY_REMEDY                                                                             \
+    "give it a token of its own, where the policy allows it create, modify, export, destroy and " \
+    "sign"
 
 struct worker {
     pthread_t thread;
@@ -162,7 +165,18 @@ static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE se
         rv = load->p11->C_DestroyObject(session, load->object);
     if (rv == CKR_OK)
         rv = load->p11->C_CreateObject(session, t, 5, &load->object);
-    return rv == CKR_OK ? CLI_OK : failed("cannot create the data object '" LABEL "'", rv);
+
+    /* Try each access before the fault: a later refusal would count as an outage or a loss. */
+    if (rv == CKR_OK)
+        rv = load->p11->C_GetAttributeValue(session, load->object, &t[4], 1);
+    if (rv == CKR_OK)
+        rv = load->p11->C_SetAttributeValue(session, load->object, &t[4], 1);
+    if (rv == CKR_OK)
+        return CLI_OK;
+
+    load->p11->C_DestroyObject(session, load->object);
+    return KM_LOG_FAILURE(
+        CLI_FAILED, "drill: the load cannot use its data object (CKR 0x%lx); " POLICY_REMEDY, rv);
 }
 
 enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret)
@@ -178,8 +192,7 @@ enum cli_exit drill_load_start(const struct drill_load_options *options, struct 
 
     if (!load_slot(load->p11, options->token, &load->slot))
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "drill: the identity in --client-config sees no token '%s'; "
-                              "see `keymoot token list`",
+                              "drill: the load's identity sees no token '%s'; " POLICY_REMEDY,
                               options->token);
 
     load->n = options->threads + 1;

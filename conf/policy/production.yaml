@@ -61,6 +61,9 @@ rules:
     from: [198.51.100.0/24]
     hours: Mon-Fri 06-20 UTC
 
+  # The load of `keymoot drill` has a token of its own. It needs export to read back its changes.
+  - {id: drill, who: client/drill, token: drill, allow: [create, modify, export, destroy, sign]}
+
   # An exception has an end date and a reason.
   - id: case-4711
     who: client/forensics

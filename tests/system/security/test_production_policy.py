@@ -1,19 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tries each comment of conf/policy/production.yaml as the identity that it restricts."""
 
-import re
 import secrets
-import time
 
-from fixture import READABLE, SO_PIN, USER_PIN, attribute, ck, is_ok, made, mechanism, wait_until
-from fixture.approval import ApprovalTest, entry
-from fixture.environment import SOURCE
+from fixture import READABLE, USER_PIN, attribute, ck, is_ok, made, mechanism, wait_until
+from fixture.production_case import ProductionCase
 
 from .test_import import CERTIFICATE, PUBLIC_KEY, generate, generate_pair, imports
-
-SAMPLE = (SOURCE / "conf/policy/production.yaml").read_text()
-NETWORKS = {"192.0.2.": "127.0.2.", "198.51.100.": "127.0.100."}
-SOURCES = {"web-1": "127.0.2.7", "settlement": "127.0.100.4"}
 
 CARD = {"LABEL": b"card-1", "ID": b"1"}
 WWW = {"LABEL": b"www"}
@@ -30,40 +23,7 @@ def encrypt(public):
     return result.to_bytes(len(modulus), "big")
 
 
-class ProductionTest(ApprovalTest):
-    def deploy(self, token, owner, in_time=True, hsm=False, audit_quota="50GiB"):
-        """Applies the sample, has an officer create a token, and returns its logged-in owner.
-
-        `in_time` says whether the rules' hours and end dates include the present.
-        """
-        self.start(entry("backup"), hsm=hsm)
-        text = SAMPLE.partition("\ntests:")[0].replace("cluster: prod\n", "")
-        approvers = r"approvers:\n(  .*\n)+"
-        text = re.sub(approvers, re.search(approvers, self.policy)[0], text)
-
-        other_day = time.strftime("%a", time.gmtime(time.time() + 3 * 86400))
-        times = {"Mon-Fri 06-20": "Mon-Sun", "2030-01-15": "2099-01-15"}
-        if not in_time:
-            times = {"Mon-Fri 06-20": other_day, "2030-01-15": "2020-01-15"}
-        for old, new in (NETWORKS | times | {"50GiB": audit_quota}).items():
-            text = text.replace(old, new)
-
-        self.policy = text.encode()
-        self.ana = self.cluster.connect("officer/ana")
-        (self.cluster.directory / "sample.yaml").write_text(text)
-        self.succeeds(
-            "officer/ana", "policy", "apply", "--yes", self.cluster.directory / "sample.yaml"
-        )
-
-        body = {"label": token, "owner": f"client/{owner}", "so_pin": SO_PIN, "user_pin": USER_PIN}
-        self.assert_ok(self.ana.call(token_create=body))
-        (self.token,) = [each for each in self.ana.list_tokens().tokens if each.label == token]
-        self.ana.token = self.token
-        return self.client(owner).login()
-
-    def client(self, name):
-        return self.cluster.connect(f"client/{name}", self.token, source=SOURCES.get(name))
-
+class ProductionTest(ProductionCase):
     def denied(self, *replies):
         for reply in replies:
             self.assertFalse(is_ok(reply))
