@@ -94,6 +94,8 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "unknown command 'pkj'; did you mean \`keymoot pki\`?" pkj init
     expect 2 "did you mean \`keymoot key\`?" help keys
     expect 2 "did you mean \`keymoot key list\`?" key lsit
+    expect 2 "'--pin' is an option" --pin=1234 key list
+    expect 2 "'--pin' is an option" key --pin=1234 list
     expect 2 "did you mean \`keymoot key destroy\`?" key delete www
     expect 2 "did you mean \`keymoot cluster transfer-leader\`?" cluster transfer
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
