@@ -15,7 +15,7 @@ DATA_PATHS = ["/api/state", "/api/keys", "/api/violations", "/api/audit"]
 
 class Http(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster(initial_election_ms=100)
+        self.cluster = self.start_cluster()
         self.user = self.cluster.new_token("pay")
         self.user.generate_aes(LABEL=b"card-1")
 

@@ -98,9 +98,8 @@ class LoginAge(ClusterTest):
         cluster = self.start_cluster()
         clock = Clock(cluster.servers[0])
         cluster.restart()
-        may_suspend = "  - {id: suspend, who: officer/*, allow: [suspend]}\n"
         max_age = "tokens: [{token: shared, login_max_age: 12h}]\n"
-        cluster.apply_policy(POLICY + may_suspend + max_age)
+        cluster.apply_policy(POLICY + max_age)
         user = cluster.new_token()
         application = Application(cluster, log_level="warn")
         self.addCleanup(application.close)

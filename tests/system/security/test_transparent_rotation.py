@@ -41,8 +41,7 @@ class TransparentCase(ClusterTest):
     HSM = False
 
     def start(self, token="shared", size=1):
-        settings = {"initial_election_ms": 100} if size == 1 else {}
-        self.cluster = self.start_cluster(size, hsm=self.HSM, policy=POLICY, **settings)
+        self.cluster = self.start_cluster(size, hsm=self.HSM, policy=POLICY)
         self.user = self.cluster.new_token(token)
         self.officer = self.cluster.officer(self.user.token)
         self.key = self.user.generate_aes(LABEL=b"card-data")

@@ -25,7 +25,7 @@ def states_of(client, key):
 
 class VersionStates(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster(initial_election_ms=100)
+        self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()
         self.officer = self.cluster.officer(self.user.token)
 
