@@ -43,9 +43,6 @@ class MonitoringTest(ClusterTest):
 
     def start_with_https(self, size=1, **options):
         """Sets self.cluster, whose servers have an http_address that is not a loopback address."""
-        if size == 1:
-            options["initial_election_ms"] = 100
-
         self.cluster = self.start_cluster(size, **options)
         self.cluster.stop()
         for server in self.cluster.servers:

@@ -20,7 +20,7 @@ DAY_S = 86400
 
 class Metrics(ClusterTest):
     def start(self, **options):
-        self.cluster = self.start_cluster(initial_election_ms=100, **options)
+        self.cluster = self.start_cluster(**options)
         self.auditor = self.cluster.auditor()
 
     def total(self, name, **labels):
