@@ -58,11 +58,18 @@ class RequestId(ClusterTest):
         self.start(3)
         slow_server = next(s for s in self.cluster.servers if s is not self.cluster.leader())
         application = self.start_application(zone=slow_server.name, log_level="debug")
-        application.run("generate-pair", *["sign"] * 20)
+        application.run("generate-pair")
 
-        with slow_server.paused():
-            application.run("sign")
-        self.assertIn("hedging with a second server", application.log())
+        # After a late reply, the module avoids the server or has no idle connection to it. It then
+        # sends the request to another server alone.
+        def signature_is_hedged():
+            application.run(*["sign"] * 20)
+            start = len(application.log())
+            with slow_server.paused():
+                application.run("sign")
+            return "hedging with a second server" in application.log()[start:]
+
+        wait_until(signature_is_hedged, "the module sends a request to two servers")
 
         def servers_of_last_signature():
             records = self.auditor.search("--identity", "client/app")
