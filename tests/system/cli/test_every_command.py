@@ -107,6 +107,10 @@ class Walk:
         self.host = self.cluster.servers[0].address[0]
         self.walked = {"hsm check"}  # it is slow, so tests/system/hsm/test_check.py checks it
 
+        # A server answers before its HSM has started and the first key set is in the log.
+        for server in self.cluster.servers:
+            keyset.wait_for_status(self.cluster, server, "up")
+
         self.step(f"hsm reset --dry-run {OPERATOR}", "key_sets dry_run=true")
         self.certificates()
         self.applications()
