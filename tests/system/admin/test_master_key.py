@@ -99,6 +99,10 @@ class MasterKeyTest(ClusterTest):
         return key
 
     def assert_rotated_to(self, key):
+        # `rotate` ends once one server has applied the last step, and `status` may report another
+        # server's state. A read makes each of them catch up with the leader.
+        self.wait_until_serving(*(server for server in self.cluster.servers if server.process))
+
         status = master_key.status(self.cluster)
         self.assertEqual(status["master_key"], check_value(key).hex())
         self.assertFalse(status["resealing"])
