@@ -12,7 +12,7 @@ from fixture.backup import restore, take_backup, verify
 from fixture.client import P256_OID
 from fixture.environment import LEAKING_HSM
 from fixture.hsm_objects import Hsm, adopt, adopt_new_key, remove_orphans, try_adopt
-from fixture.keyset import retire, rotate
+from fixture.keyset import retire, rotate, wait_for_status
 from fixture.remedy import advised
 from fixture.rotation import new_version
 
@@ -39,6 +39,8 @@ def private_key(user, label):
 class Adopt(ClusterTest):
     def start(self, size=1, mode="wrap"):
         cluster = self.start_cluster(size, hsm=True, hsm_settings=f"min_hsms = 1\nmode = {mode}")
+        for server in cluster.servers:
+            wait_for_status(cluster, server, "up")
         return cluster, cluster.new_token(), Hsm(cluster.servers[0])
 
     def assert_signs(self, user, key, mech=mechanism("ECDSA")):

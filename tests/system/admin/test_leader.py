@@ -75,11 +75,16 @@ class PreferredZone(LeaderTest):
         records = self.cluster.final_audit_records("cluster.transfer-leader")
         self.assertIn("system", [record["identity"] for record in records])
 
+    def change_role(self, verb, member):
+        self.cluster.run("cluster", verb, "--id", str(member.id))
+        for server in self.cluster.servers:
+            self.cluster.operator(server=server).list_tokens()  # a read makes it catch up
+
     def test_a_server_that_cannot_serve_does_not_take_over(self):
         preferred, _ = self.followers
-        self.cluster.run("cluster", "demote", "--id", str(preferred.id))
+        self.change_role("demote", preferred)
         self.assert_exits(self.prefer(preferred.name), 4, "no voter is in zone")
-        self.cluster.run("cluster", "promote", "--id", str(preferred.id))
+        self.change_role("promote", preferred)
 
         preferred.stop()
         self.assert_exits(self.prefer(preferred.name), 0, "preferred leader zone")
