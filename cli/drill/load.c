@@ -68,24 +68,6 @@ bool load_slot(CK_FUNCTION_LIST *p11, const char *label, CK_SLOT_ID *ret)
     return false;
 }
 
-CK_RV load_find(CK_FUNCTION_LIST *p11, CK_SESSION_HANDLE session, const char *label,
-                CK_OBJECT_HANDLE *ret, CK_ULONG *ret_n)
-{
-    CK_ATTRIBUTE wanted = {CKA_LABEL, (void *)label, strlen(label)};
-    CK_OBJECT_HANDLE found[2];
-    CK_RV rv = p11->C_FindObjectsInit(session, &wanted, 1);
-
-    if (rv != CKR_OK)
-        return rv;
-
-    *ret_n = 0;
-    rv = p11->C_FindObjects(session, found, 2, ret_n);
-    p11->C_FindObjectsFinal(session);
-    if (rv == CKR_OK && *ret_n > 0)
-        *ret = found[0];
-    return rv;
-}
-
 uint64_t load_now_ns(void)
 {
     struct timespec ts;

@@ -23,10 +23,6 @@ enum km_err load_module(const char *path, CK_FUNCTION_LIST **ret,
  * an uninitialized token. Returns false if there is none. */
 bool load_slot(CK_FUNCTION_LIST *p11, const char *label, CK_SLOT_ID *ret);
 
-/* Finds objects with `label`. Returns the first handle and their number, counting at most 2. */
-CK_RV load_find(CK_FUNCTION_LIST *p11, CK_SESSION_HANDLE session, const char *label,
-                CK_OBJECT_HANDLE *ret, CK_ULONG *ret_n);
-
 /* Returns CLOCK_MONOTONIC, which all processes of a machine share. */
 uint64_t load_now_ns(void);
 

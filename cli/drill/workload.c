@@ -143,28 +143,23 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
         }
     }
 
-    km_log(KM_LOG_ERROR, "drill: the token has no private key that signs with ECDSA or RSA; see "
-                         "`keymoot key create --help`");
+    km_log(KM_LOG_ERROR, "drill: the token has no ECDSA or RSA key with which the policy lets the "
+                         "load sign; see `keymoot key create --help`");
     return CLI_FAILED;
 }
 
+/* An existing object with the label may be another drill's or an application's, so it stays. */
 static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE session)
 {
     CK_OBJECT_CLASS class = CKO_DATA;
     CK_BBOOL yes = CK_TRUE;
     uint64_t value = 0;
-    CK_ULONG n = 0;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
                         {CKA_TOKEN, &yes, 1},
                         {CKA_PRIVATE, &yes, 1},
                         {CKA_LABEL, LABEL, strlen(LABEL)},
                         {CKA_VALUE, &value, sizeof(value)}};
-    CK_RV rv = load_find(load->p11, session, LABEL, &load->object, &n);
-
-    if (rv == CKR_OK && n > 0) /* left over from an aborted drill */
-        rv = load->p11->C_DestroyObject(session, load->object);
-    if (rv == CKR_OK)
-        rv = load->p11->C_CreateObject(session, t, 5, &load->object);
+    CK_RV rv = load->p11->C_CreateObject(session, t, 5, &load->object);
 
     /* Try each access before the fault: a later refusal would count as an outage or a loss. */
     if (rv == CKR_OK)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A drill under conf/policy/production.yaml."""
 
-from fixture import USER_PIN, ck
+from fixture import USER_PIN, ck, made
 from fixture.child import MODULE
 from fixture.production_case import ProductionCase
 
@@ -10,6 +10,7 @@ class Drill(ProductionCase):
     def drill(self, token, owner):
         self.owner = self.deploy(token, owner, size=3)
         self.owner.generate_ec({"LABEL": b"load"}, LABEL=b"load")
+        self.namesake = self.owner.generate_aes(LABEL=b"keymoot drill")
         pid_file = self.cluster.directory / "b.pid"
         pid_file.write_text(str(self.cluster.servers[1].process.pid))
         pin_file = self.cluster.directory / "pin"
@@ -24,12 +25,13 @@ class Drill(ProductionCase):
             *("--token", token, "--pin-file", pin_file),
         )
 
-    def test_the_identity_for_drills_has_what_it_needs(self):
+    def test_the_identity_for_drills_has_what_it_needs_and_removes_only_its_own_object(self):
         process = self.drill("drill", "drill")
 
         # The cluster may not notice so short a fault, so look only at the results of the load.
         self.assertRegex(process.stdout, r"Failed calls +met", process.stderr)
         self.assertRegex(process.stdout, r"Lost changes \(RPO\) +met", process.stderr)
+        self.assertEqual(made(self.owner.find(LABEL=b"keymoot drill")).id, self.namesake.id)
 
     def test_a_load_that_cannot_read_its_changes_is_refused_before_the_fault(self):
         process = self.drill("web", "deploy")

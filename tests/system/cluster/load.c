@@ -195,6 +195,25 @@ static void use_key(struct worker *w, unsigned key_slot)
     record_call(w, VERB_use, key_of(key_slot, w->generations[key_slot]), start, 0, rv);
 }
 
+/* Finds objects with `label`. Returns the first handle and their number, counting at most 2. */
+static CK_RV find_by_label(CK_SESSION_HANDLE session, const char *label, CK_OBJECT_HANDLE *ret,
+                           CK_ULONG *ret_n)
+{
+    CK_ATTRIBUTE wanted = {CKA_LABEL, (void *)label, strlen(label)};
+    CK_OBJECT_HANDLE found[2];
+    CK_RV rv = p11->C_FindObjectsInit(session, &wanted, 1);
+
+    if (rv != CKR_OK)
+        return rv;
+
+    *ret_n = 0;
+    rv = p11->C_FindObjects(session, found, 2, ret_n);
+    p11->C_FindObjectsFinal(session);
+    if (rv == CKR_OK && *ret_n > 0)
+        *ret = found[0];
+    return rv;
+}
+
 static CK_ULONG count_key(struct worker *w, uint64_t key, CK_OBJECT_HANDLE *ret)
 {
     char label[32];
@@ -202,7 +221,7 @@ static CK_ULONG count_key(struct worker *w, uint64_t key, CK_OBJECT_HANDLE *ret)
 
     key_label(key, label);
     uint64_t start = load_now_ns();
-    CK_RV rv = load_find(p11, w->session, label, ret, &n);
+    CK_RV rv = find_by_label(w->session, label, ret, &n);
     record_call(w, VERB_count, key, start, n, rv);
     return rv == CKR_OK ? n : 0;
 }
@@ -369,7 +388,7 @@ static void open_session(struct worker *w)
         CK_ULONG n = 0;
         snprintf(label, sizeof(label), "data-%u", i);
         do
-            rv = load_find(p11, w->session, label, &w->data[i], &n);
+            rv = find_by_label(w->session, label, &w->data[i], &n);
         while (is_cluster_busy(rv));
         if (rv != CKR_OK || n != 1)
             die("finding the data objects", rv);
@@ -585,7 +604,7 @@ static int set_up(unsigned process)
                             {CKA_LABEL, name, (CK_ULONG)len},
                             {CKA_VALUE, &value, sizeof(value)},
                             {CKA_PRIVATE, &(CK_BBOOL){CK_FALSE}, 1}};
-        if ((rv = load_find(p11, session, name, &object, &n)) == CKR_OK && n > 0)
+        if ((rv = find_by_label(session, name, &object, &n)) == CKR_OK && n > 0)
             rv = p11->C_SetAttributeValue(session, object, &t[3], 1);
         else if (rv == CKR_OK)
             rv = p11->C_CreateObject(session, t, 5, &object);
