@@ -145,10 +145,9 @@ enum cli_exit cli_fail_unknown(int n, char **words)
     const char *similar = find_similar(group, typed);
     char prefix[32] = "";
 
-    /* An option's value may be a secret, so print only its name. */
     if (typed[0] == '-')
         return KM_LOG_FAILURE(CLI_USAGE, "'%.*s' is an option; put it after the command",
-                              (int)strcspn(typed, "="), typed);
+                              km_option_name_len(typed), typed);
     if (group)
         snprintf(prefix, sizeof(prefix), "%s ", group);
     if (similar)

@@ -91,17 +91,23 @@ bool km_is_typo_of(const char *typed, size_t len, const char *word)
     return len <= 1 && word_len <= 1;
 }
 
+int km_option_name_len(const char *argument)
+{
+    return argument[1] == '-' ? (int)strcspn(argument, "=") : 2;
+}
+
 static enum km_err fail_unknown(const struct km_option *options, const char *argument,
                                 struct km_error *error)
 {
     const char *name = argument + strspn(argument, "-");
+    int len = km_option_name_len(argument);
 
     for (const struct km_option *option = options; option->target; option++)
         if (option->name && km_is_typo_of(name, strcspn(name, "="), option->name))
-            return km_fail(error, KM_ERR_ARG, "unknown option '%s' (did you mean --%s?)", argument,
-                           option->name);
+            return km_fail(error, KM_ERR_ARG, "unknown option '%.*s' (did you mean --%s?)", len,
+                           argument, option->name);
 
-    return km_fail(error, KM_ERR_ARG, "unknown option '%s'", argument);
+    return km_fail(error, KM_ERR_ARG, "unknown option '%.*s'", len, argument);
 }
 
 static enum km_err set_number(const struct km_option *option, const char *value,

@@ -59,4 +59,8 @@ const struct km_option *km_options_operand(const struct km_option *options);
  * three letters, or differ from it by one added, missing or wrong letter, or by one swap. */
 bool km_is_typo_of(const char *typed, size_t len, const char *word);
 
+/* Returns how many bytes of `argument`, which starts with "-", a message may print: at most those
+ * of "--name" or "-n". An attached value may be a secret. */
+int km_option_name_len(const char *argument);
+
 #endif

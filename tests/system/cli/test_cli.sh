@@ -96,6 +96,8 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "did you mean \`keymoot key list\`?" key lsit
     expect 2 "'--pin' is an option" --pin=1234 key list
     expect 2 "'--pin' is an option" key --pin=1234 list
+    expect 2 "unknown option '--pin'" key list --pin=1234
+    expect 2 "unknown option '-p'" key list -p1234
     expect 2 "did you mean \`keymoot key destroy\`?" key delete www
     expect 2 "did you mean \`keymoot cluster transfer-leader\`?" cluster transfer
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
@@ -134,7 +136,7 @@ an_invalid_command_line_exits_with_2() {
 options_cannot_be_abbreviated() {
     expect 2 "unknown option '--y'" cluster remove --id 3 --y
     expect 2 "unknown option '--forc'" pki init --dir "$pki" --cluster prod --forc
-    expect 2 "unknown option '--di=x'" pki init --di=x --cluster prod
+    expect 2 "unknown option '--di'" pki init --di=x --cluster prod
     keymoot=$bin/keymootd expect 2 "unknown option '--ini'" --config x.conf --ini
     keymoot=$bin/keymootd expect 2 "unknown option '--y'" --recover --config x.conf --y
 }
