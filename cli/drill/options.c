@@ -36,7 +36,7 @@ static void add_rows(struct table *table, const struct km_option *rows)
 static void add_report_options(struct table *table, struct drill_options *opt)
 {
     const struct km_option rows[] = {
-        {"html", KM_OPT_TEXT, &opt->html, "FILE", .help = "also write an HTML report"},
+        {"html", KM_OPT_PATH, &opt->html, "FILE", .help = "also write an HTML report"},
         {0},
     };
 
