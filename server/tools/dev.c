@@ -15,7 +15,6 @@
 #include "server/server.h"
 
 #include <arpa/inet.h>
-#include <dirent.h>
 #include <errno.h>
 #include <libgen.h>
 #include <limits.h>
@@ -56,20 +55,6 @@ static int fail(const char *subject, const char *reason)
 
 /* --- the directory --- */
 
-static bool is_empty(const char *path)
-{
-    DIR *dir = opendir(path);
-    unsigned n = 0;
-
-    if (!dir)
-        return false;
-
-    while (readdir(dir))
-        n++;
-    closedir(dir);
-    return n == 2; /* . and .. */
-}
-
 static int make_dir(struct dev *dev, const char *requested)
 {
     const char *temporary = getenv("TMPDIR");
@@ -79,10 +64,9 @@ static int make_dir(struct dev *dev, const char *requested)
         return mkdtemp(dev->dir) ? 0 : fail(dev->dir, strerror(errno));
     }
 
-    if (mkdir(requested, 0700) && errno != EEXIST)
-        return fail(requested, strerror(errno));
-    if (!is_empty(requested))
-        return fail(requested, "is not empty; a development server needs a new or empty directory");
+    /* The directory is deleted at the end, so refuse one in which someone may be working. */
+    if (mkdir(requested, 0700) != 0)
+        return fail(requested, errno == EEXIST ? "exists; give --dir a new name" : strerror(errno));
 
     char full[PATH_MAX];
     if (!realpath(requested, full) || strlen(full) >= sizeof(dev->dir))
@@ -354,7 +338,6 @@ int km_dev_run(const struct km_dev_options *options)
     km_wipe(dev.pin, sizeof(dev.pin));
     km_wipe(dev.so_pin, sizeof(dev.so_pin));
 
-    /* The directory was empty, so this process created everything in it. */
     if (km_directory_remove(dev.dir, &dev.error) != KM_OK)
         fail("cleanup failed", dev.error.reason);
     return code;

@@ -14,7 +14,7 @@
 #define KM_DEV_PIN_LEN 8
 
 struct km_dev_options {
-    const char *dir; /* new or empty; NULL: a temporary one */
+    const char *dir; /* must not exist; NULL: a temporary one */
     unsigned port;   /* for clients; 0: any free port */
 };
 

@@ -68,6 +68,9 @@ stop TERM
 mkdir "$scratch/full" && touch "$scratch/full/raft.db"
 ! "$build/keymootd" --dev --dir "$scratch/full" >/dev/null 2>&1 || die "it used existing data"
 [ -f "$scratch/full/raft.db" ] || die "it removed existing data"
+rm "$scratch/full/raft.db"
+timeout 20 "$build/keymootd" --dev --dir "$scratch/full" >/dev/null 2>&1 || true
+[ -d "$scratch/full" ] || die "it removed a directory that it did not create"
 ! "$build/keymootd" --dev --config "$conf" >/dev/null 2>&1 || die "it accepted --config"
 ! "$build/keymootd" --dev --init --join >/dev/null 2>&1 || die "it accepted --join"
 start --dir "$scratch/new"
