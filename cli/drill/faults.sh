@@ -119,7 +119,8 @@ as_owner() {
 }
 
 # Takes NAME CERTIFICATE KEY. The originals are only renamed, and only once both new files are
-# complete. FILE.expired stays as a second link, so that the undo replaces only the drill's files.
+# complete. FILE.keymoot-drill stays as a second link, so that the undo replaces only the
+# drill's files.
 owner_swap_files() {
     for file in "$1.crt.kept" "$1.key.kept"; do
         if [ -e "$file" ]; then
@@ -128,16 +129,16 @@ owner_swap_files() {
         fi
     done
 
-    rm -f "$1.crt.expired" "$1.key.expired"
-    echo "$2" >"$1.crt.expired"
-    echo "$3" >"$1.key.expired"
+    rm -f "$1.crt.keymoot-drill" "$1.key.keymoot-drill"
+    echo "$2" >"$1.crt.keymoot-drill"
+    echo "$3" >"$1.key.keymoot-drill"
     for file in "$1.crt" "$1.key"; do
-        cp -p --attributes-only "$file" "$file.expired"
+        cp -p --attributes-only "$file" "$file.keymoot-drill"
     done
 
     for file in "$1.crt" "$1.key"; do
         mv -T "$file" "$file.kept"
-        ln -T "$file.expired" "$file"
+        ln -T "$file.keymoot-drill" "$file"
     done
 }
 
@@ -145,10 +146,11 @@ owner_swap_files() {
 owner_restore_files() {
     for file in "$1.crt" "$1.key"; do
         # shellcheck disable=SC3013 # dash has -ef, and so has POSIX.1-2024
-        if [ -e "$file.kept" ] && { [ ! -e "$file" ] || [ "$file" -ef "$file.expired" ]; }; then
+        if [ -e "$file.kept" ] &&
+            { [ ! -e "$file" ] || [ "$file" -ef "$file.keymoot-drill" ]; }; then
             mv -T "$file.kept" "$file"
         fi
-        rm -f "$file.expired"
+        rm -f "$file.keymoot-drill"
     done
 }
 
