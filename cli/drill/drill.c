@@ -50,7 +50,7 @@ static void on_signal(int number)
  * before the fault is undone. */
 static void catch_signals(void)
 {
-    static const int numbers[] = {SIGINT, SIGTERM, SIGHUP, SIGPIPE};
+    static const int numbers[] = {SIGINT, SIGQUIT, SIGTERM, SIGHUP, SIGPIPE};
 
     for (size_t i = 0; i < KM_COUNT(numbers); i++)
         sigaction(numbers[i], &(struct sigaction){.sa_handler = on_signal}, NULL);

@@ -11,7 +11,7 @@
 
 #include <signal.h>
 
-/* The number of SIGINT, SIGTERM and SIGHUP signals since the drill was confirmed. */
+/* The number of SIGINT, SIGQUIT, SIGTERM and SIGHUP signals since the drill was confirmed. */
 extern volatile sig_atomic_t drill_interrupts;
 
 enum drill_target {

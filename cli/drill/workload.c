@@ -239,7 +239,8 @@ void drill_load_stop(struct drill_load *load)
                "drill: cannot read the data object (CKR 0x%lx); its changes count as lost", rv);
 
     load->lost = value < load->acked ? (unsigned long)(load->acked - value) : 0;
-    load->p11->C_DestroyObject(session, load->object);
+    if (load->p11->C_DestroyObject(session, load->object) != CKR_OK)
+        km_log(KM_LOG_WARN, "drill: the data object '" LABEL "' stays in the token");
 }
 
 void drill_load_free(struct drill_load *load)
