@@ -146,8 +146,9 @@ enum cli_exit cli_fail_unknown(int n, char **words)
     char prefix[32] = "";
 
     if (typed[0] == '-')
-        return KM_LOG_FAILURE(CLI_USAGE, "'%.*s' is an option; put it after the command",
-                              km_option_name_len(typed), typed);
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "'%.*s' is an option; put it after the command, or see `keymoot --help`",
+            km_option_name_len(typed), typed);
     if (group)
         snprintf(prefix, sizeof(prefix), "%s ", group);
     if (similar)
