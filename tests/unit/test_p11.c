@@ -834,7 +834,13 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
     check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
     assert_int_equal(km_hsm_check_key(other, &private, &error),
                      KM_BE_RETRY_OTHER); /* not cloned yet */
-    snprintf(command, sizeof(command), "cp -r %s/tokens %s/", first.dir, second.dir);
+
+    /* A health check may read the token meanwhile, so add only complete files. The generation
+     * comes last, because SoftHSMv2 looks for new objects only when that changes. */
+    snprintf(command, sizeof(command),
+             "cd %s && cp -r %s/tokens new && rm new/*/token.* && "
+             "mv new/*/*.lock new/*/*.object new/*/generation tokens/*/",
+             second.dir, first.dir);
     assert_int_equal(system(command), 0);
     assert_int_equal(km_hsm_check_key(other, &private, &error), KM_BE_OK);
     assert_int_equal(km_hsm_destroy(other, &private, &error), KM_BE_OK);
