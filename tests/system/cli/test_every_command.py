@@ -54,6 +54,7 @@ def assert_one_error_with_a_remedy(words):
     is_one_line = re.fullmatch(r"keymoot.*: .+; .+\n", process.stderr)
     if process.returncode <= 0 or process.stdout or not is_one_line:
         raise AssertionError(f"status {process.returncode}: {process.stdout}{process.stderr}")
+    return process.stderr
 
 
 def test_a_usage_error_is_one_line_with_a_remedy():
@@ -378,8 +379,8 @@ class ForScripts(Walk, ClusterTest):
             self.assertEqual(result.get("value"), text)
         assert_one_error_with_a_remedy(f"rewrap --json {CLIENT}".split())
         for path in "/dev/stdout", "/dev/fd/1":
-            refused = run(f"audit export --out {path} --json {OFFICER}".split())
-            self.assertIn("give --out another file", refused.stderr)
+            words = f"audit export --out {path} --json {OFFICER}".split()
+            self.assertIn("give --out another file", assert_one_error_with_a_remedy(words))
 
     def backups(self):
         super().backups()
