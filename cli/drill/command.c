@@ -23,7 +23,7 @@
 #define TIMED_OUT (-2)
 
 /* An interrupted command could leave a fault half injected or half undone. */
-#define IGNORE_INTERRUPTS "trap '' INT HUP; "
+#define IGNORE_INTERRUPTS "trap '' INT QUIT HUP; "
 
 /* --- the expired certificate --- */
 
