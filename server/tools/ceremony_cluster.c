@@ -117,7 +117,7 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
     if (is_answered) {
         decode_survey(reply->hsm_survey, conf->name, ret);
 
-        /* A server lists its own HSM too, so one that lists only its peers' has none. */
+        /* If the local server reports only its peers' HSMs, it was started without [hsm]. */
         ret->needs_restart = is_self && ret->n_peers == reply->hsm_survey->n_hsms;
         accept_revocations(client, reply->hsm_survey);
     }
