@@ -306,6 +306,19 @@ static int run_shell(const char *line, unsigned timeout_s)
     return wait_for_command(pid, timeout_s);
 }
 
+/* A SIGTERM to the process group ends the command too. It cannot ignore that signal, because a
+ * server that it starts would inherit the setting, so an interrupted undo is repeated. */
+static int run_undo(const char *line, unsigned timeout_s)
+{
+    for (;;) {
+        int interrupts = drill_interrupts;
+        int status = run_shell(line, timeout_s);
+
+        if (status == 0 || status == TIMED_OUT || drill_interrupts == interrupts)
+            return status;
+    }
+}
+
 static bool run_on_target(const struct drill_fault *fault, size_t i, const char *function)
 {
     const char *name = fault->targets[i]->name;
@@ -318,7 +331,9 @@ static bool run_on_target(const struct drill_fault *fault, size_t i, const char 
     write_command(out, fault, i, function, false /* is_preview */);
     cli_check_allocation(!ferror(out) && fclose(out) == 0);
 
-    int status = run_shell(line, fault->options->timeout_s);
+    int status = strcmp(function, fault->drill->undo) == 0
+                     ? run_undo(line, fault->options->timeout_s)
+                     : run_shell(line, fault->options->timeout_s);
     if (status == TIMED_OUT)
         km_log(KM_LOG_ERROR,
                "drill: command for server %s did not end within %u s (--timeout):", name,

@@ -218,7 +218,9 @@ static bool inject_and_undo(struct run *run)
     result->undo_ns = load_now_ns();
 
     const char *outcome = "noticed and ended";
-    if (!is_injected)
+    if (!is_injected && !is_undone)
+        outcome = "the command that injects it failed, and so did the one that ends it";
+    else if (!is_injected)
         outcome = "the command that injects it failed";
     else if (!is_undone)
         outcome = "the command that ends it failed";

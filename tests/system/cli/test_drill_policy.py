@@ -1,13 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
 """A drill under conf/policy/production.yaml."""
 
+import os
+import signal
+import subprocess
+
 from fixture import USER_PIN, ck, made
 from fixture.child import MODULE
+from fixture.environment import BUILD, TIMEOUT_S
 from fixture.production_case import ProductionCase
+
+# A prefix for --run. The first attempt to end the fault signals the drill's process group.
+INTERRUPT_UNDO = """
+case $1 in *CONT*) mkdir "$0.term" && kill -QUIT 0 && touch "$0.survived" && kill -TERM 0 ;; esac
+sh -c "$1"
+"""
 
 
 class Drill(ProductionCase):
-    def drill(self, token, owner):
+    def drill(self, token, owner, prefix='sh -c "$1"'):
         self.owner = self.deploy(token, owner, size=3)
         self.owner.generate_ec({"LABEL": b"load"}, LABEL=b"load")
         self.namesake = self.owner.generate_aes(LABEL=b"keymoot drill")
@@ -17,13 +28,35 @@ class Drill(ProductionCase):
         pin_file.touch(0o600)
         pin_file.write_bytes(USER_PIN)
 
-        return self.cluster.keymoot(
+        self.prefix = self.cluster.directory / "run"
+        self.prefix.write_text(prefix)
+
+        command = [
+            BUILD / "keymoot",
             *"drill pause-server b --seconds 1 --use-ms 60000 --change-ms 60000 --yes".split(),
-            *("--run", "sh -c", "--pid-file", pid_file),
+            *("--run", f"sh {self.prefix}", "--pid-file", pid_file),
+            *("--config", self.cluster.directory / "operator.conf"),
             *("--module", MODULE),
             *("--client-config", self.cluster.config(f"client/{owner}")),
             *("--token", token, "--pin-file", pin_file),
+        ]
+        return subprocess.run(
+            command,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            start_new_session=True,
+            preexec_fn=lambda: signal.signal(signal.SIGQUIT, signal.SIG_DFL),
         )
+
+    def test_a_signal_to_the_process_group_does_not_leave_the_fault_in_place(self):
+        process = self.drill("drill", "drill", INTERRUPT_UNDO)
+        pid = self.cluster.servers[1].process.pid
+        self.addCleanup(os.kill, pid, signal.SIGCONT)
+
+        self.assertTrue(self.prefix.with_suffix(".survived").exists(), process.stderr)
+        with open(f"/proc/{pid}/status") as status:
+            self.assertNotIn("(stopped)", status.read(), process.stderr)
 
     def test_the_identity_for_drills_has_what_it_needs_and_removes_only_its_own_object(self):
         process = self.drill("drill", "drill")
