@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymoot-pkcs11.so. It starts no threads and needs no shared library except libc.
 pkglib_LTLIBRARIES += keymoot-pkcs11.la
-keymoot_pkcs11_la_SOURCES =
+keymoot_pkcs11_la_SOURCES = module/core/allocator.c
 keymoot_pkcs11_la_LIBADD = module/libkmmodule.la common/libkmcommon.la $(MODULE_LIBS)
 # --exclude-libs names the archives: ALL would also hide the C_* functions in libkmmodule.
 keymoot_pkcs11_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared \
+	-Wl,--wrap=protobuf_c_message_unpack,--wrap=protobuf_c_message_free_unpacked \
 	-Wl,--version-script=$(top_srcdir)/module/keymoot-pkcs11.map \
 	-Wl,--exclude-libs,libssl.a:libcrypto.a:libprotobuf-c.a -Wl,-z,nodelete -Wl,-z,defs
 keymoot_pkcs11_la_DEPENDENCIES = module/libkmmodule.la common/libkmcommon.la \
