@@ -34,9 +34,13 @@ void km_secret_allow_unlocked(void)
     allows_unlocked = true;
 }
 
+/* Replaces the pages by new, locked ones. mlock is avoided because the seccomp filter of an
+ * application that never calls it may end the process. The same limit applies to both. */
 static bool lock_pages(void *data, size_t len)
 {
-    if (mlock(data, len) == 0)
+    int flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED | MAP_LOCKED;
+
+    if (mmap(data, len, PROT_READ | PROT_WRITE, flags, -1, 0) != MAP_FAILED)
         return true;
 
     if (allows_unlocked && !atomic_exchange(&has_warned, true))
@@ -60,8 +64,8 @@ enum km_err km_secret_new(struct km_secret *secret, size_t len)
         return KM_ERR_NOMEM;
 
     uint8_t *data = map + page;
-    if (mprotect(data, cap, PROT_READ | PROT_WRITE) != 0 ||
-        madvise(data, cap, MADV_DONTDUMP) != 0 || !lock_pages(data, cap)) {
+    if (mprotect(data, cap, PROT_READ | PROT_WRITE) != 0 || !lock_pages(data, cap) ||
+        madvise(data, cap, MADV_DONTDUMP) != 0) {
         munmap(map, cap + 2 * page);
         return KM_ERR_NOMEM;
     }

@@ -4,11 +4,26 @@
 import os
 import re
 import shutil
+import subprocess
+from unittest import mock
 
 import pytest
 
 from fixture import ClusterTest
 from fixture.application import Application
+from fixture.child import MODULE
+
+# The groups that hardened units remove from @system-service.
+FORBIDDEN = "@memlock @privileged @resources @ipc @aio @keyring @chown @setuid @sync @timer"
+
+
+def system_calls(groups):
+    """Expands systemd's groups of system calls."""
+    text = subprocess.check_output(["systemd-analyze", "syscall-filter", *groups], text=True)
+    names = set(re.findall(r"(?m)^ +(\w+)$", text))
+    if nested := re.findall(r"(?m)^ +(@\S+)$", text):
+        names |= system_calls(nested)
+    return names
 
 
 class HostProcess(ClusterTest):
@@ -21,6 +36,34 @@ class HostProcess(ClusterTest):
         self.addCleanup(application.close)
         application.run("login", "generate")
         return application
+
+    def load_and_work(self, application, flag=""):
+        """Loads a new copy of the module, which must resolve the server's name."""
+        config = application.config.read_text()
+        application.config.write_text(config.replace("127.0.0.1", "localhost"))
+        copy = shutil.copy(MODULE, self.cluster.directory)
+
+        application.run(f"load {copy} {flag}", "login", "generate-pair", "sign", "copy-public-keys")
+        application.config.write_text(config)
+        application.run("reinitialize", "login", "child-login")
+
+    @pytest.mark.no_sanitizer
+    def test_it_works_with_another_allocator_and_deep_binding(self):
+        with mock.patch.dict(os.environ, LD_PRELOAD="libjemalloc.so.2 libprotobuf-c.so.1"):
+            application = self.start_application()
+
+        application.run("has-symbol mallctl")
+        self.load_and_work(application, "RTLD_DEEPBIND")
+
+    @pytest.mark.no_sanitizer
+    @pytest.mark.program("systemd-analyze")
+    def test_it_works_and_locks_memory_under_a_system_call_filter(self):
+        allowed = system_calls(["@system-service"]) - system_calls(FORBIDDEN.split())
+        application = self.start_application()
+        application.run(f"allow-only {' '.join(allowed)}")
+
+        self.load_and_work(application)
+        self.assertNotIn("cannot lock memory", application.log())
 
     def test_reused_descriptor_numbers_are_left_alone(self):
         for before in ([], ["continue-in-child"]):
