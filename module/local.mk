@@ -39,6 +39,7 @@ module_libkmmodule_la_SOURCES = \
 	module/api/sign.c \
 	module/api/sign.h \
 	module/api/slot.c \
+	module/api/slot.h \
 	module/api/state.c \
 	module/api/text.h \
 	module/api/token.c \

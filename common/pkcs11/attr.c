@@ -291,12 +291,12 @@ static uint8_t *allocate_value(ProtobufCBinaryData *value, size_t len)
 
 static CK_RV bool_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
 {
-    if (in->ulValueLen != sizeof(CK_BBOOL) || *(const CK_BBOOL *)in->pValue > 1)
+    if (in->ulValueLen != sizeof(CK_BBOOL))
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (!allocate_value(value, 1))
         return CKR_HOST_MEMORY;
 
-    value->data[0] = *(const CK_BBOOL *)in->pValue;
+    value->data[0] = *(const CK_BBOOL *)in->pValue != CK_FALSE;
     return CKR_OK;
 }
 
@@ -352,6 +352,15 @@ static CK_RV bytes_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
     return CKR_OK;
 }
 
+/* Before version 2.20 defined the empty date, applications wrote it as zeros. */
+static bool is_zero_date(const ProtobufCBinaryData *date)
+{
+    static const CK_DATE zero;
+
+    return date->len == sizeof(zero) && (memcmp(date->data, &zero, sizeof(zero)) == 0 ||
+                                         memcmp(date->data, "00000000", sizeof(zero)) == 0);
+}
+
 static CK_RV attr_from_ck(const CK_ATTRIBUTE *in, int depth, Kmw__Attr *out)
 {
     CK_RV rv = CKR_OK;
@@ -377,6 +386,10 @@ static CK_RV attr_from_ck(const CK_ATTRIBUTE *in, int depth, Kmw__Attr *out)
         rv = nested_from_ck(in, depth, &out->value);
         break;
     case KM_ATTR_DATE:
+        rv = bytes_from_ck(in, &out->value);
+        if (is_zero_date(&out->value))
+            out->value.len = 0;
+        break;
     case KM_ATTR_BYTES:
         rv = bytes_from_ck(in, &out->value);
         break;

@@ -18,6 +18,7 @@
 #include "module/api/guard.h"
 #include "module/api/login.h"
 #include "module/core/fixed_object.h"
+#include "module/core/new_template.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
 
@@ -119,9 +120,10 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
 
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);
-    rv = CKR_KEY_INDIGESTIBLE;
     if (cached->class == CKO_SECRET_KEY && !is_sensitive_key(cached))
         rv = km_remote_get_secrets(session, cached, &reply);
+    else
+        rv = KM_REFUSAL(CKR_KEY_INDIGESTIBLE, "C_DigestKey needs a secret key that is readable");
 
     km_cached_object_unref(cached);
     KM_TRY(rv);
@@ -270,6 +272,9 @@ static CK_RV set(struct km_session *session, CK_OBJECT_HANDLE handle,
 
     KM_REQUIRE(!km_is_fixed_object(cached), CKR_ACTION_PROHIBITED);
     KM_TRY(km_session_check_writable(session, cached->is_token));
+    if (template->n_attrs == 0)
+        return CKR_OK;
+
     KM_TRY(cached->is_token || (has_secret && !cached->is_alias)
                ? set_remote(session, cached, template, &changed)
                : set_local(session, cached, template, &changed));
@@ -291,10 +296,10 @@ CK_RV C_SetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
     Kmw__Template *template;
     CK_RV rv;
 
-    KM_REQUIRE(pTemplate && ulCount > 0, CKR_ARGUMENTS_BAD);
+    KM_REQUIRE(pTemplate, CKR_ARGUMENTS_BAD);
     KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
                                 &cached));
-    rv = km_template_from_ck(pTemplate, ulCount, &template, NULL);
+    rv = km_template_read(pTemplate, ulCount, &template);
     if (rv == CKR_OK) {
         rv = set(session, hObject, cached, template);
         kmw__template__free_unpacked(template, NULL);

@@ -117,7 +117,7 @@ CK_RV C_DeriveKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJEC
     struct derivation d = {.mechanism = pMechanism};
     CK_RV rv;
 
-    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_DERIVE, &d.mech));
+    KM_TRY(km_mechanism_find(pMechanism, CKF_DERIVE, &d.mech));
 
     /* This validates the parameter, so it must precede every other access to it. */
     KM_TRY(km_mechanism_read(d.mech, pMechanism, &d.param));

@@ -38,9 +38,9 @@ CK_RV C_Digest(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen
                CK_BYTE_PTR pDigest, CK_ULONG_PTR pulDigestLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_DIGEST);
-    CK_RV rv = CKR_OPERATION_NOT_INITIALIZED;
+    CK_RV rv = km_operation_check_single_part(op);
 
-    if (!op->is_multipart)
+    if (rv == CKR_OK)
         rv = finish(op, pData, ulDataLen, pDigest, pulDigestLen);
     return km_operation_complete_call(op, rv, !pDigest);
 }

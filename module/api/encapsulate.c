@@ -110,7 +110,7 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     CK_RV rv;
 
     KM_REQUIRE(pulCiphertextLen && (pTemplate || ulAttributeCount == 0), CKR_ARGUMENTS_BAD);
-    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_ENCAPSULATE, &mech));
+    KM_TRY(km_mechanism_find(pMechanism, CKF_ENCAPSULATE, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &param));
     rv = km_input_key_init(session, hPublicKey, CKR_KEY_HANDLE_INVALID, CKA_ENCAPSULATE, &kem_key);
     if (rv == CKR_OK && (!pCiphertext || *pulCiphertextLen < ciphertext_len(kem_key.cached))) {
@@ -149,7 +149,7 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     CK_RV rv;
 
     KM_REQUIRE(phKey && pCiphertext && (pTemplate || ulAttributeCount == 0), CKR_ARGUMENTS_BAD);
-    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_DECAPSULATE, &mech));
+    KM_TRY(km_mechanism_find(pMechanism, CKF_DECAPSULATE, &mech));
     KM_REQUIRE(ulCiphertextLen <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
     rv = km_input_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE,

@@ -11,6 +11,7 @@
 #include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
 #include "module/core/fixed_object.h"
+#include "module/core/new_template.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
 
@@ -74,7 +75,7 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
     bool is_on_token;
     CK_RV rv;
 
-    rv = km_template_from_ck(attrs, n, &find->template, NULL);
+    rv = km_template_read(attrs, n, &find->template);
     if (rv != CKR_OK)
         return rv;
 

@@ -8,6 +8,7 @@
 
 #include "common/util/array.h"
 #include "module/api/guard.h"
+#include "module/api/slot.h"
 #include "module/api/text.h"
 
 #include <stdlib.h>
@@ -27,14 +28,16 @@ static CK_RV get_info_3_0(CK_INFO *info)
 }
 
 /* The lists are initialized by position, in the order of cryptoki_funcs.def, so a macro can
- * substitute each version's C_GetInfo. */
+ * substitute a version's own function. */
 #define C_GetInfo get_info_2_40
+#define C_GetMechanismList km_get_mechanism_list_2_40
 static const CK_FUNCTION_LIST functions = {
     {2, 40},
 #define KM_FUNC(name, args) name,
 #include "common/pkcs11/cryptoki_funcs.def"
 };
 #undef C_GetInfo
+#undef C_GetMechanismList
 
 #define C_GetInfo get_info_3_0
 static const CK_FUNCTION_LIST_3_0 functions_3_0 = {

@@ -6,7 +6,6 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/secret.h"
 #include "module/api/guard.h"
-#include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
 #include "module/core/new_template.h"
 #include "module/core/remote.h"
@@ -26,7 +25,7 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     CK_RV rv;
 
     KM_REQUIRE(phKey, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_GENERATE, &mech));
+    KM_TRY(km_mechanism_find(pMechanism, CKF_GENERATE, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
     rv = km_new_template_read(pTemplate, ulCount, &op.template_);
     if (rv != CKR_OK)
@@ -67,7 +66,7 @@ CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     CK_RV rv = CKR_OK;
 
     KM_REQUIRE(phPublicKey && phPrivateKey, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_GENERATE_KEY_PAIR, &mech));
+    KM_TRY(km_mechanism_find(pMechanism, CKF_GENERATE_KEY_PAIR, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
     rv = km_new_template_read(pPublicKeyTemplate, ulPublicKeyAttributeCount, &op.public_template);
     if (rv == CKR_OK)

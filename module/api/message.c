@@ -7,6 +7,7 @@
  */
 #include "module/api/guard.h"
 #include "module/core/cipher.h"
+#include "module/core/mechanism.h"
 #include "module/core/message_param.h"
 #include "module/core/operation_init.h"
 #include "module/core/remote.h"
@@ -91,7 +92,7 @@ static CK_RV process_single_part(struct km_session *session, struct km_operation
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(in, in_len);
     KM_REQUIRE_BYTES(aad, aad_len);
-    KM_TRY(km_message_param_read(op, param, param_len, &given));
+    KM_TRY(km_mechanism_explain(op->mech, km_message_param_read(op, param, param_len, &given)));
     KM_TRY(check_len(op, given.data_len, in_len));
     if (!out || *out_len < in_len)
         return km_copy_out(NULL, in_len, out, out_len);
@@ -113,7 +114,7 @@ static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, con
 
     KM_REQUIRE(!op->is_in_message, CKR_OPERATION_ACTIVE);
     KM_REQUIRE_BYTES(aad, aad_len);
-    KM_TRY(km_message_param_read(op, param, param_len, &given));
+    KM_TRY(km_mechanism_explain(op->mech, km_message_param_read(op, param, param_len, &given)));
     KM_TRY(begin_message(op, &given, aad, aad_len));
     op->is_in_message = true;
     return CKR_OK;
@@ -149,7 +150,7 @@ static CK_RV next(struct km_session *session, struct km_operation *op, void *par
         return rv == CKR_OK ? rv : leave_message(op, rv);
     }
 
-    rv = km_message_param_read(op, param, param_len, &given);
+    rv = km_mechanism_explain(op->mech, km_message_param_read(op, param, param_len, &given));
     if (rv == CKR_OK && in_len > KM_BUFFERED_MAX) /* the sum below must not overflow */
         rv = km_cipher_length_error(op);
     if (rv == CKR_OK)

@@ -66,7 +66,7 @@ CK_RV C_CreateObject(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULO
         if (rv == CKR_OK)
             rv = add_local_object(session, object, NULL, phObject);
         else
-            km_new_template_log(&error);
+            km_template_log(&error);
     } else {
         rv = create_remote(session, template, phObject);
     }
@@ -134,9 +134,10 @@ static CK_RV copy_as_alias(struct km_session *session, const struct km_cached_ob
 
     for (size_t i = 0; i < template->n_attrs; i++) {
         const Kmw__Attr *attr = template->attrs[i];
-        KM_REQUIRE(attr->type == CKA_TOKEN || attr->type == CKA_LABEL || attr->type == CKA_ID ||
-                       km_session_object_has(source->object, attr),
-                   CKR_ACTION_PROHIBITED);
+        if (attr->type != CKA_TOKEN && attr->type != CKA_LABEL && attr->type != CKA_ID &&
+            !km_session_object_has(source->object, attr))
+            return KM_REFUSAL(CKR_ACTION_PROHIBITED, "a session copy of a sensitive token key can "
+                                                     "change only CKA_LABEL and CKA_ID");
     }
 
     KM_TRY(km_session_object_copy(source->object, template, km_login_user(session->token) == CKU_SO,
@@ -177,7 +178,7 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     KM_REQUIRE(phNewObject, CKR_ARGUMENTS_BAD);
     KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
                                 &source));
-    rv = km_template_from_ck(pTemplate, ulCount, &template, NULL);
+    rv = km_template_read(pTemplate, ulCount, &template);
     if (rv == CKR_OK) {
         rv = copy(session, source, template, phNewObject);
         kmw__template__free_unpacked(template, NULL);
@@ -215,7 +216,7 @@ CK_RV C_DestroyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject)
     if (cached->is_token && !km_is_fixed_object(cached))
         rv = destroy_remote(session, cached);
     else if (!km_attr_bool(cached->object->attrs, cached->object->n_attrs, CKA_DESTROYABLE, true))
-        rv = CKR_ACTION_PROHIBITED;
+        rv = KM_REFUSAL(CKR_ACTION_PROHIBITED, "the object's CKA_DESTROYABLE is false");
 
     km_cached_object_unref(cached);
     if (rv != CKR_OK && rv != CKR_OBJECT_HANDLE_INVALID)

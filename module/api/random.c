@@ -8,12 +8,14 @@
 
 #define CHUNK (32u * 1024)
 
+/* The seed is discarded: the servers' generators need none, and serve other clients too. It is not
+ * refused, because applications that were written for SoftHSMv2 do not expect that. */
 CK_RV C_SeedRandom(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSeed, CK_ULONG ulSeedLen)
 {
     KM_SESSION(session, hSession);
     (void)session;
     KM_REQUIRE_BYTES(pSeed, ulSeedLen);
-    return CKR_RANDOM_SEED_NOT_SUPPORTED;
+    return CKR_OK;
 }
 
 static CK_RV fill(struct km_session *session, CK_BYTE *out, size_t len)

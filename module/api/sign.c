@@ -47,9 +47,9 @@ CK_RV km_sign_finish(struct km_session *session, struct km_operation *op, const 
 static CK_RV sign_once(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                        CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)
 {
-    CK_RV rv = CKR_OPERATION_NOT_INITIALIZED;
+    CK_RV rv = km_operation_check_single_part(op);
 
-    if (!op->is_multipart)
+    if (rv == CKR_OK)
         rv = km_sign_finish(session, op, data, len, out, out_len);
     return km_operation_complete_call(op, rv, !out);
 }

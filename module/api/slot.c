@@ -3,6 +3,8 @@
  * Slot, token and mechanism information (PKCS#11 v2.40 5.5), from the latest list of tokens. The
  * servers assign slot ids, so a token has the same id in every process and keeps it. Any thread.
  */
+#include "module/api/slot.h"
+
 #include "common/pkcs11/mech.h"
 #include "module/api/guard.h"
 #include "module/api/text.h"
@@ -98,8 +100,8 @@ CK_RV C_GetTokenInfo(CK_SLOT_ID slotID, CK_TOKEN_INFO *pInfo)
     return is_absent ? CKR_TOKEN_NOT_PRESENT : CKR_OK;
 }
 
-CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList,
-                         CK_ULONG_PTR pulCount)
+static CK_RV list_mechanisms(CK_SLOT_ID slot, bool omits_newest, CK_MECHANISM_TYPE *list,
+                             CK_ULONG *count)
 {
     struct km_token_entry *token = NULL;
     CK_MECHANISM_TYPE *types;
@@ -107,26 +109,37 @@ CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList
     CK_RV rv = CKR_OK;
 
     KM_ENTER();
-    KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_tokens_get(slotID, &token));
+    KM_REQUIRE(count, CKR_ARGUMENTS_BAD);
+    KM_TRY(km_tokens_get(slot, &token));
 
     /* The policy may have changed the list. If no server answers, the previous one is used. */
-    if (!pMechanismList)
+    if (!list)
         km_tokens_refresh(LIST_AGE_MS);
 
     km_mechs(&n);
     types = calloc(n, sizeof(*types));
     KM_REQUIRE(types, CKR_HOST_MEMORY);
-    km_supported_mechanisms_fetch(token, !pMechanismList /* force_refresh */);
-    n = km_supported_mechanisms_list(token, types);
-    if (pMechanismList && *pulCount < n)
+    km_supported_mechanisms_fetch(token, !list /* force_refresh */);
+    n = km_supported_mechanisms_list(token, omits_newest, types);
+    if (list && *count < n)
         rv = CKR_BUFFER_TOO_SMALL;
-    else if (pMechanismList)
-        memcpy(pMechanismList, types, n * sizeof(*types));
+    else if (list)
+        memcpy(list, types, n * sizeof(*types));
 
-    *pulCount = n;
+    *count = n;
     free(types);
     return rv;
+}
+
+CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList,
+                         CK_ULONG_PTR pulCount)
+{
+    return list_mechanisms(slotID, false /* omits_newest */, pMechanismList, pulCount);
+}
+
+CK_RV km_get_mechanism_list_2_40(CK_SLOT_ID slot, CK_MECHANISM_TYPE *list, CK_ULONG *count)
+{
+    return list_mechanisms(slot, true /* omits_newest */, list, count);
 }
 
 CK_RV C_GetMechanismInfo(CK_SLOT_ID slotID, CK_MECHANISM_TYPE type, CK_MECHANISM_INFO *pInfo)

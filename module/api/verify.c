@@ -34,7 +34,7 @@ CK_RV km_verify_finish(struct km_session *session, struct km_operation *op,
 static CK_RV verify_once(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                          CK_ULONG len, const CK_BYTE *signature, CK_ULONG signature_len)
 {
-    KM_REQUIRE(!op->is_multipart, CKR_OPERATION_NOT_INITIALIZED);
+    KM_TRY(km_operation_check_single_part(op));
     KM_REQUIRE_BYTES(data, len);
     KM_TRY(km_message_add(op, data, len));
     return km_verify_finish(session, op, signature, signature_len);

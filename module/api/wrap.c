@@ -88,8 +88,9 @@ static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanis
     KM_REQUIRE(w->param, CKR_HOST_MEMORY);
     kmw__mechanism__init(w->param);
     w->param->type = mech->type;
-    return is_gcm ? read_gcm(mechanism->pParameter, is_wrap, w)
-                  : read_ccm(mechanism->pParameter, is_wrap, w);
+    if (is_gcm)
+        return km_mechanism_explain(mech, read_gcm(mechanism->pParameter, is_wrap, w));
+    return km_mechanism_explain(mech, read_ccm(mechanism->pParameter, is_wrap, w));
 }
 
 static bool is_authenticating(const struct km_mech *mech)
@@ -176,7 +177,7 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     CK_RV rv;
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_key_creation_mechanism(mechanism, CKF_WRAP, &mech));
+    KM_TRY(km_mechanism_find(mechanism, CKF_WRAP, &mech));
     KM_REQUIRE(!is_authenticated || is_authenticating(mech), CKR_MECHANISM_INVALID);
     rv = read_param(mech, mechanism, true /* wrap */, &w);
     if (rv == CKR_OK)
@@ -233,7 +234,7 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     CK_RV rv;
 
     KM_REQUIRE(ret && wrapped && (template || n == 0), CKR_ARGUMENTS_BAD);
-    KM_TRY(km_key_creation_mechanism(mechanism, CKF_UNWRAP, &mech));
+    KM_TRY(km_mechanism_find(mechanism, CKF_UNWRAP, &mech));
     KM_REQUIRE(!is_authenticated || is_authenticating(mech), CKR_MECHANISM_INVALID);
     KM_REQUIRE(wrapped_size > 0 && wrapped_size <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
     rv = read_param(mech, mechanism, false /* wrap */, &w);

@@ -5,12 +5,19 @@
 #ifndef KM_MODULE_CORE_CHECK_H
 #define KM_MODULE_CORE_CHECK_H
 
+#include "common/util/log.h"
+
 /* Returns `rv` unless `condition` holds. */
 #define KM_REQUIRE(condition, rv) \
     do {                          \
         if (!(condition))         \
             return rv;            \
     } while (0)
+
+/* Logs why the module refuses a call, and evaluates to `rv`. For refusals that `rv` alone does not
+ * explain. */
+#define KM_REFUSAL(rv, format, ...) \
+    (km_log(KM_LOG_WARN, "refused with 0x%lx: " format, rv, ##__VA_ARGS__), rv)
 
 /* Returns the result of `call` unless it is CKR_OK. */
 #define KM_TRY(call)           \

@@ -416,9 +416,9 @@ static CK_RV finish(struct km_session *session, struct km_operation *op, const u
 CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
                      CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
-    CK_RV rv = CKR_OPERATION_NOT_INITIALIZED;
+    CK_RV rv = km_operation_check_single_part(op);
 
-    if (op->is_multipart)
+    if (rv != CKR_OK)
         return km_operation_complete_call(op, rv, false);
 
     if (!out_len || (!in && in_len > 0))

@@ -128,7 +128,9 @@ CK_RV km_fixed_objects_find(struct km_token_entry *token, struct km_find *find)
     const struct km_mech *mechs;
     size_t n;
 
-    if (class == CK_UNAVAILABLE_INFORMATION || class == CKO_PROFILE)
+    /* Programs for version 2.40 that list or delete all objects fail on an unknown class. */
+    if (class == CKO_PROFILE ||
+        km_attr_find(find->template->attrs, find->template->n_attrs, CKA_PROFILE_ID))
         for (size_t i = 0; i < KM_COUNT(profiles); i++)
             KM_TRY(find_one(token, find, CKO_PROFILE, profiles[i]));
     if (class != CKO_MECHANISM)

@@ -8,8 +8,8 @@
 
 #include "module/core/handle.h"
 
-/* Appends to `find` the handles of the fixed objects that match its template. Mechanism objects
- * match only if the template names their class. The caller must not hold the module lock.
+/* Appends to `find` the handles of the fixed objects that match its template. They match only if
+ * it names their class or CKA_PROFILE_ID. The caller must not hold the module lock.
  * Errors: CKR_HOST_MEMORY. */
 CK_RV km_fixed_objects_find(struct km_token_entry *token, struct km_find *find);
 

@@ -10,18 +10,6 @@
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
 
-CK_RV km_key_creation_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag,
-                                const struct km_mech **ret)
-{
-    const struct km_mech *mech;
-
-    KM_REQUIRE(mechanism, CKR_ARGUMENTS_BAD);
-    mech = km_mech(mechanism->mechanism);
-    KM_REQUIRE(mech && (mech->flags & flag), CKR_MECHANISM_INVALID);
-    *ret = mech;
-    return CKR_OK;
-}
-
 CK_RV km_input_key_init(struct km_session *session, CK_OBJECT_HANDLE handle, CK_RV invalid,
                         CK_ATTRIBUTE_TYPE needs, struct km_input_key *ret)
 {

@@ -8,11 +8,6 @@
 
 #include "module/core/handle.h"
 
-/* Looks up the mechanism and checks that it has the CKF_* `flag`. Errors: CKR_ARGUMENTS_BAD,
- * CKR_MECHANISM_INVALID. */
-CK_RV km_key_creation_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag,
-                                const struct km_mech **ret);
-
 /* An existing key that a request uses, such as a base key or a wrapping key. */
 struct km_input_key {
     struct km_cached_object *cached;

@@ -179,7 +179,6 @@ static const struct reader {
     CK_RV (*read)(const struct km_mech *mech, const void *p, Kmw__Mechanism *param);
     bool is_optional;
 } readers[] = {
-    [KM_MP_NONE] = {0, NULL},
     [KM_MP_IV16] = {16, read_iv},
     [KM_MP_IV8] = {8, read_iv, true},
     [KM_MP_IV4] = {4, read_iv, true},
@@ -215,17 +214,46 @@ static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanis
     /* The application's structure may be misaligned. */
     _Alignas(max_align_t) uint8_t aligned[PARAM_MAX];
 
-    if (reader->is_optional && mechanism->ulParameterLen == 0 && !mechanism->pParameter)
+    /* Without a parameter, some applications, such as PowerDNS, initialize only the type. */
+    if (mech->param == KM_MP_NONE || (reader->is_optional && mechanism->ulParameterLen == 0))
         return CKR_OK;
 
-    KM_REQUIRE(mechanism->ulParameterLen == reader->len, CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(mechanism->pParameter || reader->len == 0, CKR_MECHANISM_PARAM_INVALID);
+    if (!mechanism->pParameter || mechanism->ulParameterLen != reader->len)
+        return KM_REFUSAL(CKR_MECHANISM_PARAM_INVALID, "%s takes a parameter of %zu bytes",
+                          mech->name, reader->len);
     if (!reader->read)
         return CKR_OK;
 
     assert(reader->len <= sizeof(aligned));
     memcpy(aligned, mechanism->pParameter, reader->len);
-    return reader->read(mech, aligned, param);
+    return km_mechanism_explain(mech, reader->read(mech, aligned, param));
+}
+
+CK_RV km_mechanism_explain(const struct km_mech *mech, CK_RV rv)
+{
+    if (rv != CKR_MECHANISM_PARAM_INVALID)
+        return rv;
+
+    return KM_REFUSAL(rv,
+                      "the parameter of %s has an unsupported value; check its lengths, "
+                      "pointers and algorithms",
+                      mech->name);
+}
+
+CK_RV km_mechanism_find(const CK_MECHANISM *mechanism, CK_FLAGS function,
+                        const struct km_mech **ret)
+{
+    KM_REQUIRE(mechanism, CKR_ARGUMENTS_BAD);
+
+    const struct km_mech *mech = km_mech(mechanism->mechanism);
+    if (!mech || !(mech->flags & function))
+        return KM_REFUSAL(
+            CKR_MECHANISM_INVALID,
+            "mechanism 0x%lx is not supported for this function; see docs/mechanisms.md",
+            mechanism->mechanism);
+
+    *ret = mech;
+    return CKR_OK;
 }
 
 CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism,

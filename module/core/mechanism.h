@@ -7,6 +7,14 @@
 
 #include "module/core/operation.h"
 
+/* Finds the table row of `mechanism`, which must support `function`, such as CKF_SIGN. Errors:
+ * CKR_ARGUMENTS_BAD, CKR_MECHANISM_INVALID. */
+CK_RV km_mechanism_find(const CK_MECHANISM *mechanism, CK_FLAGS function,
+                        const struct km_mech **ret);
+
+/* Returns `rv`, the result of reading a parameter of `mech`, and logs it if it is a refusal. */
+CK_RV km_mechanism_explain(const struct km_mech *mech, CK_RV rv);
+
 /* Converts `mechanism`, whose table row is `mech`. The caller frees `*ret` with
  * kmw__mechanism__free_unpacked. Errors: CKR_MECHANISM_PARAM_INVALID, CKR_HOST_MEMORY. */
 CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism,

@@ -92,13 +92,41 @@ static void correct_key_type(Kmw__Template *template)
     }
 }
 
-CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
+/* The servers accept these attributes only in C_CreateObject. SoftHSMv2 accepts them for any new
+ * key, and with these values they ask for nothing. */
+static bool is_placeholder(const Kmw__Attr *attr)
+{
+    return (attr->type == CKA_TRUSTED && attr->value.data[0] == CK_FALSE) ||
+           (attr->type == CKA_PUBLIC_KEY_INFO && attr->value.len == 0);
+}
+
+static void remove_placeholders(Kmw__Template *template)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < template->n_attrs; i++) {
+        if (is_placeholder(template->attrs[i]))
+            kmw__attr__free_unpacked(template->attrs[i], NULL);
+        else
+            template->attrs[n++] = template->attrs[i];
+    }
+
+    template->n_attrs = n;
+}
+
+CK_RV km_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
 {
     struct km_error error = {0};
     CK_RV rv = km_template_from_ck(attrs, n, ret, &error);
 
-    km_new_template_log(&error);
-    KM_TRY(rv);
+    km_template_log(&error);
+    return rv;
+}
+
+CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
+{
+    KM_TRY(km_template_read(attrs, n, ret));
+    remove_placeholders(*ret);
 
     for (size_t i = 0; i < (*ret)->n_attrs; i++)
         if ((*ret)->attrs[i]->type == CKA_EC_PARAMS)
@@ -108,7 +136,7 @@ CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template 
     return CKR_OK;
 }
 
-void km_new_template_log(const struct km_error *error)
+void km_template_log(const struct km_error *error)
 {
     if (error->reason[0] != '\0')
         km_log(KM_LOG_WARN, "refused with 0x%lx: %s", error->rv, error->reason);

@@ -1,18 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The templates of imported and generated objects. No state; any thread.
+ * Reads the application's templates, above all those of new objects. No state; any thread.
  */
 #ifndef KM_MODULE_CORE_NEW_TEMPLATE_H
 #define KM_MODULE_CORE_NEW_TEMPLATE_H
 
 #include "common/pkcs11/attr.h"
 
-/* Like km_template_from_ck, but logs a malformed attribute, and translates two other ways to
- * describe a curve: explicit parameters of a supported curve become its OID, and an X25519 or X448
- * key of type CKK_EC_EDWARDS becomes CKK_EC_MONTGOMERY. */
+/* Like km_template_from_ck, but logs a malformed attribute. */
+CK_RV km_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret);
+
+/* km_template_read for a new object. It removes attributes that ask for nothing, and translates two
+ * other ways to describe a curve: explicit parameters of a supported curve become its OID, and an
+ * X25519 or X448 key of type CKK_EC_EDWARDS becomes CKK_EC_MONTGOMERY. */
 CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret);
 
 /* Logs why the module itself refuses a template, if `error` has a reason. */
-void km_new_template_log(const struct km_error *error);
+void km_template_log(const struct km_error *error);
 
 #endif

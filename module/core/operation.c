@@ -5,6 +5,8 @@
  */
 #include "module/core/operation.h"
 
+#include "module/core/check.h"
+
 #include <string.h>
 
 const struct km_operation_row km_operation_rows[KM_OPERATIONS] = {
@@ -58,6 +60,14 @@ CK_RV km_operation_complete_call(struct km_operation *op, CK_RV rv, bool stays_a
         return rv;
     km_operation_end(op);
     return rv;
+}
+
+CK_RV km_operation_check_single_part(const struct km_operation *op)
+{
+    if (op->is_multipart)
+        return KM_REFUSAL(CKR_OPERATION_NOT_INITIALIZED,
+                          "a single-part call follows an Update call; use the Final function");
+    return CKR_OK;
 }
 
 CK_RV km_copy_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_len)

@@ -81,6 +81,9 @@ enum km_operation_kind km_operation_base_kind(const struct km_operation *op);
  * CKR_BUFFER_TOO_SMALL, or if it is CKR_OK and `stays_active` is set. Otherwise it ends. */
 CK_RV km_operation_complete_call(struct km_operation *op, CK_RV rv, bool stays_active);
 
+/* For C_Sign and the like. Errors: CKR_OPERATION_NOT_INITIALIZED after an Update function. */
+CK_RV km_operation_check_single_part(const struct km_operation *op);
+
 /* Frees the operation's state and makes it inactive. */
 void km_operation_end(struct km_operation *op);
 

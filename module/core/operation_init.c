@@ -37,10 +37,17 @@ static CK_RV check_key(const struct km_operation_row *row, const struct km_mech 
     KM_REQUIRE(key->class == CKO_PUBLIC_KEY || key->class == CKO_PRIVATE_KEY ||
                    key->class == CKO_SECRET_KEY,
                CKR_KEY_HANDLE_INVALID);
-    KM_REQUIRE(km_mech_accepts_key_type(mech, key->key_type), CKR_KEY_TYPE_INCONSISTENT);
-    KM_REQUIRE(!is_pair || key->class == row->key_class, CKR_KEY_TYPE_INCONSISTENT);
-    KM_REQUIRE(km_attr_bool(attrs, n, row->usage, false), CKR_KEY_FUNCTION_NOT_PERMITTED);
-    KM_REQUIRE(is_mechanism_allowed(key, mech->type), CKR_MECHANISM_INVALID);
+    if (!km_mech_accepts_key_type(mech, key->key_type) || (is_pair && key->class != row->key_class))
+        return KM_REFUSAL(CKR_KEY_TYPE_INCONSISTENT,
+                          "%s needs a key of another type or class for this function", mech->name);
+    if (!km_attr_bool(attrs, n, row->usage, false))
+        return KM_REFUSAL(CKR_KEY_FUNCTION_NOT_PERMITTED,
+                          "the key lacks %s; create a key whose template sets it",
+                          km_attr_name(row->usage));
+    if (!is_mechanism_allowed(key, mech->type))
+        return KM_REFUSAL(CKR_MECHANISM_INVALID, "%s is not among the key's CKA_ALLOWED_MECHANISMS",
+                          mech->name);
+
     return CKR_OK;
 }
 
@@ -75,18 +82,12 @@ static CK_RV check_state(const struct km_cached_object *key, enum km_operation_k
     return is_allowed ? CKR_OK : CKR_KEY_FUNCTION_NOT_PERMITTED;
 }
 
-static CK_RV prepare_digest(struct km_operation *op, const CK_MECHANISM *mechanism)
-{
-    KM_REQUIRE(mechanism->ulParameterLen == 0, CKR_MECHANISM_PARAM_INVALID);
-    return km_local_digest(op->mech->md, &op->digest);
-}
-
 /* Message-based encryption takes its parameter with each message. Here the parameter must be
  * absent or have the right size. */
 static CK_RV prepare_param(struct km_operation *op, const CK_MECHANISM *mechanism)
 {
     if (op->kind == KM_OP_MESSAGE_ENCRYPT || op->kind == KM_OP_MESSAGE_DECRYPT)
-        return km_message_param_check(mechanism);
+        return km_mechanism_explain(op->mech, km_message_param_check(mechanism));
     return km_mechanism_read(op->mech, mechanism, &op->param);
 }
 
@@ -106,11 +107,12 @@ static CK_RV require_support(const struct km_mech *mech, CK_FLAGS function)
         return CKR_OK;
 
     if (mech->digest == CKM_SHA_1)
-        km_log(KM_LOG_WARN,
-               "%s: the policy does not allow the algorithm sha1-signatures "
-               "(rule algorithms.allow)",
-               mech->name);
-    return CKR_MECHANISM_INVALID;
+        return KM_REFUSAL(CKR_MECHANISM_INVALID,
+                          "%s: the policy does not allow the algorithm sha1-signatures "
+                          "(rule algorithms.allow)",
+                          mech->name);
+    return KM_REFUSAL(CKR_MECHANISM_INVALID,
+                      "the servers or their policy do not offer %s for this function", mech->name);
 }
 
 static CK_RV prepare(struct km_session *session, struct km_operation *op,
@@ -121,10 +123,9 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
     bool is_signature = row->base_kind == KM_OP_SIGN || row->base_kind == KM_OP_VERIFY;
     CK_RV rv;
 
-    op->mech = km_mech(mechanism->mechanism);
-    KM_REQUIRE(op->mech && (op->mech->flags & row->flag), CKR_MECHANISM_INVALID);
+    KM_TRY(km_mechanism_find(mechanism, row->flag, &op->mech));
     if (op->kind == KM_OP_DIGEST)
-        return prepare_digest(op, mechanism);
+        return km_local_digest(op->mech->md, &op->digest);
 
     is_local = km_local_computes(op->mech, row->base_kind);
     if (!is_local)
@@ -136,14 +137,15 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
     KM_TRY(prepare_param(op, mechanism));
     op->needs_pin = km_attr_bool(op->key->object->attrs, op->key->object->n_attrs,
                                  CKA_ALWAYS_AUTHENTICATE, false);
-    KM_REQUIRE(!is_local || is_within_validity_period(op->key, row->base_kind),
-               CKR_KEY_FUNCTION_NOT_PERMITTED);
+    if (is_local && !is_within_validity_period(op->key, row->base_kind))
+        return KM_REFUSAL(CKR_KEY_FUNCTION_NOT_PERMITTED,
+                          "today is outside the key's CKA_START_DATE and CKA_END_DATE");
     if (is_local) {
         KM_TRY(check_state(op->key, row->base_kind));
         KM_TRY(km_local_public_key(op->key, &op->public_key));
     }
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
-        KM_TRY(km_local_check_param(op));
+        KM_TRY(km_mechanism_explain(op->mech, km_local_check_param(op)));
     if (is_signature && op->mech->digest != CK_UNAVAILABLE_INFORMATION)
         KM_TRY(km_local_digest(op->mech->md, &op->digest));
     return CKR_OK;

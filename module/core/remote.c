@@ -82,16 +82,10 @@ Kmw__Key km_remote_key(const struct km_cached_object *cached)
 
 /* --- one request --- */
 
-/* Chooses the log level for a server's error. Errors that are routine in PKCS#11 are only
- * informational, except for a generated or imported key: the return value does not say what is
- * wrong with it. */
+/* Chooses the log level for a server's error. It is a warning unless it is routine in PKCS#11 and
+ * the return value explains it. */
 static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__Request *request)
 {
-    bool is_new_key = request->op_case == KMW__REQUEST__OP_OBJECT_CREATE ||
-                      request->op_case == KMW__REQUEST__OP_KEY_UNWRAP ||
-                      request->op_case == KMW__REQUEST__OP_KEY_GENERATE ||
-                      request->op_case == KMW__REQUEST__OP_KEY_PAIR_GENERATE;
-
     if (reply->has_login_ended || reply->is_policy_denial)
         return KM_LOG_WARN;
 
@@ -100,23 +94,18 @@ static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__
      * certificate has the wrong role. */
     case CKR_FUNCTION_REJECTED:
         return request->change ? KM_LOG_INFO : KM_LOG_WARN;
-    case CKR_DEVICE_ERROR:
-    case CKR_DEVICE_MEMORY:
-    case CKR_FUNCTION_FAILED:
-    case CKR_GENERAL_ERROR:
-    case CKR_ACTION_PROHIBITED:
-    /* The module checks usage attributes itself, so the cause is the key's dates or state. */
-    case CKR_KEY_FUNCTION_NOT_PERMITTED:
-    case CKR_PIN_LOCKED:
-    case CKR_TOKEN_NOT_PRESENT:
-    case CKR_TOKEN_WRITE_PROTECTED:
-    /* Also means that an HSM cannot store the key, which may be a derived one. */
-    case CKR_TEMPLATE_INCONSISTENT:
-        return KM_LOG_WARN;
     case CKR_USER_NOT_LOGGED_IN:
+    case CKR_PIN_INCORRECT:
+    case CKR_OBJECT_HANDLE_INVALID:
+    /* The application's peers can cause these at will. */
+    case CKR_SIGNATURE_INVALID:
+    case CKR_SIGNATURE_LEN_RANGE:
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+    case CKR_AEAD_DECRYPT_FAILED:
         return KM_LOG_INFO;
     default:
-        return is_new_key ? KM_LOG_WARN : KM_LOG_INFO;
+        return KM_LOG_WARN;
     }
 }
 

@@ -12,6 +12,7 @@
 #include "common/util/hex.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
+#include "module/core/new_template.h"
 #include "common/wire/message.h"
 
 #include <stdlib.h>
@@ -133,8 +134,9 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
                      attr->type, KM_ATTR_NEEDS_SO);
         if (!(flags & KM_AF_CREATE) &&
             !is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type))) {
-            KM_REQUIRE(!(row->flags & KM_AF_STICKY_TRUE) || is_true, CKR_ATTRIBUTE_READ_ONLY);
-            KM_REQUIRE(!(row->flags & KM_AF_STICKY_FALSE) || !is_true, CKR_ATTRIBUTE_READ_ONLY);
+            unsigned forbidding = is_true ? KM_AF_STICKY_FALSE : KM_AF_STICKY_TRUE;
+            REQUIRE_ATTR(!(row->flags & forbidding), CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                         "can get this value only when the object is created");
         }
 
         KM_TRY(put_object(object, attr->type, attr->value.data, attr->value.len));
@@ -308,14 +310,17 @@ static CK_RV change(const Kmw__Object *old, const Kmw__Template *template, unsig
                     bool is_so, Kmw__Object **ret)
 {
     Kmw__Object *object = km_message_dup(&old->base);
+    struct km_error error = {0};
     CK_RV rv;
 
     KM_REQUIRE(object, CKR_HOST_MEMORY);
     rv = apply(object,
                km_attr_ulong(old->attrs, old->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION),
-               km_attr_subtype(old->attrs, old->n_attrs), template, flags, is_so, NULL);
+               km_attr_subtype(old->attrs, old->n_attrs), template, flags, is_so, &error);
     if (rv == CKR_OK)
-        rv = check(object, NULL);
+        rv = check(object, &error);
+
+    km_template_log(&error);
     if (rv == CKR_OK)
         *ret = object;
     else
@@ -345,8 +350,9 @@ CK_RV km_session_object_copy(const Kmw__Object *source, const Kmw__Template *tem
     Kmw__Object *copy = NULL;
     CK_RV rv;
 
-    KM_REQUIRE(km_attr_bool(source->attrs, source->n_attrs, CKA_COPYABLE, true),
-               CKR_ACTION_PROHIBITED);
+    if (!km_attr_bool(source->attrs, source->n_attrs, CKA_COPYABLE, true))
+        return KM_REFUSAL(CKR_ACTION_PROHIBITED, "the object's CKA_COPYABLE is false");
+
     KM_TRY(change(source, template, KM_AF_SET | KM_AF_COPY, is_so, &copy));
     rv = put_new_id(copy);
     copy->version = 1;
@@ -360,7 +366,9 @@ CK_RV km_session_object_copy(const Kmw__Object *source, const Kmw__Template *tem
 CK_RV km_session_object_set(const Kmw__Object *old, const Kmw__Template *template, bool is_so,
                             Kmw__Object **ret)
 {
-    KM_REQUIRE(km_attr_bool(old->attrs, old->n_attrs, CKA_MODIFIABLE, true), CKR_ACTION_PROHIBITED);
+    if (!km_attr_bool(old->attrs, old->n_attrs, CKA_MODIFIABLE, true))
+        return KM_REFUSAL(CKR_ACTION_PROHIBITED, "the object's CKA_MODIFIABLE is false");
+
     KM_TRY(change(old, template, KM_AF_SET, is_so, ret));
     (*ret)->version++;
     return CKR_OK;

@@ -113,7 +113,15 @@ CK_RV km_supported_mechanism_info(const struct km_token_entry *token, const stru
     return is_there ? CKR_OK : CKR_MECHANISM_INVALID;
 }
 
-size_t km_supported_mechanisms_list(const struct km_token_entry *token, CK_MECHANISM_TYPE *ret)
+static bool is_newer_than_3_0(const struct km_mech *mech)
+{
+    return mech->type == CKM_AES_KEY_WRAP_PKCS7 || mech->type == CKM_EC_KEY_PAIR_GEN_W_EXTRA_BITS ||
+           mech->key_type == CKK_ML_KEM || mech->key_type == CKK_ML_DSA ||
+           mech->key_type == CKK_SLH_DSA;
+}
+
+size_t km_supported_mechanisms_list(const struct km_token_entry *token, bool omits_newest,
+                                    CK_MECHANISM_TYPE *ret)
 {
     CK_MECHANISM_INFO info;
     const struct km_mech *mechs;
@@ -124,7 +132,8 @@ size_t km_supported_mechanisms_list(const struct km_token_entry *token, CK_MECHA
     km_module_lock();
 
     for (size_t i = 0; i < n_mechs; i++)
-        if (is_supported(token, &mechs[i], &info))
+        if (is_supported(token, &mechs[i], &info) &&
+            !(omits_newest && is_newer_than_3_0(&mechs[i])))
             ret[n++] = mechs[i].type;
     km_module_unlock();
     return n;

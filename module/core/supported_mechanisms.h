@@ -25,7 +25,8 @@ CK_RV km_supported_mechanism_info(const struct km_token_entry *token, const stru
                                   CK_MECHANISM_INFO *ret);
 
 /* Writes the supported mechanisms to `ret`, which has as many elements as km_mechs, and returns
- * their number. */
-size_t km_supported_mechanisms_list(const struct km_token_entry *token, CK_MECHANISM_TYPE *ret);
+ * their number. `omits_newest` leaves out those that are newer than PKCS#11 3.0. */
+size_t km_supported_mechanisms_list(const struct km_token_entry *token, bool omits_newest,
+                                    CK_MECHANISM_TYPE *ret);
 
 #endif

@@ -115,11 +115,9 @@ static void sizes_are_reported_and_short_buffers_refused(void **state)
 
 static void malformed_values_are_refused(void **state)
 {
-    CK_BBOOL two = 2;
     CK_ULONG v = 0;
     char date[] = "2026112x";
     CK_ATTRIBUTE bad[] = {
-        {CKA_TOKEN, &two, 1},
         {CKA_TOKEN, &v, sizeof(v)},
         {CKA_CLASS, &v, 4},
         {CKA_CLASS, NULL, 8},

@@ -106,7 +106,7 @@ static void unsupported_functions_return_the_standard_errors(void **state)
 
     RV(C_GetFunctionStatus(0), CKR_FUNCTION_NOT_PARALLEL);
     RV(C_CancelFunction(0), CKR_FUNCTION_NOT_PARALLEL);
-    RV(C_SeedRandom(s, BYTES("x")), CKR_RANDOM_SEED_NOT_SUPPORTED);
+    OK(C_SeedRandom(s, BYTES("x")));
     RV(C_OpenSession(FAKE_SLOT, CKF_SERIAL_SESSION | CKF_ASYNC_SESSION, NULL, NULL, &other),
        CKR_SESSION_ASYNC_NOT_SUPPORTED);
     RV(C_AsyncComplete(s, (CK_UTF8CHAR *)"C_Sign", NULL), CKR_OPERATION_NOT_INITIALIZED);

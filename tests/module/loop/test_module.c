@@ -427,7 +427,7 @@ static void generate_random_accepts_any_length(void **state)
     assert_memory_not_equal(a + 99000, b + 99000, 1000);
     OK(C_GenerateRandom(s, NULL, 0));
     RV(C_GenerateRandom(s, NULL, 1), CKR_ARGUMENTS_BAD);
-    RV(C_SeedRandom(s, a, 1), CKR_RANDOM_SEED_NOT_SUPPORTED);
+    OK(C_SeedRandom(s, a, 1));
     free(a);
     free(b);
 }

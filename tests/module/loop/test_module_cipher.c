@@ -518,7 +518,6 @@ static void invalid_parameters_are_refused(void **state)
 
     for (size_t i = 0; i < sizeof(poly) / sizeof(poly[0]); i++)
         assert_parameter_refused(CKM_CHACHA20_POLY1305, chacha, &poly[i], sizeof(poly[i]));
-    assert_parameter_refused(CKM_AES_ECB, aes, iv, 16);
     assert_parameter_refused(CKM_AES_CBC, aes, iv, 15);
     assert_parameter_refused(CKM_AES_CBC, aes, NULL, 16);
     assert_parameter_refused(CKM_AES_KEY_WRAP, aes, iv, 4);

@@ -352,7 +352,12 @@ static void profile_and_mechanism_objects_are_found_by_class(void **state)
 
     class = CKO_MECHANISM;
     n = find(F, s, &by_class, 1, found, 512);
-    OK(C_GetMechanismList(loop_slot, listed, &n_listed));
+
+    /* Unlike the one in the 2.40 interface, the exported function lists all mechanisms. */
+    CK_RV (*list)(CK_SLOT_ID, CK_MECHANISM_TYPE *, CK_ULONG *);
+    *(void **)&list =
+        dlsym(dlopen(getenv("KEYMOOT_MODULE"), RTLD_NOW | RTLD_NOLOAD), "C_GetMechanismList");
+    assert_int_equal(list(loop_slot, listed, &n_listed), CKR_OK);
     assert_int_equal(n, n_listed);
 
     for (CK_ULONG i = 0; i < n; i++) {
