@@ -14,6 +14,7 @@ def application(name, *programs, marks=()):
 LUKS = application("luks", "cryptsetup", "systemd-cryptenroll", marks=[pytest.mark.namespaces])
 WITH_HSMS = [
     LUKS,
+    application("dns", "pdns_server", "named", "delv", marks=[pytest.mark.minutes]),
     application("nginx-rotation", "nginx", marks=[pytest.mark.minutes]),
     application("mariadb", "mariadbd", marks=[pytest.mark.minutes]),
 ]
@@ -22,6 +23,7 @@ APPLICATIONS = [
     application("nginx-rotation", "nginx"),
     application("mariadb", "mariadbd"),
     application("nginx", "nginx"),
+    application("dns", "pdns_server", "named", "delv"),
     application("apache", "apache2"),
     application("postgresql", "pg_lsclusters"),
     application("openssh", "sshd", "ssh-agent"),
@@ -42,6 +44,12 @@ def test_application(run_suite, name):
 @pytest.mark.parametrize("name", WITH_HSMS)
 def test_application_with_hsms(run_suite, name):
     run_suite("tests/system/hosts/run", name, env={"cluster_hsms": "a b c"})
+
+
+@pytest.mark.minutes
+@pytest.mark.program("pdns_server", "named", "delv")
+def test_bind_with_several_threads(run_suite):
+    run_suite("tests/system/hosts/run", "dns", env={"bind_threads": 4})
 
 
 @pytest.mark.program("nginx", "softhsm2-util")
