@@ -26,7 +26,7 @@ static enum km_err each_member(void *target, const char *name, const char *value
                                struct km_error *error)
 {
     struct km_server_conf *conf = target;
-    struct km_member member = {.role = RAFT_VOTER};
+    struct km_member member = {0};
     char *end;
     char excess;
 

@@ -7,7 +7,7 @@
 
 #include "common/client/client.h"
 #include "server/config/conf_hsm.h"
-#include "server/raft/replica.h"
+#include "server/raft/member.h"
 
 struct km_server_conf {
     const char *path; /* of the file; borrowed from the caller of km_server_conf_read */
@@ -40,7 +40,7 @@ struct km_server_conf {
     unsigned unauthenticated_max;
     unsigned unauthenticated_per_source;
     unsigned handshake_ms;
-    struct km_member members[KM_SERVERS_MAX]; /* the initial members, sorted by id */
+    struct km_member members[KM_SERVERS_MAX]; /* the initial members, by id and without roles */
     size_t n_members;
     const char *model; /* not from the file: "keymoot", or "DEV" with --dev */
     struct km_conf_hsm hsm;
