@@ -135,13 +135,20 @@ void km_fork_barrier_reset(void)
     is_inside = is_suspended = false;
 }
 
+/* qemu-user 7 reports success for advice that it ignores, and a child would then use its parent's
+ * TLS connections. Success therefore counts only if invalid advice is refused. */
+static bool wipe_on_fork(void *page, size_t size)
+{
+    return madvise(page, size, MADV_WIPEONFORK) == 0 && madvise(page, size, -1) != 0;
+}
+
 static _Atomic pid_t *map_pid_cache(void)
 {
     _Atomic pid_t *none = NULL;
     _Atomic pid_t *page =
         mmap(NULL, sizeof(*page), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 
-    if (page != MAP_FAILED && madvise(page, sizeof(*page), MADV_WIPEONFORK) == 0 &&
+    if (page != MAP_FAILED && wipe_on_fork(page, sizeof(*page)) &&
         atomic_compare_exchange_strong(&pid_cache, &none, page))
         return page;
     if (page != MAP_FAILED)
