@@ -30,12 +30,19 @@ built-sources: $(BUILT_SOURCES)
 
 include common/local.mk
 include module/local.mk
+if TOOLS
 include server/local.mk
 include cli/local.mk
+endif
 include contrib/local.mk
 include docs/local.mk
 include docs/man/local.mk
 include tests/local.mk
+
+if !SERVER
+dist-hook:
+	@echo 'the tarball would be incomplete; configure without --disable-server' >&2; false
+endif
 
 EXTRA_DIST += .ci/run .clang-format .clang-tidy .editorconfig .flake8 .git-blame-ignore-revs \
 	.github/workflows/ci.yml .gitignore .shellcheckrc tests/coverage tests/support/coverage.h \

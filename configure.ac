@@ -16,31 +16,45 @@ PKG_PROG_PKG_CONFIG
 AC_CHECK_PROG([PROTOC_C], [protoc-c], [protoc-c])
 AS_IF([test -z "$PROTOC_C"], [AC_MSG_ERROR([protoc-c not found: install protobuf-c-compiler])])
 
+AC_ARG_ENABLE([server],
+  [AS_HELP_STRING([--disable-server], [build only the module])], [], [enable_server=yes])
+AC_ARG_ENABLE([tools],
+  [AS_HELP_STRING([--enable-tools], [with --disable-server, also build the keymoot command])],
+  [], [enable_tools=$enable_server])
+AS_IF([test "$enable_server" != no && test "$enable_tools" = no],
+  [AC_MSG_ERROR([a server needs the keymoot command; for the module alone, use --disable-server])])
+AM_CONDITIONAL([SERVER], [test "$enable_server" != no])
+AM_CONDITIONAL([TOOLS], [test "$enable_tools" != no])
+
 dnl The servers link shared libraries. The module links its own copies; see --with-openssl.
 PKG_CHECK_MODULES([CRYPTO], [libcrypto >= 3.0 libssl >= 3.0])
 PKG_CHECK_MODULES([PROTOBUFC], [libprotobuf-c >= 1.4])
-PKG_CHECK_MODULES([RAFT], [raft = 0.22.1], [],
+AC_CHECK_HEADER([uthash.h], [], [AC_MSG_ERROR([uthash.h not found: install uthash-dev])])
+
+AM_COND_IF([SERVER], [
+  PKG_CHECK_MODULES([RAFT], [raft = 0.22.1], [],
     [AC_MSG_ERROR([libraft 0.22.1 is required: $RAFT_PKG_ERRORS
 keymoot uses private fields of libraft and works around its bugs, so an untested version could
 corrupt the replicated log. Install libraft-dev from Debian 13 or Debian 12 backports. To support
-another version, see server/raft/libraft_internals.h.])])
-PKG_CHECK_MODULES([UV], [libuv >= 1.44])
-dnl nng ships no pkg-config file.
-AC_CHECK_HEADER([nng/nng.h], [], [AC_MSG_ERROR([nng/nng.h not found: install libnng-dev])])
-AC_CHECK_LIB([nng], [nng_stream_listener_alloc], [AC_SUBST([NNG_LIBS], [-lnng])],
-  [AC_MSG_ERROR([libnng 1.5 or later not found: install libnng-dev])])
-PKG_CHECK_MODULES([SQLITE], [sqlite3 >= 3.40])
-PKG_CHECK_MODULES([MICROHTTPD], [libmicrohttpd >= 0.9.75])
-PKG_CHECK_MODULES([GNUTLS], [gnutls >= 3.7])
-PKG_CHECK_MODULES([SYSTEMD], [libsystemd])
-PKG_CHECK_MODULES([SECCOMP], [libseccomp >= 2.5])
-PKG_CHECK_MODULES([SMARTCOLS], [smartcols])
-PKG_CHECK_MODULES([GFSHARE], [libgfshare])
-PKG_CHECK_MODULES([SODIUM], [libsodium >= 1.0.18])
-PKG_CHECK_MODULES([JANSSON], [jansson >= 2.14])
-PKG_CHECK_MODULES([YAML], [yaml-0.1 >= 0.2.5])
-PKG_CHECK_MODULES([ZSTD], [libzstd >= 1.5])
-AC_CHECK_HEADER([uthash.h], [], [AC_MSG_ERROR([uthash.h not found: install uthash-dev])])
+another version, see server/raft/libraft_internals.h. For clients, use --disable-server.])])
+  PKG_CHECK_MODULES([UV], [libuv >= 1.44])
+  dnl nng ships no pkg-config file.
+  AC_CHECK_HEADER([nng/nng.h], [], [AC_MSG_ERROR([nng/nng.h not found: install libnng-dev])])
+  AC_CHECK_LIB([nng], [nng_stream_listener_alloc], [AC_SUBST([NNG_LIBS], [-lnng])],
+    [AC_MSG_ERROR([libnng 1.5 or later not found: install libnng-dev])])
+  PKG_CHECK_MODULES([SQLITE], [sqlite3 >= 3.40])
+  PKG_CHECK_MODULES([SECCOMP], [libseccomp >= 2.5])])
+
+AM_COND_IF([TOOLS], [
+  PKG_CHECK_MODULES([MICROHTTPD], [libmicrohttpd >= 0.9.75])
+  PKG_CHECK_MODULES([GNUTLS], [gnutls >= 3.7])
+  PKG_CHECK_MODULES([SYSTEMD], [libsystemd])
+  PKG_CHECK_MODULES([SMARTCOLS], [smartcols])
+  PKG_CHECK_MODULES([GFSHARE], [libgfshare])
+  PKG_CHECK_MODULES([SODIUM], [libsodium >= 1.0.18])
+  PKG_CHECK_MODULES([JANSSON], [jansson >= 2.14])
+  PKG_CHECK_MODULES([YAML], [yaml-0.1 >= 0.2.5])
+  PKG_CHECK_MODULES([ZSTD], [libzstd >= 1.5])])
 
 dnl Needed only by the unit tests.
 PKG_CHECK_MODULES([CMOCKA], [cmocka >= 1.1.5], [have_test_libs=yes], [have_test_libs=no])
@@ -61,9 +75,9 @@ AS_CASE([$with_openssl],
     done
     MODULE_LIBS="$libssl_a $libcrypto_a $libprotobuf_c_a"
     dnl Debian 13's static libcrypto also needs these
-    AS_IF([nm "$libcrypto_a" 2>/dev/null | grep -q 'U inflateInit'],
+    AS_IF([$NM "$libcrypto_a" 2>/dev/null | grep -q 'U inflateInit'],
       [MODULE_LIBS="$MODULE_LIBS -lz"])
-    AS_IF([nm "$libcrypto_a" 2>/dev/null | grep -q 'U ZSTD_compress'],
+    AS_IF([$NM "$libcrypto_a" 2>/dev/null | grep -q 'U ZSTD_compress'],
       [MODULE_LIBS="$MODULE_LIBS -lzstd"])],
   [shared], [MODULE_LIBS="$CRYPTO_LIBS $PROTOBUFC_LIBS"],
   [AC_MSG_ERROR([--with-openssl takes static or shared, not $with_openssl])])

@@ -28,7 +28,9 @@ common/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
 	} > $@.tmp && mv $@.tmp $@
 
 # Code for keymoot and keymootd only. It is a separate library to keep it out of the module.
+if TOOLS
 noinst_LTLIBRARIES += common/libkmtools.la
+endif
 common_libkmtools_la_LIBADD = $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) $(GFSHARE_LIBS)
 nodist_common_libkmtools_la_SOURCES = common/policy/starter.c
 common_libkmtools_la_SOURCES = \
@@ -183,6 +185,8 @@ common_libkmcommon_la_SOURCES = \
 	common/util/log.c \
 	common/util/log.h \
 	common/util/log_style.h \
+	common/util/random_id.c \
+	common/util/random_id.h \
 	common/util/sanitize.c \
 	common/util/sanitize.h \
 	common/util/secret.c \

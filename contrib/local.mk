@@ -12,25 +12,31 @@ policyexamplesdir = $(examplesdir)/policy
 grafanaexamplesdir = $(examplesdir)/grafana
 prometheusexamplesdir = $(examplesdir)/prometheus
 
-systemdunit_DATA = contrib/systemd/keymootd.service contrib/systemd/keymoot-agent.service \
-	contrib/systemd/keymoot-backup.service contrib/systemd/keymoot-renew.service
-dist_systemdunit_DATA = contrib/systemd/keymoot-backup.timer contrib/systemd/keymoot-renew.timer
-dist_pkglibexec_SCRIPTS = contrib/systemd/scheduled-backup
-dist_sysusers_DATA = contrib/systemd/sysusers.d/keymoot-server.conf \
-	contrib/systemd/sysusers.d/keymoot-tools.conf
-dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/keymoot-server.conf \
-	contrib/systemd/tmpfiles.d/keymoot-tools.conf
 p11kit_DATA = contrib/keymoot.module
 pkgdata_DATA = contrib/openssl.cnf
-dist_completion_DATA = contrib/completion/keymoot
-dist_zshcompletion_DATA = contrib/completion/_keymoot
-dist_fishcompletion_DATA = contrib/completion/keymoot.fish
 dist_examples_DATA = conf/backup.conf conf/client.conf conf/server.conf
 dist_policyexamples_DATA = conf/policy/migration.yaml conf/policy/production.yaml \
 	conf/policy/starter.yaml
 dist_grafanaexamples_DATA = contrib/grafana/keymoot.json
 dist_prometheusexamples_DATA = contrib/prometheus/keymoot.rules.test.yml \
 	contrib/prometheus/keymoot.rules.yml contrib/prometheus/prometheus.yml
+
+if TOOLS
+systemdunit_DATA = contrib/systemd/keymoot-agent.service contrib/systemd/keymoot-backup.service \
+	contrib/systemd/keymoot-renew.service
+dist_systemdunit_DATA = contrib/systemd/keymoot-backup.timer contrib/systemd/keymoot-renew.timer
+dist_pkglibexec_SCRIPTS = contrib/systemd/scheduled-backup
+dist_sysusers_DATA = contrib/systemd/sysusers.d/keymoot-tools.conf
+dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/keymoot-tools.conf
+dist_completion_DATA = contrib/completion/keymoot
+dist_zshcompletion_DATA = contrib/completion/_keymoot
+dist_fishcompletion_DATA = contrib/completion/keymoot.fish
+if SERVER
+systemdunit_DATA += contrib/systemd/keymootd.service
+dist_sysusers_DATA += contrib/systemd/sysusers.d/keymoot-server.conf
+dist_tmpfiles_DATA += contrib/systemd/tmpfiles.d/keymoot-server.conf
+endif
+endif
 
 # A filter that fills in the installation's directories.
 substitute = sed -e 's|@bindir[@]|$(bindir)|g' -e 's|@sbindir[@]|$(sbindir)|g' \

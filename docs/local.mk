@@ -7,7 +7,9 @@ docs: docs/print-mechanisms
 	docs/print-mechanisms >$(srcdir)/docs/mechanisms.md
 
 dist_check_SCRIPTS += docs/check docs/check-links
+if SERVER
 TESTS += docs/check
+endif
 EXTRA_DIST += docs/keys.md docs/runbooks.md docs/troubleshooting.md
 EXTRA_DIST += ARCHITECTURE.md CONTRIBUTING.md PROTOCOL.md SECURITY.md \
 	docs/alerts.md docs/approvals.md docs/audit.md docs/certificates.md docs/governance.md \

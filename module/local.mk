@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymoot-pkcs11.so. It starts no threads and needs no shared library except libc.
 pkglib_LTLIBRARIES += keymoot-pkcs11.la
-keymoot_pkcs11_la_SOURCES = module/core/allocator.c
+keymoot_pkcs11_la_SOURCES = module/core/allocator.c module/core/old_glibc.c
 keymoot_pkcs11_la_LIBADD = module/libkmmodule.la common/libkmcommon.la $(MODULE_LIBS)
 # --exclude-libs names the archives: ALL would also hide the C_* functions in libkmmodule.
 keymoot_pkcs11_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared \

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymootd. Most of it is a library, so that the tests link the same code.
+if SERVER
 sbin_PROGRAMS += keymootd
+endif
 keymootd_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) \
@@ -64,6 +66,7 @@ server_raft_sources = \
 	server/raft/libraft_internals.c \
 	server/raft/libraft_internals.h \
 	server/raft/link.h \
+	server/raft/member.h \
 	server/raft/mutant.h \
 	server/raft/peer.c \
 	server/raft/peer.h \
@@ -88,7 +91,8 @@ server_raft_sources = \
 	server/raft/transfer.c \
 	server/raft/transfer.h
 
-server_libkmserver_la_SOURCES = \
+if SERVER
+server_only_sources = \
 	$(server_raft_sources) \
 	server/audit/audit.c \
 	server/audit/audit.h \
@@ -114,50 +118,6 @@ server_libkmserver_la_SOURCES = \
 	server/auth/pin_lock.h \
 	server/auth/ticket_cache.c \
 	server/auth/ticket_cache.h \
-	server/backend/algorithms.c \
-	server/backend/algorithms.h \
-	server/backend/backend.c \
-	server/backend/backend.h \
-	server/backend/builtin/builtin.c \
-	server/backend/builtin/builtin.h \
-	server/backend/builtin/builtin_derive.c \
-	server/backend/builtin/builtin_private.h \
-	server/backend/builtin/crypto.c \
-	server/backend/builtin/crypto.h \
-	server/backend/builtin/crypto_cipher.c \
-	server/backend/builtin/crypto_derive.c \
-	server/backend/builtin/crypto_ec.c \
-	server/backend/builtin/crypto_kdf.c \
-	server/backend/builtin/crypto_keywrap.c \
-	server/backend/builtin/crypto_mac.c \
-	server/backend/builtin/crypto_message.c \
-	server/backend/builtin/crypto_rsa.c \
-	server/backend/builtin/derive_wrap.h \
-	server/backend/builtin/key_backend.c \
-	server/backend/builtin/key_backend.h \
-	server/backend/builtin/key_child.c \
-	server/backend/builtin/key_child.h \
-	server/backend/builtin/key_encoding.c \
-	server/backend/builtin/key_files.c \
-	server/backend/builtin/key_generate.c \
-	server/backend/builtin/key_import.c \
-	server/backend/builtin/key_process.c \
-	server/backend/builtin/key_process.h \
-	server/backend/hsm.c \
-	server/backend/hsm.h \
-	server/backend/hsm_conf.c \
-	server/backend/hsm_conf.h \
-	server/backend/hsm_presets.def \
-	server/backend/hsm_record.c \
-	server/backend/hsm_record.h \
-	server/backend/key_cache.c \
-	server/backend/key_cache.h \
-	server/backend/keyring.c \
-	server/backend/keyring.h \
-	server/backend/loaded_key.c \
-	server/backend/loaded_key.h \
-	server/backend/master_key_file.c \
-	server/backend/master_key_file.h \
 	server/backend/pkcs11/ceremony/attest.c \
 	server/backend/pkcs11/ceremony/attest.h \
 	server/backend/pkcs11/ceremony/ceremony.c \
@@ -223,22 +183,6 @@ server_libkmserver_la_SOURCES = \
 	server/backend/process/sandbox.c \
 	server/backend/process/sandbox.h \
 	server/backend/process/sandbox_files.c \
-	server/backend/router.c \
-	server/backend/router.h \
-	server/backend/seal.c \
-	server/backend/seal.h \
-	server/backend/secret_source.c \
-	server/backend/secret_source.h \
-	server/backend/storage_key.c \
-	server/backend/storage_key.h \
-	server/config/conf.c \
-	server/config/conf.h \
-	server/config/conf_hsm.c \
-	server/config/conf_hsm.h \
-	server/config/offline.c \
-	server/config/offline.h \
-	server/config/service_user.c \
-	server/config/service_user.h \
 	server/disk/crc32c.c \
 	server/disk/crc32c.h \
 	server/disk/directory.c \
@@ -297,10 +241,6 @@ server_libkmserver_la_SOURCES = \
 	server/net/dialer.h \
 	server/net/hello.c \
 	server/net/hello.h \
-	server/net/http.c \
-	server/net/http.h \
-	server/net/http_tls.c \
-	server/net/http_tls.h \
 	server/net/listener.c \
 	server/net/listener.h \
 	server/net/lookup.c \
@@ -312,51 +252,10 @@ server_libkmserver_la_SOURCES = \
 	server/net/peers.c \
 	server/net/peers.h \
 	server/net/peers_private.h \
-	server/net/remote_address.c \
-	server/net/remote_address.h \
-	server/object/builtin_seal_format.h \
-	server/object/hsm_seal_format.h \
-	server/object/keyset_list.c \
-	server/object/keyset_list.h \
-	server/object/metadata.c \
-	server/object/metadata.h \
-	server/object/metadata_cache.c \
-	server/object/metadata_cache.h \
-	server/object/pubkey.c \
-	server/object/pubkey.h \
-	server/policy/algorithm.c \
-	server/policy/algorithm.h \
-	server/policy/attributes.h \
-	server/policy/decision.c \
-	server/policy/decision.h \
-	server/policy/effect.c \
-	server/policy/effect.h \
-	server/policy/key_class.c \
-	server/policy/key_class.h \
-	server/policy/lineage.c \
-	server/policy/lineage.h \
-	server/policy/mech_effects.c \
-	server/policy/mech_effects.def \
-	server/policy/mech_effects.h \
-	server/policy/query.c \
-	server/policy/requirements.c \
-	server/policy/rotation.c \
-	server/policy/rotation.h \
-	server/policy/rules.h \
-	server/policy/separation.c \
-	server/policy/separation.h \
-	server/policy/transparent.c \
-	server/policy/transparent.h \
-	server/recovery/backup_object.c \
-	server/recovery/backup_object.h \
-	server/recovery/contents.c \
-	server/recovery/contents.h \
 	server/recovery/data_dir.c \
 	server/recovery/data_dir.h \
 	server/recovery/key_check.c \
 	server/recovery/key_check.h \
-	server/recovery/known_servers.c \
-	server/recovery/known_servers.h \
 	server/recovery/recover.c \
 	server/recovery/recovery.c \
 	server/recovery/recovery.h \
@@ -507,7 +406,116 @@ server_libkmserver_la_SOURCES = \
 	server/service/state/usage.c \
 	server/service/state/usage.h \
 	server/service/state/warnings.c \
-	server/service/state/warnings.h \
+	server/service/state/warnings.h
+endif
+
+# The command line links parts of the rest, which must not need the libraries of the server.
+server_libkmserver_la_SOURCES = $(server_only_sources) \
+	server/backend/algorithms.c \
+	server/backend/algorithms.h \
+	server/backend/backend.c \
+	server/backend/backend.h \
+	server/backend/builtin/builtin.c \
+	server/backend/builtin/builtin.h \
+	server/backend/builtin/builtin_derive.c \
+	server/backend/builtin/builtin_private.h \
+	server/backend/builtin/crypto.c \
+	server/backend/builtin/crypto.h \
+	server/backend/builtin/crypto_cipher.c \
+	server/backend/builtin/crypto_derive.c \
+	server/backend/builtin/crypto_ec.c \
+	server/backend/builtin/crypto_kdf.c \
+	server/backend/builtin/crypto_keywrap.c \
+	server/backend/builtin/crypto_mac.c \
+	server/backend/builtin/crypto_message.c \
+	server/backend/builtin/crypto_rsa.c \
+	server/backend/builtin/derive_wrap.h \
+	server/backend/builtin/key_backend.c \
+	server/backend/builtin/key_backend.h \
+	server/backend/builtin/key_child.c \
+	server/backend/builtin/key_child.h \
+	server/backend/builtin/key_encoding.c \
+	server/backend/builtin/key_files.c \
+	server/backend/builtin/key_generate.c \
+	server/backend/builtin/key_import.c \
+	server/backend/builtin/key_process.c \
+	server/backend/builtin/key_process.h \
+	server/backend/hsm.c \
+	server/backend/hsm.h \
+	server/backend/hsm_conf.c \
+	server/backend/hsm_conf.h \
+	server/backend/hsm_presets.def \
+	server/backend/hsm_record.c \
+	server/backend/hsm_record.h \
+	server/backend/key_cache.c \
+	server/backend/key_cache.h \
+	server/backend/keyring.c \
+	server/backend/keyring.h \
+	server/backend/loaded_key.c \
+	server/backend/loaded_key.h \
+	server/backend/master_key_file.c \
+	server/backend/master_key_file.h \
+	server/backend/router.c \
+	server/backend/router.h \
+	server/backend/seal.c \
+	server/backend/seal.h \
+	server/backend/secret_source.c \
+	server/backend/secret_source.h \
+	server/backend/storage_key.c \
+	server/backend/storage_key.h \
+	server/config/conf.c \
+	server/config/conf.h \
+	server/config/conf_hsm.c \
+	server/config/conf_hsm.h \
+	server/config/offline.c \
+	server/config/offline.h \
+	server/config/service_user.c \
+	server/config/service_user.h \
+	server/net/http.c \
+	server/net/http.h \
+	server/net/http_tls.c \
+	server/net/http_tls.h \
+	server/net/remote_address.c \
+	server/net/remote_address.h \
+	server/object/builtin_seal_format.h \
+	server/object/hsm_seal_format.h \
+	server/object/keyset_list.c \
+	server/object/keyset_list.h \
+	server/object/metadata.c \
+	server/object/metadata.h \
+	server/object/metadata_cache.c \
+	server/object/metadata_cache.h \
+	server/object/pubkey.c \
+	server/object/pubkey.h \
+	server/policy/algorithm.c \
+	server/policy/algorithm.h \
+	server/policy/attributes.h \
+	server/policy/decision.c \
+	server/policy/decision.h \
+	server/policy/effect.c \
+	server/policy/effect.h \
+	server/policy/key_class.c \
+	server/policy/key_class.h \
+	server/policy/lineage.c \
+	server/policy/lineage.h \
+	server/policy/mech_effects.c \
+	server/policy/mech_effects.def \
+	server/policy/mech_effects.h \
+	server/policy/query.c \
+	server/policy/requirements.c \
+	server/policy/rotation.c \
+	server/policy/rotation.h \
+	server/policy/rules.h \
+	server/policy/separation.c \
+	server/policy/separation.h \
+	server/policy/transparent.c \
+	server/policy/transparent.h \
+	server/recovery/backup_object.c \
+	server/recovery/backup_object.h \
+	server/recovery/contents.c \
+	server/recovery/contents.h \
+	server/recovery/known_servers.c \
+	server/recovery/known_servers.h \
 	server/store/command.c \
 	server/store/command.def \
 	server/store/state_client.h \

@@ -13,13 +13,19 @@ AM_TESTS_ENVIRONMENT = export KEYMOOT_BUILD='$(abs_top_builddir)' CC='$(CC)' KEY
 LOG_COMPILER = timeout
 AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),1200)
 
+include tests/module/loop/local.mk
+include tests/module/conform/local.mk
+include tests/module/lineage/local.mk
+
+# Automake does not accept .PHONY under a condition.
+phony_targets =
+.PHONY: $(phony_targets)
+
+if SERVER
 include tests/system/admin/local.mk
 include tests/system/cluster/local.mk
 include tests/system/hsm/local.mk
 include tests/sim/local.mk
-include tests/module/loop/local.mk
-include tests/module/conform/local.mk
-include tests/module/lineage/local.mk
 include tests/system/cli/local.mk
 include tests/system/formats/local.mk
 include tests/system/hosts/local.mk
@@ -27,11 +33,14 @@ include tests/bench/local.mk
 include tests/fuzz/local.mk
 include tests/unit/local.mk
 include tests/support/fake_hsm/local.mk
+endif
 
 # Checks of the structure of the source.
 dist_check_SCRIPTS += tests/source/libraft-internals tests/source/type-names \
 	tests/source/dependencies
+if SERVER
 TESTS += tests/source/libraft-internals tests/source/type-names tests/source/dependencies
+endif
 
 EXTRA_DIST += $(wildcard $(srcdir)/tests/*.py $(srcdir)/tests/*/*.py $(srcdir)/tests/*/*/*.py)
 EXTRA_DIST += tests/run tests/debian13 tests/pytest.ini tests/tsan.supp tests/support/lib.sh \
@@ -45,8 +54,10 @@ EXTRA_DIST += docs/faults.md contrib/hosts/README.md contrib/hosts/snippet contr
 
 # The tarball and the packages.
 dist_check_SCRIPTS += tests/source/dist-files
+if SERVER
 TESTS += tests/source/dist-files
-EXTRA_DIST += tests/system/packages/run
+endif
+EXTRA_DIST += tests/system/packages/run tests/module/imports tests/module/on-platform
 .PHONY: print-dist-files
 print-dist-files:
 	@printf '%s\n' $(patsubst $(srcdir)/%,%,$(DISTFILES))

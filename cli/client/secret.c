@@ -7,6 +7,7 @@
 
 #include "cli/client/key_request.h"
 #include "cli/client/key_template.h"
+#include "common/util/random_id.h"
 #include "common/wire/message.h"
 
 #include <stdlib.h>
@@ -84,7 +85,7 @@ enum km_err secret_get(struct login *login, const char *name, uint32_t version,
 
     body.key = &key;
     body.with_secrets = true;
-    arc4random_buf(&request.export_id, sizeof(request.export_id)); /* retries share an approval */
+    request.export_id = km_random_id(); /* retries share an approval */
 
     enum km_err err = name_secret(name, version, &key, error);
     if (!err)

@@ -12,6 +12,7 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/random_id.h"
 #include "common/util/secret.h"
 #include "common/wire/message.h"
 
@@ -364,7 +365,7 @@ static enum km_err pack(struct km_client *client, struct km_outgoing_request *ca
     request->uid = (uint32_t)getuid();
     request->progress_id = call->progress_id;
     request->history = call->history;
-    arc4random_buf(&request->id, sizeof(request->id));
+    request->id = km_random_id();
 
     /* The timeout depends on the length, so measure with its longest encoding. */
     request->timeout_ms = UINT32_MAX;
@@ -636,7 +637,7 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
     call.may_hedge = is_retryable && request->timeout_ms == 0 && client->conf.n_servers > 1 &&
                      (request->change || request->op_case < KMW__REQUEST__OP_CLUSTER_STATUS);
     if (km_request_may_be_slow(request)) {
-        arc4random_buf(&call.progress_id, sizeof(call.progress_id));
+        call.progress_id = km_random_id();
         call.progress_end = km_now_ms() + KM_PROGRESS_MAX_MS;
     }
 

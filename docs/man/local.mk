@@ -1,7 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # The manual pages. docs/man/generate fills them from --help and the sample configurations.
-man_MANS = docs/man/keymoot.1 docs/man/keymoot-backup.conf.5 docs/man/keymoot-client.conf.5 \
-	docs/man/keymoot-server.conf.5 docs/man/keymoot-pkcs11.7 docs/man/keymootd.8
+man_MANS = docs/man/keymoot-client.conf.5 docs/man/keymoot-pkcs11.7
+if TOOLS
+man_MANS += docs/man/keymoot.1 docs/man/keymoot-backup.conf.5
+endif
+if SERVER
+man_MANS += docs/man/keymootd.8 docs/man/keymoot-server.conf.5
+endif
 man_tools = docs/man/generate docs/man/help.awk docs/man/conf.awk docs/man/roff.awk \
 	docs/man/table.awk
 

@@ -9,6 +9,7 @@
 #include "module/core/handle.h"
 
 #include "common/util/fork_barrier.h"
+#include "common/util/random_id.h"
 #include "module/core/check.h"
 
 #include <stdlib.h>
@@ -270,8 +271,8 @@ struct km_session *km_session_new(struct km_token_entry *token, CK_FLAGS flags)
 
 uint64_t km_session_export_id(struct km_session *session)
 {
-    while (session->export_id == 0)
-        arc4random_buf(&session->export_id, sizeof(session->export_id));
+    if (session->export_id == 0)
+        session->export_id = km_random_id();
     return session->export_id;
 }
 

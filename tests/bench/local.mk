@@ -27,7 +27,7 @@ tests_bench_net_echo_SOURCES = tests/bench/net-echo.c $(net_fixture)
 tests_bench_net_echo_LDADD = $(net_libs)
 
 # The programs that the scripts run. They are built after `all`, which generates their headers.
-.PHONY: bench-programs bench bench-capacity check-keys
+phony_targets += bench-programs bench bench-capacity check-keys
 bench-programs: all
 	$(MAKE) $(AM_MAKEFLAGS) tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
 		tests/bench/bare-stream tests/system/cluster/link_emulator

@@ -13,7 +13,7 @@ dist_check_SCRIPTS += tests/fuzz/run
 EXTRA_DIST += tests/fuzz/README.md tests/fuzz/fuzz.proto tests/fuzz/no-coverage.txt \
 	tests/fuzz/corpus tests/fuzz/regressions tests/fuzz/reverts
 
-.PHONY: fuzz fuzz-merge fuzz-coverage fuzz-reverts
+phony_targets += fuzz fuzz-merge fuzz-coverage fuzz-reverts
 fuzz fuzz-merge fuzz-coverage fuzz-reverts:
 	+KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/fuzz/run $(@:fuzz-%=%)
 

@@ -41,7 +41,7 @@ CLEANFILES += tests/system/security/intruder.so
 tests/system/security/intruder.so: tests/system/security/intruder.c
 	$(AM_V_CC)mkdir -p $(@D) && $(CC) $(CFLAGS) -fPIC -shared -o $@ $<
 
-.PHONY: check-faults check-upgrade
+phony_targets += check-faults check-upgrade
 # Injects each fault (or those in FAULTS), then pairs for PAIRS seconds. Updates docs/faults.md.
 check-faults: test-programs
 	$(run_test)/system/cluster/faults $(FAULTS); rc=$$?; \
