@@ -51,3 +51,32 @@ debian_root_run() {
         exec env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 "$@"
     ' sh "$@"
 }
+
+# debian_unpack DIRECTORY ARCHITECTURE PACKAGE...: unpacks packages of this machine's release and
+# their dependencies into DIRECTORY, unless it has them. It installs nothing and needs no root.
+debian_unpack() {
+    local root=$1 architecture=$2 state=$1/apt
+    local apt=(apt-get -qq -o "APT::Architecture=$architecture"
+        -o "APT::Architectures=$architecture" -o "APT::Sandbox::User=$(id -un)"
+        -o "Dir::State=$state" -o "Dir::State::status=$state/status" -o "Dir::Cache=$state")
+    local file
+
+    flock 9
+    ! grep -qsxF "${*:2}" "$root/.complete" || return 0
+
+    rm -rf "$root"
+    mkdir -p "$state"/{lists,archives}/partial
+    : >"$state/status"
+
+    # The hooks of this machine would clean its own cache of packages.
+    echo '#clear APT::Update;' >"$state/apt.conf"
+    "${apt[@]}" -c "$state/apt.conf" update || return
+    "${apt[@]}" install --download-only --no-install-recommends "${@:3}" || return
+    for file in "$state"/archives/*.deb; do
+        dpkg-deb --extract "$file" "$root" || return
+    done
+
+    [ -e "$root/lib" ] || ln -s usr/lib "$root/lib"
+    rm -rf "$state"
+    echo "${*:2}" >"$root/.complete"
+} 9>"$1.lock"
