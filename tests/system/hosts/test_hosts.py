@@ -58,6 +58,12 @@ def test_adopted_keys(run_suite):
 
 
 @pytest.mark.minutes
+@pytest.mark.program("curl", "softhsm2-util")
+def test_barbican(run_suite):
+    run_suite("tests/system/hosts/run", "barbican", env={"cluster_hsms": "a b c"})
+
+
+@pytest.mark.minutes
 @pytest.mark.namespaces
 @pytest.mark.program("nginx", "pg_lsclusters", "sshd")
 def test_soak(run_suite):
