@@ -69,6 +69,8 @@ keymoot_SOURCES = \
 	cli/audit/text.c \
 	cli/audit/text.h \
 	cli/audit/verify.c \
+	cli/client/certificate.c \
+	cli/client/certificate.h \
 	cli/client/cluster.c \
 	cli/client/cluster.h \
 	cli/client/context.c \

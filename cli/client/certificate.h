@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The certificates of keys in a token. A chain is a key's certificate followed by its issuers, each
+ * after the certificate that it has signed. The functions log their own errors, and return CLI_OK
+ * or the exit status. Main thread only.
+ */
+#ifndef KM_CLI_CLIENT_CERTIFICATE_H
+#define KM_CLI_CLIENT_CERTIFICATE_H
+
+#include "cli/client/key.h"
+
+#include <openssl/x509.h>
+
+/* Reads all certificates of a file, or of standard input if `path` is "-". It may be PEM, DER or
+ * PKCS #7, and must have at least one. Other PEM blocks are skipped. Free `*ret` with
+ * certificate_chain_free. */
+enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret);
+
+/* Turns `certificates` into the chain of `key`, a public or private key. Fails unless exactly one
+ * of them is for that key. Removes duplicates and, with a warning, certificates that are not part
+ * of the chain. `source` names their file in messages. */
+enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
+                                      const char *source);
+
+/* Stores `chain` for the private key `version`, and removes that version's other certificates. This
+ * needs a client's login. It can be repeated after an interruption. `ret_is_changed` may be NULL;
+ * it gets false if the version had exactly this chain. */
+enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
+                                      const STACK_OF(X509) * chain, bool *ret_is_changed);
+
+/* Fetches the chain of the private key `version`, which is empty if it has no certificate. Free
+ * `*ret` with certificate_chain_free. */
+enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *version,
+                                      STACK_OF(X509) * *ret);
+
+/* Frees the list and its certificates. Accepts NULL. */
+void certificate_chain_free(STACK_OF(X509) * chain);
+
+/* True if `certificate` has the public key of `version`. */
+bool certificate_is_for(const X509 *certificate, const Kmw__KeyInfo *version);
+
+#define CERTIFICATE_NAME_SIZE 256
+
+/* Writes a subject or issuer as sanitized text, which may be truncated, and returns `ret`. */
+const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NAME_SIZE]);
+
+#endif
