@@ -25,6 +25,7 @@
 struct csr_options {
     struct key_selector selector;
     unsigned version;
+    bool is_for_new_version;
     const char *subject;
     struct km_option_list alt_names;
     const char *out;
@@ -315,6 +316,25 @@ static enum cli_exit write_csr(const char *path, const X509_REQ *csr)
     return code;
 }
 
+/* Returns the prepared version of `key`. The cluster makes one unless it exists already. */
+static const Kmw__KeyInfo *prepare_version(struct login *login, const Kmw__KeyInfo *key)
+{
+    static Kmw__Reply *versions;
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__Key reference = key_reference(key->id, 0 /* version */);
+    Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+
+    body.key = &reference;
+    body.mode = KMW__ROTATION_MODE__ROTATION_STAGED;
+    cli_exit_on_failure(login_call(login, &request, true /* is_change */, &reply));
+    if (reply->result_case != KMW__REPLY__RESULT_OBJECTS || reply->objects->n_objects == 0)
+        cli_exit(KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY));
+
+    cli_exit_on_failure(key_fetch_versions(login, key->id, &versions));
+    return key_require_version(versions->key_show, reply->objects->objects[0]->key_version);
+}
+
 static enum cli_exit run(const struct csr_options *opt, X509_REQ *csr)
 {
     struct login *login = login_connect();
@@ -327,6 +347,9 @@ static enum cli_exit run(const struct csr_options *opt, X509_REQ *csr)
     const Kmw__KeyShowReply *show = key_require_versions(login, named);
     unsigned number = opt->version > 0 ? opt->version : named->key_version;
     const Kmw__KeyInfo *key = key_require_version(show, number);
+
+    if (opt->is_for_new_version)
+        key = prepare_version(login, key);
 
     enum cli_exit code = sign_with(login, key, csr);
     if (code == CLI_OK)
@@ -345,6 +368,8 @@ enum cli_exit cli_key_csr(void)
         {"version", KM_OPT_NUMBER, &opt.version, "N",
          .help = "use this version, such as a prepared one (default: the current one)", .min = 1,
          .max = INT_MAX},
+        {"new-version", KM_OPT_FLAG, &opt.is_for_new_version, NULL,
+         .help = "use the prepared version, and prepare one if there is none"},
         {"subject", KM_OPT_TEXT, &opt.subject, "NAME",
          .help = "such as /O=Example/CN=www.example.com (default: the first DNS name as CN)"},
         {"san", KM_OPT_LIST, &opt.alt_names, "TYPE:VALUE",
