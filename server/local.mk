@@ -532,6 +532,8 @@ server_libkmserver_la_SOURCES = $(server_only_sources) \
 	server/store/store_audit.c \
 	server/store/store_backup.c \
 	server/store/store_bytes.h \
+	server/store/store_certificate.c \
+	server/store/store_certificate.h \
 	server/store/store_client.c \
 	server/store/store_cluster.c \
 	server/store/store_counts.c \

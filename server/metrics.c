@@ -161,6 +161,13 @@ static void collect_tokens(const struct km_metrics *metrics, struct km_samples *
                      (double)n_lockouts);
 }
 
+static void collect_key_certificates(const struct km_metrics *metrics, struct km_samples *out)
+{
+    km_samples_gauge(out, "key_certificate_expiry_timestamp_seconds",
+                     "When the first certificate of a current key expires, as a Unix time, or 0",
+                     (double)km_service_key_certificates(metrics->service).first_end_s);
+}
+
 static void collect_backup(const struct km_metrics *metrics, struct km_samples *out)
 {
     uint64_t index;
@@ -347,6 +354,7 @@ void km_metrics_collect(void *metrics, struct km_samples *samples)
     collect_cluster(metrics, samples);
     collect_hsm(metrics, samples);
     collect_tokens(metrics, samples);
+    collect_key_certificates(metrics, samples);
     collect_backup(metrics, samples);
     collect_client_certificates(metrics, samples);
     collect_data_disk(metrics, samples);

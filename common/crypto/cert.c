@@ -129,3 +129,25 @@ CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_
         *ret = derived;
     return rv;
 }
+
+const uint8_t *km_cert_issuer_key(ProtobufCBinaryData cka_id)
+{
+    if (cka_id.len != KM_ISSUER_ID_LEN ||
+        memcmp(cka_id.data, KM_ISSUER_ID_PREFIX, KM_ISSUER_ID_PREFIX_LEN) != 0)
+        return NULL;
+
+    return cka_id.data + KM_ISSUER_ID_PREFIX_LEN;
+}
+
+static long long unix_time_s(const ASN1_TIME *time)
+{
+    struct tm tm;
+    long long time_s = ASN1_TIME_to_tm(time, &tm) == 1 ? timegm(&tm) : 0;
+
+    return MAX(time_s, 0);
+}
+
+struct km_validity km_cert_validity(const ASN1_TIME *not_before, const ASN1_TIME *not_after)
+{
+    return (struct km_validity){unix_time_s(not_before), unix_time_s(not_after)};
+}

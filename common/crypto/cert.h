@@ -9,6 +9,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
+#include "common/util/expiry.h"
 
 #include <openssl/types.h>
 #include <protobuf-c/protobuf-c.h>
@@ -43,5 +44,17 @@ struct km_cert_derived {
  * CKR_TEMPLATE_INCONSISTENT, CKR_HOST_MEMORY. */
 CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_cert_derived *ret,
                     struct km_error *error);
+
+/* The issuers in a key version's chain have no label. Their CKA_ID is this text, followed by the
+ * object id of the private key. */
+#define KM_ISSUER_ID_PREFIX "issuer:"
+#define KM_ISSUER_ID_PREFIX_LEN (sizeof(KM_ISSUER_ID_PREFIX) - 1)
+#define KM_ISSUER_ID_LEN (KM_ISSUER_ID_PREFIX_LEN + 16)
+
+/* Returns the object id within such a CKA_ID, or NULL for any other. */
+const uint8_t *km_cert_issuer_key(ProtobufCBinaryData cka_id);
+
+/* Converts a certificate's times. One that is invalid or before 1970 becomes 0. */
+struct km_validity km_cert_validity(const ASN1_TIME *not_before, const ASN1_TIME *not_after);
 
 #endif

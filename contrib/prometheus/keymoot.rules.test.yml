@@ -291,6 +291,20 @@ tests:
           - {labels: '{alertname="KeymootStatusWarning"}', value: 1}
       - {expr: *firing, eval_time: 12m, exp_samples: []}
 
+  - name: the certificate of a key is imported, expires and is renewed
+    interval: 1m
+    input_series:
+      - series: keymoot_key_certificate_expiry_timestamp_seconds{job="keymoot", instance="a"}
+        values: 0x3 600x10 90000x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="KeymootKeyCertificateExpired"}', value: 1}
+      - {expr: *firing, eval_time: 18m, exp_samples: []}
+
   - name: a rotation is overdue
     interval: 1m
     input_series:

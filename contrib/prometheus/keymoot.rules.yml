@@ -163,6 +163,14 @@ groups:
           summary: "`keymoot cluster status` has a warning about {{ $labels.topic }}."
           runbook_url: docs/runbooks.md#keymootstatuswarning
 
+      - alert: KeymootKeyCertificateExpired
+        # KeymootStatusWarning gives the notice. A server without a lease may have missed a renewal.
+        expr: max by (job) (keymoot_key_certificate_expiry_timestamp_seconds > 0) < time()
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of a key in {{ $labels.job }} has expired."
+          runbook_url: docs/runbooks.md#keymootkeycertificateexpired
+
       - alert: KeymootRotationOverdue
         # After an election, no server has this metric until the new leader has checked all keys.
         expr: last_over_time((max by (job) (keymoot_rotations_overdue))[1h:1m]) > 0

@@ -10,9 +10,11 @@
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/state/health.h"
 #include "server/service/state/usage.h"
+#include "server/service/state/warnings.h"
 
 #include <limits.h>
 
+#define SURVEY_PERIOD_MS 2000
 #define PERIOD_MS 1000
 #define PROPOSAL_TIMEOUT_MS 2000
 #define IDLE_TICK_MS 60000 /* without a log entry, before the leader writes a tick */
@@ -154,4 +156,13 @@ unsigned km_job_remove_old_log(void *arg)
     }
 
     return PERIOD_MS;
+}
+
+unsigned km_job_survey_certificates(void *arg)
+{
+    const struct km_housekeeping *housekeeping = arg;
+    size_t n_examined = km_service_survey_key_certificates(housekeeping->env->service).n_examined;
+
+    /* A millisecond of rest for each certificate bounds the share of processor time. */
+    return SURVEY_PERIOD_MS + (unsigned)n_examined;
 }

@@ -41,6 +41,9 @@ unsigned km_job_record_sightings(void *housekeeping);
 /* Records which keys were used, for `keymoot key show`. */
 unsigned km_job_record_uses(void *housekeeping);
 
+/* Finds the certificates of keys that expire, for the warnings and the metrics. */
+unsigned km_job_survey_certificates(void *housekeeping);
+
 /* Removes the Raft log that a recovery replaced, once this server is in service. */
 unsigned km_job_remove_old_log(void *housekeeping);
 

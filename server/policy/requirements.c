@@ -35,7 +35,7 @@ static struct km_decision check_label(const struct km_policy *policy, const stru
                                       const Kml__Metadata *draft)
 {
     const ProtobufCBinaryData *label = km_metadata_value(draft, CKA_LABEL);
-    if (!label || draft->is_session)
+    if (!label || draft->is_session || (draft->class_ == CKO_CERTIFICATE && label->len == 0))
         return KM_ALLOW;
 
     const struct km_key_class *class =

@@ -186,6 +186,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     if (!service)
         return KM_ERR_NOMEM;
 
+    pthread_mutex_init(&service->key_certificates_lock, NULL);
     service->conf = *conf;
     service->store = store;
     service->replica = replica;
@@ -277,6 +278,7 @@ void km_service_free(struct km_service *service)
     km_fair_share_free(service->uncommitted);
     km_metadata_cache_free(service->metadata_cache);
     km_master_keys_free(service->master_keys);
+    pthread_mutex_destroy(&service->key_certificates_lock);
     free(service);
 }
 

@@ -212,6 +212,31 @@ static enum km_flow put_dates(struct km_call *call, const struct km_policy_objec
     return KM_FLOW_CONTINUE;
 }
 
+static enum km_flow put_version(struct km_call *call, const struct km_version *version,
+                                Kmw__KeyInfo *info)
+{
+    info->key_version = version->number;
+    info->is_current = km_version_is_current(version);
+    info->is_prepared = version->is_prepared;
+    return copy_bytes(call, version->series, KM_ID_LEN, &info->series);
+}
+
+static enum km_flow put_certificate(struct km_call *call, const struct km_object *object,
+                                    const Kml__Metadata *metadata, Kmw__KeyInfo *info)
+{
+    struct km_resolved_object key;
+
+    KM_STEP(km_resolve_certified_key(call, km_object_record(object).metadata, &key));
+
+    /* A client could rename a certificate of its own class so that it fits another class's key. */
+    if (key.stored && km_call_may(call, KM_OPERATION_OBJECT_SEE, &key.policy_object) &&
+        km_class_of(call->policy, &call->token, metadata) ==
+            km_class_of(call->policy, &call->token, key.policy_object.metadata))
+        KM_STEP(put_version(call, &key.policy_object.version, info));
+
+    return copy_attr(call, metadata, CKA_VALUE, KM_ATTR_VALUE_MAX, &info->certificate);
+}
+
 static enum km_flow put_history(struct km_call *call, const struct km_object *object,
                                 const struct km_policy_object *key, Kmw__KeyInfo *info)
 {
@@ -220,10 +245,7 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     uint64_t backup_index;
     uint64_t backup_ms;
 
-    info->key_version = key->version.number;
-    info->is_current = km_version_is_current(&key->version);
-    info->is_prepared = key->version.is_prepared;
-    KM_STEP(copy_bytes(call, key->version.series, KM_ID_LEN, &info->series));
+    KM_STEP(put_version(call, &key->version, info));
 
     info->erase_ms = key->erase_ms;
     info->state = km_reply_state(key);
@@ -271,7 +293,9 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
     KM_STEP(put_names(call, object, metadata, info));
     KM_STEP(put_history(call, object, &key, info));
     KM_STEP(put_backend(call, object, metadata, info));
-    if (object->class != CKO_CERTIFICATE)
+    if (object->class == CKO_CERTIFICATE)
+        KM_STEP(put_certificate(call, object, metadata, info));
+    else
         KM_STEP(put_dates(call, &key, info));
 
     /* The age and the algorithm of a revoked or destroyed key no longer matter. */

@@ -24,6 +24,7 @@
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/objects/template.h"
 #include "server/service/state/state_private.h"
+#include "server/store/store_certificate.h"
 
 #include <string.h>
 
@@ -384,6 +385,16 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
     if (n == 2 && !needs_same_name)
         *ret = other;
     return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_resolve_certified_key(struct km_call *call, ProtobufCBinaryData metadata,
+                                      struct km_resolved_object *ret)
+{
+    const struct km_object *key =
+        km_store_certificate_key(call->service->store, call->token.id, metadata);
+
+    *ret = (struct km_resolved_object){0};
+    return key ? km_resolve_stored(call, key, ret) : KM_FLOW_CONTINUE;
 }
 
 /* --- session objects --- */

@@ -64,6 +64,11 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
 enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolved_object *key,
                                     bool needs_same_name, struct km_resolved_object *ret);
 
+/* Resolves the private key that the certificate with the packed `metadata` belongs to, whether or
+ * not the caller may see it. ret->stored is NULL if there is none. */
+enum km_flow km_resolve_certified_key(struct km_call *call, ProtobufCBinaryData metadata,
+                                      struct km_resolved_object *ret);
+
 /* Encodes and authenticates a session object for the client to keep. The call owns `*ret`. This is
  * the only source of blobs that km_resolve_keys accepts. Errors: out of memory. */
 enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object,

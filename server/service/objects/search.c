@@ -8,10 +8,12 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
+#include "common/wire/message.h"
 #include "server/service/call/call.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"
 #include "server/service/state/state_private.h"
+#include "server/store/store_certificate.h"
 
 #include <string.h>
 
@@ -69,25 +71,44 @@ static bool has_representative(struct km_store *store, const struct km_object *o
     return found != NULL;
 }
 
-/* An application that searches by label must get one key, however many versions it has, and none
- * that waits to be erased. */
+/* A certificate counts as a part of its key's version. */
+static struct km_version version_of(struct km_store *store, const struct km_object *object,
+                                    const struct km_policy_object *facts)
+{
+    if (object->class != CKO_CERTIFICATE)
+        return facts->version;
+
+    const struct km_object *key =
+        km_store_certificate_key(store, object->token, km_object_record(object).metadata);
+    const struct km_version version = key ? km_store_version_of(store, key->id) : facts->version;
+
+    km_object_unref(key);
+    return version;
+}
+
+/* An application that searches by label must get one key and its certificate, however many versions
+ * it has, and none that waits to be erased. */
 static bool is_version_found(const struct km_call *call, const struct query *query,
                              const struct km_object *object, const struct km_policy_object *facts)
 {
     struct km_store *store = call->service->store;
-    const struct km_version *version = &facts->version;
+    const struct km_version version = version_of(store, object, facts);
 
     if (call->in->op_case == KMW__REQUEST__OP_KEY_LIST) {
-        if (!call->in->key_list->by_key || !has_representative(store, object, version))
+        const ProtobufCBinaryData series = call->in->key_list->series;
+
+        if (series.len > 0 && !km_bytes_equal(series, km_bytes(version.series, KM_ID_LEN)))
+            return false;
+        if (!call->in->key_list->by_key || !has_representative(store, object, &version))
             return true;
     } else if (facts->erase_ms != 0) {
         return false;
     }
 
-    if (version->mode == KML__SERIES__MODE__TRANSPARENT)
-        return km_version_is_handle(version, object->id);
+    if (version.mode == KML__SERIES__MODE__TRANSPARENT)
+        return km_version_is_handle(&version, object->id);
 
-    return km_version_is_current(version) || query->names_object;
+    return km_version_is_current(&version) || query->names_object;
 }
 
 static bool is_match(struct km_call *call, const struct query *query,

@@ -11,11 +11,13 @@
 #include "server/object/metadata_cache.h"
 #include "server/service/state/master_keys.h"
 #include "server/service/state/state.h"
+#include "server/store/store_certificate.h"
 #include "server/util/rate_counters.h"
 
+#include <pthread.h>
 #include <stdatomic.h>
 
-/* Constant after km_service_new, except for the atomic fields. */
+/* Constant after km_service_new, except for the atomic and the locked fields. */
 struct km_service {
     struct km_service_conf conf;
     unsigned concurrency; /* for Reply.concurrency: the number of network threads */
@@ -54,6 +56,9 @@ struct km_service {
     atomic_llong certificate_end_s;
     atomic_llong ca_start_s;
     atomic_llong ca_end_s;
+
+    pthread_mutex_t key_certificates_lock;
+    struct km_certificate_expiry key_certificates;
 };
 
 #endif

@@ -7,6 +7,8 @@
 
 #include "common/policy/check.h"
 #include "common/util/clock.h"
+#include "common/util/sanitize.h"
+#include "server/object/metadata.h"
 #include "server/service/state/policy_cache.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
@@ -14,6 +16,9 @@
 
 #include <stdio.h>
 #include <string.h>
+
+#define LABEL_SHOWN_MAX 64
+#define SURVEY_INLINE_MAX 64 /* certificates and tokens that a request examines itself */
 
 #define IF_UNUSED "; if it is no longer used, an officer runs `keymoot identity revoke`"
 #define FIND_WAITING "find them with `keymoot key list --versions` and `keymoot secret list`; "
@@ -29,6 +34,9 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
     [KM_WARNING_CLIENTS_EXPIRED] =
         {"clients-expired",
          .remedy = "replace it with `keymoot identity invite` or `keymoot pki renew`" IF_UNUSED},
+    [KM_WARNING_KEY_CERTIFICATES] =
+        {"key-certificates", .remedy = "see `keymoot certificate show`; the key's owner renews it "
+                                       "with `keymoot key csr` and `keymoot certificate import`"},
     [KM_WARNING_ERASURE] = {"erasure",
                             .remedy = FIND_WAITING
                             "to keep one, give --cancel to `key destroy` or `secret destroy`"},
@@ -145,6 +153,59 @@ static void check_identities(const struct km_service *service, const struct km_p
     describe_identities(&survey.expired, "expired", &ret[KM_WARNING_CLIENTS_EXPIRED].message);
 }
 
+/* --- the certificates of keys --- */
+
+struct km_certificate_expiry km_service_survey_key_certificates(struct km_service *service)
+{
+    long long now_s = (long long)(km_replica_time_ms(service->replica) / 1000);
+    const struct km_certificate_expiry expiry = km_store_certificate_expiry(service->store, now_s);
+
+    pthread_mutex_lock(&service->key_certificates_lock);
+    service->key_certificates = expiry;
+    pthread_mutex_unlock(&service->key_certificates_lock);
+    return expiry;
+}
+
+struct km_certificate_expiry km_service_key_certificates(struct km_service *service)
+{
+    pthread_mutex_lock(&service->key_certificates_lock);
+    const struct km_certificate_expiry last = service->key_certificates;
+    pthread_mutex_unlock(&service->key_certificates_lock);
+
+    /* The caller may be an I/O thread, and a client can store very many certificates. */
+    return last.n_examined > SURVEY_INLINE_MAX ? last : km_service_survey_key_certificates(service);
+}
+
+static void check_key_certificates(struct km_service *service, long long now_s,
+                                   struct km_error *ret)
+{
+    const struct km_certificate_expiry expiry = km_service_key_certificates(service);
+    struct km_store *store = service->store;
+
+    if (expiry.n_near == 0)
+        return;
+
+    const struct km_object *key = km_store_object(store, expiry.near_key);
+    Kml__Metadata *metadata =
+        key ? kml__metadata__unpack(NULL, key->metadata_len, key->metadata) : NULL;
+    const ProtobufCBinaryData *label = metadata ? km_metadata_value(metadata, CKA_LABEL) : NULL;
+    char name[LABEL_SHOWN_MAX + 1] = "";
+    char date[KM_UTC_TEXT_MAX];
+    struct km_token token;
+
+    if (label && label->len > 0)
+        memcpy(name, label->data, MIN(label->len, LABEL_SHOWN_MAX));
+    km_sanitize_text(name);
+
+    if (key && km_store_token(store, key->token, &token))
+        km_error_set(ret, "a certificate of key '%s' in token '%s' %s on %s (%zu due for renewal)",
+                     name, token.label, expiry.near_end_s < now_s ? "expired" : "expires",
+                     km_utc_format_date((uint64_t)expiry.near_end_s * 1000, date), expiry.n_near);
+
+    kml__metadata__free_unpacked(metadata, NULL);
+    km_object_unref(key);
+}
+
 /* --- erasures and the policy --- */
 
 struct erasures {
@@ -197,6 +258,8 @@ void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WA
     memcpy(ret, topics, sizeof(topics));
     check_own_certificates(service, (long long)(now_ms / 1000), ret);
     check_identities(service, policy, (long long)(now_ms / 1000), ret);
+    check_key_certificates(service, (long long)(now_ms / 1000),
+                           &ret[KM_WARNING_KEY_CERTIFICATES].message);
     check_erasures(service->store, ret);
     if (policy)
         check_policy(service->store, policy, now_ms, &ret[KM_WARNING_POLICY].message);

@@ -7,6 +7,7 @@
 #define KM_SERVICE_STATE_WARNINGS_H
 
 #include "common/wire/channel.h"
+#include "server/store/store_certificate.h"
 
 struct km_service;
 
@@ -15,6 +16,7 @@ enum km_warning_topic {
     KM_WARNING_SERVER_CERTIFICATE,
     KM_WARNING_CLIENTS_EXPIRING,
     KM_WARNING_CLIENTS_EXPIRED,
+    KM_WARNING_KEY_CERTIFICATES,
     KM_WARNING_ERASURE,
     KM_WARNING_ERASURE_ON_HOLD,
     KM_WARNING_POLICY,
@@ -30,6 +32,12 @@ struct km_warning {
 
 /* Fills one entry for each topic. Visits every identity and every scheduled destruction. */
 void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS]);
+
+/* Examines the certificates in all tokens, which can take seconds, and records the result. */
+struct km_certificate_expiry km_service_survey_key_certificates(struct km_service *service);
+
+/* Returns that result. It is brought up to date if there are few certificates. */
+struct km_certificate_expiry km_service_key_certificates(struct km_service *service);
 
 /* Records the validity of the server's certificate and of its CA. `tls` is borrowed for the call.
  */

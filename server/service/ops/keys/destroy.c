@@ -10,10 +10,15 @@
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
 #include "server/service/ops/operations.h"
+#include "server/store/store_certificate.h"
 #include "server/store/store_destruction.h"
 
 #include <inttypes.h>
 #include <string.h>
+
+/* Certificates beyond these limits stay, so that a client cannot make a key too big to destroy. */
+#define CERTIFICATES_MAX 256
+#define CERTIFICATE_BYTES_MAX (1024 * 1024)
 
 /* What `prepare` passes to `execute`. */
 struct plan {
@@ -167,8 +172,8 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
     bool is_secret = km_metadata_is_named_secret(named->policy_object.metadata);
     size_t n_versions = series ? series->n_versions : 1;
 
-    plan->objects =
-        km_call_alloc(call, n_versions * KM_OBJECTS_PER_VERSION, sizeof(*plan->objects));
+    plan->objects = km_call_alloc(call, n_versions * KM_OBJECTS_PER_VERSION + CERTIFICATES_MAX,
+                                  sizeof(*plan->objects));
     KM_CHECK_MEMORY(call, plan->objects);
 
     /* Applications see each version of the other keys as an object of its own. A disabled current
@@ -194,6 +199,72 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
     return select_versions(call, series,
                            plan->is_whole_key ? 0 : named->policy_object.version.number);
 }
+
+/* --- selecting the certificates --- */
+
+struct certificates {
+    const struct km_call *call;
+    uint8_t ids[CERTIFICATES_MAX][KM_ID_LEN];
+    size_t n;
+    size_t bytes;
+};
+
+/* Applications expect C_DestroyObject to leave the certificate, and a copy of the key may need it.
+ * But that of another version than the current one would appear under the key's label. */
+static bool takes_certificates(const struct km_call *call, const struct km_resolved_object *key)
+{
+    if (is_cancellation(call) || !km_version_is_current(&key->policy_object.version))
+        return true;
+
+    return call->operation != KM_OPERATION_OBJECT_DESTROY && !has_private_copy(call, key->stored);
+}
+
+static void note_certificate(void *arg, const struct km_object *certificate,
+                             const struct km_object *key)
+{
+    struct certificates *found = arg;
+    const struct plan *plan = found->call->prepared;
+
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        if (found->n == CERTIFICATES_MAX || found->bytes >= CERTIFICATE_BYTES_MAX)
+            return;
+
+        if (memcmp(plan->objects[i].stored->id, key->id, KM_ID_LEN) == 0 &&
+            takes_certificates(found->call, &plan->objects[i])) {
+            memcpy(found->ids[found->n++], certificate->id, KM_ID_LEN);
+            found->bytes += certificate->metadata_len;
+        }
+    }
+}
+
+/* Adds the certificates of the selected keys, except those that could get the request refused. */
+static enum km_flow select_certificates(struct km_call *call, struct plan *plan)
+{
+    const struct km_key_class *class =
+        km_class_of(call->policy, &call->token, plan->named->policy_object.metadata);
+    struct certificates found = {.call = call};
+
+    if (plan->named->stored->class == CKO_PRIVATE_KEY)
+        km_store_each_certificate(call->service->store, call->token.id, note_certificate, &found);
+
+    for (size_t i = 0; i < found.n; i++) {
+        const struct km_object *object = km_store_object(call->service->store, found.ids[i]);
+        struct km_resolved_object certificate;
+
+        if (!object)
+            continue;
+        KM_STEP(km_resolve_stored(call, object, &certificate));
+
+        const Kml__Metadata *metadata = certificate.policy_object.metadata;
+        if (km_class_of(call->policy, &call->token, metadata) == class &&
+            km_metadata_bool(metadata, CKA_DESTROYABLE, true))
+            plan->objects[plan->n_objects++] = certificate;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- the plan --- */
 
 /* A key is not erased before a version that is waiting already, even if the class has a shorter
  * period by now. */
@@ -259,6 +330,7 @@ static enum km_flow prepare(struct km_call *call)
     plan->newest = series ? series->newest : 0;
     plan->current = series ? series->current : 0;
     KM_STEP(select_objects(call, series, plan));
+    KM_STEP(select_certificates(call, plan));
 
     plan->wait_ms = longest_wait_ms(call);
     keep_changed_objects(call);
@@ -315,6 +387,10 @@ static void describe_objects(struct km_subject *subject, const char *verb)
         const struct km_resolved_object *object = &plan->objects[i];
         const struct km_version *version = &object->policy_object.version;
         bool is_current = km_version_is_current(version);
+
+        /* Renewing a key's certificate must not void the votes for destroying the key. */
+        if (object->stored->class == CKO_CERTIFICATE && named->metadata->class_ != CKO_CERTIFICATE)
+            continue;
 
         if (subject->is_commenting)
             km_subject_bind(subject, object->stored->id, KM_ID_LEN);

@@ -5,6 +5,7 @@
  * store gives them their states and their places among the versions. Runs on a thread that may
  * block.
  */
+#include "common/crypto/cert.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/clock.h"
 #include "common/wire/message.h"
@@ -151,7 +152,12 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
         return label ? set_label(call, item, *label) : KM_FLOW_CONTINUE;
     }
 
-    if (wanted.len == 0)
+    /* Applications expect only the key's own certificate under its label. */
+    const ProtobufCBinaryData *cka_id = km_metadata_value(item->metadata, CKA_ID);
+    bool is_issuer =
+        item->metadata->class_ == CKO_CERTIFICATE && cka_id && km_cert_issuer_key(*cka_id);
+
+    if (wanted.len == 0 || is_issuer)
         return KM_FLOW_CONTINUE;
     if (km_metadata_is_named_secret(item->metadata))
         return refuse(call, item, "keeps its name; leave out --new-label");

@@ -4,6 +4,7 @@
  * that may block.
  */
 #include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
@@ -37,17 +38,102 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
     return km_call_encode(call, &metadata->base, &ret->metadata);
 }
 
+/* Commits `record` in the place of the token object that the request names. */
+static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record)
+{
+    const struct km_resolved_object *old = call->keys[KM_KEY_MAIN];
+    Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
+    Kml__Command command = km_command_of(&body.base);
+
+    body.object = record;
+    body.expect_version = old->stored->version;
+    body.needs_unused_id = km_class_needs_unused_id(call->policy, &call->token,
+                                                    old->policy_object.metadata, call->drafts[0]);
+    return km_change_commit(call, &command);
+}
+
+/* --- certificates --- */
+
+static bool is_renewal(const struct km_call *call)
+{
+    return call->in->op_case == KMW__REQUEST__OP_OBJECT_CREATE && call->in->object_create->renews;
+}
+
+/* A certificate gets the class of its key, so that the same rules cover both. */
+static enum km_flow classify_certificate(struct km_call *call, Kml__Metadata *draft)
+{
+    struct km_resolved_object key;
+    ProtobufCBinaryData packed;
+
+    KM_STEP(km_call_encode(call, &draft->base, &packed));
+    KM_STEP(km_resolve_certified_key(call, packed, &key));
+    if (key.stored && km_class_inherit(key.policy_object.metadata, draft) != KM_OK)
+        return km_call_no_memory(call);
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* A renewed certificate stays the same object. Applications therefore never find two or none, and
+ * restoring an older backup does not bring the old one back beside it. */
+static enum km_flow draft_renewal(struct km_call *call, Kml__Metadata *draft)
+{
+    static const CK_ATTRIBUTE_TYPE kept[] = {CKA_UNIQUE_ID, CKA_LABEL, CKA_PRIVATE, CKA_COPYABLE,
+                                             CKA_DESTROYABLE};
+    const Kml__Metadata *old = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+
+    if (old->class_ != CKO_CERTIFICATE || draft->class_ != CKO_CERTIFICATE || old->is_session ||
+        old->key_type != draft->key_type ||
+        !km_metadata_same_value(old, draft, CKA_PUBLIC_KEY_INFO))
+        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                          "only a certificate can be renewed, by one for the same key");
+    if (km_metadata_bool(old, CKA_TRUSTED, false) || !km_metadata_bool(old, CKA_MODIFIABLE, true))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the old certificate is trusted or not modifiable; remove it with a "
+                          "PKCS#11 tool first");
+
+    for (size_t i = 0; i < KM_COUNT(kept); i++) {
+        const ProtobufCBinaryData *value = km_metadata_value(old, kept[i]);
+
+        if (value && km_metadata_put(draft, kept[i], value->data, value->len) != KM_OK)
+            return km_call_no_memory(call);
+    }
+
+    draft->is_private = old->is_private;
+    draft->version = old->version + 1;
+    if (km_metadata_bytes(&draft->id, old->id.data, old->id.len) || km_class_inherit(old, draft))
+        return km_call_no_memory(call);
+    return KM_FLOW_CONTINUE;
+}
+
 /* --- create and copy --- */
 
 static enum km_flow parse_create(struct km_call *call)
 {
+    if (is_renewal(call))
+        km_call_name_key(call, KM_KEY_MAIN, call->in->object_create->renews,
+                         CKR_OBJECT_HANDLE_INVALID);
+
     call->wants_unused_label = call->in->object_create->needs_unused_label;
     return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_create(struct km_call *call)
 {
-    return km_draft_new(call, call->in->object_create->template_, KM_PHASE_CREATE, CKO_DATA);
+    KM_STEP(km_draft_new(call, call->in->object_create->template_, KM_PHASE_CREATE, CKO_DATA));
+
+    if (is_renewal(call))
+        return draft_renewal(call, call->drafts[0]);
+    if (call->drafts[0]->class_ == CKO_CERTIFICATE)
+        return classify_certificate(call, call->drafts[0]);
+    return KM_FLOW_CONTINUE;
+}
+
+static void effects_of_create(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_of_creation(call, effects);
+    if (is_renewal(call))
+        km_effects_add(effects, (struct km_effect){.action = KM_ACTION_MODIFY,
+                                                   .object = effects->request->key});
 }
 
 static enum km_flow execute_create(struct km_call *call)
@@ -55,10 +141,10 @@ static enum km_flow execute_create(struct km_call *call)
     Kml__Object record = KML__OBJECT__INIT;
 
     KM_STEP(make_record(call, &record));
-    return km_drafts_publish(call, &record);
+    return is_renewal(call) ? commit_replacement(call, &record) : km_drafts_publish(call, &record);
 }
 
-KM_DEFINE_OP(km_op_object_create, km_effects_of_creation, .parse = parse_create,
+KM_DEFINE_OP(km_op_object_create, effects_of_create, .parse = parse_create,
              .prepare = prepare_create, .execute = execute_create, .reply = km_reply_result);
 
 static enum km_flow parse_copy(struct km_call *call)
@@ -144,21 +230,13 @@ static void describe_set(struct km_subject *subject)
 
 static enum km_flow execute_set(struct km_call *call)
 {
-    const struct km_object *stored = call->keys[KM_KEY_MAIN]->stored;
     Kml__Object record = KML__OBJECT__INIT;
-    Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(make_record(call, &record));
-    if (!stored)
+    if (!call->keys[KM_KEY_MAIN]->stored)
         return km_drafts_publish(call, &record);
 
-    body.object = &record;
-    body.expect_version = stored->version;
-    body.needs_unused_id =
-        km_class_needs_unused_id(call->policy, &call->token,
-                                 call->keys[KM_KEY_MAIN]->policy_object.metadata, call->drafts[0]);
-    return km_change_commit(call, &command);
+    return commit_replacement(call, &record);
 }
 
 KM_DEFINE_OP(km_op_object_set, effects_of_set, .parse = parse_set, .prepare = prepare_set,
