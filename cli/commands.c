@@ -39,7 +39,7 @@ static const char overview[] =
     "  enroll, renew      Obtain and renew an application's certificate\n"
     "  context            Remember and choose a cluster, identity and token\n"
     "  whoami, status     Show who you are, and which servers serve you\n"
-    "  key                Create, import, show, rotate, disable and destroy keys\n"
+    "  key, certificate   Create, import, certify, rotate, disable and destroy keys\n"
     "  secret             Store, read and rotate passwords and other secrets\n"
     "  exec               Run a program with secrets as in-memory files\n"
     "  encrypt, decrypt   Protect a file or pipe with a key of the cluster\n"

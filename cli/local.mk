@@ -179,6 +179,8 @@ keymoot_SOURCES = \
 	cli/governance/policy_fetch.h \
 	cli/governance/policy_file.h \
 	cli/governance/policy_show.c \
+	cli/keys/certificate_import.c \
+	cli/keys/certificate_show.c \
 	cli/keys/exec.c \
 	cli/keys/key_create.c \
 	cli/keys/key_csr.c \

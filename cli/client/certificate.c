@@ -5,8 +5,11 @@
  */
 #include "cli/client/certificate.h"
 
+#include "cli/client/key_request.h"
 #include "cli/client/key_template.h"
+#include "common/crypto/cert.h"
 #include "common/util/array.h"
+#include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -19,9 +22,6 @@
 #include <openssl/x509v3.h>
 #include <string.h>
 #include <unistd.h>
-
-#define KM_ISSUER_ID_PREFIX "issuer:"
-#define ISSUER_LABEL_SUFFIX " (issuer)"
 
 /* --- lists --- */
 
@@ -67,6 +67,48 @@ const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NA
 
     km_sanitize_text(ret);
     return ret;
+}
+
+/* --- expiry --- */
+
+struct km_validity certificate_validity(const X509 *certificate)
+{
+    return km_cert_validity(X509_get0_notBefore(certificate), X509_get0_notAfter(certificate));
+}
+
+const char *certificate_status(const X509 *certificate)
+{
+    const struct km_validity validity = certificate_validity(certificate);
+    long long now_s = (long long)(km_utc_ms() / 1000);
+
+    if (now_s > validity.end_s)
+        return "expired";
+    if (now_s < validity.start_s)
+        return "not yet valid";
+    return km_expiry_is_near(validity, now_s) ? "expiring" : "valid";
+}
+
+static bool outlasts(const X509 *a, const X509 *b)
+{
+    return ASN1_TIME_compare(X509_get0_notAfter(a), X509_get0_notAfter(b)) > 0;
+}
+
+const X509 *certificate_chain_first_to_expire(const STACK_OF(X509) * chain)
+{
+    const X509 *first = NULL;
+
+    for (int i = 0; i < sk_X509_num(chain); i++)
+        if (!first || outlasts(first, sk_X509_value(chain, i)))
+            first = sk_X509_value(chain, i);
+
+    return first;
+}
+
+uint64_t certificate_chain_end_ms(const STACK_OF(X509) * chain)
+{
+    const X509 *first = certificate_chain_first_to_expire(chain);
+
+    return first ? (uint64_t)certificate_validity(first).end_s * 1000 : 0;
 }
 
 /* --- files --- */
@@ -172,6 +214,22 @@ enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret)
     return code;
 }
 
+enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * chain)
+{
+    BIO *pem = BIO_new(BIO_s_mem());
+    char *text = NULL;
+
+    cli_check_allocation(pem != NULL);
+    for (int i = 0; i < sk_X509_num(chain); i++)
+        cli_check_allocation(PEM_write_bio_X509(pem, sk_X509_value(chain, i)) == 1);
+
+    size_t len = (size_t)BIO_get_mem_data(pem, &text);
+    enum cli_exit code = key_write_pem(path, km_bytes(text, len), PEM_STRING_X509);
+
+    BIO_free(pem);
+    return code;
+}
+
 /* --- chains --- */
 
 /* A fingerprint is the beginning of the public key's SHA-256 hash. */
@@ -186,7 +244,16 @@ bool certificate_is_for(const X509 *certificate, const Kmw__KeyInfo *version)
            memcmp(hash, version->fingerprint.data, len) == 0;
 }
 
-static bool has_signed(const X509 *issuer, X509 *certificate)
+X509 *certificate_find(const STACK_OF(X509) * list, const Kmw__KeyInfo *version)
+{
+    for (int i = 0; i < sk_X509_num(list); i++)
+        if (certificate_is_for(sk_X509_value(list, i), version))
+            return sk_X509_value(list, i);
+
+    return NULL;
+}
+
+bool certificate_has_signed(const X509 *issuer, X509 *certificate)
 {
     return X509_NAME_cmp(X509_get_subject_name(issuer), X509_get_issuer_name(certificate)) == 0 &&
            X509_verify(certificate, X509_get0_pubkey(issuer)) == 1;
@@ -199,15 +266,15 @@ static X509 *next_issuer(const STACK_OF(X509) * chain, const STACK_OF(X509) * ca
     X509 *last = sk_X509_value(chain, sk_X509_num(chain) - 1);
     X509 *best = NULL;
 
-    if (!last || has_signed(last, last))
+    if (!last || certificate_has_signed(last, last))
         return NULL;
 
     for (int i = 0; i < sk_X509_num(candidates); i++) {
         X509 *candidate = sk_X509_value(candidates, i);
 
-        if (position_in(chain, candidate) >= 0 || !has_signed(candidate, last))
+        if (position_in(chain, candidate) >= 0 || !certificate_has_signed(candidate, last))
             continue;
-        if (!best || ASN1_TIME_compare(X509_get0_notAfter(candidate), X509_get0_notAfter(best)) > 0)
+        if (!best || outlasts(candidate, best))
             best = candidate;
     }
 
@@ -258,47 +325,90 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
     return CLI_OK;
 }
 
-/* --- the token --- */
+/* --- fetching --- */
 
-/* The caller frees the result's data. */
-static ProtobufCBinaryData concatenate(ProtobufCBinaryData first, ProtobufCBinaryData second)
+/* The certificates of a key in the token. */
+struct stored {
+    struct key_list objects;
+    STACK_OF(X509) * certificates; /* in the same order */
+    int own; /* the position of the version's own certificate that expires last, or -1 */
+};
+
+X509 *certificate_decode(const Kmw__KeyInfo *object)
 {
-    uint8_t *data = cli_calloc(first.len + second.len, 1);
+    const uint8_t *der = object->certificate.data;
 
-    if (first.len > 0)
-        memcpy(data, first.data, first.len);
-    if (second.len > 0)
-        memcpy(data + first.len, second.data, second.len);
-    return km_bytes(data, first.len + second.len);
+    return der ? d2i_X509(NULL, &der, (long)object->certificate.len) : NULL;
 }
 
-/* Adds the attributes by which a certificate belongs to `version`, and creates the object. */
-static enum cli_exit create_object(struct login *login, const Kmw__KeyInfo *version,
-                                   struct key_template *template, bool is_issuer)
+static void free_stored(struct stored *stored)
 {
-    ProtobufCBinaryData issuer_id = concatenate(km_text_bytes(KM_ISSUER_ID_PREFIX), version->id);
-    ProtobufCBinaryData id = is_issuer ? issuer_id : version->cka_id;
-    ProtobufCBinaryData label =
-        concatenate(version->label, km_text_bytes(is_issuer ? ISSUER_LABEL_SUFFIX : ""));
-    Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
+    certificate_chain_free(stored->certificates);
+    key_list_free(&stored->objects);
+}
 
-    key_template_add(template, CKA_ID, id.data, id.len);
-    key_template_add(template, CKA_LABEL, label.data, label.len);
+/* Free `ret` with free_stored, also after a failure. */
+static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *version,
+                                 bool has_all_versions, struct stored *ret)
+{
+    const struct key_selector selector = {.wants_certificates = true, .series = version->series};
 
-    /* `ssh-keygen -D` lists the key of every public certificate, often for authorized_keys. */
-    key_template_add_bool(template, CKA_PRIVATE, is_issuer);
-    body.template_ = &template->message;
+    *ret = (struct stored){.certificates = new_list(), .own = -1};
+    enum cli_exit code = key_find_with_login(login, &selector, &ret->objects);
 
-    enum cli_exit code = login_call(login, &request, true /* is_change */, NULL);
+    for (size_t i = 0; i < ret->objects.n; i++) {
+        Kmw__KeyInfo *object = ret->objects.keys[i];
+        bool is_wanted = km_bytes_equal(object->series, version->series) &&
+                         (has_all_versions || object->key_version == version->key_version);
+        X509 *certificate = is_wanted ? certificate_decode(object) : NULL;
+        int position = sk_X509_num(ret->certificates);
 
-    free(label.data);
-    free(issuer_id.data);
+        if (!certificate)
+            continue;
+
+        cli_check_allocation(sk_X509_push(ret->certificates, certificate) > 0);
+        ret->objects.keys[position] = object;
+        if (certificate_is_for(certificate, version) &&
+            (ret->own < 0 || outlasts(certificate, sk_X509_value(ret->certificates, ret->own))))
+            ret->own = position;
+    }
+
     return code;
 }
 
-static enum cli_exit store_certificate(struct login *login, const Kmw__KeyInfo *version,
-                                       const X509 *certificate, bool is_issuer)
+enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *version,
+                                      STACK_OF(X509) * *ret)
+{
+    struct stored stored;
+
+    enum cli_exit code = find_stored(login, version, false /* has_all_versions */, &stored);
+    if (code == CLI_OK) {
+        *ret = new_list();
+        if (stored.own >= 0)
+            add_once(*ret, sk_X509_value(stored.certificates, stored.own));
+        extend_chain(*ret, stored.certificates);
+    }
+
+    free_stored(&stored);
+    return code;
+}
+
+enum cli_exit certificate_chain_complete(struct login *login, const Kmw__KeyInfo *version,
+                                         STACK_OF(X509) * chain)
+{
+    struct stored stored;
+    enum cli_exit code = find_stored(login, version, true /* has_all_versions */, &stored);
+
+    extend_chain(chain, stored.certificates);
+    free_stored(&stored);
+    return code;
+}
+
+/* --- storing --- */
+
+/* Completes `template`, and creates the object in the place of `old`, which may be NULL. */
+static enum cli_exit create_object(struct login *login, struct key_template *template,
+                                   const X509 *certificate, const Kmw__KeyInfo *old)
 {
     static const CK_ATTRIBUTE_TYPE types[] = {CKA_VALUE, CKA_SUBJECT, CKA_ISSUER,
                                               CKA_SERIAL_NUMBER};
@@ -309,124 +419,111 @@ static enum cli_exit store_certificate(struct login *login, const Kmw__KeyInfo *
         i2d_X509_NAME(X509_get_issuer_name(certificate), &values[2]),
         i2d_ASN1_INTEGER(X509_get0_serialNumber(certificate), &values[3]),
     };
-    struct key_template template;
+    Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    Kmw__Key renewed;
 
-    key_template_init(&template);
-    key_template_add_ulong(&template, CKA_CLASS, CKO_CERTIFICATE);
-    key_template_add_ulong(&template, CKA_CERTIFICATE_TYPE, CKC_X_509);
-    key_template_add_bool(&template, CKA_TOKEN, true);
+    key_template_add_ulong(template, CKA_CLASS, CKO_CERTIFICATE);
+    key_template_add_ulong(template, CKA_CERTIFICATE_TYPE, CKC_X_509);
+    key_template_add_bool(template, CKA_TOKEN, true);
 
     for (size_t i = 0; i < KM_COUNT(types); i++) {
         cli_check_allocation(lengths[i] > 0);
-        key_template_add(&template, types[i], values[i], (size_t)lengths[i]);
+        key_template_add(template, types[i], values[i], (size_t)lengths[i]);
     }
 
-    enum cli_exit code = create_object(login, version, &template, is_issuer);
+    body.template_ = &template->message;
+    if (old) {
+        renewed = key_reference(old->id, 0 /* version */);
+        body.renews = &renewed;
+    }
+
+    enum cli_exit code = login_call(login, &request, true /* is_change */, NULL);
 
     for (size_t i = 0; i < KM_COUNT(types); i++)
         OPENSSL_free(values[i]);
     return code;
 }
 
-static enum cli_exit destroy_object(struct login *login, ProtobufCBinaryData id)
+static enum cli_exit store_own(struct login *login, const Kmw__KeyInfo *version,
+                               const X509 *certificate, const Kmw__KeyInfo *old)
+{
+    struct key_template template;
+
+    key_template_init(&template);
+    key_template_add(&template, CKA_ID, version->cka_id.data, version->cka_id.len);
+    key_template_add(&template, CKA_LABEL, version->label.data, version->label.len);
+    return create_object(login, &template, certificate, old);
+}
+
+static enum cli_exit store_issuer(struct login *login, const Kmw__KeyInfo *version,
+                                  const X509 *certificate)
+{
+    uint8_t id[KM_ISSUER_ID_LEN] = KM_ISSUER_ID_PREFIX;
+    struct key_template template;
+
+    if (KM_ISSUER_ID_PREFIX_LEN + version->id.len != sizeof(id))
+        return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
+
+    memcpy(id + KM_ISSUER_ID_PREFIX_LEN, version->id.data, version->id.len);
+    key_template_init(&template);
+    key_template_add(&template, CKA_ID, id, sizeof(id));
+
+    /* `ssh-keygen -D` lists the key of every public certificate, often for authorized_keys. */
+    key_template_add_bool(&template, CKA_PRIVATE, true);
+    return create_object(login, &template, certificate, NULL);
+}
+
+static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *object)
 {
     Kmw__ObjectDestroy body = KMW__OBJECT_DESTROY__INIT;
     Kmw__Request request = km_request_of(&body.base);
 
-    body.id = id;
-    return login_call(login, &request, true /* is_change */, NULL);
-}
+    body.id = object->id;
 
-/* Lists the certificates of `version`. `certificates` gets them in the order of `list`. */
-static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *version,
-                                 struct key_list *list, STACK_OF(X509) * certificates)
-{
-    ProtobufCBinaryData issuer_id = concatenate(km_text_bytes(KM_ISSUER_ID_PREFIX), version->id);
-    enum cli_exit code =
-        key_find_with_login(login, &(struct key_selector){.wants_certificates = true}, list);
-    size_t n = 0;
-
-    for (size_t i = 0; i < list->n && code == CLI_OK; i++) {
-        bool is_issuer = km_bytes_equal(list->keys[i]->cka_id, issuer_id);
-        Kmw__Key key = KMW__KEY__INIT;
-        Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
-        Kmw__Request request = km_request_of(&body.base);
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
-        if (!is_issuer && !km_bytes_equal(list->keys[i]->cka_id, version->cka_id))
-            continue;
-
-        key.id = list->keys[i]->id;
-        body.key = &key;
-        code = login_call(login, &request, false /* is_change */, &reply);
-        if (code != CLI_OK)
-            break;
-
-        const Kmw__Object *object = reply->objects->objects[0];
-        const Kmw__Attr *value = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
-        const uint8_t *der = value->value.data;
-        X509 *certificate = d2i_X509(NULL, &der, (long)value->value.len);
-
-        if (certificate && (is_issuer || certificate_is_for(certificate, version))) {
-            cli_check_allocation(sk_X509_push(certificates, certificate) > 0);
-            list->keys[n++] = list->keys[i];
-        } else {
-            X509_free(certificate);
-        }
-    }
-
-    list->n = n;
-    free(issuer_id.data);
+    enum cli_exit code = login_call(login, &request, true /* is_change */, NULL);
+    if (code != CLI_OK)
+        km_log(KM_LOG_ERROR, "the new chain is stored, but an old certificate remains; repeat the "
+                             "command as a client that may destroy it");
     return code;
 }
 
+/* The order of the steps gives applications a complete chain at all times. */
 enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
                                       const STACK_OF(X509) * chain, bool *ret_is_changed)
 {
-    STACK_OF(X509) *stored = new_list();
-    struct key_list list = {0};
+    const X509 *own = sk_X509_value(chain, 0);
+    struct stored stored;
     bool is_changed = false;
 
-    assert(sk_X509_num(chain) > 0);
-    enum cli_exit code = find_stored(login, version, &list, stored);
+    assert(own);
+    enum cli_exit code = find_stored(login, version, false /* has_all_versions */, &stored);
+    const Kmw__KeyInfo *old = stored.own >= 0 ? stored.objects.keys[stored.own] : NULL;
 
-    for (int i = sk_X509_num(chain) - 1; i >= 0 && code == CLI_OK; i--) {
-        if (position_in(stored, sk_X509_value(chain, i)) < 0) {
-            code = store_certificate(login, version, sk_X509_value(chain, i), i > 0);
+    for (int i = 1; i < sk_X509_num(chain) && code == CLI_OK; i++) {
+        if (position_in(stored.certificates, sk_X509_value(chain, i)) < 0) {
+            code = store_issuer(login, version, sk_X509_value(chain, i));
             is_changed = true;
         }
     }
 
-    for (int i = 0; i < sk_X509_num(stored) && code == CLI_OK; i++) {
-        if (position_in(chain, sk_X509_value(stored, i)) < 0) {
-            code = destroy_object(login, list.keys[i]->id);
+    if (code == CLI_OK && (!old || position_in(stored.certificates, own) != stored.own ||
+                           !km_bytes_equal(old->cka_id, version->cka_id))) {
+        code = store_own(login, version, own, old);
+        is_changed = true;
+    }
+
+    for (int i = 0; i < sk_X509_num(stored.certificates) && code == CLI_OK; i++) {
+        bool is_issuer = position_in(chain, sk_X509_value(stored.certificates, i)) > 0;
+
+        if (i != stored.own && !is_issuer) {
+            code = destroy_object(login, stored.objects.keys[i]);
             is_changed = true;
         }
     }
 
     if (ret_is_changed)
         *ret_is_changed = is_changed;
-    certificate_chain_free(stored);
-    key_list_free(&list);
-    return code;
-}
-
-enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *version,
-                                      STACK_OF(X509) * *ret)
-{
-    STACK_OF(X509) *stored = new_list();
-    struct key_list list = {0};
-
-    enum cli_exit code = find_stored(login, version, &list, stored);
-    if (code == CLI_OK) {
-        *ret = new_list();
-        for (int i = 0; i < sk_X509_num(stored) && sk_X509_num(*ret) == 0; i++)
-            if (certificate_is_for(sk_X509_value(stored, i), version))
-                add_once(*ret, sk_X509_value(stored, i));
-        extend_chain(*ret, stored);
-    }
-
-    certificate_chain_free(stored);
-    key_list_free(&list);
+    free_stored(&stored);
     return code;
 }

@@ -8,6 +8,7 @@
 #define KM_CLI_CLIENT_CERTIFICATE_H
 
 #include "cli/client/key.h"
+#include "common/util/expiry.h"
 
 #include <openssl/x509.h>
 
@@ -33,11 +34,39 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
 enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *version,
                                       STACK_OF(X509) * *ret);
 
+/* Extends `chain` with the issuers that are stored for any version of the key of `version`. */
+enum cli_exit certificate_chain_complete(struct login *login, const Kmw__KeyInfo *version,
+                                         STACK_OF(X509) * chain);
+
+/* Writes `chain` with key_write_pem. */
+enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * chain);
+
+/* Returns the certificate of `chain` that expires first (borrowed), or NULL if it is empty. */
+const X509 *certificate_chain_first_to_expire(const STACK_OF(X509) * chain);
+
+/* Returns when that certificate expires, in milliseconds since 1970, or 0. */
+uint64_t certificate_chain_end_ms(const STACK_OF(X509) * chain);
+
 /* Frees the list and its certificates. Accepts NULL. */
 void certificate_chain_free(STACK_OF(X509) * chain);
 
 /* True if `certificate` has the public key of `version`. */
 bool certificate_is_for(const X509 *certificate, const Kmw__KeyInfo *version);
+
+/* Returns the first such certificate in `list` (borrowed), or NULL. */
+X509 *certificate_find(const STACK_OF(X509) * list, const Kmw__KeyInfo *version);
+
+/* True if `certificate` names `issuer` and has its signature. */
+bool certificate_has_signed(const X509 *issuer, X509 *certificate);
+
+/* Decodes a listed certificate, which the caller frees. Returns NULL unless it is X.509. */
+X509 *certificate_decode(const Kmw__KeyInfo *object);
+
+/* Returns the period of validity. */
+struct km_validity certificate_validity(const X509 *certificate);
+
+/* Returns "valid", "expiring", "expired" or "not yet valid" (static). */
+const char *certificate_status(const X509 *certificate);
 
 #define CERTIFICATE_NAME_SIZE 256
 

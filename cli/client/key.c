@@ -167,6 +167,7 @@ static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
 
     list.template_ = &template.message;
     list.by_key = selector->is_by_key;
+    list.series = selector->series;
     request.token = token;
 
     do {
@@ -438,12 +439,16 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
     cli_table_free(table);
 }
 
-static bool is_one_pem_block(const char *text, const char *type)
+static bool has_only_blocks_of(const char *text, const char *type)
 {
     char begin[64];
 
     snprintf(begin, sizeof(begin), "-----BEGIN %s-----", type);
-    return strncmp(text, begin, strlen(begin)) == 0 && !strstr(text + 1, "-----BEGIN ");
+    for (; text; text = strstr(text + 1, "-----BEGIN "))
+        if (strncmp(text, begin, strlen(begin)) != 0)
+            return false;
+
+    return true;
 }
 
 /* The key file in an application's configuration may hold the only copy of a private key. */
@@ -455,7 +460,7 @@ static enum km_err replace_pem(const char *path, ProtobufCBinaryData pem, const 
     size_t len = 0;
 
     enum km_err err = km_file_edit_begin(&edit, path, CLI_PEM_FILE_MAX, &old, &len, error);
-    if (!err && len > 0 && !is_one_pem_block((const char *)old, type))
+    if (!err && len > 0 && !has_only_blocks_of((const char *)old, type))
         err = km_fail(error, KM_ERR_EXISTS, "%s exists and is not a %s; choose another --out", path,
                       type);
     if (!err)

@@ -20,6 +20,8 @@ struct key_selector {
     bool wants_certificates; /* instead of keys */
     bool wants_secrets;      /* instead of keys */
     bool prefers_waiting;    /* key_require_one prefers a key that waits to be erased */
+
+    ProtobufCBinaryData series; /* as in kmw.KeyList */
 };
 
 /* clang-format off */
@@ -67,7 +69,7 @@ const Kmw__KeyShowReply *key_require_versions(struct login *login, const Kmw__Ke
 /* As key_find_version, but exits if there is none. */
 const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned number);
 
-/* Writes `pem`, a block of `type`, to standard output if `path` is NULL. Otherwise it writes that
+/* Writes `pem`, blocks of `type`, to standard output if `path` is NULL. Otherwise it writes that
  * file, and replaces an existing one only if it is of the same type, keeping its owner and mode. */
 enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type);
 
@@ -110,6 +112,12 @@ struct cli_table *key_table_new(bool has_tokens, bool is_json);
 /* Adds a row. `token` is a label if the table has tokens, and otherwise NULL. */
 void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInfo *key,
                    bool is_json);
+
+/* Returns "current", "prepared" or "previous" (static). */
+const char *key_position_name(const Kmw__KeyInfo *version);
+
+/* Prints a row of a JSON table with these `columns` as "Heading: value" lines. */
+void key_print_properties(const struct cli_column *columns, const json_t *row);
 
 /* Creates a table for key_versions_add, as in `keymoot key show`. Free it with cli_table_free. */
 struct cli_table *key_versions_new(bool is_json);

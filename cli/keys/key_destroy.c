@@ -163,6 +163,8 @@ static bool is_copy(const struct options *opt, const struct target *target,
 static bool is_its_certificate(const struct options *opt, const struct target *target,
                                const Kmw__KeyInfo *certificate)
 {
+    if (certificate->erase_ms != 0)
+        return false;
     if (opt->version == 0 && certificate->label.len > 0 &&
         km_bytes_equal(certificate->label, target->listed->label))
         return true;
@@ -217,8 +219,9 @@ static void explain(const struct options *opt, const struct target *target)
     const Kmw__KeyShowReply *show = target->show;
     char wait[KM_DURATION_TEXT_MAX];
 
-    printf("This destroys %s in token '%s'%s:\n\n", target->name, cli_options.token,
-           target->listed->class_ == CKO_PRIVATE_KEY ? ", with its public key" : "");
+    km_print(stdout, "This destroys %s in token '%s'%s:\n\n", target->name, cli_options.token,
+             target->listed->class_ == CKO_PRIVATE_KEY ? ", with its public key and certificates"
+                                                       : "");
     print_selected(opt, show);
     puts("\nThe last use is a hint: a recent use may not be recorded yet.");
     puts("Without the key, data that it has encrypted cannot be decrypted.");
@@ -254,7 +257,6 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
 
     explain(opt, target);
     print_remaining(login, opt, target, false /* wants_certificates */);
-    print_remaining(login, opt, target, true /* wants_certificates */);
 
     cli_confirm_or_exit("Destroy it?");
 
@@ -266,6 +268,10 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     else
         printf("Disabled %s. It will be erased at %s.\n", target->name,
                cli_format_time(erase_ms, time));
+
+    /* The servers decide which certificates go with the key. */
+    if (target->listed->class_ == CKO_PRIVATE_KEY)
+        print_remaining(login, opt, target, true /* wants_certificates */);
     return CLI_OK;
 }
 
@@ -354,8 +360,8 @@ enum cli_exit cli_key_destroy(void)
     };
     const struct cli_usage usage = {
         options,
-        "The command destroys all versions of the key, and both keys of a pair. It leaves copies "
-        "and certificates, and an adopted key stays in its HSMs. Older backups still hold the "
+        "The command destroys all versions of the key, with their public keys and certificates. "
+        "It leaves copies, and an adopted key stays in its HSMs. Older backups still hold the "
         "key, unless it is an adopted or native HSM key. If the key's class has a waiting "
         "period, the key is disabled at once and erased when that ends.\n"
         "A client needs the token's user PIN. An officer needs none.",

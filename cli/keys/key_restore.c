@@ -16,6 +16,8 @@
 #include "server/object/metadata.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
+#include "server/store/store_certificate.h"
+#include "server/store/store_series.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -26,7 +28,7 @@
 #define REQUEST_BYTES (256 * 1024)
 
 /* The order in which the versions of a key are sent. The others depend on the first two. */
-enum rank { CURRENT, FIRST, OTHER };
+enum rank { CURRENT, FIRST, OTHER, CERTIFICATE };
 
 struct object {
     ProtobufCBinaryData packed; /* a kml.BackupObject */
@@ -54,6 +56,7 @@ struct job {
     size_t id_len;
     const Kmw__TokenInfo *token;
     struct km_backup backup;
+    struct km_store *store;         /* the backup's, while objects are selected */
     struct km_secret old_key;       /* the backup's master key, for --reseal */
     struct km_backend *old_backend; /* likewise */
     struct km_backend *new_backend;
@@ -143,20 +146,36 @@ static bool is_selected(const struct job *job, const Kml__Metadata *metadata, ui
     return !job->selector.id || has_value(metadata, CKA_ID, job->id, job->id_len);
 }
 
-/* Takes `metadata`. */
-static void add_object(struct job *job, const Kml__BackupObject *source, Kml__Metadata *metadata)
+static bool is_key_selected(const struct job *job, const struct km_object *key)
 {
-    const struct km_fingerprint fingerprint = km_fingerprint_of_metadata(metadata);
-    const Kml__VersionPlace *place = source->place;
-    struct object object = {.metadata = metadata, .rank = OTHER, .number = place->number};
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, key->metadata_len, key->metadata);
 
-    memcpy(object.key, place->series.data, KM_ID_LEN);
-    if (place->mode == KML__SERIES__MODE__NONE && fingerprint.len > 0)
+    cli_check_allocation(metadata != NULL);
+    bool is_match = is_selected(job, metadata, km_store_version_of(job->store, key->id).number);
+
+    kml__metadata__free_unpacked(metadata, NULL);
+    return is_match;
+}
+
+/* Takes `metadata`. `key` is the key that a certificate belongs to, or NULL. */
+static void add_object(struct job *job, const Kml__BackupObject *source, Kml__Metadata *metadata,
+                       const struct km_object *key)
+{
+    const struct km_fingerprint fingerprint =
+        key ? key->fingerprint : km_fingerprint_of_metadata(metadata);
+    const struct km_version version =
+        km_store_version_of(job->store, key ? key->id : metadata->id.data);
+    struct object object = {.metadata = metadata, .rank = OTHER, .number = version.number};
+
+    memcpy(object.key, version.series, KM_ID_LEN);
+    if (version.mode == KML__SERIES__MODE__NONE && fingerprint.len > 0)
         memcpy(object.key, fingerprint.data, KM_ID_LEN);
 
-    if (place->number == place->current)
+    if (key)
+        object.rank = CERTIFICATE;
+    else if (km_version_is_current(&version))
         object.rank = CURRENT;
-    else if (place->number == 1)
+    else if (version.number == 1)
         object.rank = FIRST;
 
     object.packed.data = malloc(kml__backup_object__get_packed_size(source));
@@ -180,7 +199,13 @@ static enum km_err select_object(void *arg, const Kml__BackupObject *found)
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, record.metadata.len, record.metadata.data);
     cli_check_allocation(metadata != NULL);
-    if (!is_selected(job, metadata, source.place->number)) {
+
+    const struct km_object *key = NULL;
+    if (metadata->class_ == CKO_CERTIFICATE)
+        key = km_store_certificate_key(job->store, metadata->token.data, record.metadata);
+
+    if (!is_selected(job, metadata, source.place->number) && !(key && is_key_selected(job, key))) {
+        km_object_unref(key);
         kml__metadata__free_unpacked(metadata, NULL);
         return KM_OK;
     }
@@ -191,7 +216,8 @@ static enum km_err select_object(void *arg, const Kml__BackupObject *found)
     }
 
     source.record = &record;
-    add_object(job, &source, metadata);
+    add_object(job, &source, metadata, key);
+    km_object_unref(key);
     free(seal.data);
     return err;
 }
@@ -219,11 +245,13 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
     if (err)
         return err;
 
+    job->store = store;
     if (job->reseal)
         err = open_old_backend(job, store, payload->master_key);
     if (!err)
         err = km_backup_each_object(payload->snapshot, store, select_object, job);
     km_store_free(store);
+    job->store = NULL;
 
     if (err)
         return KM_LOG_FAILURE(err, "cannot open the objects in %s: %s; run `keymoot backup verify`",
@@ -275,7 +303,7 @@ static size_t request_len(const struct job *job, const struct object *first, boo
     for (; first + n < job->objects + job->n && n < KM_OBJECTS_PER_COMMAND; n++) {
         bool begins_key = !continues_key(job, &first[n]);
         bool may_end =
-            begins_key || (first[n].rank == OTHER && first[n].number != first[n - 1].number);
+            begins_key || (first[n].rank >= OTHER && first[n].number != first[n - 1].number);
 
         if ((begins_key && takes_one_key) ||
             (may_end && (n >= REQUEST_OBJECTS || bytes >= REQUEST_BYTES)))

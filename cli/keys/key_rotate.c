@@ -3,9 +3,10 @@
  * keymoot key rotate, promote and retire. Each sends one change, and then reports the state of the
  * version and the next step. Repeating an interrupted command is safe. Main thread.
  */
-#include "cli/client/key.h"
+#include "cli/client/certificate.h"
 #include "cli/client/key_request.h"
 
+#include "common/pkcs11/cryptoki.h"
 #include "common/policy/policy.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -116,6 +117,27 @@ static void warn_of_derivation(const struct command *command)
               stderr);
 }
 
+static bool has_certificate(const struct command *command, const Kmw__KeyInfo *version)
+{
+    STACK_OF(X509) *chain = NULL;
+    bool is_found = version->class_ == CKO_PRIVATE_KEY &&
+                    certificate_chain_fetch(command->login, version, &chain) == CLI_OK &&
+                    sk_X509_num(chain) > 0;
+
+    certificate_chain_free(chain);
+    return is_found;
+}
+
+static void warn_of_missing_certificate(const struct command *command, const Kmw__KeyInfo *version)
+{
+    if (version->is_current && has_certificate(command, command->before->key) &&
+        !has_certificate(command, version))
+        km_log(KM_LOG_WARN,
+               "version %u has no certificate, so applications no longer find one; "
+               "run `keymoot key csr` and `keymoot certificate import`",
+               version->key_version);
+}
+
 /* --- rotate --- */
 
 static void confirm_replacement(const struct command *command)
@@ -199,6 +221,7 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
                                       : NULL;
 
     print_new_version(command, version);
+    warn_of_missing_certificate(command, version);
     cli_json_print(version_json(command, version));
     km_result_set("is_new=%d", !key_find_version(command->before, version->key_version));
 
@@ -318,6 +341,8 @@ static enum cli_exit promote(struct command *command)
                  "Version %u is now the current version. Version %u is unchanged; retire it when "
                  "nothing signs or encrypts with it any more.\n",
                  command->version, previous);
+
+    warn_of_missing_certificate(command, version);
     return CLI_OK;
 }
 

@@ -2,7 +2,7 @@
  *
  * keymoot key show: prints what the cluster knows about one key and its versions. Main thread.
  */
-#include "cli/client/key.h"
+#include "cli/client/certificate.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
@@ -34,6 +34,9 @@ static const struct cli_column properties[] = {
     {"Not rotating", "rotation_problem"},
     {"Noncompliant", "noncompliant"},
     {"Destruction", "destruction"},
+    {"Certificate", "certificate"},
+    {"Chain expires", "certificate_expires"},
+    {"Chain status", "certificate_status"},
     {0},
 };
 
@@ -106,8 +109,22 @@ static uint64_t last_use_ms(const Kmw__KeyShowReply *show)
     return last_ms;
 }
 
+static void certificate_cells(struct cli_table *table, const STACK_OF(X509) * chain)
+{
+    const X509 *first = certificate_chain_first_to_expire(chain);
+    char subject[CERTIFICATE_NAME_SIZE] = "";
+
+    if (first)
+        certificate_name_text(X509_get_subject_name(sk_X509_value(chain, 0)), subject);
+
+    cli_table_cell(table, "%s", subject);
+    cli_table_time(table, certificate_chain_end_ms(chain));
+    cli_table_cell(table, "%s", first ? certificate_status(first) : "");
+}
+
 /* Returns an object with the sanitized values of `properties`. The caller releases it. */
-static json_t *describe_key(const char *token, const Kmw__KeyShowReply *show)
+static json_t *describe_key(const char *token, const Kmw__KeyShowReply *show,
+                            const STACK_OF(X509) * chain)
 {
     struct cli_table *table = cli_table_new("key", properties, true /* is_json */);
     const Kmw__KeyInfo *key = show->key;
@@ -135,6 +152,7 @@ static json_t *describe_key(const char *token, const Kmw__KeyShowReply *show)
     cli_table_cell(table, "%s", show->rotation_problem);
     cli_table_list(table, "; ", key->violations, key->n_violations);
     destruction_cell(table, show);
+    certificate_cells(table, chain);
 
     json_t *row = json_incref(json_array_get(cli_table_get_json(table), 0));
 
@@ -142,7 +160,7 @@ static json_t *describe_key(const char *token, const Kmw__KeyShowReply *show)
     return row;
 }
 
-static const char *position_of(const Kmw__KeyInfo *version)
+const char *key_position_name(const Kmw__KeyInfo *version)
 {
     if (version->is_current)
         return "current";
@@ -165,7 +183,7 @@ void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool
     else
         key_state_cell(table, version);
 
-    cli_table_cell(table, "%s", position_of(version));
+    cli_table_cell(table, "%s", key_position_name(version));
     key_hex_cell(table, &version->cka_id);
     cli_table_time(table, version->created_ms);
     cli_table_cell(table, "%s", version->creator);
@@ -180,10 +198,10 @@ void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool
     key_hex_cell(table, &version->fingerprint);
 }
 
-static void print_text(const json_t *key, const struct cli_table *versions)
+void key_print_properties(const struct cli_column *columns, const json_t *row)
 {
-    for (const struct cli_column *property = properties; property->heading; property++) {
-        const json_t *value = json_object_get(key, property->json_name);
+    for (const struct cli_column *property = columns; property->heading; property++) {
+        const json_t *value = json_object_get(row, property->json_name);
         const char *text = json_string_value(value);
 
         if (json_is_boolean(value))
@@ -193,16 +211,21 @@ static void print_text(const json_t *key, const struct cli_table *versions)
         if (text)
             printf("%s:%*s%s\n", property->heading, 16 - (int)strlen(property->heading), "", text);
     }
+}
 
+static void print_text(const json_t *key, const struct cli_table *versions)
+{
+    key_print_properties(properties, key);
     putchar('\n');
     cli_table_print(versions);
     puts("\nThe last use is a hint: a recent use may not be recorded yet.");
 }
 
-static void print_key(const char *token, const Kmw__KeyShowReply *show, bool is_json)
+static void print_key(const char *token, const Kmw__KeyShowReply *show,
+                      const STACK_OF(X509) * chain, bool is_json)
 {
     struct cli_table *versions = key_versions_new(is_json);
-    json_t *key = describe_key(token, show);
+    json_t *key = describe_key(token, show, chain);
 
     for (size_t i = 0; i < show->n_versions; i++)
         key_versions_add(versions, show->versions[i], is_json);
@@ -237,6 +260,13 @@ enum cli_exit cli_key_show(void)
 
     struct login *login = login_connect();
     const Kmw__KeyInfo *key = key_require_one(login, &selector);
-    print_key(cli_options.token, key_require_versions(login, key), cli_options.is_json);
+    const Kmw__KeyShowReply *show = key_require_versions(login, key);
+    STACK_OF(X509) *chain = NULL;
+
+    if (show->key->class_ == CKO_PRIVATE_KEY)
+        cli_exit_on_failure(certificate_chain_fetch(login, show->key, &chain));
+
+    print_key(cli_options.token, show, chain, cli_options.is_json);
+    certificate_chain_free(chain);
     return CLI_OK;
 }

@@ -3,7 +3,7 @@
  * keymoot key uri: prints the PKCS#11 URI of a key (RFC 7512), as text or in the PEM form of
  * OpenSSL's pkcs11-provider. The URI can name a PIN file, but never has the PIN. Main thread.
  */
-#include "cli/client/key.h"
+#include "cli/client/certificate.h"
 
 #include "cli/core/pin.h"
 #include "cli/pki/identity.h"
@@ -27,6 +27,7 @@
 struct uri_options {
     struct key_selector selector;
     unsigned version;
+    const char *certificate;
     const char *pin_source;
     bool is_pem;
     const char *out;
@@ -156,6 +157,23 @@ static void warn_of_long_pin(const char *path)
     km_secret_free(&pin);
 }
 
+/* Returns the number of the version that the certificate in `path` is for, or exits. */
+static unsigned require_certified_version(const Kmw__KeyShowReply *show, const char *path)
+{
+    STACK_OF(X509) *certificates = NULL;
+    unsigned number = 0;
+
+    cli_exit_on_failure(certificate_read_file(path, &certificates));
+    for (size_t i = 0; i < show->n_versions; i++)
+        if (certificate_find(certificates, show->versions[i]))
+            number = show->versions[i]->key_version;
+    certificate_chain_free(certificates);
+
+    if (number == 0)
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "%s is for another key; check the path", path));
+    return number;
+}
+
 static enum cli_exit run(struct uri_options *opt)
 {
     char pin_path[PATH_MAX] = "";
@@ -163,6 +181,8 @@ static enum cli_exit run(struct uri_options *opt)
 
     if (opt->out && !opt->is_pem)
         return KM_LOG_FAILURE(CLI_USAGE, "--out writes a key file; add --pem");
+    if (opt->certificate && opt->version > 0)
+        return KM_LOG_FAILURE(CLI_USAGE, "give either --certificate or --version");
 
     /* The message leaves out the value, which may be the PIN itself. */
     if (opt->pin_source &&
@@ -176,6 +196,9 @@ static enum cli_exit run(struct uri_options *opt)
     struct login *login = login_connect();
     const Kmw__KeyInfo *named = key_require_one(login, &opt->selector);
     const Kmw__KeyShowReply *show = key_require_versions(login, named);
+    if (opt->certificate)
+        opt->version = require_certified_version(show, opt->certificate);
+
     unsigned number = opt->version > 0 ? opt->version : named->key_version;
     return print_uri(opt, key_require_version(show, number), pin_path);
 }
@@ -188,6 +211,8 @@ enum cli_exit cli_key_uri(void)
         {"version", KM_OPT_NUMBER, &opt.version, "N",
          .help = "name this version (default: whichever is current when the URI is used)", .min = 1,
          .max = INT_MAX},
+        {"certificate", KM_OPT_TEXT, &opt.certificate, "FILE",
+         .help = "name the version that this certificate is for"},
         {"pin-source", KM_OPT_TEXT, &opt.pin_source, "FILE",
          .help = "let the application read the user PIN from this file"},
         {"pem", KM_OPT_FLAG, &opt.is_pem, NULL,

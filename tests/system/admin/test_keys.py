@@ -280,7 +280,7 @@ class Import(KeyTest):
         self.assertEqual(attribute(stored, "ID").hex(), self.show("tls")["versions"][0]["id"])
 
         prompt = self.ok("destroy", "--label", "tls", "--dry-run")
-        self.assertIn("certificates remain", prompt)
+        self.assertIn("public key and certificates", prompt)
         self.assertNotIn("copies", prompt)
 
         self.assert_fails(1, "is for another key", *arguments, stdin=other.decode())

@@ -167,6 +167,10 @@ class Walk:
     def keys(self):
         self.step(f"key create www --algorithm ec-p256 {CLIENT}", 'label="www" id')
         self.step(f"key import ca/ca.key --label old {CLIENT}", "id")
+        self.step(f"certificate import ca/ca.crt {CLIENT}", 'label="old" version=1 expires')
+        self.step(f"certificate show old {CLIENT}", "certificates version=1")
+        self.step(f"certificate export old {CLIENT}", "pem")
+        self.step(f"certificate list {CLIENT}", "certificates")
         self.step(f"key csr www --subject /CN=www {CLIENT}", "pem")
         self.step(f"key uri www {CLIENT}", "uri")
         self.step(f"key rotate www {CLIENT}", "version=2 is_new=true")

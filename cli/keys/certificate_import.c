@@ -1,0 +1,211 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot certificate import: finds the key version that a certificate is for, stores the chain,
+ * and can put the version into service. Repeating an interrupted command is safe. Main thread.
+ */
+#include "cli/client/certificate.h"
+#include "cli/client/key_request.h"
+
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+
+#define CLOCK_TOLERANCE_S 300 /* by which the CA's clock may be ahead */
+
+struct job {
+    const char *file;
+    struct key_selector selector;
+    bool promotes;
+    const char *out;
+
+    struct login *login;
+    STACK_OF(X509) * chain;
+    struct key_list keys;
+    const Kmw__KeyInfo *version; /* in `keys` */
+};
+
+/* Returns the file's certificate for `key`, or NULL. The token may have the CA's key too, so an
+ * issuer counts only if the user has named the key. */
+static const X509 *certificate_for(const struct job *job, const Kmw__KeyInfo *key)
+{
+    bool is_named = job->selector.label || job->selector.id || job->selector.object;
+    const X509 *certificate = certificate_find(job->chain, key);
+
+    for (int i = 0; certificate && !is_named && i < sk_X509_num(job->chain); i++) {
+        X509 *other = sk_X509_value(job->chain, i);
+
+        if (!certificate_is_for(other, key) && certificate_has_signed(certificate, other))
+            return NULL;
+    }
+
+    return certificate;
+}
+
+/* Sets job->version, and orders the chain. */
+static enum cli_exit find_version(struct job *job)
+{
+    enum cli_exit code = key_find_with_login(job->login, &job->selector, &job->keys);
+    if (code != CLI_OK)
+        return code;
+
+    for (size_t i = 0; i < job->keys.n; i++) {
+        const Kmw__KeyInfo *key = job->keys.keys[i];
+
+        if (key->class_ != CKO_PRIVATE_KEY || key->erase_ms != 0 || !certificate_for(job, key))
+            continue;
+        if (job->version)
+            return KM_LOG_FAILURE(CLI_REFUSED,
+                                  "%s fits several keys; select one with --label or --object",
+                                  job->file);
+        job->version = key;
+    }
+
+    if (!job->version)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "%s is for another key, or its key in token '%s' is destroyed or "
+                              "hidden by the policy; request a certificate with `keymoot key csr`",
+                              job->file, cli_options.token);
+
+    const EVP_PKEY *public_key = X509_get0_pubkey(certificate_for(job, job->version));
+    if (!public_key)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "this build's OpenSSL lacks the key type of %s; see "
+                              "docs/install.md",
+                              job->file);
+    return certificate_chain_order(job->chain, public_key, job->file);
+}
+
+/* A file from the wrong year must not take the place of a certificate that works. */
+static enum cli_exit check_dates(const struct job *job)
+{
+    const struct km_validity validity = certificate_validity(sk_X509_value(job->chain, 0));
+    bool enters_service = job->promotes || job->version->is_current;
+    long long now_s = (long long)(km_utc_ms() / 1000);
+    char time[CLI_TIME_SIZE];
+
+    if (enters_service && validity.end_s < now_s)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s expired at %s; request another with `keymoot key csr`", job->file,
+                              cli_format_time((uint64_t)validity.end_s * 1000, time));
+    if (enters_service && validity.start_s > now_s + CLOCK_TOLERANCE_S)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s is not valid before %s; import it then", job->file,
+                              cli_format_time((uint64_t)validity.start_s * 1000, time));
+    return CLI_OK;
+}
+
+static enum cli_exit store(struct job *job)
+{
+    const Kmw__KeyInfo *version = job->version;
+    char label[CERTIFICATE_NAME_SIZE];
+    char expiry[CLI_TIME_SIZE];
+    bool is_changed = false;
+    enum cli_exit code = CLI_OK;
+
+    /* Many CAs answer a renewal without their own certificates. */
+    if (sk_X509_num(job->chain) == 1)
+        code = certificate_chain_complete(job->login, version, job->chain);
+    if (code == CLI_OK)
+        code = certificate_chain_store(job->login, version, job->chain, &is_changed);
+    if (code != CLI_OK)
+        return code;
+
+    unsigned n_issuers = (unsigned)sk_X509_num(job->chain) - 1;
+
+    snprintf(label, sizeof(label), "%.*s", (int)version->label.len,
+             version->label.len > 0 ? (const char *)version->label.data : "");
+    cli_format_time(certificate_chain_end_ms(job->chain), expiry);
+
+    km_result_set("label=%s version=%u issuers=%u expires=%s is_changed=%d is_current=%d", label,
+                  version->key_version, n_issuers, expiry, is_changed, version->is_current);
+    km_print(stdout,
+             "Version %u of key '%s' %s has this certificate, with %u issuer%s, until %s.\n",
+             version->key_version, label, is_changed ? "now" : "already", n_issuers,
+             n_issuers == 1 ? "" : "s", expiry);
+    return CLI_OK;
+}
+
+static enum cli_exit promote(const struct job *job)
+{
+    const Kmw__KeyInfo *previous = key_require_versions(job->login, job->version)->key;
+    Kmw__Key key = key_reference(job->version->series, job->version->key_version);
+    Kmw__KeyPromote body = KMW__KEY_PROMOTE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+
+    if (previous->cka_id.len == 0)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "version %u has no CKA_ID, so running applications would get the new "
+                              "key for their old certificate; stop or switch them as in "
+                              "docs/rotation.md, and run `keymoot key promote`",
+                              previous->key_version);
+
+    body.key = &key;
+    enum cli_exit code = login_call(job->login, &request, true /* is_change */, NULL);
+    if (code != CLI_OK)
+        return code;
+
+    km_result_set("is_current=%d previous_version=%u", true, previous->key_version);
+    km_print(stdout,
+             "It is now the current version. Running applications keep version %u until "
+             "you reload them.\n",
+             previous->key_version);
+    return CLI_OK;
+}
+
+static enum cli_exit run(struct job *job)
+{
+    enum cli_exit code = certificate_read_file(job->file, &job->chain);
+
+    if (code == CLI_OK)
+        code = find_version(job);
+    if (code == CLI_OK)
+        code = check_dates(job);
+    if (code == CLI_OK)
+        code = store(job);
+    if (code != CLI_OK)
+        return code;
+
+    if (job->promotes && !job->version->is_current)
+        code = promote(job);
+    else if (job->version->is_prepared)
+        puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
+
+    if (code == CLI_OK && job->out)
+        code = certificate_chain_write(job->out, job->chain);
+    return code;
+}
+
+enum cli_exit cli_certificate_import(void)
+{
+    struct job job = {0};
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &job.file, "FILE", .is_required = true,
+         .help = "the certificate and its issuers, in any order; - is standard input"},
+        {"label", KM_OPT_TEXT, &job.selector.label, "LABEL",
+         .help = "the key's label (default: the key that the certificate is for)"},
+        {"id", KM_OPT_TEXT, &job.selector.id, "HEX", .help = "select the key by CKA_ID"},
+        {"object", KM_OPT_TEXT, &job.selector.object, "HEX",
+         .help = "select the key by CKA_UNIQUE_ID"},
+        {"promote", KM_OPT_FLAG, &job.promotes, NULL,
+         .help = "also make the certificate's version the current one"},
+        {"out", KM_OPT_OUTPUT, &job.out, "FILE",
+         .help = "then write the ordered chain to this file, such as a web server's"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The file may be PEM, DER or PKCS #7. Its public key selects the key and the version, and "
+        "it replaces the certificate that the version has. If the file has no issuers, those that "
+        "the key has already are used.\n"
+        "The command requires a client certificate and the user PIN.",
+        "new.crt --token web --promote --out /etc/nginx/www.crt",
+    };
+
+    cli_parse(&usage);
+    job.login = login_connect();
+
+    enum cli_exit code = run(&job);
+
+    key_list_free(&job.keys);
+    certificate_chain_free(job.chain);
+    return code;
+}

@@ -1,0 +1,223 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot certificate show, export and list. Main thread.
+ */
+#include "cli/client/certificate.h"
+
+#include "common/crypto/cert.h"
+#include "common/util/log.h"
+
+#include <openssl/x509v3.h>
+
+#define ROLE_TEXT "A client needs the token's user PIN. Operators, officers and auditors need none."
+
+/* clang-format off */
+#define VERSION_OPTION(target) \
+    {"version", KM_OPT_NUMBER, target, "N", .min = 1, .max = INT_MAX, \
+     .help = "the key's version (default: the current one)"}
+/* clang-format on */
+
+static const struct cli_column properties[] = {
+    {"Subject", "subject"},      {"Issuer", "issuer"},         {"Expires", "expires"},
+    {"Status", "status"},        {"Valid from", "valid_from"}, {"Names", "names"},
+    {"Serial number", "serial"}, {"SHA-256", "sha256"},        {0},
+};
+
+static const struct cli_column list_columns[] = {
+    {"LABEL", "label"},     {"VERSION", "version"}, {"POSITION", "position"},
+    {"SUBJECT", "subject"}, {"ISSUER", "issuer"},   {"EXPIRES", "expires"},
+    {"STATUS", "status"},   {NULL, "id"},           {0},
+};
+
+/* Adds the subject, issuer, expiry and status. */
+static void summary_cells(struct cli_table *table, const X509 *certificate)
+{
+    char name[CERTIFICATE_NAME_SIZE];
+
+    cli_table_cell(table, "%s", certificate_name_text(X509_get_subject_name(certificate), name));
+    cli_table_cell(table, "%s", certificate_name_text(X509_get_issuer_name(certificate), name));
+    cli_table_time(table, (uint64_t)certificate_validity(certificate).end_s * 1000);
+    cli_table_cell(table, "%s", certificate_status(certificate));
+}
+
+/* Returns the chain of the selected version, which the caller frees, or exits if it has none. */
+static STACK_OF(X509) * require_chain(const struct key_selector *selector, unsigned number)
+{
+    struct login *login = login_connect();
+    const Kmw__KeyInfo *version = key_require_one(login, selector);
+    STACK_OF(X509) *chain = NULL;
+
+    if (number > 0)
+        version = key_require_version(key_require_versions(login, version), number);
+
+    cli_exit_on_failure(certificate_chain_fetch(login, version, &chain));
+    if (sk_X509_num(chain) > 0) {
+        km_result_set("version=%u", version->key_version);
+        return chain;
+    }
+
+    certificate_chain_free(chain);
+    cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+                            "version %u of the key has no certificate; add one with "
+                            "`keymoot certificate import`",
+                            version->key_version));
+}
+
+/* --- show --- */
+
+static void names_cell(struct cli_table *table, const X509 *certificate)
+{
+    int position = X509_get_ext_by_NID(certificate, NID_subject_alt_name, -1 /* from the start */);
+    BIO *names = BIO_new(BIO_s_mem());
+    char *text = NULL;
+
+    cli_check_allocation(names != NULL);
+    if (position >= 0)
+        X509V3_EXT_print(names, X509_get_ext(certificate, position), 0 /* flags */, 0 /* indent */);
+
+    int len = (int)BIO_get_mem_data(names, &text);
+    cli_table_cell(table, "%.*s", len, len > 0 ? text : "");
+    BIO_free(names);
+}
+
+static void add_properties(struct cli_table *table, const X509 *certificate)
+{
+    const ASN1_INTEGER *number = X509_get0_serialNumber(certificate);
+    const ProtobufCBinaryData serial =
+        km_bytes(ASN1_STRING_get0_data(number), (size_t)ASN1_STRING_length(number));
+    uint8_t hash[SHA256_DIGEST_LENGTH];
+
+    cli_check_allocation(X509_digest(certificate, EVP_sha256(), hash, NULL) == 1);
+
+    summary_cells(table, certificate);
+    cli_table_time(table, (uint64_t)certificate_validity(certificate).start_s * 1000);
+    names_cell(table, certificate);
+    key_hex_cell(table, &serial);
+    key_hex_cell(table, &(ProtobufCBinaryData){sizeof(hash), hash});
+}
+
+enum cli_exit cli_certificate_show(void)
+{
+    struct key_selector selector = {0};
+    unsigned version = 0;
+    const struct km_option options[] = {KEY_NAME_OPTIONS(&selector), VERSION_OPTION(&version), {0}};
+    const struct cli_usage usage = {
+        options,
+        "The status goes only by the dates. The command checks neither trust nor "
+        "revocation.\n" ROLE_TEXT,
+        "tls --token web",
+    };
+
+    cli_parse(&usage);
+
+    STACK_OF(X509) *chain = require_chain(&selector, version);
+    struct cli_table *table = cli_table_new("certificates", properties, true /* is_json */);
+
+    for (int i = 0; i < sk_X509_num(chain); i++)
+        add_properties(table, sk_X509_value(chain, i));
+
+    if (cli_options.is_json)
+        cli_table_print(table);
+    for (int i = 0; !cli_options.is_json && i < sk_X509_num(chain); i++) {
+        if (i > 0)
+            putchar('\n');
+        key_print_properties(properties, json_array_get(cli_table_get_json(table), (size_t)i));
+    }
+
+    cli_table_free(table);
+    certificate_chain_free(chain);
+    return CLI_OK;
+}
+
+/* --- export --- */
+
+enum cli_exit cli_certificate_export(void)
+{
+    struct key_selector selector = {0};
+    unsigned version = 0;
+    const char *out = NULL;
+    const struct km_option options[] = {
+        KEY_NAME_OPTIONS(&selector),
+        VERSION_OPTION(&version),
+        KEY_OUT_OPTION(&out),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The key's certificate comes first, and its issuers follow in the order that TLS servers "
+        "need. --out replaces a file only if it has nothing but certificates.\n" ROLE_TEXT,
+        "tls --token web --out tls.crt",
+    };
+
+    cli_parse(&usage);
+
+    STACK_OF(X509) *chain = require_chain(&selector, version);
+    enum cli_exit code = certificate_chain_write(out, chain);
+
+    certificate_chain_free(chain);
+    return code;
+}
+
+/* --- list --- */
+
+static bool has_key(const Kmw__KeyInfo *object)
+{
+    return !km_bytes_equal(object->series, object->id);
+}
+
+static void add_row(struct cli_table *table, const Kmw__KeyInfo *object, const X509 *certificate)
+{
+    cli_table_label(table, object->label.data, object->label.len);
+    if (has_key(object))
+        cli_table_number(table, object->key_version);
+    else
+        cli_table_cell(table, "%s", "");
+
+    if (object->erase_ms != 0)
+        cli_table_cell(table, "to be erased");
+    else
+        cli_table_cell(table, "%s", has_key(object) ? key_position_name(object) : "no key");
+
+    summary_cells(table, certificate);
+    key_hex_cell(table, &object->cka_id);
+}
+
+enum cli_exit cli_certificate_list(void)
+{
+    const struct cli_usage usage = {
+        NULL,
+        "The list has the X.509 certificates of all key versions, and those without a key. "
+        "`keymoot certificate show` has their issuers.\n" ROLE_TEXT,
+        "--token web",
+    };
+    const struct key_selector selector = {.wants_certificates = true};
+    struct key_list list = {0};
+    size_t n_rows = 0;
+
+    cli_parse(&usage);
+    cli_exit_on_failure(key_find_with_login(login_connect(), &selector, &list));
+    key_list_sort(&list);
+
+    struct cli_table *table = cli_table_new("certificates", list_columns, cli_options.is_json);
+
+    for (size_t i = 0; i < list.n; i++) {
+        X509 *certificate = certificate_decode(list.keys[i]);
+        bool is_issuer = has_key(list.keys[i]) && km_cert_issuer_key(list.keys[i]->cka_id);
+
+        if (certificate && !is_issuer) {
+            add_row(table, list.keys[i], certificate);
+            n_rows++;
+        }
+        X509_free(certificate);
+    }
+
+    cli_table_set_optional(table, "ISSUER,SUBJECT");
+    if (n_rows > 0 || cli_options.is_json)
+        cli_table_print(table);
+    else
+        puts("no certificates");
+
+    cli_table_free(table);
+    key_list_free(&list);
+    return CLI_OK;
+}
