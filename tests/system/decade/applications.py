@@ -101,15 +101,15 @@ class Nginx(Application):
 
     def work(self):
         if self.key.await_rotation():
-            self.switch(*self.key.versions[-2:])
+            self.switch(self.key.versions[-2])
 
     def after_restore(self):
         self.web.follow("backup.md", "systemctl restart nginx")
 
-    def switch(self, old, new):
+    def switch(self, old):
         recipe, key = "rotation.md", ("www", "web")
-        request = "keymoot key csr {} --token {} --version {} --san DNS:{} --out {}"
-        self.job.follow(recipe, request, *key, new, "www.example.com", "new.csr")
+        request = "keymoot key csr {} --token {} --new-version --san DNS:{} --out {}"
+        self.job.follow(recipe, request, *key, "www.example.com", "new.csr")
         self.job.shell("scp new.csr web:www.csr")
         self.web.follow(
             GUIDE,
@@ -117,9 +117,9 @@ class Nginx(Application):
             "-out /etc/nginx/www.crt",
         )
 
-        uri = "keymoot key uri {} --token {} --version {} --pem --out {}"
-        pin = "--pin-source /etc/keymoot/web.pin"
-        self.web.follow(recipe, uri, *key, new, "/etc/nginx/www.pem", options=pin)
+        uri = "keymoot key uri {} --token {} --certificate {} --pin-source {} --pem --out {}"
+        files = "/etc/nginx/www.crt", "/etc/keymoot/web.pin", "/etc/nginx/www.pem"
+        self.web.follow(recipe, uri, *key, *files)
         old_workers = self.workers()
         self.web.shell("OPENSSL_CONF=/usr/share/keymoot/openssl.cnf nginx -s reload")
         wait_until(lambda: not old_workers & self.workers(), "the old workers have exited")

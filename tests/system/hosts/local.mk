@@ -7,4 +7,5 @@ EXTRA_DIST += tests/system/hosts/run tests/system/hosts/hosts.sh tests/system/ho
 	tests/system/hosts/adopted tests/system/hosts/Host.java tests/system/hosts/pkcs11-tool.sh \
 	tests/system/hosts/gnutls.sh tests/system/hosts/soak tests/system/hosts/luks.sh \
 	tests/system/hosts/nginx-rotation.sh tests/system/hosts/agent.sh \
+	tests/system/hosts/code-signing.sh \
 	tests/system/hosts/mariadb.sh tests/system/hosts/sops.sh

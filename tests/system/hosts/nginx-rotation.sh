@@ -3,11 +3,29 @@
 # The recipe for nginx in docs/rotation.md, under continuous handshakes. It uses nginx.sh.
 site_ca=$scratch/site-ca
 
+# with_guide DIR COMMAND...: as with_provider, but with the packages' openssl.cnf as in
+# docs/deployment.md. It has no PIN, so the key files must name the PIN file.
+with_guide() {
+    env KEYMOOT_CONF="$1/client.conf" OPENSSL_CONF="$1/openssl-guide.cnf" "${@:2}"
+}
+
+site_keymoot() { "$bin/keymoot" "$@" --token shared --pin-file "$scratch/etc/pin"; }
+
+site_configure() {
+    local d=$scratch/etc key
+
+    sed "s|@pkglibdir@.*|$module|" "$src/contrib/openssl.cnf.in" >"$d/openssl-guide.cnf"
+    for key in "$site_key" rsa; do
+        site_keymoot key uri "$key" --pin-source "$d/pin" --pem --out "$d/$key.pem"
+    done
+}
+
 # rotation_step NAME [WORD=VALUE]...: runs a block of the recipe.
 rotation_step() {
     local commands d=$scratch/nginx
 
-    commands=$(SNIPPET_PAGE=$src/docs/rotation.md snip "$@" DIR="$scratch/etc" KEY="$site_key")
+    commands=$(SNIPPET_PAGE=$src/docs/rotation.md snip "$@" DIR="$scratch/etc" KEY="$site_key" \
+        PIN_FILE="$scratch/etc/pin")
     commands=${commands//--login/--login --pin $PIN}
     commands=${commands//nginx -/nginx -c $d/nginx.conf -e $d/error.log -}
 
@@ -25,21 +43,21 @@ site_certify() {
         -CAkey "$site_ca.key" 2>/dev/null | cat - "$site_ca.crt" >"$1"
 }
 
-# site_start provider|engine LABEL TYPE [ID]: starts nginx with a new key, which its configuration
+# site_start guide|engine LABEL TYPE [ID]: starts nginx with a new key, which its configuration
 # names by label, and starts the clients.
 site_start() {
     site_method=$1 site_key=$2
     needs nginx-light nginx
     needs_provider
-    "needs_$site_method"
+    [ "$site_method" = guide ] || needs_engine
 
     p11_user --keypairgen --usage-sign --label "$site_key" --key-type "$3" ${4:+--id "$4"} \
         >"$scratch/key"
     [ -n "${4:-}" ] || not grep '^ *ID:' "$scratch/key" || fail "the key has an id"
-    make_key_file "$site_key" "$scratch/etc"
-    rotation_step nginx-request.sh NEW_VERSION=1
+    site_configure
+    site_keymoot key csr "$site_key" --san DNS:localhost --out "$scratch/etc/new.csr"
     site_certify "$scratch/etc/old.crt"
-    cp "$scratch/etc/old.crt" "$scratch/etc/$site_key.crt"
+    site_keymoot certificate import "$scratch/etc/old.crt" --out "$scratch/etc/$site_key.crt"
     site_resume
 }
 
@@ -110,11 +128,9 @@ site_reload() {
 
 # Prepares version 2 and its certificate.
 site_prepare() {
-    rotation_step nginx-prepare.sh
-    cp "$scratch/step" "$scratch/prepared"
+    rotation_step nginx-request.sh
     site_survives old
 
-    rotation_step nginx-request.sh NEW_VERSION=2
     site_certify "$scratch/etc/new.crt"
     [ "$(openssl x509 -pubkey -noout -in "$scratch/etc/old.crt")" != \
         "$(openssl x509 -pubkey -noout -in "$scratch/etc/new.crt")" ] || fail "the key is the same"
@@ -149,7 +165,9 @@ site_retire() {
 }
 
 site_rotate_by_id() {
-    site_reload rotation_step nginx-switch.sh NEW_VERSION=2
+    rotation_step nginx-store.sh
+    site_survives old
+    site_reload rotation_step nginx-switch.sh
     site_survives new
     rotation_step nginx-promote.sh
     site_survives new
@@ -157,32 +175,35 @@ site_rotate_by_id() {
 }
 
 site_rotate_by_label() {
-    rotation_step nginx-promote.sh
+    rotation_step nginx-import.sh
     site_survives old
-    site_reload rotation_step nginx-switch-label.sh
+    site_reload rotation_step nginx-reload.sh
     site_survives new
     site_retire
 }
 
 nginx_rotates_by_id() {
-    site_start provider by-id EC:prime256v1 b1
+    site_start guide by-id EC:prime256v1 b1
     site_prepare
     site_rotate_by_id
 }
 
 nginx_rotates_a_key_without_an_id() {
-    site_start provider no-id rsa:2048
+    site_start guide no-id rsa:2048
     site_prepare
 
     # Setting the id under a running nginx breaks its workers, so the warning must not advise that.
+    site_keymoot key rotate no-id >"$scratch/prepared" 2>&1
     grep -q 'version 1 has no CKA_ID.*stop them' "$scratch/prepared" ||
         fail_with_log "$scratch/prepared" "there was no warning"
+    not site_keymoot certificate import "$scratch/etc/new.crt" --promote ||
+        fail "the version was promoted"
 
     site_rotate_by_id
 }
 
 nginx_rotates_by_label_with_the_provider() {
-    site_start provider by-label rsa:2048 b2
+    site_start guide by-label rsa:2048 b2
     site_prepare
     site_rotate_by_label
 }
@@ -194,7 +215,7 @@ nginx_rotates_by_label_with_the_engine() {
 }
 
 nginx_rotates_by_label_once_the_key_has_an_id() {
-    site_start provider late-id EC:prime256v1
+    site_start guide late-id EC:prime256v1
     site_prepare
 
     loops_end

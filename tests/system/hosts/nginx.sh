@@ -3,9 +3,10 @@
 # nginx, in the foreground and as a daemon, across a reload, a killed worker and a leader failure.
 nginx_pid=
 
-# nginx_start provider|engine DAEMON [KEY]: DAEMON is on or off. KEY replaces the key "ec".
+# nginx_start provider|guide|engine DAEMON [KEY]: DAEMON is on or off. KEY replaces the key "ec".
 nginx_start() {
     local method=$1 key=${3:-ec} d=$scratch/nginx words=(DIR="$scratch/etc")
+    local site=nginx-${method/guide/provider}.conf
     nginx_stop # a failed test may have left it running
     rm -rf "$d" && mkdir -p "$d/tmp" && chmod 711 "$scratch" "$d"
     {
@@ -19,8 +20,8 @@ http {
     fastcgi_temp_path $d/tmp/f; uwsgi_temp_path $d/tmp/u; scgi_temp_path $d/tmp/s;
     ssl_session_cache off; ssl_session_tickets off; ssl_protocols TLSv1.2 TLSv1.3;
 END
-        snip "nginx-$method.conf" KEY="$key" LISTEN="127.0.0.1:$web" "${words[@]}"
-        snip "nginx-$method.conf" KEY=rsa LISTEN="127.0.0.1:$((web + 1))" "${words[@]}"
+        snip "$site" KEY="$key" LISTEN="127.0.0.1:$web" "${words[@]}"
+        snip "$site" KEY=rsa LISTEN="127.0.0.1:$((web + 1))" "${words[@]}"
         echo "}"
     } >"$d/nginx.conf"
     "with_$method" "$scratch/etc" nginx -c "$d/nginx.conf" -e "$d/error.log" 2>"$d/start.log" &

@@ -28,6 +28,7 @@ APPLICATIONS = [
     application("postgresql", "pg_lsclusters"),
     application("openssh", "sshd", "ssh-agent"),
     application("java", "java", "keytool"),
+    application("code-signing", "jarsigner", "pdfsig", "modutil", "ssh-keygen"),
     application("gnutls", "gnutls-serv", "p11tool"),
     application("openssl", "openssl"),
     application("pkcs11-tool", "pkcs11-tool"),
