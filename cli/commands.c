@@ -42,6 +42,7 @@ static const char overview[] =
     "  key, certificate   Create, import, certify, rotate, disable and destroy keys\n"
     "  secret             Store, read and rotate passwords and other secrets\n"
     "  exec               Run a program with secrets as in-memory files\n"
+    "  sign, verify       Sign a file, a pipe or a JWT, and check signatures\n"
     "  encrypt, decrypt   Protect a file or pipe with a key of the cluster\n"
     "  inspect, rewrap    Show or change the key of encrypted files\n"
     "  agent              Serve keys and secrets to databases over Vault's API\n"

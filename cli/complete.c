@@ -199,6 +199,8 @@ static const struct source {
     {"* --algorithm *", .offer = offer_algorithms},
     {"* --action *", .offer = offer_actions},
     {"* --consistency *", .words = {"lease", "strict"}},
+    {"key public --format *", .words = {"pem", "der", "openssh", "jwks"}},
+    {"* --hash *", .words = {"sha256", "sha384", "sha512"}},
     {"* --mode *", .words = {"transparent", "versioned", "staged"}},
     {"* --protection *", .words = {"hsm", "tpm", "none"}},
     {"* --usage *", .words = {"encrypt", "decrypt", "sign", "wrap", "derive"}},

@@ -88,6 +88,8 @@ keymoot_SOURCES = \
 	cli/client/secret.h \
 	cli/client/server_list.c \
 	cli/client/server_list.h \
+	cli/client/signer.c \
+	cli/client/signer.h \
 	cli/client/wrapped_key.h \
 	cli/cluster/add.c \
 	cli/cluster/backup.c \
@@ -231,4 +233,10 @@ keymoot_SOURCES = \
 	cli/setup/renew.c \
 	cli/setup/setup.c \
 	cli/setup/setup.h \
-	cli/setup/start.c
+	cli/setup/start.c \
+	cli/signing/jwt.c \
+	cli/signing/jwt.h \
+	cli/signing/key_public.c \
+	cli/signing/output.c \
+	cli/signing/output.h \
+	cli/signing/sign.c

@@ -302,6 +302,18 @@ const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned 
     return version;
 }
 
+const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_selector *selector,
+                                         unsigned *number, const Kmw__KeyShowReply **ret_versions)
+{
+    const Kmw__KeyInfo *named = key_require_one(login, selector);
+
+    if (*number == 0 && (selector->id || selector->object))
+        *number = named->key_version;
+
+    *ret_versions = key_require_versions(login, named);
+    return key_require_version(*ret_versions, *number > 0 ? *number : named->key_version);
+}
+
 static int compare_keys(const void *first, const void *second)
 {
     const Kmw__KeyInfo *a = *(Kmw__KeyInfo *const *)first;

@@ -69,6 +69,11 @@ const Kmw__KeyShowReply *key_require_versions(struct login *login, const Kmw__Ke
 /* As key_find_version, but exits if there is none. */
 const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned number);
 
+/* Calls the three key_require functions above. Returns version `*number` or, if that is 0, the one
+ * that `selector` names. If it names one by an id, that sets `*number`. */
+const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_selector *selector,
+                                         unsigned *number, const Kmw__KeyShowReply **ret_versions);
+
 /* Writes `pem`, blocks of `type`, to standard output if `path` is NULL. Otherwise it writes that
  * file, and replaces an existing one only if it is of the same type, keeping its owner and mode. */
 enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type);

@@ -101,29 +101,17 @@ enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **re
     return CLI_OK;
 }
 
-static enum cli_exit request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
-                                 Kmw__Reply **ret, struct km_error *error)
+enum cli_exit key_request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
+                              Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__Request request = km_request_of(&body->base);
 
+    /* This takes seconds, so give one server all the time instead of starting again on another. */
+    if (body->mechanism->type == CKM_SLH_DSA)
+        request.timeout_ms = UINT32_MAX;
+
     request.needs_hsm = needs_hsm;
     return login_try_call(login, &request, false /* is_change */, ret, error);
-}
-
-enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint64_t mechanism,
-                               ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error)
-{
-    Kmw__Key reference = key_reference(key->id, 0 /* version */);
-    Kmw__Mechanism parameter = KMW__MECHANISM__INIT;
-    Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
-
-    parameter.type = mechanism;
-    body.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
-    body.key = &reference;
-    body.mechanism = &parameter;
-    body.data = data;
-
-    return request_use(login, &body, key->needs_hsm, ret, error);
 }
 
 /* Decrypts `data` with `iv`, or encrypts it if `iv` is NULL. */
@@ -147,7 +135,7 @@ static enum cli_exit request_gcm(struct login *login, struct wrapping_key *wrapp
     body.mechanism = &mechanism;
     body.data = data;
 
-    enum cli_exit code = request_use(login, &body, wrapping->needs_hsm, ret, error);
+    enum cli_exit code = key_request_use(login, &body, wrapping->needs_hsm, ret, error);
     if (code == CLI_OK && wrapping->key.version == 0)
         wrapping->key.version = (*ret)->use->key_version;
     return code;

@@ -26,10 +26,9 @@ const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t num
 enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **ret,
                               struct km_error *error);
 
-/* Lets the cluster sign `data` with a `mechanism` (CKM_*) that needs no parameter. The reply has
- * `use`. */
-enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint64_t mechanism,
-                               ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error);
+/* Lets the cluster use a key. `needs_hsm` is as in kmw.Request. The reply has `use`. */
+enum cli_exit key_request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
+                              Kmw__Reply **ret, struct km_error *error);
 
 /* Destroys `key` or, with `cancels`, undoes that during the waiting period. Sets `*ret_erase_ms` to
  * the last time at which something will be erased (UTC), or to 0. */

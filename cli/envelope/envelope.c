@@ -70,7 +70,7 @@ static enum cli_exit encrypt_file(const struct arguments *arguments, struct enve
     if (code == CLI_OK) {
         struct envelope_stream stream = envelope_io_start(io, "encrypting");
 
-        if (envelope_io_write_header(io, &header, error) ||
+        if (envelope_io_write(io, &header, sizeof(header), error) ||
             envelope_encrypt(&state, &stream, error))
             code = CLI_FAILED;
     }

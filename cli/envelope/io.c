@@ -256,10 +256,10 @@ static enum km_err write_terminal(void *arg, const uint8_t *data, size_t len,
     return err;
 }
 
-enum km_err envelope_io_write_header(struct envelope_io *io, const struct envelope_header *header,
-                                     struct km_error *error)
+enum km_err envelope_io_write(struct envelope_io *io, const void *data, size_t len,
+                              struct km_error *error)
 {
-    return write_output(io, (const uint8_t *)header, sizeof(*header), error);
+    return write_output(io, data, len, error);
 }
 
 struct envelope_stream envelope_io_start(struct envelope_io *io, const char *activity)

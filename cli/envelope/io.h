@@ -57,9 +57,9 @@ enum km_err envelope_io_replace_header(int fd, const struct envelope_header *old
                                        const struct envelope_header *header,
                                        struct km_error *error) KM_CHECKED;
 
-/* Writes the header to the output. Errors: KM_ERR_IO. */
-enum km_err envelope_io_write_header(struct envelope_io *io, const struct envelope_header *header,
-                                     struct km_error *error) KM_CHECKED;
+/* Writes `len` bytes to the output. Errors: KM_ERR_IO. */
+enum km_err envelope_io_write(struct envelope_io *io, const void *data, size_t len,
+                              struct km_error *error) KM_CHECKED;
 
 /* Starts the progress line for `activity`, and returns the stream from the input to the output. */
 struct envelope_stream envelope_io_start(struct envelope_io *io, const char *activity);

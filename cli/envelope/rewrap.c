@@ -147,7 +147,7 @@ static enum cli_exit rewrap_pipe(const struct rewrap *rewrap, struct envelope_io
     if (code == CLI_OK) {
         struct envelope_stream stream = envelope_io_start(io, "copying");
 
-        if (envelope_io_write_header(io, &move.new_header, &error) ||
+        if (envelope_io_write(io, &move.new_header, sizeof(move.new_header), &error) ||
             envelope_decrypt(&move.old_header, &move.data_key, &stream, &error))
             code = CLI_FAILED;
         progress_end(&io->progress);

@@ -1,16 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot key csr: builds a certificate signing request (PKCS#10, RFC 2986) and lets the cluster
- * sign it. The public key comes from the private key's object, because anyone can create a public
- * key with the same label. Main thread.
+ * keymoot key csr: builds a certificate signing request (PKCS#10, RFC 2986) or a self-signed
+ * certificate, and lets the cluster sign it. The key and the names are checked before a version is
+ * prepared. Main thread.
  */
-#include "cli/client/key.h"
+#include "cli/client/signer.h"
 
+#include "cli/client/certificate.h"
 #include "cli/client/key_request.h"
 #include "cli/pki/identity.h"
-#include "common/crypto/ecdsa.h"
 #include "common/crypto/issuer.h"
-#include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
@@ -22,28 +21,25 @@
 #include <string.h>
 #include <strings.h>
 
+#define DEFAULT_DAYS 365
+
 struct csr_options {
     struct key_selector selector;
     unsigned version;
     bool is_for_new_version;
     const char *subject;
     struct km_option_list alt_names;
+    struct signer_choice choice;
+    bool is_self_signed;
+    unsigned days; /* 0: DEFAULT_DAYS */
+    bool is_forced;
     const char *out;
 };
 
-/* The first row that fits a key applies. */
-static const struct scheme {
-    const char *key_type; /* OpenSSL's name */
-    int bits_max;
-    CK_MECHANISM_TYPE mechanism;
-    int nid;
-} schemes[] = {
-    {"RSA", INT_MAX, CKM_SHA256_RSA_PKCS, NID_sha256WithRSAEncryption},
-    {"EC", 256, CKM_ECDSA_SHA256, NID_ecdsa_with_SHA256},
-    {"EC", 384, CKM_ECDSA_SHA384, NID_ecdsa_with_SHA384},
-    {"EC", INT_MAX, CKM_ECDSA_SHA512, NID_ecdsa_with_SHA512},
-    {"ED25519", INT_MAX, CKM_EDDSA, NID_ED25519},
-    {"ED448", INT_MAX, CKM_EDDSA, NID_ED448},
+/* Either may be empty. */
+struct names {
+    X509_NAME *subject;
+    GENERAL_NAMES *alt_names;
 };
 
 static const struct alt_name_type {
@@ -156,138 +152,192 @@ static enum cli_exit default_subject(const GENERAL_NAMES *alt_names, X509_NAME *
                                      "a DNS name of at most 64 characters");
 }
 
-static enum cli_exit set_names(const struct csr_options *opt, X509_REQ *csr)
+static enum cli_exit parse_names(const struct csr_options *opt, struct names *names)
 {
-    X509_NAME *subject = X509_NAME_new();
-    GENERAL_NAMES *alt_names = GENERAL_NAMES_new();
-    X509_EXTENSIONS *extensions = NULL;
+    enum cli_exit code = parse_alt_names(&opt->alt_names, names->alt_names);
 
-    cli_check_allocation(subject && alt_names);
-
-    enum cli_exit code = parse_alt_names(&opt->alt_names, alt_names);
     if (code == CLI_OK && opt->subject)
-        code = parse_subject(opt->subject, subject);
-    else if (code == CLI_OK)
-        code = default_subject(alt_names, subject);
-
-    if (code == CLI_OK)
-        cli_check_allocation(X509_REQ_set_subject_name(csr, subject) == 1);
+        return parse_subject(opt->subject, names->subject);
     if (code == CLI_OK && opt->alt_names.n > 0)
-        cli_check_allocation(X509V3_add1_i2d(&extensions, NID_subject_alt_name, alt_names,
-                                             0 /* critical */, X509V3_ADD_DEFAULT) == 1 &&
-                             X509_REQ_add_extensions(csr, extensions) == 1);
-
-    sk_X509_EXTENSION_pop_free(extensions, X509_EXTENSION_free);
-    GENERAL_NAMES_free(alt_names);
-    X509_NAME_free(subject);
+        return default_subject(names->alt_names, names->subject);
     return code;
 }
 
-/* --- the signature --- */
-
-/* Returns the public part of a private key, or NULL. The caller frees it. */
-static EVP_PKEY *decode_public_key(const Kmw__Object *object)
+static void free_names(struct names *names)
 {
-    const Kmw__Attr *info = km_attr_find(object->attrs, object->n_attrs, CKA_PUBLIC_KEY_INFO);
-    const uint8_t *der = info ? info->value.data : NULL;
-
-    return der ? d2i_PUBKEY(NULL, &der, (long)info->value.len) : NULL;
+    X509_NAME_free(names->subject);
+    GENERAL_NAMES_free(names->alt_names);
 }
 
-static const struct scheme *find_scheme(const EVP_PKEY *key)
+/* Takes the names from the certificate of `key`. A self-signed one can do with the key's label. */
+static enum cli_exit inherit_names(const struct csr_options *opt, struct login *login,
+                                   const Kmw__KeyInfo *key, struct names *names)
 {
-    for (size_t i = 0; i < KM_COUNT(schemes); i++)
-        if (EVP_PKEY_is_a(key, schemes[i].key_type) &&
-            EVP_PKEY_get_bits(key) <= schemes[i].bits_max)
-            return &schemes[i];
+    STACK_OF(X509) *chain = NULL;
 
-    return NULL;
-}
+    enum cli_exit code = certificate_chain_fetch(login, key, &chain);
+    if (code != CLI_OK)
+        return code;
 
-static void set_signature(X509_REQ *csr, const struct scheme *scheme, ProtobufCBinaryData value)
-{
-    /* Only RSA's identifiers have a parameter (RFC 4055, RFC 5758, RFC 8410). */
-    int parameter = strcmp(scheme->key_type, "RSA") == 0 ? V_ASN1_NULL : V_ASN1_UNDEF;
-    uint8_t *der = NULL;
-    X509_ALGOR *algorithm = X509_ALGOR_new();
-    ASN1_BIT_STRING *bits = ASN1_BIT_STRING_new();
-
-    if (strcmp(scheme->key_type, "EC") == 0) {
-        int len = km_ecdsa_encode_der(value.data, value.len, &der);
-
-        cli_check_allocation(len > 0);
-        value = km_bytes(der, (size_t)len);
+    const X509 *certificate = sk_X509_value(chain, 0);
+    if (certificate) {
+        free_names(names);
+        names->subject = X509_NAME_dup(X509_get_subject_name(certificate));
+        names->alt_names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
+        cli_check_allocation(names->subject != NULL);
+    } else if (!opt->is_self_signed || !opt->selector.label ||
+               !add_name_entry(names->subject, "CN", opt->selector.label)) {
+        code = KM_LOG_FAILURE(CLI_USAGE, "the request needs a subject, and the key has no "
+                                         "certificate to take it from; give --subject or --san");
     }
 
-    cli_check_allocation(algorithm && bits &&
-                         X509_ALGOR_set0(algorithm, OBJ_nid2obj(scheme->nid), parameter, NULL) &&
-                         X509_REQ_set1_signature_algo(csr, algorithm) == 1 &&
-                         ASN1_BIT_STRING_set(bits, value.data, (int)value.len) == 1);
-
-    /* Without this flag, OpenSSL drops the signature's trailing zero bits. */
-    bits->flags = ASN1_STRING_FLAG_BITS_LEFT;
-    X509_REQ_set0_signature(csr, bits);
-
-    X509_ALGOR_free(algorithm);
-    OPENSSL_free(der);
+    certificate_chain_free(chain);
+    return code;
 }
 
-static enum cli_exit sign(struct login *login, const Kmw__Object *object, EVP_PKEY *public_key,
-                          const struct scheme *scheme, X509_REQ *csr)
+/* Returns NULL if there are no alternative names. The caller frees the result. */
+static X509_EXTENSION *encode_alt_names(const struct names *names)
 {
-    struct km_error error = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    if (sk_GENERAL_NAME_num(names->alt_names) <= 0)
+        return NULL;
+
+    /* RFC 5280 4.2.1.6 */
+    bool is_critical = X509_NAME_entry_count(names->subject) == 0;
+    X509_EXTENSION *extension = X509V3_EXT_i2d(NID_subject_alt_name, is_critical, names->alt_names);
+
+    cli_check_allocation(extension != NULL);
+    return extension;
+}
+
+/* --- requests and certificates --- */
+
+/* Signs `body` and frees it. OpenSSL has no setters for the signature of a certificate, so this
+ * writes to the results of its getters. */
+static enum cli_exit sign_body(const struct signer *signer, uint8_t *body, int len,
+                               const X509_ALGOR *algorithm, const ASN1_BIT_STRING *signature)
+{
+    ASN1_BIT_STRING *bits = (ASN1_BIT_STRING *)signature;
+    uint8_t hash[EVP_MAX_MD_SIZE];
+    ProtobufCBinaryData value;
+
+    cli_check_allocation(len > 0);
+    enum cli_exit code =
+        signer_sign(signer, signer_input(signer, km_bytes(body, (size_t)len), hash), &value);
+    OPENSSL_free(body);
+
+    /* Without this flag, OpenSSL drops the signature's trailing zero bits. */
+    ASN1_STRING_set0(bits, value.data, (int)value.len);
+    bits->flags |= ASN1_STRING_FLAG_BITS_LEFT;
+
+    return code == CLI_OK ? signer_identify(signer, (X509_ALGOR *)algorithm) : code;
+}
+
+static enum cli_exit write_request(const struct csr_options *opt, const struct signer *signer,
+                                   const struct names *names)
+{
+    X509_REQ *csr = X509_REQ_new();
+    X509_EXTENSIONS *extensions = sk_X509_EXTENSION_new_null();
+    X509_EXTENSION *alt_names = encode_alt_names(names);
+    BIO *pem = BIO_new(BIO_s_mem());
+    const ASN1_BIT_STRING *signature = NULL;
+    const X509_ALGOR *algorithm = NULL;
     uint8_t *body = NULL;
 
     /* Set the version, because a new request has none and OpenSSL 3.5 refuses to verify that. */
-    cli_check_allocation(X509_REQ_set_version(csr, X509_REQ_VERSION_1) == 1 &&
-                         X509_REQ_set_pubkey(csr, public_key) == 1);
+    cli_check_allocation(csr && extensions && pem &&
+                         X509_REQ_set_version(csr, X509_REQ_VERSION_1) == 1 &&
+                         X509_REQ_set_subject_name(csr, names->subject) == 1 &&
+                         X509_REQ_set_pubkey(csr, signer->public_key) == 1);
+    if (alt_names)
+        cli_check_allocation(sk_X509_EXTENSION_push(extensions, alt_names) > 0 &&
+                             X509_REQ_add_extensions(csr, extensions) == 1);
+
     int len = i2d_re_X509_REQ_tbs(csr, &body);
-    cli_check_allocation(len > 0);
+    X509_REQ_get0_signature(csr, &signature, &algorithm);
 
-    enum cli_exit code = key_request_sign(login, object, scheme->mechanism,
-                                          km_bytes(body, (size_t)len), &reply, &error);
-    OPENSSL_free(body);
-    if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+    enum cli_exit code = sign_body(signer, body, len, algorithm, signature);
+    if (code == CLI_OK) {
+        cli_check_allocation(PEM_write_bio_X509_REQ(pem, csr) == 1);
+        code = key_write_pem(opt->out, identity_bio_bytes(pem), PEM_STRING_X509_REQ);
+    }
 
-    set_signature(csr, scheme, reply->use->data);
-
-    int verified = X509_REQ_verify(csr, public_key);
-    if (verified < 0)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "OpenSSL on this machine cannot verify the request: %s; check that "
-                              "its configuration allows the key's algorithm",
-                              km_openssl_reason());
-    if (verified == 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "the signature does not match the key's "
-                                          "CKA_PUBLIC_KEY_INFO; check the server's back end");
-    return CLI_OK;
+    BIO_free(pem);
+    sk_X509_EXTENSION_pop_free(extensions, X509_EXTENSION_free);
+    X509_REQ_free(csr);
+    return code;
 }
 
-static enum cli_exit sign_with(struct login *login, const Kmw__KeyInfo *key, X509_REQ *csr)
+static enum cli_exit self_sign(const struct signer *signer, const struct names *names, int days,
+                               X509 *cert)
 {
-    struct km_error error = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    static const struct km_cert_extension extensions[] = {
+        {NID_basic_constraints, "critical,CA:FALSE"},
+        {NID_subject_key_identifier, "hash"},
+        {0},
+    };
+    X509_EXTENSION *alt_names = encode_alt_names(names);
+    const ASN1_BIT_STRING *signature = NULL;
+    const X509_ALGOR *algorithm = NULL;
+    uint8_t *body = NULL;
 
-    enum cli_exit code =
-        key_request_get(login, key_reference(key->id, 0 /* version */), &reply, &error);
+    cli_check_allocation(X509_set_subject_name(cert, names->subject) == 1 &&
+                         km_issuer_fill(cert, cert, extensions, signer->public_key, days) &&
+                         (!alt_names || X509_add_ext(cert, alt_names, -1) == 1));
+    X509_EXTENSION_free(alt_names);
+
+    enum cli_exit code = signer_identify(signer, (X509_ALGOR *)X509_get0_tbs_sigalg(cert));
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+        return code;
 
-    const Kmw__Object *object = reply->objects->objects[0];
-    EVP_PKEY *public_key = key->class_ == CKO_PRIVATE_KEY ? decode_public_key(object) : NULL;
-    const struct scheme *scheme = public_key ? find_scheme(public_key) : NULL;
+    int len = i2d_re_X509_tbs(cert, &body);
+    X509_get0_signature(&signature, &algorithm, cert);
+    return sign_body(signer, body, len, algorithm, signature);
+}
 
-    if (scheme)
-        code = sign(login, object, public_key, scheme, csr);
-    else
+/* The token may have the only copy of a certificate that this command cannot make again. */
+static enum cli_exit check_replacement(const struct signer *signer)
+{
+    STACK_OF(X509) *chain = NULL;
+    enum cli_exit code = certificate_chain_fetch(signer->login, signer->version, &chain);
+    X509 *old = sk_X509_value(chain, 0);
+
+    if (old && (X509_self_signed(old, 1 /* verify */) != 1 || X509_check_ca(old) != 0))
         code = KM_LOG_FAILURE(CLI_REFUSED,
-                              "a certificate request needs a private RSA, ECDSA or EdDSA key, but "
-                              "this is a %s %s key; see `keymoot key create --algorithm`",
-                              object_class_name(key->class_), key->algorithm);
+                              "version %u has a certificate from a CA or of a CA; omit "
+                              "--self-signed to renew it, or add --force to discard it",
+                              signer->version->key_version);
 
-    EVP_PKEY_free(public_key);
+    certificate_chain_free(chain);
+    return code;
+}
+
+static enum cli_exit write_certificate(const struct csr_options *opt, const struct signer *signer,
+                                       const struct names *names)
+{
+    STACK_OF(X509) *chain = sk_X509_new_null();
+    X509 *cert = X509_new();
+
+    cli_check_allocation(chain && cert && sk_X509_push(chain, cert) > 0);
+
+    enum cli_exit code = opt->is_forced ? CLI_OK : check_replacement(signer);
+    if (code == CLI_OK)
+        code = self_sign(signer, names, opt->days > 0 ? (int)opt->days : DEFAULT_DAYS, cert);
+
+    /* Write the file first, so that a wrong --out does not change the token's certificate. */
+    if (code == CLI_OK) {
+        BIO *pem = identity_certificate_pem(cert);
+
+        code = key_write_pem(opt->out, identity_bio_bytes(pem), PEM_STRING_X509);
+        BIO_free(pem);
+    }
+
+    if (code == CLI_OK)
+        code = certificate_chain_store(signer->login, signer->version, chain, NULL);
+    if (code == CLI_OK)
+        km_print(stderr, "Stored the certificate of version %u.%s\n", signer->version->key_version,
+                 signer->version->is_prepared ? " Run `keymoot key promote` to use it." : "");
+
+    certificate_chain_free(chain);
     return code;
 }
 
@@ -301,19 +351,8 @@ static void warn_of_prepared_version(const Kmw__KeyShowReply *show, const Kmw__K
     if (newest->is_prepared && newest->state == KMW__KEY_STATE__KEY_ACTIVE &&
         newest->key_version != key->key_version)
         km_log(KM_LOG_WARN,
-               "this request is for version %u; add --version %u for the prepared version",
+               "this is for version %u; add --version %u or --new-version for the prepared version",
                key->key_version, newest->key_version);
-}
-
-static enum cli_exit write_csr(const char *path, const X509_REQ *csr)
-{
-    BIO *pem = BIO_new(BIO_s_mem());
-
-    cli_check_allocation(pem && PEM_write_bio_X509_REQ(pem, csr) == 1);
-    enum cli_exit code = key_write_pem(path, identity_bio_bytes(pem), "CERTIFICATE REQUEST");
-
-    BIO_free(pem);
-    return code;
 }
 
 /* Returns the prepared version of `key`. The cluster makes one unless it exists already. */
@@ -335,65 +374,97 @@ static const Kmw__KeyInfo *prepare_version(struct login *login, const Kmw__KeyIn
     return key_require_version(versions->key_show, reply->objects->objects[0]->key_version);
 }
 
-static enum cli_exit run(const struct csr_options *opt, X509_REQ *csr)
+static enum cli_exit open_key(const struct csr_options *opt, struct login *login,
+                              const Kmw__KeyInfo *key, struct signer *ret)
 {
-    struct login *login = login_connect();
+    if (key->class_ != CKO_PRIVATE_KEY)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "a certificate needs a private key, but this is a %s %s key; see "
+                              "`keymoot key create --algorithm`",
+                              object_class_name(key->class_), key->algorithm);
 
-    if (!login_is_client(login))
-        return KM_LOG_FAILURE(CLI_REFUSED, "only a client can sign a certificate request; give "
-                                           "the application's client.conf with --config");
+    enum cli_exit code = signer_open(login, key, ret);
+    return code == CLI_OK ? signer_choose(ret, opt->choice) : code;
+}
 
-    const Kmw__KeyInfo *named = key_require_one(login, &opt->selector);
-    const Kmw__KeyShowReply *show = key_require_versions(login, named);
-    unsigned number = opt->version > 0 ? opt->version : named->key_version;
-    const Kmw__KeyInfo *key = key_require_version(show, number);
+static enum cli_exit run(struct csr_options *opt, struct names *names)
+{
+    struct login *login = signer_connect();
+    const Kmw__KeyShowReply *show = NULL;
+    const Kmw__KeyInfo *key = key_require_selected(login, &opt->selector, &opt->version, &show);
+    SIGNER_AUTO_CLOSE struct signer signer = {0};
+    enum cli_exit code = CLI_OK;
 
-    if (opt->is_for_new_version)
-        key = prepare_version(login, key);
-
-    enum cli_exit code = sign_with(login, key, csr);
+    if (!opt->subject && opt->alt_names.n == 0)
+        code = inherit_names(opt, login, show->key, names);
     if (code == CLI_OK)
-        code = write_csr(opt->out, csr);
-    if (code == CLI_OK && opt->version == 0)
+        code = open_key(opt, login, key, &signer);
+
+    if (code == CLI_OK && opt->is_for_new_version) {
+        signer_close(&signer);
+        key = prepare_version(login, key);
+        code = open_key(opt, login, key, &signer);
+    }
+
+    if (code != CLI_OK)
+        return code;
+    if (opt->version == 0)
         warn_of_prepared_version(show, key);
 
-    return code;
+    km_result_set("version=%u", key->key_version);
+    if (opt->is_self_signed)
+        return write_certificate(opt, &signer, names);
+    return write_request(opt, &signer, names);
 }
 
 enum cli_exit cli_key_csr(void)
 {
-    struct csr_options opt = {0};
+    /* These are static, so that their memory stays reachable if a step exits. */
+    static struct csr_options opt;
+    static struct names names;
+
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&opt.selector),
         {"version", KM_OPT_NUMBER, &opt.version, "N",
-         .help = "use this version, such as a prepared one (default: the current one)", .min = 1,
-         .max = INT_MAX},
+         .help = "use this version (default: the current one)", .min = 1, .max = INT_MAX},
         {"new-version", KM_OPT_FLAG, &opt.is_for_new_version, NULL,
          .help = "use the prepared version, and prepare one if there is none"},
         {"subject", KM_OPT_TEXT, &opt.subject, "NAME",
          .help = "such as /O=Example/CN=www.example.com (default: the first DNS name as CN)"},
         {"san", KM_OPT_LIST, &opt.alt_names, "TYPE:VALUE",
          .help = "a subject alternative name of type DNS, IP, email or URI; may be repeated"},
+        SIGNER_CHOICE_OPTIONS(&opt.choice),
+        {"self-signed", KM_OPT_FLAG, &opt.is_self_signed, NULL,
+         .help = "write a self-signed certificate instead, and store it with the key"},
+        {"days", KM_OPT_NUMBER, &opt.days, "DAYS",
+         .help = "how long that certificate is valid (default: 365)", .min = 1, .max = 36500},
+        {"force", KM_OPT_FLAG, &opt.is_forced, NULL,
+         .help = "let it replace a stored certificate from a CA or of a CA"},
         KEY_OUT_OPTION(&opt.out),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "The request is in PEM form, and the key signs it in the cluster. The key must be an RSA, "
-        "ECDSA or EdDSA key that may sign. The command requires a client certificate and the "
-        "user PIN.",
+        "The result is in PEM form, and the key signs it in the cluster. Without --subject and "
+        "--san, it has the names of the key's current certificate. The command requires a client "
+        "certificate and the user PIN.",
         "tls --token web --san DNS:www.example.com --out tls.csr",
     };
 
     cli_parse(&usage);
-    X509_REQ *csr = X509_REQ_new();
-    cli_check_allocation(csr != NULL);
+    if (opt.is_for_new_version && opt.version > 0)
+        return KM_LOG_FAILURE(CLI_USAGE, "--new-version selects the version; omit --version");
+    if (!opt.is_self_signed && (opt.days > 0 || opt.is_forced))
+        return KM_LOG_FAILURE(CLI_USAGE, "--days and --force do not apply to a request; omit them");
 
-    enum cli_exit code = set_names(&opt, csr);
+    names = (struct names){X509_NAME_new(), GENERAL_NAMES_new()};
+    cli_check_allocation(names.subject && names.alt_names);
+
+    enum cli_exit code = parse_names(&opt, &names);
     if (code == CLI_OK)
-        code = run(&opt, csr);
+        code = run(&opt, &names);
 
-    X509_REQ_free(csr);
+    free_names(&names);
     free(opt.alt_names.items);
     return code;
 }

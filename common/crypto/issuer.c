@@ -94,6 +94,15 @@ static bool add_extensions(X509 *cert, X509 *signer, const struct km_cert_extens
     return true;
 }
 
+bool km_issuer_fill(X509 *cert, X509 *signer, const struct km_cert_extension *extensions,
+                    EVP_PKEY *key, int days)
+{
+    return X509_set_version(cert, X509_VERSION_3) == 1 && set_serial(cert) &&
+           X509_set_issuer_name(cert, X509_get_subject_name(signer)) == 1 &&
+           set_validity(cert, signer, days) && X509_set_pubkey(cert, key) == 1 &&
+           add_extensions(cert, signer, extensions);
+}
+
 enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_name,
                            const struct km_cert_extension *extensions, EVP_PKEY *key, int days,
                            X509 **ret, struct km_error *error)
@@ -101,12 +110,9 @@ enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_na
     X509 *cert = X509_new();
     X509 *signer = issuer->cert ? issuer->cert : cert;
 
-    bool is_signed = cert && X509_set_version(cert, X509_VERSION_3) == 1 && set_serial(cert) &&
-                     add_subject_entry(cert, NID_organizationName, issuer->cluster) &&
+    bool is_signed = cert && add_subject_entry(cert, NID_organizationName, issuer->cluster) &&
                      add_subject_entry(cert, NID_commonName, common_name) &&
-                     X509_set_issuer_name(cert, X509_get_subject_name(signer)) == 1 &&
-                     set_validity(cert, signer, days) && X509_set_pubkey(cert, key) == 1 &&
-                     add_extensions(cert, signer, extensions) &&
+                     km_issuer_fill(cert, signer, extensions, key, days) &&
                      X509_sign(cert, issuer->key, NULL /* the default digest */) > 0;
 
     if (!is_signed) {

@@ -61,6 +61,11 @@ enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_na
                            const struct km_cert_extension *extensions, EVP_PKEY *key, int days,
                            X509 **ret, struct km_error *error) KM_CHECKED;
 
+/* Completes `cert`, which has its subject, except for the signature. `signer` is the issuer's
+ * certificate, and may be `cert`. Returns false if OpenSSL fails. */
+bool km_issuer_fill(X509 *cert, X509 *signer, const struct km_cert_extension *extensions,
+                    EVP_PKEY *key, int days) KM_CHECKED;
+
 /* Writes a PEM certificate with mode 0644. Errors: KM_ERR_CRYPTO and those of km_file_write. */
 enum km_err km_pem_write_cert(const char *path, X509 *cert, enum km_file_policy policy,
                               struct km_error *error) KM_CHECKED;

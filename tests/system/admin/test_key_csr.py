@@ -3,7 +3,7 @@
 
 import subprocess
 
-from fixture import USER_PIN, attribute
+from fixture import USER_PIN, attribute, ck
 from .test_keys import EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
 
 SIGNATURES = {
@@ -89,6 +89,35 @@ class Requests(KeyTest):
         self.ok("promote", "--label", "tls")
         self.check_request(second, *options)
         self.assert_fails(EXIT_REFUSED, "no version 3", "csr", *options, "--version", "3")
+
+    def test_self_signed_certificates_and_their_renewal(self):
+        self.start()
+        self.create("tls", "--algorithm", "ec-p256")
+        self.assert_fails(EXIT_USAGE, "needs a subject", "csr", "tls", "--new-version")
+        self.assertEqual(len(self.show("tls")["versions"]), 1)
+
+        first = self.ok("csr", "tls", "--self-signed").encode()
+        self.assertRegex(openssl("x509", "-noout", "-subject", data=first), rb"CN ?= ?tls\n")
+
+        names = ["--subject", "/O=A/CN=b", "--san", "DNS:c.example", "--san", "IP:192.0.2.1"]
+        second = self.ok("csr", "tls", "--self-signed", "--days", "800", *names).encode()
+        der = openssl("x509", "-outform", "DER", data=second)
+        openssl("x509", "-checkend", str(799 * 86400), data=second)
+        (stored,) = self.user.find(CLASS=ck.CKO_CERTIFICATE, LABEL=b"tls").objects.objects
+        self.assertEqual(attribute(stored, "VALUE"), der)
+
+        self.ok("csr", "tls", "--new-version")
+        _, prepared = self.show("tls")["versions"]
+        key = self.user.find(ID=bytes.fromhex(prepared["id"]), PRIVATE=True).objects.objects[0]
+        text = self.check_request(key, "tls", "--new-version")
+        self.assertIn("Subject: O=A,CN=b\n", text)
+        self.assertIn("DNS:c.example, IP Address:192.0.2.1\n", text)
+
+        private = self.file("ca.key", openssl("genpkey", "-algorithm", "ed25519"))
+        root = self.file("ca.crt", openssl("req", "-x509", "-key", private, "-subj", "/CN=CA"))
+        self.ok("import", private, "--label", "ca", "--certificate", root)
+        self.assert_fails(EXIT_REFUSED, "add --force", "csr", "ca", "--self-signed")
+        self.ok("csr", "ca", "--self-signed", "--force")
 
     def test_refusals(self):
         self.start()
