@@ -44,8 +44,7 @@ openssl_finds_keys_and_pins_by_their_uris() {
     grep -v token-pin "$scratch/etc/openssl-provider.cnf" >"$dir/openssl.cnf"
     set -- --token shared --label "$label"
     as_officer key create "$@" --algorithm ec-p256 >/dev/null
-    "$bin/keymoot" key csr "$@" --subject /CN=a --pin-file "$dir/pin" |
-        openssl req -pubkey -noout >"$dir/public"
+    "$bin/keymoot" key public "$@" --pin-file "$dir/pin" --out "$dir/public"
     "$bin/keymoot" key uri "$@" --pin-source "$dir/pin" --pem --out "$dir/key.pem"
 
     for key in "$dir/key.pem" "$("$bin/keymoot" key uri "$@" --pin-source "$dir/pin")"; do
@@ -53,6 +52,36 @@ openssl_finds_keys_and_pins_by_their_uris() {
         openssl dgst -sha256 -verify "$dir/public" -signature "$dir/sig" "$data"
     done
     as_officer key destroy "$@" --yes >/dev/null
+}
+
+# as_ca NAME [WORD=VALUE]...: runs a block of the README in the CA's directory.
+as_ca() {
+    with_provider "$scratch/etc" env -C "$scratch/ca" PATH="$bin:$PATH" \
+        KEYMOOT_PIN_FILE="$scratch/etc/pin" bash -euc "$(snip "$@")"
+}
+
+openssl_runs_a_ca_whose_key_is_in_the_token() {
+    local dir=$scratch/ca verdict
+
+    needs_provider
+    mkdir "$dir"
+    snip ca.cnf >"$dir/ca.cnf"
+    as_ca ca-create.sh KEY=root
+    as_officer key rotate root --token shared >/dev/null
+    as_officer key promote root --token shared >/dev/null
+
+    "$bin/keymoot" key csr ec --token shared --pin-file "$scratch/etc/pin" \
+        --san DNS:other.example --out "$dir/www.csr"
+    as_ca ca-issue.sh FILE=www.csr OUT=www.crt
+    set -- -CAfile "$dir/root.crt" -x509_strict -purpose sslserver -verify_hostname localhost
+    openssl verify "$@" "$dir/www.crt"
+    [[ $(openssl x509 -text -in "$dir/www.crt") != *other.example* ]] ||
+        fail "the certificate has a name from the request"
+
+    as_ca ca-revoke.sh FILE=www.crt
+    verdict=$(openssl verify "$@" -crl_check -CRLfile "$dir/root.crl" "$dir/www.crt" 2>&1) || true
+    [[ $verdict == *"certificate revoked"* ]] || fail "$verdict"
+    as_officer key destroy root --token shared --yes >/dev/null
 }
 
 openssl_engine_signs_with_ec_and_rsa() {
@@ -76,6 +105,7 @@ tests_openssl=(
     openssl_provider_signs_with_ec_rsa_and_pss
     openssl_provider_makes_certificates_and_decrypts
     openssl_finds_keys_and_pins_by_their_uris
+    openssl_runs_a_ca_whose_key_is_in_the_token
     openssl_engine_signs_with_ec_and_rsa
     openssl_loses_no_signature_when_the_leader_dies
 )
