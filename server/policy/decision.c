@@ -507,6 +507,11 @@ static struct km_decision check_classes(const struct km_policy *policy,
             CKR_TEMPLATE_INCONSISTENT, "classes",
             "the token already has this key in another class; use or copy that key", NULL);
 
+    /* A repeated command must not shift the numbers of the versions that are imported later. */
+    if (request->duplicate && request->operation == KM_OPERATION_VERSION_IMPORT)
+        return KM_DENY(CKR_ACTION_PROHIBITED, "rotation",
+                       "the token already has this key; see `keymoot key list --versions`");
+
     bool derives = request->operation == KM_OPERATION_DERIVE ||
                    request->operation == KM_OPERATION_ENCAPSULATE ||
                    request->operation == KM_OPERATION_DECAPSULATE;

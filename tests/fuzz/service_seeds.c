@@ -709,6 +709,8 @@ static void seed_administration(void)
 
     send_request(officer, CHANGE | LAST,
                  "key_rotate { key { id: $id.aes } mode: ROTATION_STAGED compromised_version: 1 }");
+    send_request(user, CHANGE | LAST,
+                 "key_rotate { imported { key { id: $id.aes } template { CKA_VALUE: 24 } } }");
 
     send_request(user, PLAIN, "key_list { by_key: 1 }");
     send_request(user, PLAIN, "key_show { key { id: $id.aes } }");

@@ -305,7 +305,9 @@ enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *templ
     if (!km_lineage_is_protected(previous))
         backend = km_call_backend_for(call, call->token.label);
 
-    KM_STEP(draft_new(call, template, KM_PHASE_GENERATE, class, backend));
+    bool is_imported = call->operation == KM_OPERATION_VERSION_IMPORT;
+    KM_STEP(draft_new(call, template, is_imported ? KM_PHASE_CREATE : KM_PHASE_GENERATE, class,
+                      backend));
 
     Kml__Metadata *draft = call->drafts[call->n_drafts - 1];
 

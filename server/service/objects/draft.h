@@ -25,7 +25,7 @@ void km_draft_template_add(Kmw__Template *template, CK_ATTRIBUTE_TYPE type,
 enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
                           enum km_template_phase phase, CK_OBJECT_CLASS class);
 
-/* As km_draft_new, for a generated key that is the next version of the secret or private key
+/* As km_draft_new, for a key that is the next version of the secret or private key
  * `previous`, or that version's public key. It gets the class, back end and lineage limits of
  * `previous`. */
 enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Builds the templates with which an application would generate a key like an existing one. They
- * have only attributes that C_GenerateKey accepts, so a new version never inherits CKA_TRUSTED.
+ * Builds the templates with which an application would generate or import a key like an existing
+ * one. A new version inherits only attributes that C_GenerateKey accepts, so never CKA_TRUSTED.
  * Runs on the call's thread.
  */
 #include "server/service/objects/draft_version.h"
@@ -77,19 +77,17 @@ static void add_counterparts(Kmw__Template *template, const Kml__Metadata *key)
         CK_ATTRIBUTE_TYPE of_private;
         CK_ATTRIBUTE_TYPE of_public;
     } rows[] = {
-        {CKA_TOKEN, CKA_TOKEN},
-        {CKA_LABEL, CKA_LABEL},
-        {CKA_SUBJECT, CKA_SUBJECT},
-        {CKA_START_DATE, CKA_START_DATE},
-        {CKA_END_DATE, CKA_END_DATE},
-        {CKA_EC_PARAMS, CKA_EC_PARAMS},
-        {CKA_PARAMETER_SET, CKA_PARAMETER_SET},
-        {CKA_SIGN, CKA_VERIFY},
-        {CKA_DECRYPT, CKA_ENCRYPT},
-        {CKA_UNWRAP, CKA_WRAP},
-        {CKA_DECAPSULATE, CKA_ENCAPSULATE},
+        {CKA_TOKEN, CKA_TOKEN},           {CKA_KEY_TYPE, CKA_KEY_TYPE},
+        {CKA_LABEL, CKA_LABEL},           {CKA_SUBJECT, CKA_SUBJECT},
+        {CKA_START_DATE, CKA_START_DATE}, {CKA_END_DATE, CKA_END_DATE},
+        {CKA_EC_PARAMS, CKA_EC_PARAMS},   {CKA_PARAMETER_SET, CKA_PARAMETER_SET},
+        {CKA_SIGN, CKA_VERIFY},           {CKA_DECRYPT, CKA_ENCRYPT},
+        {CKA_UNWRAP, CKA_WRAP},           {CKA_DECAPSULATE, CKA_ENCAPSULATE},
     };
 
+    static uint8_t class[8] = {CKO_PUBLIC_KEY}; /* little-endian */
+
+    km_draft_template_add(template, CKA_CLASS, &(ProtobufCBinaryData){sizeof(class), class});
     for (size_t i = 0; i < KM_COUNT(rows); i++)
         km_draft_template_add(template, rows[i].of_public,
                               km_metadata_value(key, rows[i].of_private));
@@ -115,6 +113,34 @@ static enum km_flow add_modulus_bits(struct km_call *call, Kmw__Template *templa
     return KM_FLOW_CONTINUE;
 }
 
+/* True for the attributes that hold a key's value or give its size. */
+static bool is_part_of_value(CK_ATTRIBUTE_TYPE type, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
+{
+    const struct km_attr_row *row = km_attr_row(type, class, key_type);
+
+    if (!row || type == CKA_CLASS || type == CKA_KEY_TYPE)
+        return false;
+
+    return (row->flags & (KM_AF_SECRET | KM_AF_REQUIRED)) || type == CKA_PUBLIC_EXPONENT ||
+           type == CKA_VALUE_LEN;
+}
+
+/* Takes nothing else from `given`, so that the caller cannot lift a restriction of the key. */
+static void replace_value(Kmw__Template *template, const Kmw__Template *given,
+                          CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
+{
+    size_t n_kept = 0;
+
+    for (size_t i = 0; i < template->n_attrs; i++)
+        if (!is_part_of_value(template->attrs[i]->type, class, key_type))
+            *template->attrs[n_kept++] = *template->attrs[i];
+    template->n_attrs = n_kept;
+
+    for (size_t i = 0; given && i < given->n_attrs; i++)
+        if (is_part_of_value(given->attrs[i]->type, class, key_type))
+            km_draft_template_add(template, given->attrs[i]->type, &given->attrs[i]->value);
+}
+
 /* --- drafts --- */
 
 static enum km_flow choose_mechanism(struct km_call *call, const Kml__Metadata *key)
@@ -135,7 +161,8 @@ static enum km_flow choose_mechanism(struct km_call *call, const Kml__Metadata *
 }
 
 static enum km_flow draft_public_key(struct km_call *call, const Kml__Metadata *key,
-                                     const struct km_resolved_object *public_key)
+                                     const struct km_resolved_object *public_key,
+                                     const Kmw__ImportedVersion *imported)
 {
     Kmw__Template *template = NULL;
 
@@ -145,11 +172,16 @@ static enum km_flow draft_public_key(struct km_call *call, const Kml__Metadata *
     else
         add_counterparts(template, key);
 
-    KM_STEP(add_modulus_bits(call, template, key));
+    if (imported)
+        replace_value(template, imported->public_template, CKO_PUBLIC_KEY, key->key_type);
+    else
+        KM_STEP(add_modulus_bits(call, template, key));
+
     return km_draft_successor(call, template, CKO_PUBLIC_KEY, key);
 }
 
 enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *rotation,
+                              const Kmw__ImportedVersion *imported,
                               struct km_resolved_object *ret_public)
 {
     const Kml__Metadata *key = rotation->model.policy_object.metadata;
@@ -158,16 +190,24 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
     Kmw__Template *template = NULL;
 
     *ret_public = (struct km_resolved_object){0};
-    KM_STEP(choose_mechanism(call, key));
+    if (!imported)
+        KM_STEP(choose_mechanism(call, key));
     if (is_pair) {
         KM_STEP(find_public_key(call, rotation, ret_public));
-        KM_STEP(draft_public_key(call, key, ret_public));
+        KM_STEP(draft_public_key(call, key, ret_public, imported));
     }
 
     KM_STEP(km_draft_template(call, &template));
     add_inherited(template, key);
     if (class && class->require.is_sensitive)
         make_sensitive(template);
+    if (imported)
+        replace_value(template, imported->template_, key->class_, key->key_type);
+
+    /* The back end refuses a private key that does not match this attribute. */
+    if (imported && is_pair)
+        km_draft_template_add(template, CKA_PUBLIC_KEY_INFO,
+                              km_metadata_value(call->drafts[0], CKA_PUBLIC_KEY_INFO));
 
     KM_STEP(km_draft_successor(call, template, key->class_, key));
     if (is_pair)

@@ -74,6 +74,10 @@ static const char *refusal_of(const struct km_call *call, const struct km_rotati
     if (mode == KM_ROTATION_VERSIONED)
         return km_versioned_refusal(key);
 
+    /* Every version of such a key acts with the lineage of the first, which was generated. */
+    if (call->operation == KM_OPERATION_VERSION_IMPORT)
+        return "an imported version would pass for one that has never left the cluster";
+
     const char *refusal = km_transparent_refusal(key);
     if (!refusal && km_store_has_copy(call->service->store, rotation->model.stored))
         return "the token has a copy of the key, which could not decrypt new data";

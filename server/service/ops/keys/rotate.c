@@ -151,12 +151,18 @@ static enum km_flow parse_rotate(struct km_call *call)
 {
     const Kmw__KeyRotate *in = call->in->key_rotate;
 
+    if (in->imported && (in->key || in->compromised_version > 0))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "imported excludes key and compromised_version");
+    if (in->imported)
+        call->operation = KM_OPERATION_VERSION_IMPORT;
+
     if (in->compromised_version > 0) {
         call->operation = KM_OPERATION_KEY_REPLACE;
         km_call_audit_number(call, "compromised_version", in->compromised_version);
     }
 
-    km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_KEY_HANDLE_INVALID);
+    km_call_name_key(call, KM_KEY_MAIN, in->imported ? in->imported->key : in->key,
+                     CKR_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
 }
 
@@ -226,6 +232,11 @@ static enum km_flow prepare_rotate(struct km_call *call)
     }
 
     plan->existing = find_existing(plan);
+    if (plan->existing && in->imported)
+        km_error_set(&plan->refusal,
+                     "version %u is not current yet; run `keymoot key promote` before you import "
+                     "another",
+                     plan->existing->policy_object.version.number);
     if (plan->existing)
         return KM_FLOW_CONTINUE;
 
@@ -235,7 +246,7 @@ static enum km_flow prepare_rotate(struct km_call *call)
         return KM_FLOW_CONTINUE;
 
     km_call_audit_text(call, "mode", km_rotation_mode_name(plan->rotation.mode));
-    return km_draft_version(call, &plan->rotation, &plan->public_key);
+    return km_draft_version(call, &plan->rotation, in->imported, &plan->public_key);
 }
 
 static void effects_of_rotate(struct km_call *call, struct km_effects *effects)
@@ -243,6 +254,8 @@ static void effects_of_rotate(struct km_call *call, struct km_effects *effects)
     const struct plan *plan = call->prepared;
 
     km_effects_add_operation(effects);
+    if (call->in->key_rotate->imported)
+        km_effects_add_drafts(effects);
     if (plan->revoked.stored)
         effects_of_revocation(call, effects);
 }
@@ -283,10 +296,11 @@ static enum km_flow build_creation(struct km_call *call, struct plan *plan)
     version->creator = (char *)call->identity->who;
     version->replaces_current = plan->revoked.stored && is_current(&plan->revoked);
 
-    /* Concurrent requests must not leave several versions waiting. */
+    /* Concurrent requests must not leave several versions waiting, or import one twice. */
     version->expect_newest = rotation->newest;
     version->has_expectation = call->in->key_rotate->expect_newest > 0 || version->awaits_backup ||
-                               rotation->mode == KM_ROTATION_STAGED || plan->revoked.stored;
+                               rotation->mode == KM_ROTATION_STAGED || plan->revoked.stored ||
+                               call->in->key_rotate->imported;
 
     /* Without `first`, the store would begin a new series if this one is destroyed meanwhile. */
     KM_STEP(build_first_version(call, plan));
@@ -323,6 +337,23 @@ static enum km_flow reply_existing(struct km_call *call, const struct plan *plan
     return reply_rotate(call, &(Kml__Result){.ids = version->ids, .n_ids = version->n_ids});
 }
 
+static enum km_flow import_drafts(struct km_call *call)
+{
+    struct km_backend *backend = call->service->backend;
+    Kml__Object records[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
+    struct km_error error = {0};
+    size_t last = call->n_drafts - 1;
+
+    enum km_backend_result result = backend->ops->import(backend, call->drafts[last], call->secrets,
+                                                         call->n_secrets, &records[last], &error);
+    KM_STEP(km_call_take_records(call, result, records, &error));
+
+    /* A public key has no seal. */
+    if (last > 0)
+        KM_STEP(km_call_encode(call, &call->drafts[0]->base, &records[0].metadata));
+    return km_drafts_publish(call, records);
+}
+
 static enum km_flow execute_rotate(struct km_call *call)
 {
     struct plan *plan = call->prepared;
@@ -334,6 +365,8 @@ static enum km_flow execute_rotate(struct km_call *call)
 
     KM_STEP(build_creation(call, plan));
     call->create_command = &plan->creation;
+    if (call->in->key_rotate->imported)
+        return import_drafts(call);
     return km_generate_drafts(call);
 }
 

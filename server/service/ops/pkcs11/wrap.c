@@ -71,6 +71,7 @@ static enum km_flow parse_unwrap(struct km_call *call)
     const Kmw__KeyUnwrap *in = call->in->key_unwrap;
 
     call->param = in->mechanism;
+    call->wants_unused_label = in->needs_unused_label;
     km_call_name_key(call, KM_KEY_MAIN, in->unwrapping_key, CKR_UNWRAPPING_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
 }
