@@ -119,6 +119,7 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
 enum cli_exit cli_agent(void)
 {
     struct settings settings = {.address = DEFAULT_ADDRESS};
+    struct agent agent = {0};
     const struct km_option options[] = {
         {"bearer-file", KM_OPT_TEXT, &settings.bearer_file, "FILE",
          .help = "the bearer token that programs must send as X-Vault-Token", .is_required = true},
@@ -126,6 +127,8 @@ enum cli_exit cli_agent(void)
          .help = "if that file does not exist, create it with a random token and mode 0600"},
         {"listen", KM_OPT_TEXT, &settings.address, "HOST:PORT",
          .help = "a loopback address (default: " DEFAULT_ADDRESS ")"},
+        {"vault-ciphertexts", KM_OPT_FLAG, &agent.decrypts_vault_format, NULL,
+         .help = "also decrypt what Vault has encrypted with keys that were imported from it"},
         {0},
     };
     const struct cli_usage usage = {
@@ -137,7 +140,6 @@ enum cli_exit cli_agent(void)
         "closes the connection without a status. It runs until SIGTERM or SIGINT.",
         "--token db --pin-file db.pin --bearer-file db.bearer --generate",
     };
-    struct agent agent = {0};
 
     cli_options.timeout_s = DEFAULT_TIMEOUT_S;
     cli_parse(&usage);

@@ -20,6 +20,7 @@ struct agent {
     const char *mount; /* the token's label */
     struct km_secret bearer_token;
     struct local_http http;
+    bool decrypts_vault_format;
     atomic_bool is_cluster_unavailable; /* until agent_check_cluster succeeds */
     atomic_uint n_waiting;              /* requests that agent_mariadb_read is retrying */
 };
@@ -87,7 +88,7 @@ enum km_err agent_transit_encrypt(struct login *login, const struct agent_reques
                                   json_t **ret, struct km_error *error) KM_CHECKED;
 
 /* POST MOUNT/decrypt/KEY decrypts with the version that the ciphertext names. */
-enum km_err agent_transit_decrypt(struct login *login, const struct agent_request *request,
+enum km_err agent_transit_decrypt(const struct agent *agent, const struct agent_request *request,
                                   json_t **ret, struct km_error *error) KM_CHECKED;
 
 /* Clients refuse to write beyond `max_versions`, because Vault then drops the oldest version. The

@@ -105,7 +105,7 @@ static enum km_err execute(struct agent *agent, const struct agent_input *input,
     case AGENT_ENCRYPT:
         return agent_transit_encrypt(agent->login, request, ret, error);
     case AGENT_DECRYPT:
-        return agent_transit_decrypt(agent->login, request, ret, error);
+        return agent_transit_decrypt(agent, request, ret, error);
     }
 
     return km_fail(error, KM_ERR_UNSUPPORTED, "unknown operation");

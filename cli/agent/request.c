@@ -173,7 +173,7 @@ static enum km_err parse_decrypt(json_t *body, struct agent_request *request,
         return km_fail(error, KM_ERR_ARG, "the ciphertext does not begin with vault:vVERSION:");
 
     enum km_err err = decode_base64(text, request, error);
-    if (!err && request->len < AGENT_OVERHEAD)
+    if (!err && request->len < AGENT_VAULT_OVERHEAD)
         return km_fail(error, KM_ERR_ARG,
                        "the ciphertext is too short, or is from another version of keymoot");
     return err;

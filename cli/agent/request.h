@@ -15,6 +15,9 @@
 #include <stdint.h>
 
 #define AGENT_TAG_LEN 16
+#define AGENT_VAULT_IV_LEN 12
+#define AGENT_VAULT_OVERHEAD (AGENT_VAULT_IV_LEN + AGENT_TAG_LEN) /* in a ciphertext of Vault */
+
 #define AGENT_OVERHEAD (sizeof(struct wrapped_key) + AGENT_TAG_LEN) /* bytes, in a ciphertext */
 #define AGENT_CIPHERTEXT_PREFIX "vault:v" /* then the key's version, ':' and base64 */
 

@@ -9,6 +9,7 @@
 #include "cli/envelope/format.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/wire/message.h"
 
 #include <assert.h>
 #include <openssl/crypto.h>
@@ -125,13 +126,15 @@ out:
     return err;
 }
 
-enum km_err agent_transit_decrypt(struct login *login, const struct agent_request *request,
-                                  json_t **ret, struct km_error *error)
+static enum km_err decrypt_own_format(struct login *login, const struct agent_request *request,
+                                      json_t **ret, struct km_error *error)
 {
     const struct wrapped_key *wrapped = (const struct wrapped_key *)request->data;
     struct transit transit;
 
-    assert(request->len >= AGENT_OVERHEAD);
+    if (request->len < AGENT_OVERHEAD)
+        return km_fail(error, KM_ERR_ARG,
+                       "the ciphertext is too short, or is from another version of keymoot");
 
     enum km_err err = transit_init(&transit, login, request, request->len - AGENT_OVERHEAD, error);
     if (err)
@@ -147,5 +150,45 @@ enum km_err agent_transit_decrypt(struct login *login, const struct agent_reques
 
 out:
     transit_fini(&transit);
+    return err;
+}
+
+/* Vault encrypts a text directly with the key, and without associated data. */
+static enum km_err decrypt_vault_format(struct login *login, const struct agent_request *request,
+                                        json_t **ret, struct km_error *error)
+{
+    assert(request->len >= AGENT_VAULT_OVERHEAD);
+
+    const ProtobufCBinaryData iv = km_bytes(request->data, AGENT_VAULT_IV_LEN);
+    const ProtobufCBinaryData data = km_bytes(request->data + iv.len, request->len - iv.len);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct transit transit;
+
+    enum km_err err = transit_init(&transit, login, request, 0 /* output_len */, error);
+    if (err)
+        goto out;
+
+    transit.wrapping.aad.len = 0;
+    if (key_request_gcm(login, &transit.wrapping, &iv, data, &reply, error) != CLI_OK) {
+        err = login_classify(error);
+        goto out;
+    }
+
+    *ret = describe("plaintext", "", reply->use->data);
+    km_wipe(reply->use->data.data, reply->use->data.len);
+
+out:
+    transit_fini(&transit);
+    return err;
+}
+
+enum km_err agent_transit_decrypt(const struct agent *agent, const struct agent_request *request,
+                                  json_t **ret, struct km_error *error)
+{
+    enum km_err err = decrypt_own_format(agent->login, request, ret, error);
+
+    /* Both formats have the same prefix, so only the tag tells them apart. */
+    if (err == KM_ERR_ARG && agent->decrypts_vault_format)
+        return decrypt_vault_format(agent->login, request, ret, error);
     return err;
 }

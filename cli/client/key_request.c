@@ -114,10 +114,9 @@ enum cli_exit key_request_use(struct login *login, Kmw__CryptoRequest *body, boo
     return login_try_call(login, &request, false /* is_change */, ret, error);
 }
 
-/* Decrypts `data` with `iv`, or encrypts it if `iv` is NULL. */
-static enum cli_exit request_gcm(struct login *login, struct wrapping_key *wrapping,
-                                 const ProtobufCBinaryData *iv, ProtobufCBinaryData data,
-                                 Kmw__Reply **ret, struct km_error *error)
+enum cli_exit key_request_gcm(struct login *login, struct wrapping_key *wrapping,
+                              const ProtobufCBinaryData *iv, ProtobufCBinaryData data,
+                              Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
@@ -148,7 +147,7 @@ enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrappin
     ProtobufCBinaryData data = km_bytes(data_key->data, data_key->len);
     Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = request_gcm(login, wrapping, NULL /* iv */, data, &reply, error);
+    enum cli_exit code = key_request_gcm(login, wrapping, NULL /* iv */, data, &reply, error);
     if (code != CLI_OK)
         return code;
 
@@ -182,7 +181,7 @@ enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapp
         return CLI_FAILED;
     }
 
-    enum cli_exit code = request_gcm(login, wrapping, &iv, data, &reply, error);
+    enum cli_exit code = key_request_gcm(login, wrapping, &iv, data, &reply, error);
     if (code != CLI_OK)
         return code;
 

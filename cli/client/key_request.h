@@ -42,6 +42,12 @@ struct wrapping_key {
     ProtobufCBinaryData aad;
 };
 
+/* Lets the cluster decrypt `data` with AES-GCM and `iv`, or encrypt it if `iv` is NULL. The reply
+ * has `use`. */
+enum cli_exit key_request_gcm(struct login *login, struct wrapping_key *wrapping,
+                              const ProtobufCBinaryData *iv, ProtobufCBinaryData data,
+                              Kmw__Reply **ret, struct km_error *error);
+
 /* Lets the cluster encrypt a data key of DATA_KEY_LEN bytes. The server or its HSM chooses the IV.
  */
 enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrapping,

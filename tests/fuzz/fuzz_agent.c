@@ -57,7 +57,7 @@ static void check(const struct agent_request *request, size_t body_len)
     if (request->operation == AGENT_ENCRYPT)
         assert(request->data && request->version == 0);
     if (request->operation == AGENT_DECRYPT)
-        assert(request->len >= AGENT_OVERHEAD && request->version > 0);
+        assert(request->len >= AGENT_VAULT_OVERHEAD && request->version > 0);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
