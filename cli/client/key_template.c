@@ -50,7 +50,7 @@ static const struct key_purpose {
     {CKK_RSA, "sign", CKA_SIGN, CKA_VERIFY, NULL},
     {CKK_RSA, "decrypt", CKA_DECRYPT, CKA_ENCRYPT, NULL},
     {CKK_RSA, "encrypt", CKA_DECRYPT, CKA_ENCRYPT, NULL},
-    {CKK_RSA, "wrap", CKA_UNWRAP, CKA_WRAP, NULL},
+    {CKK_RSA, "wrap", CKA_UNWRAP, CKA_WRAP, "rsa-aes-key-wrap"}, /* separation excludes OAEP then */
     {CKK_EC, "sign", CKA_SIGN, CKA_VERIFY, NULL},
     {CKK_EC, "derive", CKA_DERIVE, CKA_DERIVE, NULL},
     {CKK_EC_EDWARDS, "sign", CKA_SIGN, CKA_VERIFY, NULL},
@@ -122,20 +122,21 @@ const struct key_algorithm *key_algorithm_find(const char *name)
     return NULL;
 }
 
-static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name)
+static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name, size_t len)
 {
     char names[NAMES_SIZE] = "";
 
     for (size_t i = 0; i < KM_COUNT(purposes); i++) {
         if (purposes[i].type != type)
             continue;
-        if (!name || strcmp(purposes[i].name, name) == 0)
+        if (strlen(purposes[i].name) == len && memcmp(purposes[i].name, name, len) == 0)
             return &purposes[i];
 
         append_name(names, purposes[i].name);
     }
 
-    km_log(KM_LOG_ERROR, "--usage %s does not fit this algorithm; choose one of:%s", name, names);
+    km_log(KM_LOG_ERROR, "--usage %.*s does not fit this algorithm; choose one of:%s", (int)len,
+           name, names);
     return NULL;
 }
 
@@ -178,13 +179,41 @@ static enum cli_exit read_mechanisms(const char *list, struct new_key *key)
             return KM_LOG_FAILURE(CLI_USAGE, "--mechanisms takes at most %d names",
                                   KEY_MECHANISMS_MAX);
 
-        km_attr_put_u64(&key->mechanisms[key->mechanisms_len], mech->type);
-        key->mechanisms_len += 8;
+        const ProtobufCBinaryData listed = km_bytes(key->mechanisms, key->mechanisms_len);
+        if (listed.len == 0 || !km_attr_allows(&listed, mech->type)) {
+            km_attr_put_u64(&key->mechanisms[key->mechanisms_len], mech->type);
+            key->mechanisms_len += 8;
+        }
 
         if (list[len] == '\0')
             return CLI_OK;
         list += len + 1;
     }
+}
+
+/* Also sets the default mechanisms: those of all the usages, or any if one of them has no limit. */
+static enum cli_exit read_usages(const char *list, struct new_key *key)
+{
+    bool is_limited = !key->options->mechanisms;
+
+    for (;;) {
+        size_t len = strcspn(list, ",");
+        const struct key_purpose *purpose = find_purpose(key->type, list, len);
+
+        if (!purpose || read_mechanisms(purpose->mechanisms, key) != CLI_OK)
+            return CLI_USAGE;
+
+        key->purposes |= UINT64_C(1) << (purpose - purposes);
+        is_limited &= purpose->mechanisms != NULL;
+
+        if (list[len] == '\0')
+            break;
+        list += len + 1;
+    }
+
+    if (!is_limited)
+        key->mechanisms_len = 0;
+    return CLI_OK;
 }
 
 static enum cli_exit choose_id(const char *text, struct new_key *key)
@@ -208,22 +237,31 @@ enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE ty
     if (options->is_readable && km_key_type_is_asymmetric(type))
         return KM_LOG_FAILURE(CLI_USAGE, "--readable is only for secret keys, such as aes-256");
 
-    ret->purpose = find_purpose(type, options->usage);
-    if (!ret->purpose)
-        return CLI_USAGE;
+    ret->usage = options->usage;
+    for (size_t i = 0; !ret->usage && i < KM_COUNT(purposes); i++)
+        if (purposes[i].type == type)
+            ret->usage = purposes[i].name;
+    assert(ret->usage);
 
-    enum cli_exit code =
-        read_mechanisms(options->mechanisms ? options->mechanisms : ret->purpose->mechanisms, ret);
+    enum cli_exit code = read_usages(ret->usage, ret);
+    if (code == CLI_OK)
+        code = read_mechanisms(options->mechanisms, ret);
     return code == CLI_OK ? choose_id(options->id, ret) : code;
 }
 
 /* --- new keys --- */
 
-static bool grants(const struct key_purpose *purpose, CK_OBJECT_CLASS class,
-                   CK_ATTRIBUTE_TYPE usage)
+static bool grants(const struct new_key *key, CK_OBJECT_CLASS class, CK_ATTRIBUTE_TYPE usage)
 {
-    return (class != CKO_PUBLIC_KEY && usage == purpose->private_usage) ||
-           (class != CKO_PRIVATE_KEY && usage == purpose->public_usage);
+    for (size_t i = 0; i < KM_COUNT(purposes); i++) {
+        if (!(key->purposes & (UINT64_C(1) << i)))
+            continue;
+        if ((class != CKO_PUBLIC_KEY && usage == purposes[i].private_usage) ||
+            (class != CKO_PRIVATE_KEY && usage == purposes[i].public_usage))
+            return true;
+    }
+
+    return false;
 }
 
 void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct key_template *ret)
@@ -244,12 +282,13 @@ void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct k
 
     for (size_t i = 0; i < KM_COUNT(usages); i++)
         if (km_attr_row(usages[i], class, key->type))
-            key_template_add_bool(ret, usages[i], grants(key->purpose, class, usages[i]));
+            key_template_add_bool(ret, usages[i], grants(key, class, usages[i]));
 
     if (class != CKO_PUBLIC_KEY) {
         key_template_add_bool(ret, CKA_PRIVATE, true);
         key_template_add_bool(ret, CKA_SENSITIVE, !options->is_readable);
-        key_template_add_bool(ret, CKA_EXTRACTABLE, options->is_readable);
+        key_template_add_bool(ret, CKA_EXTRACTABLE,
+                              options->is_readable || options->is_extractable);
     }
 }
 
@@ -261,7 +300,7 @@ void new_key_print(const struct new_key *key, const char *verb, const char *algo
     km_hex_encode(key->id, key->id_len, id, sizeof(id));
 
     km_result_set("token=%s label=%s id=%s algorithm=%s usage=%s", cli_options.token,
-                  options->label, id, algorithm, key->purpose->name);
+                  options->label, id, algorithm, key->usage);
     km_print(stdout, "%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
-             cli_options.token, algorithm, key->purpose->name, id);
+             cli_options.token, algorithm, key->usage, id);
 }

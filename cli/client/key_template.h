@@ -52,17 +52,20 @@ struct new_key_options {
     const char *usage;
     const char *mechanisms;
     bool is_readable;
+    bool is_extractable;
 };
 
 /* clang-format off */
 #define NEW_KEY_OPTIONS(options) \
-    {"usage", KM_OPT_TEXT, &(options)->usage, "USAGE", \
-     .help = "the key's one purpose: encrypt, decrypt, wrap, sign or derive (default: by " \
-             "algorithm)"}, \
+    {"usage", KM_OPT_TEXT, &(options)->usage, "LIST", \
+     .help = "encrypt, decrypt, wrap, sign or derive, or several such as sign,decrypt " \
+             "(default: by algorithm)"}, \
     {"mechanisms", KM_OPT_TEXT, &(options)->mechanisms, "LIST", \
      .help = "the only mechanisms that may use the key, such as aes-cbc,aes-cbc-pad; or any"}, \
     {"readable", KM_OPT_FLAG, &(options)->is_readable, NULL, \
      .help = "let applications read the value of this secret key"}, \
+    {"extractable", KM_OPT_FLAG, &(options)->is_extractable, NULL, \
+     .help = "let the key be wrapped, as by `keymoot key export`"}, \
     {"id", KM_OPT_TEXT, &(options)->id, "HEX", .help = "the key's CKA_ID (default: random)"}
 /* clang-format on */
 
@@ -70,7 +73,8 @@ struct new_key_options {
 struct new_key {
     const struct new_key_options *options;
     CK_KEY_TYPE type;
-    const struct key_purpose *purpose;
+    const char *usage; /* --usage, or its default */
+    uint64_t purposes; /* a bit for each row of the table of usages */
     uint8_t id[KEY_ID_MAX];
     size_t id_len;
     uint8_t mechanisms[8 * KEY_MECHANISMS_MAX]; /* CKA_ALLOWED_MECHANISMS */

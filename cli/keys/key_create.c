@@ -112,7 +112,7 @@ enum cli_exit cli_key_create(void)
     };
     const struct cli_usage usage = {
         options,
-        "The key is sensitive and unextractable, and has one purpose. By default, cipher keys "
+        "By default, the key is sensitive and unextractable, and has one purpose: cipher keys "
         "encrypt, X25519 and X448 keys derive, ML-KEM keys wrap, and all others sign. Unless "
         "--mechanisms is given, an AES key encrypts only with GCM and wraps only with KW and KWP, "
         "so that it can be rotated transparently.\n"
