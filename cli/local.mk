@@ -184,9 +184,13 @@ keymoot_SOURCES = \
 	cli/keys/certificate_import.c \
 	cli/keys/certificate_show.c \
 	cli/keys/exec.c \
+	cli/keys/key_bundle.c \
+	cli/keys/key_bundle.h \
+	cli/keys/key_bundle_parts.c \
 	cli/keys/key_create.c \
 	cli/keys/key_csr.c \
 	cli/keys/key_destroy.c \
+	cli/keys/key_export.c \
 	cli/keys/key_file.c \
 	cli/keys/key_file.h \
 	cli/keys/key_import.c \
@@ -195,6 +199,8 @@ keymoot_SOURCES = \
 	cli/keys/key_rotate.c \
 	cli/keys/key_show.c \
 	cli/keys/key_state.c \
+	cli/keys/key_transfer.c \
+	cli/keys/key_transfer.h \
 	cli/keys/key_uri.c \
 	cli/keys/secret_command.c \
 	cli/keys/secret_command.h \

@@ -146,7 +146,7 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
 
     if (strcmp(named.label, required->label) == 0) {
         *ret = *required;
-        ret->version = 1; /* only the first version can have been imported */
+        ret->version = 1; /* a key that was imported again begins with this version */
         return CLI_OK;
     }
 

@@ -8,19 +8,15 @@
 #define KM_CLI_KEYS_KEY_FILE_H
 
 #include "cli/core/cli.h"
-
-#include "common/util/secret.h"
-
-#include <openssl/x509.h>
+#include "cli/keys/key_bundle.h"
 
 /* Reads 1 byte to 64 KiB into locked memory. The caller frees `ret`, also after a failure. */
 enum cli_exit key_file_read(const char *path, struct km_secret *ret);
 
-/* Reads a private key in PEM or DER form. If it is encrypted, the passphrase comes from
- * `passphrase_file` or, if that is NULL, from the terminal. The caller frees `*ret`. */
-enum cli_exit key_file_read_private(const char *path, const char *passphrase_file, EVP_PKEY **ret);
-
-/* Reads the first certificate of a PEM or DER file. The caller frees `*ret`. */
-enum cli_exit key_file_read_certificate(const char *path, X509 **ret);
+/* Reads a file with one key, and warns of parts that it skips. With `may_be_raw`, a file in no
+ * known format is a secret key. A passphrase comes from `passphrase_file` or, if that is NULL, from
+ * the terminal. Call key_bundle_fini afterwards, also after a failure. */
+enum cli_exit key_file_decode(const char *path, const char *passphrase_file, bool may_be_raw,
+                              struct key_bundle *ret);
 
 #endif

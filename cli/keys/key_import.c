@@ -1,373 +1,491 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot key import. A private key, its public key and its certificate take one request each. The
+ * keymoot key import. A private key, its public key and each certificate take one request. The
  * private key goes first, because it is the one that the policy may refuse. If the command is
  * repeated after an interruption, it adds the objects that are missing. Main thread.
  */
-#include "cli/client/key_template.h"
+#include "cli/client/certificate.h"
+#include "cli/client/key_request.h"
 #include "cli/keys/key_file.h"
+#include "cli/keys/key_transfer.h"
 
 #include "common/pkcs11/mech.h"
+#include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
 #include "server/backend/builtin/crypto.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
-#include "server/policy/algorithm.h"
 #include "server/store/store.h"
 
-#include <openssl/core_names.h>
 #include <string.h>
 
-struct options {
-    struct new_key_options key;
+/* The command's options and state. free_import frees what it owns. */
+struct import {
+    struct new_key_options options;
     const char *file;
     const char *passphrase_file;
-    const char *certificate;
-};
+    const char *certificate_file;
+    struct key_wrapping wrapping;
+    bool is_new_version;
+    const char *mode;
 
-/* A private key that is being imported. Everything is owned. */
-struct pair {
+    struct login *login;
+    const struct key_algorithm *algorithm; /* NULL without --algorithm */
+    const Kmw__KeyInfo *predecessor;       /* NULL without --new-version */
+    struct key_bundle bundle;              /* `secret` also holds a wrapped key */
     struct new_key key;
-    EVP_PKEY *pkey;
-    X509 *certificate;           /* may be NULL */
+
+    /* For a pair: */
     Kml__Metadata *private_part; /* the attributes that are not secret */
     Kml__Metadata *public_part;
     Kmw__Template *secrets;
 
-    /* What the token has already: */
-    bool is_waiting; /* the token's private key is scheduled for destruction */
-    bool has_private;
+    /* What the token has: */
+    Kmw__Reply *created; /* NULL if the token had the secret or private key already */
+    struct key_list list;
+    const Kmw__KeyInfo *stored; /* that key; points into `list` */
     bool has_public;
-    bool has_certificate;
 };
 
-static enum cli_exit create_object(struct login *login, struct key_template *template)
+static void free_import(struct import *import)
 {
-    Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
+    for (size_t i = 0; import->secrets && i < import->secrets->n_attrs; i++)
+        km_wipe(import->secrets->attrs[i]->value.data, import->secrets->attrs[i]->value.len);
 
-    body.template_ = &template->message;
-    body.needs_unused_label = km_attr_bool(template->pointers, template->message.n_attrs,
-                                           CKA_PRIVATE, false /* absent */);
-
-    return login_call(login, &request, true /* is_change */, NULL);
+    kmw__template__free_unpacked(import->secrets, NULL);
+    kml__metadata__free_unpacked(import->public_part, NULL);
+    kml__metadata__free_unpacked(import->private_part, NULL);
+    cluster_free_reply(&import->created);
+    cluster_free_reply(&import->wrapping.found);
+    key_list_free(&import->list);
+    key_bundle_fini(&import->bundle);
 }
 
-/* The servers refuse other roles too, but only after the key has been sent. */
-static struct login *connect_as_client(void)
+/* --- reading --- */
+
+static enum cli_exit check_secret(const struct import *import)
 {
-    struct login *login = login_connect();
-    if (!login_is_client(login))
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
-                                "only a client can import a key; use --config with a client "
-                                "certificate, or `keymoot key create`"));
-    return login;
-}
-
-/* --- secret keys --- */
-
-static enum cli_exit check_length(const struct key_algorithm *algorithm, size_t len)
-{
-    if (km_secret_len_is_valid(algorithm->key_type, len) &&
-        (algorithm->bits == 0 || algorithm->bits == 8 * len))
-        return CLI_OK;
-
-    return KM_LOG_FAILURE(CLI_FAILED,
-                          "%zu bytes are not a key for %s; the input must be the raw bytes, "
-                          "without an encoding or a newline",
-                          len, algorithm->name);
-}
-
-static enum cli_exit import_secret(const struct options *opt)
-{
-    const struct key_algorithm *algorithm = key_algorithm_find(opt->key.algorithm);
-    struct km_secret value = KM_SECRET_EMPTY;
-    struct key_template template;
-    struct new_key key;
+    const struct key_algorithm *algorithm = import->algorithm;
+    size_t len = import->bundle.secret.len;
 
     if (!algorithm)
-        return CLI_USAGE;
-    if (!km_secret_type_is_known(algorithm->key_type))
-        return KM_LOG_FAILURE(CLI_USAGE, "--algorithm is only for raw secret keys; the file of a "
-                                         "private key names its algorithm");
-    if (opt->certificate || opt->passphrase_file)
-        return KM_LOG_FAILURE(CLI_USAGE,
-                              "--certificate and --passphrase-file are only for private keys");
-
-    enum cli_exit code = new_key_init(&opt->key, algorithm->key_type, &key);
-    if (code != CLI_OK)
-        return code;
-
-    struct login *login = connect_as_client();
-    code = key_file_read(opt->file, &value);
-    if (code == CLI_OK)
-        code = check_length(algorithm, value.len);
-
-    if (code == CLI_OK) {
-        new_key_template(&key, CKO_SECRET_KEY, &template);
-        key_template_add(&template, CKA_VALUE, value.data, value.len);
-        code = create_object(login, &template);
-    }
-
-    if (code == CLI_OK)
-        new_key_print(&key, "Imported", algorithm->name);
-
-    km_secret_free(&value);
-    return code;
+        return KM_LOG_FAILURE(CLI_USAGE, "the input is a secret key; add --algorithm");
+    if (!km_secret_len_is_valid(algorithm->key_type, len) ||
+        (algorithm->bits != 0 && algorithm->bits != 8 * len))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%zu bytes are not a key for %s; the input must be the raw bytes, "
+                              "without a newline, as from `base64 -d` or `xxd -r -p`",
+                              len, algorithm->name);
+    return CLI_OK;
 }
 
-/* --- from OpenSSL's key to attributes --- */
-
-/* Returns NULL if keymoot does not support the key. */
-static Kml__Metadata *describe(const EVP_PKEY *pkey, CK_OBJECT_CLASS class)
-{
-    const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
-    Kml__Metadata *metadata = NULL;
-
-    cli_check_allocation(km_metadata_new(&metadata) == KM_OK);
-    metadata->class_ = class;
-    metadata->key_type = param_set ? param_set->key_type : CKK_RSA;
-    if (km_pubkey_describe(pkey, metadata, NULL) == CKR_OK)
-        return metadata;
-
-    kml__metadata__free_unpacked(metadata, NULL);
-    return NULL;
-}
-
-static enum cli_exit convert_key(struct pair *pair)
+static enum cli_exit convert_pair(struct import *import)
 {
     struct km_secret packed = KM_SECRET_EMPTY;
+    EVP_PKEY *pkey = import->bundle.pkey;
 
-    /* A file may have a compressed point or explicit curve parameters. */
-    if (EVP_PKEY_is_a(pair->pkey, "EC")) {
-        EVP_PKEY_set_utf8_string_param(pair->pkey, OSSL_PKEY_PARAM_EC_POINT_CONVERSION_FORMAT,
-                                       OSSL_PKEY_EC_POINT_CONVERSION_FORMAT_UNCOMPRESSED);
-        EVP_PKEY_set_utf8_string_param(pair->pkey, OSSL_PKEY_PARAM_EC_ENCODING,
-                                       OSSL_PKEY_EC_ENCODING_GROUP);
-    }
+    if (import->algorithm)
+        return KM_LOG_FAILURE(CLI_USAGE, "the input is a private key; leave out --algorithm");
 
-    pair->private_part = describe(pair->pkey, CKO_PRIVATE_KEY);
-    pair->public_part = describe(pair->pkey, CKO_PUBLIC_KEY);
-    if (!pair->private_part || !pair->public_part)
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "the type or curve of this %s key is not supported; see docs/mechanisms.md",
-            EVP_PKEY_get0_type_name(pair->pkey));
-    if (km_key_encode(pair->pkey, &packed) != CKR_OK)
+    import->private_part = key_describe(pkey, CKO_PRIVATE_KEY);
+    if (import->private_part)
+        import->public_part = key_describe(pkey, CKO_PUBLIC_KEY);
+    if (!import->public_part)
+        return CLI_FAILED;
+    if (km_key_encode(pkey, &packed) != CKR_OK)
         return KM_LOG_FAILURE(
             CLI_FAILED,
             "the file has no complete private key; check it with `openssl pkey -check -noout`");
 
-    pair->secrets = kmw__template__unpack(NULL, packed.len, packed.data);
+    import->secrets = kmw__template__unpack(NULL, packed.len, packed.data);
     km_secret_free(&packed);
-    cli_check_allocation(pair->secrets != NULL);
+    cli_check_allocation(import->secrets != NULL);
     return CLI_OK;
 }
 
-static enum cli_exit read_pair(const struct options *opt, struct pair *pair)
+/* Makes one chain of the certificates in both files. */
+static enum cli_exit read_chain(struct import *import)
 {
-    enum cli_exit code = key_file_read_private(opt->file, opt->passphrase_file, &pair->pkey);
+    struct key_bundle *bundle = &import->bundle;
+    const char *source = bundle->certificates ? "the input's chain" : import->certificate_file;
+    STACK_OF(X509) *all = NULL;
 
-    if (code == CLI_OK)
-        code = convert_key(pair);
-    if (code == CLI_OK)
-        code = new_key_init(&opt->key, pair->private_part->key_type, &pair->key);
-    if (code != CLI_OK || !opt->certificate)
+    if (import->certificate_file) {
+        if (certificate_read_file(import->certificate_file, &all) != CLI_OK)
+            return CLI_FAILED;
+
+        cli_check_allocation(X509_add_certs(all, bundle->certificates, X509_ADD_FLAG_UP_REF));
+        certificate_chain_free(bundle->certificates);
+        bundle->certificates = all;
+    }
+
+    return source ? certificate_chain_order(bundle->certificates, bundle->pkey, source) : CLI_OK;
+}
+
+static enum cli_exit read_input(struct import *import)
+{
+    if (import->wrapping.label)
+        return key_file_read(import->file, &import->bundle.secret);
+
+    enum cli_exit code = key_file_decode(import->file, import->passphrase_file,
+                                         import->algorithm != NULL, &import->bundle);
+    if (code != CLI_OK)
+        return code;
+    if (!import->bundle.pkey)
+        return check_secret(import);
+
+    code = convert_pair(import);
+    return code == CLI_OK ? read_chain(import) : code;
+}
+
+/* --- the secret or private key --- */
+
+static void build_template(const struct import *import, struct key_template *ret)
+{
+    if (!import->secrets) {
+        new_key_template(&import->key, CKO_SECRET_KEY, ret);
+        key_template_add(ret, CKA_VALUE, import->bundle.secret.data, import->bundle.secret.len);
+        return;
+    }
+
+    key_template_of(&import->key, import->private_part, ret);
+    for (size_t i = 0; i < import->secrets->n_attrs; i++) {
+        const Kmw__Attr *secret = import->secrets->attrs[i];
+
+        key_template_add(ret, secret->type, secret->value.data, secret->value.len);
+    }
+}
+
+static enum cli_exit create_key(struct import *import)
+{
+    Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+
+    build_template(import, &template);
+    body.template_ = &template.message;
+    body.needs_unused_label = true;
+    return login_call(import->login, &request, true /* is_change */, &import->created);
+}
+
+/* This also creates the public key. */
+static enum cli_exit create_version(struct import *import)
+{
+    Kmw__Key key = key_reference(import->predecessor->id, 0 /* version */);
+    Kmw__ImportedVersion imported = KMW__IMPORTED_VERSION__INIT;
+    Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+    struct key_template public_template;
+
+    if (import->predecessor->key_type != import->key.type)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "key '%s' is %s, and the input is of another type; import it as a "
+                              "new key",
+                              import->options.label, import->predecessor->algorithm);
+
+    build_template(import, &template);
+    imported.key = &key;
+    imported.template_ = &template.message;
+    if (import->public_part) {
+        key_template_of(&import->key, import->public_part, &public_template);
+        imported.public_template = &public_template.message;
+    }
+
+    body.imported = &imported;
+    if (import->mode)
+        body.mode = strcmp(import->mode, "staged") == 0 ? KMW__ROTATION_MODE__ROTATION_STAGED
+                                                        : KMW__ROTATION_MODE__ROTATION_VERSIONED;
+    return login_call(import->login, &request, true /* is_change */, &import->created);
+}
+
+/* Returns the secret or private key that this command has created, or NULL. */
+static const Kmw__Object *created_key(const struct import *import)
+{
+    if (!import->created || import->created->result_case != KMW__REPLY__RESULT_OBJECTS)
+        return NULL;
+
+    const Kmw__ObjectsReply *reply = import->created->objects;
+    return reply->n_objects > 0 ? reply->objects[reply->n_objects - 1] : NULL;
+}
+
+/* Only the servers can read the public part of a wrapped private key. */
+static void describe_unwrapped(struct import *import)
+{
+    const Kmw__Object *key = created_key(import);
+    const Kmw__Attr *info =
+        key ? km_attr_find(key->attrs, key->n_attrs, CKA_PUBLIC_KEY_INFO) : NULL;
+
+    if (info)
+        import->bundle.pkey =
+            d2i_PUBKEY(NULL, &(const uint8_t *){info->value.data}, (long)info->value.len);
+    if (import->bundle.pkey)
+        import->public_part = key_describe(import->bundle.pkey, CKO_PUBLIC_KEY);
+}
+
+static enum cli_exit unwrap_key(struct import *import)
+{
+    bool is_secret = km_secret_type_is_known(import->key.type);
+    struct key_wrapping *wrapping = &import->wrapping;
+    Kmw__KeyUnwrap body = KMW__KEY_UNWRAP__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+    struct km_error error = {0};
+
+    enum cli_exit code = key_wrapping_find(import->login, CKO_PRIVATE_KEY, wrapping);
+    if (code != CLI_OK)
         return code;
 
-    code = key_file_read_certificate(opt->certificate, &pair->certificate);
-    if (code == CLI_OK && X509_check_private_key(pair->certificate, pair->pkey) != 1)
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "the first certificate in %s is for another key; put this key's certificate first",
-            opt->certificate);
-    return code;
+    new_key_template(&import->key, is_secret ? CKO_SECRET_KEY : CKO_PRIVATE_KEY, &template);
+    if (is_secret && import->algorithm->bits > 0)
+        key_template_add_ulong(&template, CKA_VALUE_LEN, import->algorithm->bits / 8);
+
+    body.unwrapping_key = &wrapping->key;
+    body.mechanism = &wrapping->mechanism;
+    body.wrapped = km_bytes(import->bundle.secret.data, import->bundle.secret.len);
+    body.template_ = &template.message;
+    body.needs_unused_label = true;
+    request.needs_hsm = wrapping->object->needs_hsm;
+
+    code = login_try_call(import->login, &request, true /* is_change */, &import->created, &error);
+    if (error.rv == CKR_WRAPPED_KEY_INVALID || error.rv == CKR_WRAPPED_KEY_LEN_RANGE)
+        km_error_set(&error, "%s; check --wrapping-key, --wrapping and --algorithm", error.reason);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "cannot unwrap with %s: %s", wrapping->method, error.reason);
+
+    describe_unwrapped(import);
+    return CLI_OK;
 }
 
-static void free_pair(struct pair *pair)
+/* Notes which objects of this key the token has under its label, and adopts their CKA_ID. */
+static enum cli_exit find_stored(struct import *import)
 {
-    for (size_t i = 0; pair->secrets && i < pair->secrets->n_attrs; i++)
-        km_wipe(pair->secrets->attrs[i]->value.data, pair->secrets->attrs[i]->value.len);
+    const struct key_selector selector = {.label = import->options.label};
+    const Kmw__Object *created = created_key(import);
+    struct km_fingerprint own = {.len = 0};
 
-    kmw__template__free_unpacked(pair->secrets, NULL);
-    kml__metadata__free_unpacked(pair->public_part, NULL);
-    kml__metadata__free_unpacked(pair->private_part, NULL);
-    X509_free(pair->certificate);
-    EVP_PKEY_free(pair->pkey);
-}
+    if (import->public_part)
+        own = km_fingerprint_of_metadata(import->public_part);
 
-/* --- creating the objects --- */
+    key_list_free(&import->list);
+    enum cli_exit code = key_find_with_login(import->login, &selector, &import->list);
 
-static enum cli_exit create_half(struct login *login, const struct pair *pair,
-                                 const Kml__Metadata *part)
-{
-    struct key_template template;
+    for (size_t i = 0; i < import->list.n; i++) {
+        const Kmw__KeyInfo *key = import->list.keys[i];
+        bool is_own =
+            (created && km_bytes_equal(key->id, created->id)) ||
+            (own.len > 0 && km_bytes_equal(key->fingerprint, km_bytes(own.data, own.len)));
 
-    new_key_template(&pair->key, part->class_, &template);
-
-    for (size_t i = 0; i < part->n_attrs; i++) {
-        const Kml__Attr *attr = part->attrs[i];
-        const struct km_attr_row *row = km_attr_row(attr->type, part->class_, part->key_type);
-
-        if (row && (row->flags & KM_AF_CREATE))
-            key_template_add(&template, attr->type, attr->value.data, attr->value.len);
-    }
-
-    for (size_t i = 0; part->class_ == CKO_PRIVATE_KEY && i < pair->secrets->n_attrs; i++) {
-        const Kmw__Attr *secret = pair->secrets->attrs[i];
-
-        key_template_add(&template, secret->type, secret->value.data, secret->value.len);
-    }
-
-    return create_object(login, &template);
-}
-
-static enum cli_exit create_certificate(struct login *login, const struct pair *pair)
-{
-    static const CK_ATTRIBUTE_TYPE types[] = {CKA_VALUE, CKA_SUBJECT, CKA_ISSUER,
-                                              CKA_SERIAL_NUMBER};
-    const X509 *certificate = pair->certificate;
-    unsigned char *values[4] = {NULL};
-    const int lengths[4] = {
-        i2d_X509(certificate, &values[0]),
-        i2d_X509_NAME(X509_get_subject_name(certificate), &values[1]),
-        i2d_X509_NAME(X509_get_issuer_name(certificate), &values[2]),
-        i2d_ASN1_INTEGER(X509_get0_serialNumber(certificate), &values[3]),
-    };
-    struct key_template template;
-
-    new_key_template(&pair->key, CKO_CERTIFICATE, &template);
-    key_template_add_ulong(&template, CKA_CERTIFICATE_TYPE, CKC_X_509);
-
-    for (size_t i = 0; i < 4; i++) {
-        cli_check_allocation(lengths[i] > 0);
-        key_template_add(&template, types[i], values[i], (size_t)lengths[i]);
-    }
-
-    enum cli_exit code = create_object(login, &template);
-
-    for (size_t i = 0; i < 4; i++)
-        OPENSSL_free(values[i]);
-    return code;
-}
-
-/* Notes which halves of this pair the token has under its label, and adopts their CKA_ID. */
-static void note_halves(const struct key_list *list, struct pair *pair)
-{
-    struct km_fingerprint own = km_fingerprint_of_metadata(pair->public_part);
-
-    for (size_t i = 0; i < list->n; i++) {
-        const Kmw__KeyInfo *key = list->keys[i];
-
-        if (!km_bytes_equal(key->fingerprint, km_bytes(own.data, own.len)))
+        import->has_public |= is_own && key->class_ == CKO_PUBLIC_KEY;
+        if (!is_own || key->class_ == CKO_PUBLIC_KEY || key->cka_id.len > sizeof(import->key.id))
             continue;
 
-        pair->has_public |= key->class_ == CKO_PUBLIC_KEY;
-        if (key->class_ != CKO_PRIVATE_KEY || key->cka_id.len > sizeof(pair->key.id))
-            continue;
-
-        pair->has_private = true;
-        pair->is_waiting = key->erase_ms != 0;
-        pair->key.id_len = key->cka_id.len;
+        import->stored = key;
+        import->key.id_len = key->cka_id.len;
         if (key->cka_id.len > 0)
-            memcpy(pair->key.id, key->cka_id.data, key->cka_id.len);
+            memcpy(import->key.id, key->cka_id.data, key->cka_id.len);
     }
-}
 
-static enum cli_exit find_existing(struct login *login, struct pair *pair)
-{
-    struct key_selector selector = {.label = pair->key.options->label};
-    struct key_list list = {0};
-
-    enum cli_exit code = key_find_with_login(login, &selector, &list);
-    note_halves(&list, pair);
-    key_list_free(&list);
-    if (code != CLI_OK || !pair->has_private || !pair->certificate)
-        return code;
-
-    const ProtobufCBinaryData id = km_bytes(pair->key.id, pair->key.id_len);
-
-    selector.wants_certificates = true;
-    code = key_find_with_login(login, &selector, &list);
-    for (size_t i = 0; i < list.n; i++)
-        pair->has_certificate |= km_bytes_equal(list.keys[i]->cka_id, id);
-
-    key_list_free(&list);
     return code;
 }
 
-static enum cli_exit create_missing(struct login *login, const struct pair *pair)
+/* Sets import->stored. */
+static enum cli_exit store_key(struct import *import)
 {
-    bool needs_certificate = pair->certificate && !pair->has_certificate;
+    enum cli_exit code = import->public_part ? find_stored(import) : CLI_OK;
+    if (code != CLI_OK || import->stored)
+        return code;
+
+    if (import->wrapping.label)
+        code = unwrap_key(import);
+    else if (import->predecessor)
+        code = create_version(import);
+    else
+        code = create_key(import);
+
+    if (code == CLI_OK)
+        code = find_stored(import);
+    if (code == CLI_OK && !import->stored)
+        return KM_LOG_FAILURE(CLI_FAILED, "the new key is not listed; see `keymoot key list`");
+    return code;
+}
+
+/* --- the other objects --- */
+
+static enum cli_exit create_public_key(const struct import *import)
+{
+    Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+
+    key_template_of(&import->key, import->public_part, &template);
+    body.template_ = &template.message;
+    return login_call(import->login, &request, true /* is_change */, NULL);
+}
+
+static enum cli_exit store_rest(const struct import *import)
+{
+    bool needs_public = import->public_part && !import->has_public && !import->predecessor;
+    bool has_new_chain = false;
     enum cli_exit code = CLI_OK;
 
-    if (pair->is_waiting)
+    if (import->stored->erase_ms != 0)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "the token has this key, but it is scheduled for "
                               "destruction; `keymoot key destroy --cancel` restores it");
-    if (pair->has_private && pair->has_public && !needs_certificate)
-        return KM_LOG_FAILURE(CLI_REFUSED, "the token already has this key%s; nothing was changed",
-                              pair->certificate ? " and a certificate for it" : "");
 
-    if (!pair->has_private)
-        code = create_half(login, pair, pair->private_part);
+    if (needs_public)
+        code = create_public_key(import);
+    if (code == CLI_OK && import->bundle.certificates)
+        code = certificate_chain_store(import->login, import->stored, import->bundle.certificates,
+                                       &has_new_chain);
+
+    if (code != CLI_OK && import->wrapping.label)
+        return KM_LOG_FAILURE(code, "the private key is imported, but has no public key object; if "
+                                    "applications need one, import it again with another label");
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code,
+                              "the private key is imported; repeat the command to add the rest");
+    if (!import->created && !needs_public && !has_new_chain)
+        return KM_LOG_FAILURE(CLI_REFUSED, "the token already has this key; nothing was changed");
+    return CLI_OK;
+}
+
+/* --- the command --- */
+
+static void print_version(const struct import *import, const char *verb)
+{
+    const Kmw__KeyInfo *version = import->stored;
+    char id[KM_HEX_SIZE(KEY_ID_MAX)];
+
+    km_hex_encode(version->cka_id.data, version->cka_id.len, id, sizeof(id));
+    km_result_set("token=%s label=%s id=%s algorithm=%s version=%u is_current=%d",
+                  cli_options.token, import->options.label, id, version->algorithm,
+                  version->key_version, version->is_current);
+    km_print(stdout, "%s version %u of key '%s': %s, id %s.\n", verb, version->key_version,
+             import->options.label, version->algorithm, id);
+
+    if (version->is_current)
+        puts("It is the current version.");
+    else if (version->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION)
+        puts("Run `keymoot backup create` and then `keymoot key promote` to make it current.");
+    else if (version->is_prepared)
+        puts("Run `keymoot key promote` to make it the current version.");
+}
+
+static enum cli_exit run(struct import *import)
+{
+    enum cli_exit code = read_input(import);
     if (code != CLI_OK)
         return code;
 
-    if (!pair->has_public)
-        code = create_half(login, pair, pair->public_part);
-    if (code == CLI_OK && needs_certificate)
-        code = create_certificate(login, pair);
+    CK_KEY_TYPE type =
+        import->algorithm ? import->algorithm->key_type : import->public_part->key_type;
 
+    code = new_key_init(&import->options, type, &import->key);
+    if (code == CLI_OK)
+        code = store_key(import);
+    if (code == CLI_OK)
+        code = store_rest(import);
     if (code != CLI_OK)
-        km_log(KM_LOG_ERROR, "the private key is imported; repeat the command to add the rest");
-    return code;
+        return code;
+
+    const char *verb = import->created ? "Imported" : "Completed";
+    int n_certificates = sk_X509_num(import->bundle.certificates);
+
+    if (import->predecessor)
+        print_version(import, verb);
+    else
+        new_key_print(&import->key, verb, import->stored->algorithm);
+    if (n_certificates > 1)
+        printf("Its chain has %d certificates.\n", n_certificates);
+    return CLI_OK;
 }
 
-static enum cli_exit import_pair(const struct options *opt)
+/* Returns why the options do not go together (static), or NULL. */
+static const char *find_conflict(const struct import *import)
 {
-    struct login *login = connect_as_client();
-    struct pair pair = {0};
+    const struct new_key_options *key = &import->options;
+    bool has_attributes =
+        key->usage || key->mechanisms || key->id || key->is_readable || key->is_extractable;
+    bool is_wrapped = import->wrapping.label != NULL;
 
-    enum cli_exit code = read_pair(opt, &pair);
-    if (code == CLI_OK)
-        code = find_existing(login, &pair);
-    if (code == CLI_OK)
-        code = create_missing(login, &pair);
-    if (code == CLI_OK)
-        new_key_print(&pair.key, pair.has_private ? "Completed" : "Imported",
-                      km_algorithm_name_of(pair.public_part));
+    if (import->is_new_version && has_attributes)
+        return "a new version has the attributes of its key; leave out the options that set them";
+    if (import->is_new_version && is_wrapped)
+        return "a wrapped key cannot become a version; leave out --new-version";
+    if (import->mode && !import->is_new_version)
+        return "--mode is only for versions; add --new-version";
+    if (import->mode && strcmp(import->mode, "versioned") != 0 &&
+        strcmp(import->mode, "staged") != 0)
+        return "an imported version cannot have this --mode; choose versioned or staged";
 
-    free_pair(&pair);
-    return code;
+    if ((is_wrapped || import->wrapping.method) && !(is_wrapped && import->algorithm))
+        return "a wrapped key does not describe itself; give --wrapping-key and --algorithm";
+    if (import->algorithm && !is_wrapped && !km_secret_type_is_known(import->algorithm->key_type))
+        return "the file of a private key names its algorithm; leave out --algorithm";
+    if (import->algorithm && (import->certificate_file || import->passphrase_file))
+        return "--certificate and --passphrase-file are not for secret or wrapped keys; leave them "
+               "out";
+    return NULL;
 }
 
 enum cli_exit cli_key_import(void)
 {
-    struct options opt = {.file = "-"};
+    struct import import = {.file = "-"};
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &opt.file, "FILE", .help = "the key (default: standard input)"},
-        {"label", KM_OPT_TEXT, &opt.key.label, "LABEL", .help = "the label to give the key",
+        {NULL, KM_OPT_TEXT, &import.file, "FILE", .help = "the key (default: standard input)"},
+        {"label", KM_OPT_TEXT, &import.options.label, "LABEL", .help = "the key's label",
          .is_required = true},
-        {"algorithm", KM_OPT_TEXT, &opt.key.algorithm, "NAME",
-         .help = "the input is the raw bytes of a secret key, such as aes-256"},
-        {"passphrase-file", KM_OPT_TEXT, &opt.passphrase_file, "FILE",
+        {"algorithm", KM_OPT_TEXT, &import.options.algorithm, "NAME",
+         .help = "the algorithm of a secret or wrapped key, such as aes-256"},
+        {"passphrase-file", KM_OPT_TEXT, &import.passphrase_file, "FILE",
          .help = "passphrase of an encrypted private key (default: a prompt)"},
-        {"certificate", KM_OPT_TEXT, &opt.certificate, "FILE",
-         .help = "also import this certificate for the private key"},
-        NEW_KEY_OPTIONS(&opt.key),
+        {"certificate", KM_OPT_TEXT, &import.certificate_file, "FILE",
+         .help = "also import this certificate or chain"},
+        {"new-version", KM_OPT_FLAG, &import.is_new_version, NULL,
+         .help = "add a version to the key that has this label"},
+        {"mode", KM_OPT_TEXT, &import.mode, "MODE",
+         .help = "versioned or staged (the default), for a key that has no rotation mode yet"},
+        {"wrapping-key", KM_OPT_TEXT, &import.wrapping.label, "LABEL",
+         .help = "the input is wrapped under this key of the token"},
+        {"wrapping", KM_OPT_TEXT, &import.wrapping.method, "METHOD",
+         .help = "rsa-aes-sha256, rsa-aes-sha1, rsa-oaep-sha256, rsa-oaep-sha1, aes-kwp or aes-kw "
+                 "(default: the first that the wrapping key allows)"},
+        NEW_KEY_OPTIONS(&import.options),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "Without --algorithm, the input is a private key in PEM or DER form, and the token also "
-        "gets its public key. The attributes are those of `keymoot key create`. Delete the file "
-        "and its copies once a backup has the key.\n"
+        "A private key may be in PEM, DER, PKCS#12, OpenSSH or JWK form. The token also gets its "
+        "public key and certificates. A secret key is raw bytes or a JWK. The attributes are those "
+        "of `keymoot key create`. Delete the file and its copies once a backup has the key.\n"
         "The command refuses a label that another key in the token has. It requires a client "
         "certificate and the user PIN.",
         "tls.key --token web --label tls --certificate tls.crt",
     };
 
     cli_parse(&usage);
-    return opt.key.algorithm ? import_secret(&opt) : import_pair(&opt);
+    if (import.options.algorithm) {
+        import.algorithm = key_algorithm_find(import.options.algorithm);
+        if (!import.algorithm)
+            return CLI_USAGE;
+    }
+
+    const char *conflict = find_conflict(&import);
+    if (conflict)
+        return KM_LOG_FAILURE(CLI_USAGE, "%s", conflict);
+
+    /* The servers refuse other roles too, but only after the key has been sent. */
+    import.login = login_connect();
+    if (!login_is_client(import.login))
+        return KM_LOG_FAILURE(CLI_REFUSED, "only a client can import a key; use --config with a "
+                                           "client certificate, or `keymoot key create`");
+    if (import.is_new_version)
+        import.predecessor =
+            key_require_one(import.login, &(struct key_selector){.label = import.options.label});
+
+    enum cli_exit code = run(&import);
+
+    free_import(&import);
+    return code;
 }

@@ -147,6 +147,30 @@ class Clients(AgentTest):
         self.assertEqual(self.agent.status("PUT", f"db/decrypt/{mode}", wrong_version), 400)
         self.assertEqual(self.agent.status("PUT", "db/encrypt/absent", {"plaintext": ""}), 404)
 
+    def test_ciphertexts_of_vault_decrypt_only_on_request(self):
+        # Test cases 14 and 15 of the GCM specification, in Vault's order: IV, ciphertext, tag.
+        keys = ["00" * 32, "feffe9928665731c6d6a8f9467308308" * 2]
+        texts = [
+            "00" * 12 + "cea7403d4d606b6e074ec5d3baf39d18d0d1c8a799996bf0265b98b5d48ab919",
+            "cafebabefacedbaddecaf888522dc1f099567d07f47f37a32a84427d643a8cdcbfe5c0c97598a2bd"
+            "2555d1aa8cb08e48590dbb3da7b08b1056828838c5f61e6393ba7a0abcc9f662898015ad"
+            "b094dac5d93471bdec1a502270e3cc6c",
+        ]
+        first, second = (f"vault:v{n}:{encode(bytes.fromhex(t))}" for n, t in enumerate(texts, 1))
+
+        path = self.set_up().start().directory / "key"
+        for key, more in zip(keys, ([], ["--new-version", "--mode", "versioned"])):
+            path.write_bytes(bytes.fromhex(key))
+            self.keymoot("key", "import", path, "--label", "key", "--algorithm", "aes-256", *more)
+        for text in first, second:
+            self.assertEqual(self.agent.status("PUT", "db/decrypt/key", {"ciphertext": text}), 400)
+
+        self.agent.stop()
+        self.agent.start(options=["--vault-ciphertexts"])
+        self.assertEqual(self.decrypt("key", first), bytes(16))
+        self.assertEqual(self.decrypt("key", second)[:4].hex(), "d9313225")
+        self.assertEqual(self.decrypt("key", self.encrypt("key", b"new")), b"new")
+
     def test_each_byte_of_a_ciphertext_is_authenticated(self):
         self.set_up().start()
         self.keymoot("key", "create", "--label", "key", "--algorithm", "aes-256")

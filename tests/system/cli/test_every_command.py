@@ -116,6 +116,7 @@ class Walk:
         self.certificates()
         self.applications()
         self.keys()
+        self.wrapped_keys()
         self.secrets_and_files()
         self.backups()
         self.drills()
@@ -183,6 +184,14 @@ class Walk:
         self.step(f"key list {CLIENT}", "keys")
         for verb in "suspend", "resume", "revoke --dry-run", "revoke --yes":
             self.step(f"key {verb} old --token web {OFFICER}", "keys")
+
+    def wrapped_keys(self):
+        subprocess.run("openssl genrsa | openssl pkey -pubout >kms.pem", shell=True, check=True)
+        login = "--token web --so-pin-file web.so-pin --config app/client.conf"
+        self.step(f"key trust kms.pem --label kms {login}", "fingerprint")
+        self.step(f"key create orders --extractable {CLIENT}", "id")
+        wrapping = "--wrapping-key kms --wrapping rsa-aes-sha1"
+        self.step(f"key export orders {wrapping} --out orders.bin {CLIENT}", "file version=1")
 
     def secrets_and_files(self):
         self.step(f"secret put db --generate hex {CLIENT}", "version=1")

@@ -1,0 +1,254 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot key trust and key export. Key separation lets a sensitive key leave only under a public
+ * key that the token's SO has accepted, so these are two commands with different PINs. Main thread.
+ */
+#include "cli/client/key_request.h"
+#include "cli/keys/key_file.h"
+#include "cli/keys/key_transfer.h"
+
+#include "common/util/file.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "server/backend/secret_source.h"
+#include "server/store/store.h"
+
+#include <openssl/decoder.h>
+#include <sodium.h>
+
+/* --- trust --- */
+
+static enum cli_exit read_recipient(const char *path, Kml__Metadata **ret)
+{
+    struct km_secret content = KM_SECRET_EMPTY;
+    EVP_PKEY *pkey = NULL;
+    OSSL_DECODER_CTX *decoder =
+        OSSL_DECODER_CTX_new_for_pkey(&pkey, NULL, NULL, "RSA", EVP_PKEY_PUBLIC_KEY, NULL, NULL);
+
+    if (key_file_read(path, &content) == CLI_OK &&
+        !OSSL_DECODER_from_data(decoder, &(const uint8_t *){content.data}, &(size_t){content.len}))
+        km_log(KM_LOG_ERROR,
+               "%s is not an RSA public key in PEM or DER form; convert a certificate with "
+               "`openssl x509 -pubkey -noout`, and base64 with `base64 -d`",
+               path);
+    *ret = pkey ? key_describe(pkey, CKO_PUBLIC_KEY) : NULL;
+
+    km_openssl_clear_errors();
+    OSSL_DECODER_CTX_free(decoder);
+    EVP_PKEY_free(pkey);
+    km_secret_free(&content);
+    return *ret ? CLI_OK : CLI_FAILED;
+}
+
+static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_file,
+                                  Kmw__Reply **ret)
+{
+    char source[PATH_MAX + 8] = "terminal:SO PIN of the token";
+    struct km_secret pin = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+    Kmw__Login body = KMW__LOGIN__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    uint8_t attempt[16];
+
+    if (pin_file)
+        snprintf(source, sizeof(source), "file:%s", pin_file);
+    if (km_pin_read(source, &pin, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s%s", error.reason,
+                              pin_file ? "" : "; use --so-pin-file");
+
+    randombytes_buf(attempt, sizeof(attempt));
+    body.user_type = CKU_SO;
+    body.pin = km_bytes(pin.data, pin.len);
+    body.attempt = km_bytes(attempt, sizeof(attempt));
+    request.token = token->id;
+
+    enum cli_exit code = cluster_call(cluster_connect(), &request, ret);
+
+    km_secret_free(&pin);
+    return code;
+}
+
+static enum cli_exit store_recipient(const Kmw__TokenInfo *token, const char *pin_file,
+                                     const struct new_key *key, const Kml__Metadata *recipient)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *login = NULL;
+    Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+
+    enum cli_exit code = log_in_as_so(token, pin_file, &login);
+    if (code != CLI_OK)
+        return code;
+
+    /* Exports name the recipient by its label, so no client may move that to another one. */
+    key_template_of(key, recipient, &template);
+    key_template_add_bool(&template, CKA_TRUSTED, true);
+    key_template_add_bool(&template, CKA_MODIFIABLE, false);
+    key_template_add_bool(&template, CKA_COPYABLE, false);
+
+    body.template_ = &template.message;
+    request.token = token->id;
+    request.ticket = login->login->ticket;
+    return cluster_call_once(cluster_connect(), &request, NULL);
+}
+
+static void print_recipient(const char *label, const Kml__Metadata *recipient)
+{
+    struct km_fingerprint fingerprint = km_fingerprint_of_metadata(recipient);
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex));
+    km_result_set("token=%s label=%s fingerprint=%s", cli_options.token, label, hex);
+    km_print(stdout, "Token '%s' trusts the wrapping key '%s', fingerprint %s.\n",
+             cli_options.token, label, hex);
+}
+
+enum cli_exit cli_key_trust(void)
+{
+    struct new_key_options opt = {.usage = "wrap"};
+    const char *file = NULL;
+    const char *pin_file = NULL;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &file, "FILE", .help = "the recipient's RSA public key",
+         .is_required = true},
+        {"label", KM_OPT_TEXT, &opt.label, "LABEL", .help = "the label to give it",
+         .is_required = true},
+        {"mechanisms", KM_OPT_TEXT, &opt.mechanisms, "NAME",
+         .help = "rsa-aes-key-wrap (the default) or rsa-pkcs-oaep"},
+        {"so-pin-file", KM_OPT_TEXT, &pin_file, "FILE",
+         .help = "the token's SO PIN (default: a prompt)"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Whoever has the private key can then receive the token's extractable keys, as far as the "
+        "policy allows `export`. End that with `keymoot key destroy`.\n"
+        "The command requires a client certificate and the SO PIN.",
+        "kms.pem --token pay --label kms",
+    };
+    Kml__Metadata *recipient = NULL;
+    struct key_list list = {0};
+    struct new_key key;
+
+    cli_parse(&usage);
+    cli_exit_on_failure(cli_disable_core_dumps());
+    cli_exit_on_failure(new_key_init(&opt, CKK_RSA, &key));
+
+    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
+    const struct key_selector selector = {.label = opt.label};
+
+    enum cli_exit code = key_find_in(cluster_connect(), token->id, &selector, &list);
+    if (code == CLI_OK && list.n > 0)
+        code = KM_LOG_FAILURE(CLI_REFUSED, "the token already has a key '%s'; choose another label",
+                              opt.label);
+    if (code == CLI_OK)
+        code = read_recipient(file, &recipient);
+    if (code == CLI_OK)
+        code = store_recipient(token, pin_file, &key, recipient);
+    if (code == CLI_OK)
+        print_recipient(opt.label, recipient);
+
+    kml__metadata__free_unpacked(recipient, NULL);
+    key_list_free(&list);
+    return code;
+}
+
+/* --- export --- */
+
+static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *version,
+                                  struct key_wrapping *wrapping, Kmw__Reply **ret)
+{
+    Kmw__Key key = key_reference(version->id, 0 /* version */);
+    Kmw__KeyWrap body = KMW__KEY_WRAP__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct km_error error = {0};
+
+    /* The servers wrap a readable key under any public key, also one that a client has planted. */
+    if (!km_attr_bool(wrapping->object->attrs, wrapping->object->n_attrs, CKA_TRUSTED, false))
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "key '%s' is not trusted; add the recipient with `keymoot key trust`",
+                              wrapping->label);
+
+    body.key = &key;
+    body.wrapping_key = &wrapping->key;
+    body.mechanism = &wrapping->mechanism;
+    randombytes_buf(&request.export_id, sizeof(request.export_id)); /* retries share an approval */
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, ret, &error);
+    if (error.rv == CKR_KEY_UNEXTRACTABLE)
+        km_error_set(&error, "the key is unextractable, which cannot be changed; use a key from "
+                             "`keymoot key create --extractable`");
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+static enum cli_exit export_key(struct login *login, const Kmw__KeyInfo *version,
+                                struct key_wrapping *wrapping, const char *path)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct km_file_draft draft;
+    struct km_error error = {0};
+
+    /* The request uses up its approval, so first check that the file can be created. */
+    if (km_file_exists(path))
+        return KM_LOG_FAILURE(CLI_FAILED, "%s exists already; choose another --out", path);
+
+    enum km_err err = km_file_draft_open(&draft, path, KM_FILE_CREATE, &error);
+    km_file_draft_close(&draft);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    enum cli_exit code = request_wrap(login, version, wrapping, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    const ProtobufCBinaryData wrapped = reply->use->data;
+    if (km_file_write(path, 0600, wrapped.data, wrapped.len, KM_FILE_CREATE, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    km_result_set("file=%s version=%u algorithm=%s wrapping=%s", path, version->key_version,
+                  version->algorithm, wrapping->method);
+    km_print(stdout, "Wrote version %u (%s) to %s, wrapped for '%s' with %s.\n",
+             version->key_version, version->algorithm, path, wrapping->label, wrapping->method);
+    return CLI_OK;
+}
+
+enum cli_exit cli_key_export(void)
+{
+    struct key_selector selector = {0};
+    struct key_wrapping wrapping = {0};
+    unsigned version = 0;
+    const char *path = NULL;
+    const struct km_option options[] = {
+        KEY_NAME_OPTIONS(&selector),
+        {"version", KM_OPT_NUMBER, &version, "N", .help = "the version (default: the current one)",
+         .min = 1, .max = INT32_MAX},
+        {"wrapping-key", KM_OPT_TEXT, &wrapping.label, "LABEL",
+         .help = "the recipient, from `keymoot key trust`", .is_required = true},
+        {"wrapping", KM_OPT_TEXT, &wrapping.method, "METHOD",
+         .help = "rsa-aes-sha256, rsa-aes-sha1, rsa-oaep-sha256 or rsa-oaep-sha1 (default: the "
+                 "first that the wrapping key allows)"},
+        {"out", KM_OPT_PATH, &path, "FILE", .help = "the file to create", .is_required = true},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The key must have been created with --extractable. The command requires a client "
+        "certificate, the user PIN, and the actions `export` and `wrap`. An approval is valid for "
+        "one export of this version to this recipient.",
+        "orders --token pay --wrapping-key kms --out orders.bin",
+    };
+
+    cli_parse(&usage);
+
+    struct login *login = login_connect();
+    const Kmw__KeyInfo *key = key_require_one(login, &selector);
+    if (version > 0)
+        key = key_require_version(key_require_versions(login, key), version);
+
+    enum cli_exit code = key_wrapping_find(login, CKO_PUBLIC_KEY, &wrapping);
+    if (code == CLI_OK)
+        code = export_key(login, key, &wrapping, path);
+
+    cluster_free_reply(&wrapping.found);
+    return code;
+}
