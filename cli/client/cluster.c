@@ -37,7 +37,7 @@ static const struct {
     CK_RV rv;
     const char *remedy;
 } refusals[] = {
-    {CKR_PIN_INCORRECT, "; check the PIN or its file, because repeated failures lock it"},
+    {CKR_PIN_INCORRECT, "; check the PIN or its file, because ten wrong PINs lock it"},
     {CKR_PIN_LOCKED, "; an officer can run `keymoot token unlock`"},
     {CKR_TOKEN_NOT_PRESENT, "; see `keymoot token list`"},
     {CKR_KEY_HANDLE_INVALID, "; see `keymoot key list`"},

@@ -7,7 +7,9 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/setup/setup.h"
+#include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
+#include "common/util/sanitize.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -229,6 +231,53 @@ void doctor_check_warnings(struct doctor *doctor)
 
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK, "the servers report no warnings");
+}
+
+/* --- PINs --- */
+
+static void report_lockout(struct doctor *doctor, enum doctor_status status, const char *label,
+                           const char *who)
+{
+    doctor_add(doctor, status, "a PIN of token '%s' is locked for %s", label, who);
+
+    /* A client may have chosen the label, and the command will be pasted into a shell. */
+    doctor_remedy(doctor,
+                  "find the source of the wrong PINs in the audit log; an officer then runs "
+                  "`keymoot token unlock %s --identity %s`",
+                  km_is_name(label) ? label : "LABEL", who);
+}
+
+static void check_lockouts(struct doctor *doctor, const Kmw__TokenInfo *token, const char *self)
+{
+    if (token->flags & (CKF_USER_PIN_LOCKED | CKF_SO_PIN_LOCKED))
+        report_lockout(doctor, DOCTOR_ERROR, token->label, self);
+
+    for (size_t i = 0; i < token->n_pin_failures; i++)
+        if (token->pin_failures[i]->is_locked)
+            report_lockout(doctor, DOCTOR_WARNING, token->label, token->pin_failures[i]->identity);
+}
+
+void doctor_check_pins(struct doctor *doctor)
+{
+    bool has_answer = false;
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        const Kmw__TokenListReply *list = NULL;
+
+        DOCTOR_EACH_PROBE (probe, view)
+            if (probe->tokens_reply)
+                list = probe->tokens_reply->token_list;
+
+        has_answer |= list != NULL;
+        for (size_t i = 0; list && i < list->n_tokens; i++)
+            check_lockouts(doctor, list->tokens[i], km_tls_self(view->tls)->who);
+    }
+
+    if (!has_answer)
+        doctor_add(doctor, DOCTOR_SKIPPED,
+                   "locked PINs: needs a reply to an application or an administrator");
+    else if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "found no locked PIN");
 }
 
 /* --- clocks --- */

@@ -37,6 +37,7 @@ static const struct {
     {"peer-ports", doctor_check_peer_ports},
     {"health", doctor_check_health},
     {"warnings", doctor_check_warnings},
+    {"pins", doctor_check_pins},
     {"clocks", doctor_check_clocks},
     {"round-trips", doctor_check_round_trips},
     {"versions", doctor_check_versions},

@@ -33,6 +33,7 @@ struct doctor_probe {
 
     const Kmw__ServerListReply *list; /* NULL if the server has not answered */
     Kmw__Reply *list_reply;
+    Kmw__Reply *tokens_reply; /* NULL unless the server has listed the tokens */
     Kmw__Reply *status_reply; /* only for an administrator */
     struct km_error status_error;
     bool has_starter_policy; /* false if that is unknown */
@@ -151,6 +152,7 @@ void doctor_check_client_ports(struct doctor *doctor);
 void doctor_check_peer_ports(struct doctor *doctor);
 void doctor_check_health(struct doctor *doctor);
 void doctor_check_warnings(struct doctor *doctor);
+void doctor_check_pins(struct doctor *doctor);
 void doctor_check_clocks(struct doctor *doctor);
 void doctor_check_round_trips(struct doctor *doctor);
 void doctor_check_versions(struct doctor *doctor);

@@ -120,6 +120,7 @@ void doctor_view_fini(struct doctor_view *view)
 {
     DOCTOR_EACH_PROBE (probe, view) {
         kmw__reply__free_unpacked(probe->list_reply, NULL);
+        kmw__reply__free_unpacked(probe->tokens_reply, NULL);
         kmw__reply__free_unpacked(probe->status_reply, NULL);
     }
 
@@ -195,6 +196,25 @@ static enum km_err fetch_list(struct km_client *client, const struct task *task)
     return KM_OK;
 }
 
+/* Makes a single attempt, because a server that has lost its leader would refuse each retry. */
+static void fetch_tokens(struct km_client *client, const struct task *task)
+{
+    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    Kmw__Reply *reply = NULL;
+    struct km_identity server;
+    struct km_error error = {0};
+
+    request.timeout_ms = task->timeout_ms;
+    if (km_client_probe(client, &request, &reply, &server, &error) != KM_OK)
+        return;
+
+    if (reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST)
+        task->probe->tokens_reply = reply;
+    else
+        kmw__reply__free_unpacked(reply, NULL);
+}
+
 static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
 {
     Kmw__PolicyGet body = KMW__POLICY_GET__INIT;
@@ -232,6 +252,8 @@ static void *probe_client_port(void *arg)
         probe->err = fetch_list(client, task);
     if (!probe->err && task->wants_status)
         fetch_status(client, probe);
+    if (!probe->err && probe->list->is_serving && !cluster_has_role(client, KM_ROLE_SERVER))
+        fetch_tokens(client, task);
 
     /* Any other server would wait for a leader. */
     const Kmw__Reply *reply = probe->status_reply;

@@ -15,6 +15,7 @@
 #define MAC_LEN 32
 #define SALT_LEN (32 - KM_PIN_DIGEST_LEN) /* a verifier is the salt, then the digest */
 
+#define IDENTITY_MAX (sizeof(((struct km_ticket *)0)->identity) - 1)
 #define BINDING_LEN (KM_ID_LEN + 3 * 8)
 
 /* Version, token, six numbers and history id; then the proof and the length of the identity. */
@@ -174,20 +175,20 @@ enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *toke
     return err;
 }
 
-enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt,
-                              size_t attempt_len, const struct km_pin_proof *proof,
-                              uint8_t ret[KM_ATTEMPT_LEN])
+enum km_err km_pin_attempt_id(struct km_backend *backend, const char *identity,
+                              const struct km_pin_proof *proof, uint8_t ret[KM_ATTEMPT_LEN])
 {
-    uint8_t data[1 + KM_ATTEMPT_LEN + MAC_LEN] = {'A'};
+    uint8_t data[1 + MAC_LEN + IDENTITY_MAX] = {'W'};
     uint8_t full[MAC_LEN];
+    size_t identity_len = strnlen(identity, IDENTITY_MAX);
 
-    if (attempt_len > 0)
-        memcpy(data + 1, attempt, attempt_len < KM_ATTEMPT_LEN ? attempt_len : KM_ATTEMPT_LEN);
-    memcpy(data + 1 + KM_ATTEMPT_LEN, proof->value, MAC_LEN);
+    memcpy(data + 1, proof->value, MAC_LEN);
+    memcpy(data + 1 + MAC_LEN, identity, identity_len);
 
     enum km_err err = mac(backend, "pin", KM_MAC_CURRENT, data, sizeof(data), full);
     if (!err)
         memcpy(ret, full, KM_ATTEMPT_LEN);
+    km_wipe(data, sizeof(data));
     return err;
 }
 

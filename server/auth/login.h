@@ -75,11 +75,11 @@ enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *toke
                          uint64_t user_type, const uint8_t *pin, size_t pin_len,
                          struct km_pin_proof *ret) KM_CHECKED;
 
-/* Computes the id under which a failed attempt is counted, from the client's `attempt` id and
- * the proof of the wrong PIN. A retry of the same request counts once under each master key, but
- * the same `attempt` with another PIN counts again. Errors: KM_ERR_CLOSED. */
-enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt,
-                              size_t attempt_len, const struct km_pin_proof *proof,
+/* Computes the id under which a wrong PIN of `identity` is counted, from its proof. The same PIN
+ * therefore counts once under each master key. Ids of different identities cannot be compared.
+ * Errors: KM_ERR_CLOSED. */
+enum km_err km_pin_attempt_id(struct km_backend *backend, const char *identity,
+                              const struct km_pin_proof *proof,
                               uint8_t ret[KM_ATTEMPT_LEN]) KM_CHECKED;
 
 /* The content of a login ticket. */

@@ -332,7 +332,7 @@ static enum km_flow verify_context_pin(struct km_call *call)
     KM_STEP(km_rate_limit_check_audit_share(call));
 
     const Kmw__CryptoRequest *use = call->use;
-    return km_pin_verify(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
+    return km_pin_verify(call, CKU_USER, &use->context_pin, use->generation);
 }
 
 /* The policy in report-only mode decides nothing; the audit record only names its denial. */

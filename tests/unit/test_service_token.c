@@ -220,8 +220,13 @@ static void each_distinct_wrong_pin_counts_once(void **state)
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
     assert_int_equal(failed(&app), 0);
 
-    for (unsigned i = 0; i < KM_PIN_TRIES - 1; i++)
-        assert_int_equal(login(&app, CKU_USER, "wrong"), CKR_PIN_INCORRECT);
+    for (unsigned i = 0; i < KM_PIN_TRIES - 1; i++) {
+        char guess[32];
+
+        snprintf(guess, sizeof(guess), "guess %u", i);
+        assert_int_equal(login(&app, CKU_USER, guess), CKR_PIN_INCORRECT);
+        assert_int_equal(login(&app, CKU_USER, "guess 0"), CKR_PIN_INCORRECT);
+    }
     assert_true(flags_of(&app, app.token) & CKF_USER_PIN_FINAL_TRY);
     assert_int_equal(login(&app, CKU_USER, "wrong"), CKR_PIN_LOCKED);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_PIN_LOCKED);

@@ -52,8 +52,12 @@ static CK_SESSION_HANDLE locked(void)
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
     CK_RV rv = CKR_PIN_INCORRECT;
 
-    for (int i = 0; i < 30 && rv == CKR_PIN_INCORRECT; i++)
-        rv = F->C_Login(s, CKU_USER, TEXT("not this one"));
+    for (int i = 0; i < 30 && rv == CKR_PIN_INCORRECT; i++) {
+        CK_UTF8CHAR guess[] = "? is wrong";
+
+        guess[0] = (CK_UTF8CHAR)('A' + i);
+        rv = F->C_Login(s, CKU_USER, guess, sizeof(guess) - 1);
+    }
     if (rv != CKR_PIN_LOCKED)
         case_skip("the token does not lock PINs");
     return s;

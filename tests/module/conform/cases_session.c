@@ -268,8 +268,12 @@ CASE(C_Login, CKR_PIN_LOCKED,
     CK_TOKEN_INFO info;
     CK_RV rv = CKR_PIN_INCORRECT;
 
-    for (int i = 0; i < 30 && rv == CKR_PIN_INCORRECT; i++)
-        rv = F->C_Login(s, CKU_USER, TEXT("not this one"));
+    for (int i = 0; i < 30 && rv == CKR_PIN_INCORRECT; i++) {
+        CK_UTF8CHAR guess[] = "? is wrong";
+
+        guess[0] = (CK_UTF8CHAR)('A' + i);
+        rv = F->C_Login(s, CKU_USER, guess, sizeof(guess) - 1);
+    }
     rv = F->C_Login(s, CKU_USER, TEXT(SCRATCH_PIN));
     if (rv != CKR_PIN_LOCKED)
         return rv;

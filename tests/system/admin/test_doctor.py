@@ -146,6 +146,17 @@ class Machines(DoctorTest):
         self.assertIn("systemctl start", self.finds("error", "server", "not running", *self.admin))
         self.assertEqual(files(), before)
 
+    def test_a_locked_pin(self):
+        self.start()
+        user = self.cluster.new_token()
+        for number in range(10):
+            user.try_pin(b"guess %d" % number)
+
+        self.finds("error", "pins", "'shared' is locked for client/app")
+        remedy = self.finds("warning", "pins", "locked for client/app", *self.admin)
+        self.apply(f"{remedy.split('`')[1]} --config {self.directory}/officer.conf")
+        self.finds("ok", "pins")
+
     def test_permissions(self):
         (server,) = self.start()
         for path, mode, status, text, directory in [

@@ -364,7 +364,7 @@ class OneServer(RemedyTest):
 
     def a_locked_pin(self):
         user = self.keys.login(self.a)
-        wait_until(lambda: "unlock" in user.try_pin(b"wrong").reason, "the PIN is locked")
+        wait_until(lambda: "unlock" in user.try_pin(os.urandom(8)).reason, "the PIN is locked")
         message = user.try_pin(USER_PIN).reason
         self.follow(message, "token unlock", "shared", "--identity", APP, who=OFFICER)
 

@@ -272,8 +272,8 @@ class Deletion(TokenTest):
 
 class Pins(TokenTest):
     def lock(self, client, user_type=ck.CKU_USER):
-        for _ in range(PIN_TRIES):
-            reply = client.try_pin(b"wrong", user_type)
+        for number in range(PIN_TRIES):
+            reply = client.try_pin(b"guess %d" % number, user_type)
         self.assert_refused(reply, "PIN_LOCKED")
 
     def failures(self):

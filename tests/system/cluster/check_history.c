@@ -67,9 +67,12 @@ static bool step(const struct call *c, uint64_t state, uint64_t *next)
     case VERB_read:
         return c->value == state;
     case VERB_wrong_pin:
-        /* The attempt that locks the PIN already reports it as locked. */
+        /* The attempt that locks the PIN already reports it as locked. So does the retry of an
+         * earlier one, which is why VERB_locked checks that report as a separate step. */
         *next = state < PIN_TRIES ? state + 1 : state;
-        return c->outcome == OUTCOME_UNKNOWN || (c->value != 0) == (*next == PIN_TRIES);
+        return c->outcome == OUTCOME_UNKNOWN || c->value != 0 || *next < PIN_TRIES;
+    case VERB_locked:
+        return state == PIN_TRIES;
     case VERB_reset_pin:
         *next = 0;
         return true;

@@ -20,6 +20,7 @@
     X(write)     /* VALUE is written to a data object */             \
     X(read)      /* VALUE was read from a data object */             \
     X(wrong_pin) /* a wrong PIN; VALUE 0: incorrect, 1: locked */    \
+    X(locked)    /* the PIN was reported as locked */                \
     X(reset_pin) /* the SO sets a new PIN */
 enum verb {
 #define HISTORY_ENUM(name) VERB_##name,

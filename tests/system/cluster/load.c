@@ -57,7 +57,7 @@ enum group {
 static const enum group group_of[N_VERBS] = {
     [VERB_create] = GROUP_changes,   [VERB_destroy] = GROUP_changes,  [VERB_count] = GROUP_reads,
     [VERB_use] = GROUP_uses,         [VERB_write] = GROUP_changes,    [VERB_read] = GROUP_reads,
-    [VERB_wrong_pin] = GROUP_logins, [VERB_reset_pin] = GROUP_logins,
+    [VERB_wrong_pin] = GROUP_logins, [VERB_reset_pin] = GROUP_logins, [VERB_locked] = GROUP_logins,
 };
 
 enum phase { PHASE_FREE, PHASE_CREATING, PHASE_EXISTS, PHASE_DESTROYING, PHASE_DESTROYED };
@@ -347,13 +347,16 @@ static void guess(struct worker *w, CK_SESSION_HANDLE session)
         return;
     }
 
-    snprintf(pin, sizeof(pin), "wrong-%u", random_below(w, 1000000));
+    /* A repeated PIN would not be counted. */
     uint64_t start = load_now_ns();
+    snprintf(pin, sizeof(pin), "%" PRIx64 "-%u", start, random_below(w, 1000000));
     CK_RV rv = p11->C_Login(session, CKU_USER, (CK_BYTE *)pin, strlen(pin));
     bool is_locked = rv == CKR_PIN_LOCKED;
 
     record_call(w, VERB_wrong_pin, 0, start, is_locked,
                 is_locked || rv == CKR_PIN_INCORRECT ? CKR_OK : rv);
+    if (is_locked)
+        record_call(w, VERB_locked, 0, start, 0, CKR_OK);
     atomic_fetch_sub(&shared->guessing, 1);
 
     unsigned expected = 0;
@@ -485,7 +488,7 @@ static void write_history(unsigned process, const struct worker *workers, unsign
     static const char *const kinds[] = {
         [VERB_create] = "key",    [VERB_destroy] = "key",   [VERB_count] = "key",
         [VERB_use] = "key",       [VERB_write] = "data",    [VERB_read] = "data",
-        [VERB_wrong_pin] = "pin", [VERB_reset_pin] = "pin",
+        [VERB_wrong_pin] = "pin", [VERB_reset_pin] = "pin", [VERB_locked] = "pin",
     };
     char path[4096];
 

@@ -91,6 +91,7 @@ guesses() {
 check linearizable "nine wrong PINs, then it is locked" < <(
     guesses 9
     echo "p wrong_pin 200 205 1 ok"
+    echo "p locked 200 205 0 ok"
     echo "p reset_pin 210 215 0 ok"
     echo "p wrong_pin 220 225 0 ok"
 )
@@ -98,6 +99,14 @@ check "p: $violation" "a PIN counter went back" < <(guesses 10)
 check "p: $violation" "a wrong PIN was counted twice" < <(
     guesses 8
     echo "p wrong_pin 200 205 1 ok"
+    echo "p locked 200 205 0 ok"
+)
+check linearizable "a counted PIN is retried after the lock" < <(
+    guesses 8
+    echo "p wrong_pin 1 300 1 ok"
+    echo "p locked 1 300 0 ok"
+    echo "p wrong_pin 200 205 1 ok"
+    echo "p locked 200 205 0 ok"
 )
 check linearizable "objects are checked independently" <<'END'
 a write 10 20 1 ok

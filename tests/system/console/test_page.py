@@ -270,8 +270,8 @@ alerts: [{{id: leak, when: export}}]
                 client.try_pin(b"wrong", ck.CKU_SO)
 
         user = self.cluster.new_token("unlisted")
-        for _ in range(PIN_TRIES):
-            user.try_pin(b"wrong")
+        for number in range(PIN_TRIES):
+            user.try_pin(b"guess %d" % number)
         self.open()
 
         listed = self.console.source("tokens")["data"]["pin_failures"]

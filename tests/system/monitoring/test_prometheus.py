@@ -155,8 +155,8 @@ class Prometheus(MonitoringTest):
 
         firing = 'ALERTS{alertname="KeymootPinLockedOut", alertstate="firing"}'
         self.assertEqual(self.query(firing), [])
-        for _ in range(PIN_TRIES):
-            user.try_pin(b"wrong-pin")
+        for number in range(PIN_TRIES):
+            user.try_pin(b"guess %d" % number)
         self.wait_for_data(firing)
 
         officer = self.cluster.config("officer/officer")

@@ -49,6 +49,10 @@ class Logins(ClusterTest):
         self.assert_refused(self.other.call(pin_set=pin_set), "PIN_LOCKED")
         self.assert_ok(self.user.try_pin(USER_PIN))
 
+        # Otherwise it could search without limit for a typo that the real application has made.
+        request.login.pin = b"guess 0"
+        self.assert_refused(self.other.submit(request), "PIN_LOCKED")
+
     def test_a_replayed_pin_change_gives_no_ticket_for_a_later_pin(self):
         for user_type, pin in ((ck.CKU_USER, USER_PIN), (ck.CKU_SO, SO_PIN)):
             with self.subTest(user_type=user_type):
@@ -90,6 +94,28 @@ class Logins(ClusterTest):
         self.assert_refused(self.other.submit(request), "FUNCTION_REJECTED")
         self.assert_ok(self.user.submit(request))
         self.assert_refused(self.other.submit(request), "FUNCTION_REJECTED")
+
+
+class StalePins(ClusterTest):
+    def test_a_repeated_pin_counts_once_on_all_servers_and_after_a_restart(self):
+        cluster = self.start_cluster(size=3, policy=TEST_POLICY)
+        user = cluster.new_token()
+        self.assert_ok(user.as_so().call(pin_init={"pin": b"new pin"}))
+
+        def repeat_stale_pin():
+            for server in cluster.servers:
+                replica = cluster.connect("client/app", user.token, server=server)
+                replica.list_tokens()
+                for _ in range(PIN_ATTEMPTS_MAX):
+                    self.assert_refused(replica.try_pin(USER_PIN), "PIN_INCORRECT")
+
+        repeat_stale_pin()
+        cluster.restart()
+        repeat_stale_pin()
+
+        (token,) = cluster.officer().list_tokens().tokens
+        self.assertEqual([entry.failed for entry in token.pin_failures], [1])
+        self.assert_ok(cluster.connect("client/app", user.token).try_pin(b"new pin"))
 
 
 class PendingAttempts(ClusterTest):

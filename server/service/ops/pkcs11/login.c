@@ -77,14 +77,10 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
     call->deadline_ms = deadline_ms;
 }
 
-/* Replies to a failed attempt, which was the `failed`-th in a row. */
-static enum km_flow answer_failed(struct km_call *call, uint32_t failed)
+static bool is_counted(struct km_call *call, const struct km_pin_failure *failure)
 {
-    return failed < KM_PIN_TRIES
-               ? km_call_rv(call, CKR_PIN_INCORRECT, "PIN incorrect")
-               : km_call_rv(call, CKR_PIN_LOCKED,
-                            "PIN locked for this identity after too many failed attempts; an "
-                            "officer can run `keymoot token unlock`");
+    return km_store_pin_counted(call->service->store, call->token.id, failure->user_type,
+                                call->identity->uri, failure->attempt) > 0;
 }
 
 static uint32_t failures_of(struct km_call *call, uint64_t user_type)
@@ -93,6 +89,16 @@ static uint32_t failures_of(struct km_call *call, uint64_t user_type)
 
     return km_store_pin_failed(call->service->store, call->token.id, user_type, call->identity->uri,
                                last);
+}
+
+static enum km_flow refuse_if_locked(struct km_call *call, uint64_t user_type)
+{
+    if (failures_of(call, user_type) < KM_PIN_TRIES)
+        return KM_FLOW_CONTINUE;
+
+    return km_call_rv(call, CKR_PIN_LOCKED,
+                      "PIN locked for this identity after too many failed attempts; an officer can "
+                      "run `keymoot token unlock`");
 }
 
 /* Brings the failure count and call->token up to date for a comparison. */
@@ -127,10 +133,14 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
 }
 
 static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
-                            const ProtobufCBinaryData *pin, const ProtobufCBinaryData *attempt,
-                            uint64_t generation, struct km_pin_failure *failure)
+                            const ProtobufCBinaryData *pin, uint64_t generation,
+                            struct km_pin_failure *failure)
 {
     KM_STEP(prepare_attempt(call, user_type, generation, failure));
+
+    /* A locked identity can ask without limit, so neither the reply nor its timing may depend on
+     * the PIN. Even a counted PIN must not be recognized: it may be a typo of the right one. */
+    KM_STEP(refuse_if_locked(call, user_type));
 
     struct km_service *service = call->service;
     struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
@@ -140,26 +150,28 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
         .user_type = user_type, .instance = pin_id.instance, .generation = pin_id.generation};
     enum km_err err = prove_pin(call, user_type, pin, &proof);
     bool is_right = !err && proof.is_right;
-    if (!err || err == KM_ERR_TOO_LARGE)
-        err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, &proof,
-                                failure->attempt);
+    if (!is_right && (!err || err == KM_ERR_TOO_LARGE))
+        err = km_pin_attempt_id(service->backend, call->identity->uri, &proof, failure->attempt);
 
     km_wipe(&proof, sizeof(proof));
     if (err)
         return km_call_err(call, err, "checking the PIN");
 
-    uint32_t counted = km_store_pin_counted(service->store, call->token.id, user_type,
-                                            call->identity->uri, failure->attempt);
-    if (counted > 0 && !is_right) /* a retry after a lost reply */
-        return answer_failed(call, counted);
-
-    uint32_t failed = failures_of(call, user_type);
-    if (failed >= KM_PIN_TRIES)
-        return answer_failed(call, failed);
-    if (is_right && failed > 0)
+    /* Other servers may have counted further guesses in the meantime. */
+    KM_STEP(refuse_if_locked(call, user_type));
+    if (is_right && failures_of(call, user_type) > 0)
         reset_failures(call, failure);
     if (is_right)
         return KM_FLOW_CONTINUE;
+
+    /* Repeating a wrong PIN is no new guess, and needs no log entry. Synchronize first, because
+     * the count may have been reset, or the PIN changed to this one. */
+    if (is_counted(call, failure)) {
+        KM_STEP(km_call_sync(call));
+        KM_STEP(refuse_if_locked(call, user_type));
+        if (is_counted(call, failure))
+            return km_call_rv(call, CKR_PIN_INCORRECT, "PIN incorrect");
+    }
 
     const Kml__Result *result = NULL;
     KM_STEP(count_failure(call, failure, &result));
@@ -170,7 +182,7 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
 }
 
 enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
-                           const ProtobufCBinaryData *attempt, uint64_t generation)
+                           uint64_t generation)
 {
     struct km_pin_locks *locks = call->service->pin_locks;
     struct km_pin_failure failure;
@@ -183,7 +195,7 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
     if (err)
         return km_call_err(call, err, "waiting for another PIN attempt of this identity");
 
-    enum km_flow flow = try_pin(call, user_type, pin, attempt, generation, &failure);
+    enum km_flow flow = try_pin(call, user_type, pin, generation, &failure);
 
     km_pin_unlock(locks, call->identity->uri, call->token.id, &failure);
     return flow;
@@ -244,7 +256,7 @@ static enum km_flow execute_login(struct km_call *call)
     const Kmw__Login *in = call->in->login;
     struct km_pin_proof proof;
 
-    KM_STEP(km_pin_verify(call, in->user_type, &in->pin, &in->attempt, in->generation));
+    KM_STEP(km_pin_verify(call, in->user_type, &in->pin, in->generation));
 
     enum km_err err = prove_pin(call, in->user_type, &in->pin, &proof);
     if (err)
@@ -340,7 +352,7 @@ static enum km_flow execute_pin_set(struct km_call *call)
 {
     const Kmw__PinSet *in = call->in->pin_set;
 
-    KM_STEP(km_pin_verify(call, in->user_type, &in->old_pin, &in->attempt, in->generation));
+    KM_STEP(km_pin_verify(call, in->user_type, &in->old_pin, in->generation));
     return km_pin_change(call, in->user_type, &in->new_pin);
 }
 

@@ -27,10 +27,10 @@ enum km_flow km_pin_equals(struct km_call *call, uint64_t user_type, const Proto
                            bool *ret);
 
 /* Checks `pin` against the PIN of `user_type` (CKU_USER or CKU_SO) in the call's token. A wrong PIN
- * is counted in the log, once per `attempt` id. `generation`: the PIN generation that the client
+ * is counted in the log, unless it already is. `generation`: the PIN generation that the client
  * means, or 0 for any. Blocks. Errors: CKR_PIN_INCORRECT, CKR_PIN_LOCKED, CKR_PIN_EXPIRED,
  * CKR_USER_PIN_NOT_INITIALIZED. */
 enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
-                           const ProtobufCBinaryData *attempt, uint64_t generation);
+                           uint64_t generation);
 
 #endif

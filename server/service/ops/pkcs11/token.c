@@ -375,17 +375,13 @@ enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *ow
     return commit_init(call, &body, &(struct km_pin_binding){id, 1, CKU_SO, 1}, so_pin);
 }
 
-/* Reinitializing a token requires its SO PIN. The change's number serves as the id of the PIN
- * attempt. */
+/* Reinitializing a token requires its SO PIN. */
 static enum km_flow init_again(struct km_call *call)
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
-    const Kmw__Change *change = call->in->change;
-    uint64_t attempt[2] = {change ? change->session : 0, change ? change->number : 0};
-    const ProtobufCBinaryData attempt_id = km_bytes(attempt, sizeof(attempt));
 
     body.expect_version = call->token.version; /* km_pin_verify reads the token again */
-    KM_STEP(km_pin_verify(call, CKU_SO, &call->in->token_init->so_pin, &attempt_id, 0));
+    KM_STEP(km_pin_verify(call, CKU_SO, &call->in->token_init->so_pin, 0));
     km_call_audit_number(call, "destroyed_objects", call->token.objects);
 
     body.id = km_bytes(call->token.id, KM_ID_LEN);
