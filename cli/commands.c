@@ -6,6 +6,7 @@
 
 #include "cli/client/context.h"
 #include "common/util/log.h"
+#include "common/util/secret.h"
 
 #include <string.h>
 
@@ -18,6 +19,7 @@ enum {
     CONFIRM = CLI_TAKES_CONFIRM,
     HIDDEN = CLI_IS_HIDDEN,
     MACHINE = CLI_IS_FOR_MACHINE,
+    LOCKED = CLI_NEEDS_LOCKS,
 };
 
 const struct cli_command cli_commands[] = {
@@ -96,6 +98,10 @@ const struct cli_command *cli_find_command(int n, char **words)
 enum cli_exit cli_run_command(const struct cli_command *command, int n, char **words)
 {
     int n_skipped = command->name[0] != '\0';
+
+    /* A container cannot raise its limit on locked memory. */
+    if (!(command->flags & LOCKED))
+        km_secret_allow_unlocked();
 
     cli_invocation.command = command;
     cli_invocation.argc = n - n_skipped;

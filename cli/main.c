@@ -8,6 +8,7 @@
 
 #include "cli/commands.h"
 
+#include "cli/core/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 
@@ -84,5 +85,7 @@ int main(int argc, char **argv)
         CRYPTO_secure_malloc_init(SECURE_HEAP, 32) == 0)
         return KM_LOG_FAILURE(
             CLI_FAILED, "cannot initialize OpenSSL; check the locked memory limit (ulimit -l)");
+
+    pin_init();
     cli_exit(run(argc - 1, argv + 1));
 }

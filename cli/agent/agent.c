@@ -122,7 +122,8 @@ enum cli_exit cli_agent(void)
     struct agent agent = {0};
     const struct km_option options[] = {
         {"bearer-file", KM_OPT_TEXT, &settings.bearer_file, "FILE",
-         .help = "the bearer token that programs must send as X-Vault-Token", .is_required = true},
+         .help = "the bearer token that programs must send as X-Vault-Token; also env:VARIABLE",
+         .is_required = true},
         {"generate", KM_OPT_FLAG, &settings.generates, NULL,
          .help = "if that file does not exist, create it with a random token and mode 0600"},
         {"listen", KM_OPT_TEXT, &settings.address, "HOST:PORT",

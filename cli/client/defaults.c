@@ -37,9 +37,8 @@ void context_apply(bool uses_current)
         give_up(KM_LOG_FAILURE(CLI_USAGE, "give either --context or --config"));
 
     /* The variables may be meant for another cluster than that of --context. */
-    if (cli_options.context)
-        unsetenv("KEYMOOT_PIN_FILE");
-    else if (!cli_options.token)
+    cli_options.is_context_given = cli_options.context != NULL;
+    if (!cli_options.context && !cli_options.token)
         cli_options.token = get_variable("KEYMOOT_TOKEN");
 
     bool is_chosen = cli_options.context || cli_options.config || get_variable("KEYMOOT_CONF");

@@ -6,13 +6,13 @@
 #include "cli/client/login.h"
 
 #include "cli/client/key_template.h"
+#include "cli/core/pin.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
 #include "common/wire/message.h"
-#include "server/backend/secret_source.h"
 
 #include <assert.h>
 #include <openssl/rand.h>
@@ -20,6 +20,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #define TICKET_MAX 1024
 
@@ -49,28 +50,37 @@ struct login {
 
 const char *login_pin_file(const char *pin_file)
 {
-    const char *from_environment = getenv("KEYMOOT_PIN_FILE");
-
-    if (pin_file)
+    /* The variables may be meant for another cluster than that of --context. */
+    if (pin_file || cli_options.is_context_given)
         return pin_file;
-    return from_environment && from_environment[0] != '\0' ? from_environment : NULL;
+
+    const char *from_environment = pin_get_variable("KEYMOOT_PIN_FILE");
+    if (!from_environment && pin_get_variable("KEYMOOT_PIN"))
+        return "env:KEYMOOT_PIN";
+    return from_environment;
+}
+
+/* A pipe can be read only once. */
+static bool has_new_pin_file(const struct login *login)
+{
+    struct stat st;
+
+    return login->pin_file && stat(login->pin_file, &st) == 0 && S_ISREG(st.st_mode) &&
+           km_file_stamp(login->pin_file) != login->pin_stamp;
 }
 
 static enum km_err read_pin(struct login *login, struct km_error *error)
 {
     struct km_secret pin = KM_SECRET_EMPTY;
-    char source[PATH_MAX + 32];
+    char name[128];
     uint64_t stamp = login->pin_file ? km_file_stamp(login->pin_file) : 0;
 
-    if (login->pin_file)
-        snprintf(source, sizeof(source), "file:%s", login->pin_file);
-    else
-        snprintf(source, sizeof(source), "terminal:user PIN of token %s", login->label);
+    snprintf(name, sizeof(name), "user PIN of token %s", login->label);
 
-    enum km_err err = km_pin_read(source, &pin, error);
+    enum km_err err = pin_read(name, login->pin_file, &pin, error);
     if (err && !login->pin_file)
         return km_fail(error, err, "%s; name a PIN file with --pin-file%s", error->reason,
-                       cli_options.context ? "" : " or KEYMOOT_PIN_FILE");
+                       cli_options.context ? "" : " or KEYMOOT_PIN_FILE, or set KEYMOOT_PIN");
     if (err)
         return err;
 
@@ -186,11 +196,10 @@ static enum cli_exit log_in(struct login *login, struct access *ret, struct km_e
     CLUSTER_AUTO_FREE Kmw__Reply *list = NULL;
     Kmw__TokenInfo *token = NULL;
 
-    if (login->is_client && login->pin_file && km_file_stamp(login->pin_file) != login->pin_stamp &&
-        read_pin(login, error) != KM_OK)
+    if (login->is_client && has_new_pin_file(login) && read_pin(login, error) != KM_OK)
         km_log(KM_LOG_WARN, "%s; using the PIN that was read before", error->reason);
 
-    /* Repeating a wrong PIN would lock this identity out. */
+    /* Repeating a wrong PIN would fill the audit log, and older servers count it each time. */
     if (login->is_pin_refused) {
         km_error_set(error, "token '%s' has refused the PIN; correct the PIN file", login->label);
         return CLI_REFUSED;

@@ -11,7 +11,8 @@
 
 struct login;
 
-/* Returns `pin_file` or, if that is NULL, $KEYMOOT_PIN_FILE (borrowed), or NULL. */
+/* Returns `pin_file` or, if that is NULL, the source (pin.h) that $KEYMOOT_PIN_FILE or
+ * $KEYMOOT_PIN provides (borrowed), or NULL. */
 const char *login_pin_file(const char *pin_file);
 
 /* Prepares requests in the token with the label `token`. A client's PIN is read now, from the

@@ -47,6 +47,7 @@ enum cli_flag {
     CLI_IS_HIDDEN = 1 << 5,     /* a newer command replaces it, so only the manual lists it */
 
     CLI_IS_FOR_MACHINE = 1 << 6, /* it ignores the current context */
+    CLI_NEEDS_LOCKS = 1 << 7,    /* it may hold a master or backup key, so memory must be locked */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */
@@ -81,6 +82,7 @@ extern struct cli_invocation {
 /* The values of the shared options, or NULL or 0. Any thread may read them after cli_parse. */
 extern struct cli_options {
     const char *context;
+    bool is_context_given; /* on the command line */
     const char *config;
     unsigned timeout_s;
     const char *token;   /* label */

@@ -30,7 +30,8 @@ static const struct {
       .help = "token label (default: $KEYMOOT_TOKEN, the context's, or the only one)"}},
     {CLI_TAKES_PIN,
      {"pin-file", KM_OPT_TEXT, &cli_options.pin_file, "FILE",
-      .help = "user PIN, for clients (default: $KEYMOOT_PIN_FILE, the context's, or a prompt)"}},
+      .help = "user PIN, for clients; also a pipe or env:VARIABLE (default: $KEYMOOT_PIN_FILE, "
+              "$KEYMOOT_PIN, the context's, or a prompt)"}},
     {CLI_TAKES_CONFIRM,
      {"yes", KM_OPT_FLAG, &cli_options.confirm.yes, NULL, .help = "do not ask for confirmation"}},
     {CLI_TAKES_CONFIRM, CLI_DRY_RUN_OPTION(&cli_options.confirm.dry_run)},

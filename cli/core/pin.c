@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * New PINs. They are never taken from the command line and never printed. Main thread.
+ * PINs are never taken from the command line and never printed. The platform that provides a file
+ * chooses its owner and mode, so those are no reason to refuse it.
  */
+#include "config.h"
+
 #include "cli/core/pin.h"
 
 #include "common/util/file.h"
@@ -9,11 +12,156 @@
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
 
+#include <errno.h>
+#include <fcntl.h>
 #include <openssl/rand.h>
+#include <stdlib.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #define RANDOM_LEN (PIN_PORTABLE_LEN_MAX / 2) /* bytes; each becomes two hexadecimal digits */
+#define SOURCE_MAX 1024                       /* bytes */
+
+/* unsetenv removes only the pointers to these strings. */
+static char **initial_environment;
+
+/* --- sources --- */
+
+/* Returns the rest of `text`, or NULL if it does not begin with `prefix`. */
+static const char *skip_prefix(const char *text, const char *prefix)
+{
+    return strncmp(text, prefix, strlen(prefix)) == 0 ? text + strlen(prefix) : NULL;
+}
+
+void pin_init(void)
+{
+    size_t n = 0;
+
+    while (environ[n])
+        n++;
+
+    initial_environment = cli_calloc(n + 1, sizeof(*environ));
+    memcpy(initial_environment, environ, n * sizeof(*environ));
+    unsetenv("KEYMOOT_PIN");
+}
+
+const char *pin_get_variable(const char *name)
+{
+    for (char **entry = initial_environment; *entry; entry++) {
+        const char *rest = skip_prefix(*entry, name);
+
+        if (rest && rest[0] == '=' && rest[1] != '\0')
+            return rest + 1;
+    }
+
+    return NULL;
+}
+
+int pin_descriptor(const char *source)
+{
+    const char *number = skip_prefix(source, "/dev/fd/");
+    char *end = NULL;
+
+    if (strcmp(source, "/dev/stdin") == 0)
+        return STDIN_FILENO;
+    if (!number)
+        number = skip_prefix(source, "/proc/self/fd/");
+    if (!number)
+        return -1;
+
+    /* The command's own descriptors have FD_CLOEXEC. */
+    int fd = (int)strtol(number, &end, 10);
+    return *end == '\0' && fcntl(fd, F_GETFD) == 0 ? fd : -1;
+}
+
+void pin_hide(const char *source)
+{
+    const char *variable = skip_prefix(source, "env:");
+
+    if (variable)
+        unsetenv(variable);
+}
+
+/* Like read_path, fills the start of `text` and shrinks it. */
+static void read_variable(const char *name, struct km_secret *text)
+{
+    const char *value = pin_get_variable(name);
+
+    km_secret_shrink(text, value ? strnlen(value, text->len) : 0);
+    if (value)
+        memcpy(text->data, value, text->len);
+}
+
+static enum km_err read_path(const char *path, struct km_secret *text, struct km_error *error)
+{
+    enum km_err err = KM_OK;
+    int inherited = pin_descriptor(path);
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
+
+    /* A socket or another user's pipe cannot be opened again. */
+    if (fd < 0 && inherited >= 0)
+        fd = fcntl(inherited, F_DUPFD_CLOEXEC, 0);
+    if (fd < 0)
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
+
+    if (inherited < 0 && km_file_is_exposed(path))
+        km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, path);
+
+    /* A terminal would show what is typed, so it counts as empty. */
+    ssize_t len = isatty(fd) ? 0 : km_file_read_all(fd, text->data, text->len);
+    if (len < 0)
+        err = km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
+    else
+        km_secret_shrink(text, (size_t)len);
+
+    close(fd);
+    return err;
+}
+
+static void remove_final(struct km_secret *text, uint8_t byte)
+{
+    if (text->len > 0 && text->data[text->len - 1] == byte)
+        km_secret_shrink(text, text->len - 1);
+}
+
+enum km_err pin_read(const char *name, const char *source, struct km_secret *ret,
+                     struct km_error *error)
+{
+    struct km_secret text = KM_SECRET_EMPTY;
+
+    if (!source) {
+        char prompt[256];
+
+        snprintf(prompt, sizeof(prompt), "terminal:%s", name);
+        return km_pin_read(prompt, ret, error);
+    }
+
+    enum km_err err = km_secret_new(&text, SOURCE_MAX + sizeof("\r\n"));
+    if (err)
+        return km_fail(error, err, CLI_NO_LOCKED_MEMORY);
+
+    const char *variable = skip_prefix(source, "env:");
+    if (variable)
+        read_variable(variable, &text);
+    else
+        err = read_path(source, &text, error);
+    pin_hide(source);
+
+    /* A shell's $(...) leaves the CR of a CRLF. */
+    remove_final(&text, '\n');
+    remove_final(&text, '\r');
+    if (!err && (text.len == 0 || text.len > SOURCE_MAX))
+        err = km_fail(error, KM_ERR_CONF, "%s is %s; it must contain only the %s", source,
+                      text.len == 0 ? "empty" : "too long", name);
+    if (!err)
+        *ret = km_secret_take(&text);
+
+    km_secret_free(&text);
+    return err;
+}
+
+/* --- new PINs --- */
 
 bool cli_is_own_file(const char *path)
 {
@@ -43,10 +191,25 @@ static enum km_err generate(const char *path, struct km_error *error)
     return err;
 }
 
+static bool is_provided_by_root(const char *path)
+{
+    struct stat link, file;
+
+    return lstat(path, &link) == 0 && link.st_uid == 0 && stat(path, &file) == 0 &&
+           file.st_uid == 0 && !(file.st_mode & (S_IWGRP | S_IWOTH));
+}
+
 static enum km_err read_file(const char *name, const char *path, bool generates,
                              struct km_secret *ret, struct km_error *error)
 {
-    char source[PATH_MAX + 8];
+    struct stat status;
+
+    if (skip_prefix(path, "env:"))
+        return pin_read(name, path, ret, error);
+    if (km_file_is_exposed(path) && stat(path, &status) == 0 && (status.st_mode & S_IWOTH))
+        return km_fail(error, KM_ERR_DENIED,
+                       "every user can change the %s in %s; check it, and run chmod o= %s", name,
+                       path, path);
 
     if (!km_file_exists(path)) {
         if (!generates)
@@ -59,15 +222,14 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
 
         printf("Wrote a random %s to %s.\n", name, path);
     } else if (generates) {
-        if (!cli_is_own_file(path))
+        if (!cli_is_own_file(path) && !is_provided_by_root(path))
             return km_fail(error, KM_ERR_DENIED,
                            "another user may have chosen the PIN in %s; name a new file", path);
 
         printf("Using the %s that %s already contains.\n", name, path);
     }
 
-    snprintf(source, sizeof(source), "file:%s", path);
-    return km_pin_read(source, ret, error);
+    return pin_read(name, path, ret, error);
 }
 
 static enum km_err read_terminal(const char *name, struct km_secret *ret, struct km_error *error)

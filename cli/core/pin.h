@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Obtains the new PIN of a token from a file or the terminal. Main thread only.
+ * Reads the PINs, passphrases and bearer tokens of client commands. A *source* is the path of a
+ * file or pipe, or env:VARIABLE. A server's secrets have stricter rules (secret_source.h). Main
+ * thread only, except that any thread may read a regular file.
  */
 #ifndef KM_CLI_CORE_PIN_H
 #define KM_CLI_CORE_PIN_H
@@ -18,7 +20,25 @@
      .help = "if a PIN file does not exist, create it with a random PIN and mode 0600"}
 /* clang-format on */
 
-/* Reads a new PIN from the file `path`, or asks for it twice on the terminal if `path` is NULL.
+/* Remembers the environment, and removes KEYMOOT_PIN from it. Call it before the others. */
+void pin_init(void);
+
+/* Returns the value that a variable had at pin_init (borrowed), or NULL if it was empty. */
+const char *pin_get_variable(const char *name);
+
+/* Returns the inherited descriptor that a source such as /dev/fd/3 names, or -1. */
+int pin_descriptor(const char *source);
+
+/* Keeps other programs from inheriting the variable that `source` names, if any. */
+void pin_hide(const char *source);
+
+/* Reads `source` without its final line ending, and hides it. If `source` is NULL, asks for `name`,
+ * such as "user PIN", on the terminal. Warns of a file that is open to every user. The caller frees
+ * `ret`. Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
+enum km_err pin_read(const char *name, const char *source, struct km_secret *ret,
+                     struct km_error *error) KM_CHECKED;
+
+/* Reads a new PIN from the source `path`, or asks for it twice on the terminal if that is NULL.
  * With `generates`, a missing file is first created with a random PIN. An existing file is never
  * changed, so an interrupted command can be repeated. `name`, such as "user PIN", is for messages.
  * The caller frees `ret`, also after a failure. Logs errors. Returns CLI_OK or the exit status. */

@@ -241,7 +241,7 @@ static void check_view_permissions(struct doctor *doctor, const struct doctor_vi
         doctor_add(doctor, DOCTOR_ERROR, "this user cannot read %s", path);
         doctor_remedy(doctor, "if the file belongs to keymoot and this user needs it: chown %u %s",
                       geteuid(), path);
-    } else if (is_open_to_others(view->conf.key)) {
+    } else if (km_file_is_exposed(view->conf.key)) {
         doctor_add(doctor, DOCTOR_ERROR, "the private key %s is open to every user",
                    view->conf.key);
         doctor_remedy(doctor, "chmod o= %s", view->conf.key);
@@ -410,7 +410,8 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
 {
     const char *path = NULL;
 
-    if (has_unreadable_file(view, &path) || is_open_to_others(view->conf.key)) {
+    if (has_unreadable_file(view, &path) ||
+        (is_server_view(doctor, view) && is_open_to_others(view->conf.key))) {
         doctor_add(doctor, DOCTOR_SKIPPED, "%s: the permissions do not allow its use",
                    view->conf.certificate);
     } else if (!is_server_view(doctor, view)) {

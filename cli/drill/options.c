@@ -6,6 +6,7 @@
 
 #include "cli/drill/drill.h"
 #include "cli/client/context.h"
+#include "cli/core/pin.h"
 #include "common/util/log.h"
 
 #include <assert.h>
@@ -183,6 +184,8 @@ static void choose_application(struct drill_options *opt)
         opt->load.pin_file = context.pin_file;
     }
 
+    if (opt->load.pin_file)
+        pin_hide(opt->load.pin_file);
     if (has_both || !opt->load.conf || !opt->load.token || !opt->load.pin_file)
         cli_exit(KM_LOG_FAILURE(CLI_USAGE,
                                 "the load needs an application; give either a --client-context "

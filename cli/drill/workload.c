@@ -5,10 +5,10 @@
  */
 #include "cli/drill/workload.h"
 
+#include "cli/core/pin.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
 
-#include <errno.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -18,7 +18,6 @@
 
 #define THREADS_MAX 64
 #define PAUSE_US 2000 /* between a thread's calls; a drill is not a stress test */
-#define PIN_MAX 255
 #define LABEL "keymoot drill"
 #define POLICY_REMEDY                                                                             \
     "give it a token of its own, where the policy allows it create, modify, export, destroy and " \
@@ -101,21 +100,13 @@ static enum cli_exit failed(const char *what, CK_RV rv)
 static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
                             const char *pin_file)
 {
-    struct km_secret pin = KM_SECRET_EMPTY;
-    FILE *in = fopen(pin_file, "r");
+    static struct km_secret pin; /* each drill logs in, but a pipe can be read only once */
+    struct km_error error = {0};
 
-    if (!in)
-        return KM_LOG_FAILURE(CLI_FAILED, "drill: cannot read %s: %s", pin_file, strerror(errno));
+    if (!pin.data && pin_read("user PIN", pin_file, &pin, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "drill: %s", error.reason);
 
-    setvbuf(in, NULL, _IONBF, 0);
-    size_t len = km_secret_new(&pin, PIN_MAX) == KM_OK ? fread(pin.data, 1, PIN_MAX, in) : 0;
-    fclose(in);
-
-    while (len > 0 && (pin.data[len - 1] == '\n' || pin.data[len - 1] == '\r'))
-        len--;
-
-    CK_RV rv = load->p11->C_Login(session, CKU_USER, pin.data, len);
-    km_secret_free(&pin);
+    CK_RV rv = load->p11->C_Login(session, CKU_USER, pin.data, pin.len);
     return rv == CKR_OK ? CLI_OK : failed("cannot log in with the PIN in --pin-file", rv);
 }
 

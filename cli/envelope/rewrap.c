@@ -316,7 +316,7 @@ static enum cli_exit check_usage(const struct rewrap *rewrap, const struct km_op
     if (rewrap->to_pin_file && !rewrap->to_token)
         return fail_usage("--to-pin-file needs --to-token");
     if (has_two_tokens(rewrap) && !rewrap->to_pin_file && login_pin_file(NULL))
-        return fail_usage("--to-token needs --to-pin-file; $KEYMOOT_PIN_FILE is for --token");
+        return fail_usage("--to-token needs --to-pin-file; the environment's PIN is for --token");
     if (rewrap->is_header_only && paths->n == 0)
         return fail_usage("--header-only needs a FILE");
     if (cli_options.is_json && paths->n == 0)

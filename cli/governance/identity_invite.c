@@ -10,7 +10,6 @@
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
-#include "server/backend/secret_source.h"
 
 #include <fnmatch.h>
 #include <string.h>
@@ -110,14 +109,12 @@ static enum cli_exit add_token(const struct invite_options *opt, Kmw__Invitation
                                struct km_secret *ret_pin)
 {
     struct km_error error = {0};
-    char source[PATH_MAX + 8];
 
     file->token = (char *)opt->token;
     if (!opt->pin_file)
         return CLI_OK;
 
-    snprintf(source, sizeof(source), "file:%s", opt->pin_file);
-    if (km_pin_read(source, ret_pin, &error) != KM_OK)
+    if (pin_read("user PIN", opt->pin_file, ret_pin, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     file->pin = km_bytes(ret_pin->data, ret_pin->len);

@@ -4,9 +4,9 @@
  */
 #include "cli/keys/key_file.h"
 
+#include "cli/core/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
-#include "server/backend/secret_source.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -69,11 +69,9 @@ enum cli_exit key_file_read(const char *path, struct km_secret *ret)
 static const struct km_secret *get_passphrase(void *arg, struct km_error *error)
 {
     struct passphrase *passphrase = arg;
-    char source[PATH_MAX + 8] = "terminal:passphrase of the key";
 
-    if (passphrase->file)
-        snprintf(source, sizeof(source), "file:%s", passphrase->file);
-    if (passphrase->value.len > 0 || km_pin_read(source, &passphrase->value, error) == KM_OK)
+    if (passphrase->value.len > 0 ||
+        pin_read("passphrase of the key", passphrase->file, &passphrase->value, error) == KM_OK)
         return &passphrase->value;
 
     km_error_set(error, "it is encrypted: %s%s", error->reason,

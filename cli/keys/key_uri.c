@@ -10,7 +10,6 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
-#include "server/backend/secret_source.h"
 
 #include <ctype.h>
 #include <openssl/pem.h>
@@ -145,10 +144,8 @@ static void warn_of_long_pin(const char *path)
 {
     struct km_secret pin = KM_SECRET_EMPTY;
     struct km_error error = {0};
-    char source[PATH_MAX + 8];
 
-    snprintf(source, sizeof(source), "file:%s", path);
-    if (km_pin_read(source, &pin, &error) == KM_OK && pin.len > PIN_PORTABLE_LEN_MAX)
+    if (pin_read("user PIN", path, &pin, &error) == KM_OK && pin.len > PIN_PORTABLE_LEN_MAX)
         km_log(KM_LOG_WARN,
                "pkcs11-provider 1.0 reads only %d bytes of the PIN in %s; set a shorter one with "
                "`keymoot token reset-pin`",
@@ -188,7 +185,7 @@ static enum cli_exit run(struct uri_options *opt)
     if (opt->pin_source &&
         (stat(opt->pin_source, &status) != 0 || !km_path_absolute(opt->pin_source, pin_path)))
         return KM_LOG_FAILURE(CLI_USAGE, "--pin-source takes the path of an existing PIN file");
-    if (opt->pin_source)
+    if (opt->pin_source && S_ISREG(status.st_mode))
         warn_of_long_pin(pin_path);
     if (!login_pin_file(cli_options.pin_file))
         cli_options.pin_file = opt->pin_source;

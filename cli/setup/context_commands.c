@@ -4,6 +4,7 @@
  */
 #include "cli/client/context.h"
 
+#include "cli/core/pin.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 
@@ -49,7 +50,8 @@ static void add_row(const char *name)
 
 static enum cli_exit print_list(bool is_about_current)
 {
-    static const char *const variables[] = {"KEYMOOT_CONF", "KEYMOOT_TOKEN", "KEYMOOT_PIN_FILE"};
+    static const char *const variables[] = {"KEYMOOT_CONF", "KEYMOOT_TOKEN", "KEYMOOT_PIN_FILE",
+                                            "KEYMOOT_PIN"};
     struct km_error set = {0};
 
     table = cli_table_new("contexts", columns, cli_options.is_json);
@@ -58,12 +60,9 @@ static enum cli_exit print_list(bool is_about_current)
     cli_table_print(table);
     cli_table_free(table);
 
-    for (size_t i = 0; i < KM_COUNT(variables); i++) {
-        const char *value = getenv(variables[i]);
-
-        if (value && value[0] != '\0')
+    for (size_t i = 0; i < KM_COUNT(variables); i++)
+        if (pin_get_variable(variables[i]))
             km_error_set(&set, "%s %s", set.reason, variables[i]);
-    }
 
     if (is_about_current && set.reason[0] != '\0')
         km_log(KM_LOG_WARN, "the environment overrides the current context; run `unset%s`",

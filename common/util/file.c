@@ -20,6 +20,7 @@
 #include <string.h>
 #include <sys/random.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <sys/xattr.h>
 #include <time.h>
 #include <unistd.h>
@@ -443,6 +444,16 @@ bool km_file_exists(const char *path)
     struct stat st;
 
     return lstat(path, &st) == 0 || (errno != ENOENT && errno != ENOTDIR);
+}
+
+bool km_file_is_exposed(const char *path)
+{
+    struct statvfs mount;
+    struct stat st;
+
+    if (stat(path, &st) != 0 || !S_ISREG(st.st_mode) || !(st.st_mode & S_IRWXO))
+        return false;
+    return statvfs(path, &mount) != 0 || !(mount.f_flag & ST_RDONLY);
 }
 
 uint64_t km_file_stamp(const char *path)

@@ -94,6 +94,13 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
 /* Returns false only if `path` is known not to exist. Does not follow a final symbolic link. */
 bool km_file_exists(const char *path);
 
+/* True if every user has access to the regular file `path`. A read-only mount does not count:
+ * container platforms provide secrets that way, and protect them by the mount's namespace. */
+bool km_file_is_exposed(const char *path);
+
+/* The warning about a secret in such a file; it takes the path twice. */
+#define KM_FILE_EXPOSED "%s is open to every user; run chmod o= %s"
+
 /* Returns a number that changes when the file that `path` leads to is modified or replaced, or 0
  * with errno set if stat(2) fails. Needs no permission to read the file. */
 uint64_t km_file_stamp(const char *path);

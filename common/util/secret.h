@@ -25,7 +25,7 @@ struct km_secret {
 enum km_err km_secret_new(struct km_secret *secret, size_t len) KM_CHECKED;
 
 /* From now on, km_secret_new warns once instead of failing if memory cannot be locked. For the
- * module, which does not control the limits of its process. */
+ * module and client commands, which do not control the limits of their process. */
 void km_secret_allow_unlocked(void);
 
 /* Shortens `secret` to `len` bytes (`len` <= secret->len) and wipes the rest. */

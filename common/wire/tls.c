@@ -341,8 +341,9 @@ static enum km_err use_trust(struct km_tls *tls, struct km_error *error)
     return err;
 }
 
-/* Reads a private key file into locked memory. */
-static enum km_err read_secret(const char *path, struct km_secret *ret, struct km_error *error)
+/* Reads the private key file of a `role` into locked memory. */
+static enum km_err read_secret(const char *path, enum km_role role, struct km_secret *ret,
+                               struct km_error *error)
 {
     enum km_err err;
     struct stat st;
@@ -357,11 +358,16 @@ static enum km_err read_secret(const char *path, struct km_secret *ret, struct k
         goto out;
     }
 
-    if (st.st_mode & S_IRWXO) {
+    if (role == KM_ROLE_SERVER && (st.st_mode & S_IRWXO)) {
         err = km_fail(error, KM_ERR_IO, "%s: mode %04o is too open; run chmod o= %s", path,
                       st.st_mode & 07777u, path);
         goto out;
     }
+
+    /* A client may have no control over the mode. A command loads its key for each server. */
+    static atomic_bool has_warned;
+    if (km_file_is_exposed(path) && !atomic_exchange(&has_warned, true))
+        km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, path);
 
     err = km_secret_new(&bytes, (size_t)st.st_size);
     if (err != KM_OK) {
@@ -389,12 +395,14 @@ out:
     return err;
 }
 
-static enum km_err read_key(SSL_CTX *ctx, const char *path, struct km_error *error)
+static enum km_err read_key(const struct km_tls *tls, struct km_error *error)
 {
+    SSL_CTX *ctx = tls->ctx;
+    const char *path = tls->key_path;
     struct km_secret bytes = KM_SECRET_EMPTY;
     EVP_PKEY *key = NULL;
     BIO *bio = NULL;
-    enum km_err err = read_secret(path, &bytes, error);
+    enum km_err err = read_secret(path, tls->self.role, &bytes, error);
 
     if (err != KM_OK)
         return err;
@@ -418,7 +426,7 @@ static enum km_err use_key(struct km_tls *tls, const struct km_tls *previous,
                            struct km_error *error)
 {
     if (!previous)
-        return read_key(tls->ctx, tls->key_path, error);
+        return read_key(tls, error);
 
     EVP_PKEY *key = SSL_CTX_get0_privatekey(previous->ctx);
     if (X509_check_private_key(SSL_CTX_get0_certificate(tls->ctx), key) == 1 &&
@@ -431,7 +439,7 @@ static enum km_err use_key(struct km_tls *tls, const struct km_tls *previous,
                        "%s has a new key, but this process cannot read %s: %s; reload or restart "
                        "the application, or keep the key with `keymoot pki renew`",
                        tls->cert.path, tls->key_path, strerror(errno));
-    return read_key(tls->ctx, tls->key_path, error);
+    return read_key(tls, error);
 }
 
 /* --- the context --- */

@@ -295,6 +295,10 @@ static void bad_files_are_named(void **state)
     assert_int_equal(km_tls_new("c1", cert, other, pki.ca_path, false, &tls, &error), KM_ERR_TLS);
     assert_non_null(strstr(error.reason, "does not match the certificate"));
     assert_int_equal(km_tls_new("c1", cert, cert, key, false, &tls, &error), KM_ERR_TLS);
+
+    /* Only a server's key must be private. */
+    pki_path(&pki, "srv", "crt", cert);
+    pki_path(&pki, "srv", "key", key);
     assert_int_equal(chmod(key, 0644), 0);
     assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &tls, &error), KM_ERR_IO);
     assert_non_null(strstr(error.reason, "is too open"));

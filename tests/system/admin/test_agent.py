@@ -398,8 +398,8 @@ class Startup(AgentTest):
         self.assertIn("must be a loopback address", self.refusal("--generate", listen="0.0.0.0:82"))
         self.assertEqual(agent.bearer_file.stat().st_mode & 0o777, 0o600)
 
-        agent.bearer_file.chmod(0o644)
-        self.assertIn("too open", self.refusal())
+        agent.bearer_file.chmod(0o666)
+        self.assertIn("every user can change", self.refusal())
 
         for weak in (b"short", b"long enough, but with spaces"):
             write_private(agent.bearer_file, weak)

@@ -196,8 +196,8 @@ class Creation(TokenTest):
         self.assert_fails("4 to 255 bytes", *create)
         self.pin_file("user-pin", SO_PIN)
         self.assert_fails("equals the SO PIN", *create)
-        self.pin_file("user-pin", USER_PIN).chmod(0o644)
-        self.assert_fails("too open", *create)
+        self.pin_file("user-pin", USER_PIN).chmod(0o666)
+        self.assert_fails("every user can change", *create)
         self.assertEqual(self.listing()["tokens"], [])
 
 

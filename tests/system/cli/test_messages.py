@@ -99,10 +99,10 @@ class Messages(ApprovalTest):
     def check_that_a_long_remedy_can_be_pasted(self):
         path = self.cluster.directory / ("p" * 70)
         login = self.login(path.name)
-        path.chmod(0o644)
+        path.chmod(0o604)
 
-        text = self.screen(APP, f"key list {login}")
-        subprocess.run(text[text.index("chmod") :], shell=True, check=True)
+        text = self.screen(APP, f"secret get none {login}")
+        subprocess.run(text[text.index("chmod") : text.index("keymoot: error")], shell=True, check=True)
         self.assertEqual(path.stat().st_mode & 0o777, 0o600)
 
     def test_an_outage_is_announced_and_gives_one_error(self):
