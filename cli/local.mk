@@ -184,6 +184,8 @@ keymoot_SOURCES = \
 	cli/keys/certificate_import.c \
 	cli/keys/certificate_show.c \
 	cli/keys/exec.c \
+	cli/keys/exec_files.c \
+	cli/keys/exec_files.h \
 	cli/keys/key_bundle.c \
 	cli/keys/key_bundle.h \
 	cli/keys/key_bundle_parts.c \

@@ -1,21 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot exec: reads secrets into sealed in-memory files, and then replaces itself with a program
- * that inherits them. The program's environment and arguments get only their paths. Main thread.
+ * keymoot exec: reads secrets into in-memory files, and then replaces itself with a program that
+ * gets their paths. Only --env puts a value into the environment, and nothing puts one into the
+ * arguments. Main thread.
  */
 #include "config.h"
 
 #include "cli/keys/secret_command.h"
 
+#include "cli/core/pin.h"
+#include "cli/keys/exec_files.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 
 #include <errno.h>
-#include <fcntl.h>
+#include <grp.h>
+#include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
-#include <sys/stat.h>
+#include <sys/prctl.h>
 #include <unistd.h>
 
 /* The exit statuses of env(1). */
@@ -23,29 +26,63 @@
 #define EXIT_NOT_EXECUTABLE 126
 #define EXIT_NOT_FOUND 127
 
-#define FD_MIN 64 /* shell scripts and socket activation take low descriptors without looking */
-#define SEALS (F_SEAL_WRITE | F_SEAL_GROW | F_SEAL_SHRINK | F_SEAL_SEAL)
 #define VARIABLE_CHARACTERS "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_"
+#define TEMPLATE_MAX (1024 * 1024)
+#define TEMPLATE_KEYWORD "secret "
+#define NO_ID ((id_t) - 1)
 
-/* One --secret option. */
+enum binding_kind { AS_FILE, AS_VALUE, AS_TEMPLATE, N_KINDS };
+
+/* One --secret, --env or --template option. */
 struct binding {
+    enum binding_kind kind;
     char *variable;
-    const char *name;
-    char path[32];
+    const char *argument;          /* NAME[#FIELD], or the path of the template */
+    char *template;                /* its text */
+    char *path;                    /* of the file for the program; NULL with AS_VALUE */
+    const struct km_secret *value; /* with AS_VALUE; borrowed from the cache */
 };
 
-struct bindings {
-    struct binding *items;
-    size_t n;
+/* A secret or one of its fields. Each secret is read once, so that its fields belong to one version
+ * and need one approval. */
+struct cached {
+    struct cached *next;
+    char *name;                /* NULL for a field */
+    struct secret_value value; /* has no bytes after a failure */
 };
+
+struct job {
+    struct binding *bindings;
+    size_t n_bindings;
+
+    const char *user; /* --user, or NULL */
+    id_t uid;         /* of --user or --owner, or NO_ID */
+    id_t gid;         /* NO_ID: the groups of that user */
+
+    struct login *login;
+    struct cached *cache;
+    bool is_unreachable;
+};
+
+static char *copy_text(const char *text, size_t len)
+{
+    char *copy = strndup(text, len);
+
+    cli_check_allocation(copy != NULL);
+    return copy;
+}
+
+static void set_variable(const char *name, const char *value)
+{
+    cli_check_allocation(setenv(name, value, 1) == 0);
+}
 
 /* --- options --- */
 
-static const struct binding *find_binding(const struct bindings *bindings, const char *variable,
-                                          size_t len)
+static const struct binding *find_binding(const struct job *job, const char *variable, size_t len)
 {
-    for (size_t i = 0; i < bindings->n; i++) {
-        const struct binding *binding = &bindings->items[i];
+    for (size_t i = 0; i < job->n_bindings; i++) {
+        const struct binding *binding = &job->bindings[i];
 
         if (strlen(binding->variable) == len && memcmp(binding->variable, variable, len) == 0)
             return binding;
@@ -54,107 +91,298 @@ static const struct binding *find_binding(const struct bindings *bindings, const
     return NULL;
 }
 
-static bool add_binding(struct bindings *bindings, const char *option)
+static bool read_template(struct binding *binding)
+{
+    struct km_error error = {0};
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    if (km_file_read(binding->argument, TEMPLATE_MAX, &text, &len, &error) != KM_OK)
+        return KM_LOG_FAILURE(false, "%s; check --template", error.reason);
+
+    binding->template = (char *)text;
+    if (strlen(binding->template) != len)
+        return KM_LOG_FAILURE(false, "%s is not text; check --template", binding->argument);
+    return true;
+}
+
+static bool add_binding(struct job *job, enum binding_kind kind, const char *option)
 {
     size_t len = strspn(option, VARIABLE_CHARACTERS);
 
     if (len == 0 || (option[0] >= '0' && option[0] <= '9') || option[len] != '=' ||
         option[len + 1] == '\0')
-        return KM_LOG_FAILURE(false, "--secret takes VARIABLE=NAME, not '%s'", option);
-    if (find_binding(bindings, option, len))
+        return KM_LOG_FAILURE(false, "expected VARIABLE=%s, not '%s'",
+                              kind == AS_TEMPLATE ? "FILE" : "NAME", option);
+    if (find_binding(job, option, len))
         return KM_LOG_FAILURE(false, "the variable %.*s is given twice; remove one", (int)len,
                               option);
 
-    char *variable = strndup(option, len);
-    cli_check_allocation(variable != NULL);
-    bindings->items[bindings->n++] = (struct binding){variable, option + len + 1, ""};
+    struct binding *binding = &job->bindings[job->n_bindings++];
+    binding->kind = kind;
+    binding->variable = copy_text(option, len);
+    binding->argument = option + len + 1;
+    return kind != AS_TEMPLATE || read_template(binding);
+}
+
+static bool parse_bindings(struct job *job, const struct km_option_list options[N_KINDS])
+{
+    job->bindings = cli_calloc((size_t)cli_invocation.argc, sizeof(*job->bindings));
+
+    for (enum binding_kind kind = 0; kind < N_KINDS; kind++)
+        for (size_t i = 0; i < options[kind].n; i++)
+            if (!add_binding(job, kind, options[kind].items[i]))
+                return false;
+
+    if (job->n_bindings == 0)
+        return KM_LOG_FAILURE(false, "--secret, --env or --template is missing; give at least one");
     return true;
 }
 
-static bool parse_bindings(const struct km_option_list *options, struct bindings *ret)
+static void job_fini(struct job *job)
 {
-    ret->items = cli_calloc(options->n, sizeof(*ret->items));
+    for (size_t i = 0; i < job->n_bindings; i++) {
+        free(job->bindings[i].variable);
+        free(job->bindings[i].template);
+        free(job->bindings[i].path);
+    }
+    free(job->bindings);
 
-    for (size_t i = 0; i < options->n; i++)
-        if (!add_binding(ret, options->items[i]))
-            return false;
+    while (job->cache) {
+        struct cached *entry = job->cache;
+
+        job->cache = entry->next;
+        km_secret_free(&entry->value.bytes);
+        free(entry->name);
+        free(entry);
+    }
+}
+
+/* --- users --- */
+
+static id_t parse_id(const char *text)
+{
+    char *end = NULL;
+    unsigned long id = strtoul(text, &end, 10);
+
+    return end != text && *end == '\0' && id < NO_ID ? (id_t)id : NO_ID;
+}
+
+/* Parses the USER[:GROUP] of --user or `owner`. A container's ids need not have names. */
+static bool find_user(struct job *job, const char *owner)
+{
+    const char *text = owner ? owner : job->user;
+
+    if (!text)
+        return true;
+    if (owner && job->user)
+        return KM_LOG_FAILURE(false, "give either --user or --owner");
+
+    char *name = copy_text(text, strcspn(text, ":"));
+    const struct passwd *user = getpwnam(name);
+    job->uid = user ? user->pw_uid : parse_id(name);
+    free(name);
+
+    const char *colon = strchr(text, ':');
+    if (colon) {
+        const struct group *group = getgrnam(colon + 1);
+
+        job->gid = group ? group->gr_gid : parse_id(colon + 1);
+    }
+
+    bool has_group = colon ? job->gid != NO_ID : (owner || getpwuid(job->uid));
+    if (job->uid == NO_ID || !has_group)
+        return KM_LOG_FAILURE(false, "unknown user or group '%s'; give numbers as UID:GID", text);
     return true;
 }
 
-static void free_bindings(struct bindings *bindings)
+static bool switch_user(const struct job *job)
 {
-    for (size_t i = 0; i < bindings->n; i++)
-        free(bindings->items[i].variable);
-    free(bindings->items);
+    const struct passwd *user = getpwuid(job->uid);
+    const bool has_own_groups = user && job->gid == NO_ID;
+    const gid_t gid = has_own_groups ? user->pw_gid : job->gid;
+
+    set_variable("HOME", user ? user->pw_dir : "/");
+    unsetenv("USER");
+    unsetenv("LOGNAME");
+    if (user) {
+        set_variable("USER", user->pw_name);
+        set_variable("LOGNAME", user->pw_name);
+    }
+
+    /* An image may be started as its final user, who cannot set groups. */
+    if (job->uid != 0 && getuid() == job->uid && geteuid() == job->uid && getegid() == gid)
+        return true;
+
+    int result = has_own_groups ? initgroups(user->pw_name, gid) : setgroups(0, NULL);
+    if (result != 0 || setgid(gid) != 0 || setuid(job->uid) != 0)
+        return KM_LOG_FAILURE(false, "cannot switch to user %s: %s; run as root", job->user,
+                              strerror(errno));
+
+    /* setuid drops only root's capabilities. This fails if the kernel has no ambient ones. */
+    (void)prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL, 0L, 0L, 0L);
+    return true;
 }
 
-/* --- files --- */
+/* --- secrets --- */
 
-/* Returns a descriptor that the program inherits, or -1 with errno set. The mode satisfies programs
- * that refuse a key file which others could read. */
-static int create_sealed_file(const struct km_secret *content)
+static struct cached *add_to_cache(struct job *job)
 {
-    int fd = memfd_create("keymoot-secret", MFD_CLOEXEC | MFD_ALLOW_SEALING);
-    int inherited = -1;
+    struct cached *entry = cli_calloc(1, sizeof(*entry));
 
-    if (fd < 0)
-        return -1;
-
-    if (km_file_write_all(fd, content->data, content->len) && lseek(fd, 0, SEEK_SET) == 0 &&
-        fchmod(fd, S_IRUSR) == 0 && fcntl(fd, F_ADD_SEALS, SEALS) == 0)
-        inherited = fcntl(fd, F_DUPFD, FD_MIN);
-
-    int saved_errno = errno;
-    close(fd);
-    errno = saved_errno;
-    return inherited;
+    entry->next = job->cache;
+    job->cache = entry;
+    return entry;
 }
 
-static enum km_err provide(struct login *login, struct binding *binding, struct km_error *error)
+static const struct cached *fetch(struct job *job, const char *name, size_t len)
 {
-    struct secret_value value = {0};
+    struct km_error error = {0};
+    struct cached *entry;
 
-    enum km_err err = secret_get(login, binding->name, SECRET_CURRENT, &value, error);
+    for (entry = job->cache; entry; entry = entry->next)
+        if (entry->name && strlen(entry->name) == len && memcmp(entry->name, name, len) == 0)
+            return entry;
+
+    entry = add_to_cache(job);
+    entry->name = copy_text(name, len);
+    if (job->is_unreachable)
+        return entry;
+
+    enum km_err err = secret_get(job->login, entry->name, SECRET_CURRENT, &entry->value, &error);
     if (err)
-        return err;
+        secret_log_failure(entry->name, err, &error);
+    job->is_unreachable = err == KM_ERR_NET;
+    return entry;
+}
 
-    int fd = create_sealed_file(&value.bytes);
+/* Returns the value of NAME[#FIELD], borrowed from the cache, or NULL after logging the reason. An
+ * empty field stands for the whole secret, so that a name can contain '#'. */
+static const struct km_secret *look_up(struct job *job, const char *reference)
+{
+    const char *mark = strrchr(reference, '#');
+    size_t name_len = mark ? (size_t)(mark - reference) : strlen(reference);
+    const struct cached *secret = fetch(job, reference, name_len);
+
+    if (!secret->value.bytes.data)
+        return NULL;
+    if (!mark || mark[1] == '\0')
+        return &secret->value.bytes;
+
+    struct km_secret *field = &add_to_cache(job)->value.bytes;
+    return secret_copy_field(secret->name, &secret->value, mark + 1, field) ? field : NULL;
+}
+
+static bool write_bytes(int fd, const void *data, size_t len)
+{
+    if (!km_file_write_all(fd, data, len))
+        return KM_LOG_FAILURE(false, "cannot write an in-memory file: %s", strerror(errno));
+    return true;
+}
+
+static bool write_secret(struct job *job, const char *reference, int fd)
+{
+    const struct km_secret *value = look_up(job, reference);
+
+    return value && write_bytes(fd, value->data, value->len);
+}
+
+/* Returns the next "{{ secret " in `text` and sets `*ret_reference` to what follows, or returns
+ * NULL. Other braces may belong to the program's own syntax. */
+static char *find_placeholder(char *text, char **ret_reference)
+{
+    for (char *at = strstr(text, "{{"); at; at = strstr(at + 1, "{{")) {
+        char *word = at + 2 + strspn(at + 2, " ");
+
+        if (strncmp(word, TEMPLATE_KEYWORD, strlen(TEMPLATE_KEYWORD)) == 0) {
+            word += strlen(TEMPLATE_KEYWORD);
+            *ret_reference = word + strspn(word, " ");
+            return at;
+        }
+    }
+
+    return NULL;
+}
+
+/* Modifies the template. Values are not searched for placeholders, so whoever writes one secret
+ * cannot include another. */
+static bool write_template(struct job *job, struct binding *binding, int fd)
+{
+    char *rest = binding->template;
+    char *reference = NULL;
+    bool has_all = true;
+
+    for (const char *start; (start = find_placeholder(rest, &reference));) {
+        char *end = memmem(reference, strcspn(reference, "\n"), "}}", 2);
+
+        if (!end)
+            return KM_LOG_FAILURE(false, "%s: a {{ secret is not closed on its line; add }}",
+                                  binding->argument);
+        if (!write_bytes(fd, rest, (size_t)(start - rest)))
+            return false;
+
+        rest = end + 2;
+        while (end > reference && end[-1] == ' ')
+            end--;
+        *end = '\0';
+        has_all &= write_secret(job, reference, fd);
+    }
+
+    return has_all && write_bytes(fd, rest, strlen(rest));
+}
+
+static bool provide_file(struct job *job, struct binding *binding)
+{
+    int fd = exec_file_create(binding->variable);
     if (fd < 0)
-        err = km_fail(error, KM_ERR_IO, "cannot create an in-memory file: %s", strerror(errno));
+        return false;
 
-    km_secret_free(&value.bytes);
-    snprintf(binding->path, sizeof(binding->path), "/dev/fd/%d", fd);
-    return err;
+    bool is_written = binding->template ? write_template(job, binding, fd)
+                                        : write_secret(job, binding->argument, fd);
+    if (is_written)
+        binding->path = exec_file_publish(fd, binding->variable, job->uid);
+
+    close(fd);
+    return binding->path != NULL;
+}
+
+static bool provide_value(struct job *job, struct binding *binding)
+{
+    binding->value = look_up(job, binding->argument);
+    if (binding->value && memchr(binding->value->data, '\0', binding->value->len))
+        return KM_LOG_FAILURE(
+            false, "secret '%s' has a zero byte, which no variable can hold; use --secret",
+            binding->argument);
+    return binding->value != NULL;
 }
 
 /* Continues after a refusal, so that one run reports all missing secrets and requests all
  * approvals. */
-static bool provide_all(struct bindings *bindings)
+static bool provide_all(struct job *job)
 {
-    struct login *login = NULL;
-    enum km_err err = KM_OK;
     bool has_all = true;
 
-    if (login_open(cli_options.token, cli_options.pin_file, &login) != CLI_OK)
+    if (login_open(cli_options.token, cli_options.pin_file, &job->login) != CLI_OK)
         return false;
 
-    for (size_t i = 0; i < bindings->n && err != KM_ERR_NET; i++) {
-        struct km_error error = {0};
+    for (size_t i = 0; i < job->n_bindings; i++) {
+        struct binding *binding = &job->bindings[i];
 
-        err = provide(login, &bindings->items[i], &error);
-        if (err)
-            secret_log_failure(bindings->items[i].name, err, &error);
-        has_all &= !err;
+        if (binding->kind == AS_VALUE)
+            has_all &= provide_value(job, binding);
+        else
+            has_all &= provide_file(job, binding);
     }
 
-    login_close(login);
+    login_close(job->login);
     return has_all;
 }
 
 /* --- the program --- */
 
-/* Returns a copy of `argument` with each {VARIABLE} replaced by its path. Other braces stay. */
-static char *expand(const struct bindings *bindings, const char *argument)
+/* Returns a copy of `argument` with each {VARIABLE} of a file replaced by its path. Other braces
+ * stay, including a shell's ${VARIABLE}. */
+static char *expand(const struct job *job, const char *argument)
 {
     char *result = NULL;
     size_t size = 0;
@@ -163,11 +391,11 @@ static char *expand(const struct bindings *bindings, const char *argument)
     cli_check_allocation(out != NULL);
 
     for (const char *at = argument; *at != '\0'; at++) {
-        size_t len = *at == '{' ? strspn(at + 1, VARIABLE_CHARACTERS) : 0;
-        const struct binding *binding =
-            at[len + 1] == '}' ? find_binding(bindings, at + 1, len) : NULL;
+        bool is_opening = *at == '{' && (at == argument || at[-1] != '$');
+        size_t len = is_opening ? strspn(at + 1, VARIABLE_CHARACTERS) : 0;
+        const struct binding *binding = at[len + 1] == '}' ? find_binding(job, at + 1, len) : NULL;
 
-        if (binding) {
+        if (binding && binding->path) {
             fputs(binding->path, out);
             at += len + 1;
         } else {
@@ -179,20 +407,41 @@ static char *expand(const struct bindings *bindings, const char *argument)
     return result;
 }
 
-/* Returns only if the program could not be started. */
-static int run_program(const struct bindings *bindings, struct km_option_list *command)
+/* Through an inherited descriptor, even another user could read the PIN file. */
+static bool withhold_pin(void)
 {
-    /* The program gets this command's identity instead of the current context, and no PIN. */
-    if (cli_options.context)
-        cli_check_allocation(setenv("KEYMOOT_CONF", cli_options.config, 1) == 0 &&
-                             setenv("KEYMOOT_TOKEN", cli_options.token, 1) == 0);
-    unsetenv("KEYMOOT_PIN_FILE");
+    const char *source = login_pin_file(cli_options.pin_file);
+    int fd = source ? pin_descriptor(source) : -1;
 
-    for (size_t i = 0; i < bindings->n; i++)
-        cli_check_allocation(setenv(bindings->items[i].variable, bindings->items[i].path, 1) == 0);
+    unsetenv("KEYMOOT_PIN_FILE");
+    if (fd > STDERR_FILENO)
+        close(fd);
+    if (fd == STDIN_FILENO && !freopen("/dev/null", "r", stdin))
+        return KM_LOG_FAILURE(false, "cannot open /dev/null: %s", strerror(errno));
+    return true;
+}
+
+/* Returns only if the program could not be started. */
+static int run_program(const struct job *job, struct km_option_list *command)
+{
+    if (!withhold_pin() || (job->user && !switch_user(job)))
+        return EXIT_NOT_STARTED;
+
+    /* The program gets this command's identity instead of the current context. */
+    if (cli_options.context) {
+        set_variable("KEYMOOT_CONF", cli_options.config);
+        set_variable("KEYMOOT_TOKEN", cli_options.token);
+    }
+
+    for (size_t i = 0; i < job->n_bindings; i++) {
+        const struct binding *binding = &job->bindings[i];
+
+        set_variable(binding->variable,
+                     binding->value ? (const char *)binding->value->data : binding->path);
+    }
 
     for (size_t i = 1; i < command->n; i++)
-        command->items[i] = expand(bindings, command->items[i]);
+        command->items[i] = expand(job, command->items[i]);
 
     execvp(command->items[0], command->items);
 
@@ -205,32 +454,48 @@ static int run_program(const struct bindings *bindings, struct km_option_list *c
 
 enum cli_exit cli_exec(void)
 {
-    struct km_option_list secrets = {0};
+    struct job job = {.uid = NO_ID, .gid = NO_ID};
+    struct km_option_list bindings[N_KINDS] = {0};
     struct km_option_list command = {0};
+    const char *owner = NULL;
+    const char *dir = NULL;
     const struct km_option options[] = {
-        {"secret", KM_OPT_LIST, &secrets, "VARIABLE=NAME", .is_required = true,
-         .help = "set VARIABLE to the path of a file with the secret NAME; may be repeated"},
+        {"secret", KM_OPT_LIST, &bindings[AS_FILE], "VARIABLE=NAME",
+         .help = "set VARIABLE to the path of a file with the secret NAME"},
+        {"template", KM_OPT_LIST, &bindings[AS_TEMPLATE], "VARIABLE=FILE",
+         .help =
+             "set VARIABLE to the path of a copy of FILE with each {{ secret NAME }} filled in"},
+        {"env", KM_OPT_LIST, &bindings[AS_VALUE], "VARIABLE=NAME",
+         .help = "set VARIABLE to the value itself, which all subprocesses inherit"},
+        {"user", KM_OPT_TEXT, &job.user, "USER[:GROUP]", .help = "run the program as this user"},
+        {"owner", KM_OPT_TEXT, &owner, "USER",
+         .help = "give the files to this user, for a program that drops root itself"},
+        {"dir", KM_OPT_TEXT, &dir, "DIR",
+         .help = "put the files under this tmpfs, such as /dev/shm, for a program that closes "
+                 "descriptors or resolves paths"},
         {NULL, KM_OPT_LIST, &command, "-- PROGRAM [ARGUMENT]...", .is_required = true,
-         .help = "in an argument, {VARIABLE} is replaced by that path"},
+         .help = "in an argument, {VARIABLE} is replaced by the path of its file"},
         {0},
     };
     const struct cli_usage usage = {
         options,
+        "NAME#FIELD selects a field. --secret, --template and --env may be repeated. "
         "The files are read-only and exist only in memory. If a secret cannot be read, the program "
         "is not started.\nThe exit status is that of the program, or else 125 if keymoot fails, "
         "126 if the program cannot be run and 127 if it is not found.",
         "--token web --secret PASSWORD=db/password -- shop --password-file {PASSWORD}",
     };
-    struct bindings bindings = {0};
     int status = EXIT_NOT_STARTED;
 
     cli_invocation.usage_status = EXIT_NOT_STARTED;
     cli_parse(&usage);
-    if (parse_bindings(&secrets, &bindings) && provide_all(&bindings))
-        status = run_program(&bindings, &command);
+    if (parse_bindings(&job, bindings) && find_user(&job, owner) &&
+        (!dir || exec_files_use_directory(dir)) && provide_all(&job))
+        status = run_program(&job, &command);
 
-    free_bindings(&bindings);
-    free(secrets.items);
+    job_fini(&job);
+    for (size_t i = 0; i < N_KINDS; i++)
+        free(bindings[i].items);
     free(command.items);
     return (enum cli_exit)status;
 }

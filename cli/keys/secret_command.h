@@ -18,4 +18,9 @@
 /* Logs the failure of a function in secret.h, and returns the exit status. `name` may be NULL. */
 enum cli_exit secret_log_failure(const char *name, enum km_err err, const struct km_error *error);
 
+/* Copies `field` of the secret `name` to `ret`: a string as it is, and anything else as JSON. A NUL
+ * follows, which `len` does not count. The caller frees `ret`. Logs errors. */
+bool secret_copy_field(const char *name, const struct secret_value *value, const char *field,
+                       struct km_secret *ret);
+
 #endif

@@ -85,60 +85,24 @@ static enum cli_exit write_value(const char *path, const char *data, size_t len)
     return CLI_OK;
 }
 
-/* Writes a string as it is, and any other field as JSON. */
-static enum cli_exit write_field(const char *path, const json_t *field)
-{
-    if (json_is_string(field))
-        return write_value(path, json_string_value(field), json_string_length(field));
-
-    char *text = json_dumps(field, JSON_COMPACT | JSON_ENCODE_ANY);
-    cli_check_allocation(text != NULL);
-
-    enum cli_exit code = write_value(path, text, strlen(text));
-    km_wipe(text, strlen(text));
-    free(text);
-    return code;
-}
-
-static enum cli_exit select_field(const struct get_options *options,
-                                  const struct secret_value *value)
-{
-    if (!value->has_fields)
-        return KM_LOG_FAILURE(CLI_FAILED, "secret '%s' has no fields; leave out --field",
-                              options->name);
-
-    json_t *fields =
-        json_loadb((const char *)value->bytes.data, value->bytes.len, JSON_ALLOW_NUL, NULL);
-    const json_t *field = json_object_get(fields, options->field);
-    enum cli_exit code;
-
-    if (field)
-        code = write_field(options->out, field);
-    else
-        code =
-            KM_LOG_FAILURE(CLI_FAILED, "version %u of secret '%s' has no field '%s'; check --field",
-                           value->version, options->name, options->field);
-
-    json_decref(fields);
-    return code;
-}
-
 static enum cli_exit get(struct login *login, const struct get_options *options)
 {
     struct secret_value value = {0};
     struct km_error error = {0};
-    enum cli_exit code;
+    struct km_secret field = KM_SECRET_EMPTY;
+    enum cli_exit code = CLI_FAILED;
 
     enum km_err err = secret_get(login, options->name, options->version, &value, &error);
     if (err)
         return secret_log_failure(options->name, err, &error);
 
     km_result_set("name=%s version=%u file=%s", options->name, value.version, options->out);
-    if (options->field)
-        code = select_field(options, &value);
-    else
+    if (!options->field)
         code = write_value(options->out, (const char *)value.bytes.data, value.bytes.len);
+    else if (secret_copy_field(options->name, &value, options->field, &field))
+        code = write_value(options->out, (const char *)field.data, field.len);
 
+    km_secret_free(&field);
     km_secret_free(&value.bytes);
     return code;
 }

@@ -8,10 +8,12 @@ import resource
 import signal
 import subprocess
 import sys
+import tempfile
 
 import pytest
 
 from fixture import BUILD, USER_PIN, wait_until
+from fixture.agent import Agent
 from fixture.backup import take_backup
 from fixture.environment import TIMEOUT_S
 from fixture.guide import GuideTest
@@ -55,6 +57,29 @@ print(json.dumps({
     "arguments": sys.argv[1:],
     "environment": dict(os.environ),
 }))
+"""
+
+# Runs "$@" as an unknown user, with credentials in the layout of a Kubernetes volume.
+POD = r"""
+set -e
+mode=$1 memlock=$2
+shift 2
+mkdir -p pod
+mount -t tmpfs -o mode=755 none pod
+mkdir -m 755 pod/..data
+sed -E 's,= /.*/,= ,; s/$/\r/' client.conf >pod/..data/client.conf
+cp pki/{app.crt,app.key,ca.crt} shop.pin pod/..data
+touch pod/keymoot
+mount --bind "$(command -v keymoot)" pod/keymoot
+mount --rbind pod /mnt
+cd /mnt
+chown root:54321 ..data/*
+chmod "$mode" ..data/*
+ln -s ..data/* .
+mount -o remount,ro "$PWD"
+ulimit -l "$memlock"
+exec env -u HOME -u KEYMOOT_CONTEXT_DIR KEYMOOT_CONF=client.conf KEYMOOT_PIN_FILE=shop.pin \
+    setpriv --reuid 12345 --regid 12345 --groups 54321 "$@"
 """
 
 
@@ -330,6 +355,140 @@ class Exec(SecretCommandTest):
         signals = ["grep", "-E", "Sig(Ign|Blk)", "/proc/self/status"]
         self.assertEqual(self.output(execute(*signals)), self.output(self.run_program(signals)))
 
+    def test_fields_templates_and_values(self):
+        self.start()
+        fields = b'{"user": "{{secret a#b#}}", "port": 5432, "none": "", "zero": "\\u0000"}'
+        self.assert_ok(self.user.put_secret("db", fields, has_fields=True))
+        self.assert_ok(self.user.put_secret("a#b", b"whole"))
+        template = self.directory / "template"
+        template.write_text("{{{secret db#user}}:{{  secret  db#port }}} {{ .Other }} {{")
+
+        options = ["--template", "T=template", "--secret", "P=db#port", "--env", "V=a#b#"]
+        script = 'cat {T} "${P}"; echo " $V {V} [${E-unset}]"'
+        process = self.execute(*options, "--env", "E=db#none", "--", "sh", "-c", script)
+        expected = b"{{{secret a#b#}}:5432} {{ .Other }} {{5432 whole {V} []\n"
+        self.assertEqual(self.output(process), expected)
+
+        self.assert_fails(self.execute("echo"), 125, "is missing")
+        self.assert_fails(self.execute("--env", "V=db#zero", "echo"), 125, "zero byte")
+        for text, reason in [
+            ("{{ secret db#typo }}", "no field 'typo'"),
+            ("{{ secret x }} {{ secret y }}", "secret 'y'"),
+            ("{{ secret db\n}}", "not closed"),
+            ("{{ secret }}", "secret ''"),
+        ]:
+            template.write_text(text)
+            self.assert_fails(self.execute("--template", "T=template", "echo"), 125, reason)
+
+    def test_named_files_last_as_long_as_the_program(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("a", b"value"))
+        tmpfs = self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm"))
+        options = ["--secret", "A=a", "--dir", tmpfs]
+
+        script = (
+            "import os, subprocess; os.closerange(3, 100);"
+            "subprocess.run(['cat', os.path.realpath('{A}')]); os.kill(os.getpid(), 9)"
+        )
+        process = self.execute(*options, "--", sys.executable, "-c", script)
+        self.assertEqual(process.stdout, b"value", process.stderr)
+        process = self.execute(*options, "--", "sh", "-c", "(sleep 0.5; cat {A}) &")
+        self.assertEqual(self.output(process), b"value")
+        self.assert_fails(self.execute(*options, "--secret", "B=b", "echo"), 125, "secret 'b'")
+        wait_until(lambda: not os.listdir(tmpfs), "the files are removed")
+
+        self.assert_fails(self.execute("--secret", "A=a", "--dir", "/proc", "echo"), 125, "tmpfs")
+
+    @pytest.mark.root
+    def test_only_the_chosen_user_reads_the_files(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("a", b"value"))
+        show = ["sh", "-c", "echo $(id -u) $(id -G) $USER $(cat {A})"]
+        drop_root = ["setpriv", "--reuid=12345", "--regid=7", "--clear-groups", "cat", "{A}"]
+
+        for place in ([], ["--dir", "/dev/shm"]):
+            for arguments, expected in [
+                (["--user", "nobody", "--", *show], b"65534 65534 nobody value\n"),
+                (["--user", "12345:7", "--", *show], b"12345 7 value\n"),
+                (["--owner", "12345", "--", *drop_root], b"value"),
+                (["--owner", "nobody", "--", *drop_root], b""),
+            ]:
+                process = self.execute("--secret", "A=a", *place, *arguments)
+                self.assertEqual(process.stdout, expected, process.stderr)
+
+        for user in ("12345", "-1:7", "4294967296:7", "nobody:", ":7", "no-such-user"):
+            self.assert_fails(self.execute("--env", "A=a", f"--user={user}", "id"), 125, "UID:GID")
+
+
+class Credentials(SecretCommandTest):
+    def setUp(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("a", b"value"))
+        (self.directory / "shop.pin").write_bytes(USER_PIN + b"\r\n")
+        del self.variables["KEYMOOT_PIN_FILE"]
+
+    def shell(self, script):
+        return self.run_program(["bash", "-ec", script])
+
+    def test_pipes_and_variables_are_read_and_not_passed_on(self):
+        for command in (
+            'KEYMOOT_PIN="$(cat shop.pin)" keymoot exec',
+            'MINE="$(cat shop.pin)" keymoot exec --pin-file env:MINE',
+            "KEYMOOT_PIN=wrong KEYMOOT_PIN_FILE=shop.pin keymoot exec",
+            "keymoot exec --pin-file <(cat shop.pin)",
+            "mkfifo fifo; cat shop.pin >fifo & keymoot exec --pin-file fifo",
+            "keymoot exec --pin-file /dev/stdin <shop.pin",
+            "keymoot exec --pin-file /dev/fd/9 9<shop.pin",
+        ):
+            output = self.output(self.shell(f"{command} --env A=a -- sh -c 'cat - /dev/fd/9; env'"))
+            self.assertIn(b"A=value", output, command)
+            self.assertNotIn(USER_PIN, output, command)
+            self.assertNotIn(b"KEYMOOT_PIN", output, command)
+
+        self.assert_fails(self.secret("get", "a", "--pin-file", "env:UNSET"), 1, "is empty")
+        self.assert_fails(self.secret("get", "a", "--pin-file", "/dev/zero"), 1, "too long")
+
+        script = """
+            export KEYMOOT_PIN=$(cat shop.pin) PHRASE=passphrase
+            openssl pkey -in pki/app.key -aes128 -passout env:PHRASE |
+                keymoot key import --label k --passphrase-file env:PHRASE
+            KEYMOOTD=$PWD/spy keymoot hsm status
+        """
+        (self.directory / "spy").touch(0o700)
+        (self.directory / "spy").write_text("#!/bin/sh\necho PIN: ${KEYMOOT_PIN-none}")
+        self.assertIn(b"PIN: none", self.output(self.shell(script)))
+
+        self.cluster.new_token("db")
+        agent = Agent(self, self.cluster)
+        agent.pin_file, agent.bearer_file = "env:PIN", "env:BEARER"
+        agent.environment |= {"PIN": USER_PIN.decode(), "BEARER": "x" * 16 + "\r\n"}
+        headers = {"X-Vault-Token": "x" * 16}
+        agent.start()
+        self.assertEqual(agent.status("POST", "db/data/a", {"data": {"a": 1}}, headers), 200)
+
+    def test_files_that_are_open_to_every_user_cause_a_warning(self):
+        self.output(self.shell("chmod 644 shop.pin pki/app.key"))
+        process = self.secret("get", "a", "--pin-file", "shop.pin", "--config", "client.conf")
+        self.assertEqual(self.output(process), b"value")
+        self.assertEqual(process.stderr.count(b"open to every user"), 2, process.stderr)
+
+    @pytest.mark.namespaces
+    def test_a_pod_with_a_read_only_mount_and_little_locked_memory(self):
+        # The pipe on standard input is root's. LeakSanitizer cannot trace an undumpable process.
+        script = """
+            export ASAN_OPTIONS=$ASAN_OPTIONS:detect_leaks=0
+            ./keymoot key create $0 --algorithm aes-256 --pin-file /dev/stdin >&2
+            ./keymoot key import app.key --label ec$0 >&2
+            ./keymoot secret get a | ./keymoot encrypt --key $0 | ./keymoot decrypt |
+                ./keymoot secret put b >&2
+            ./keymoot exec --user 12345:12345 --secret B=b cat {B}
+        """
+        for mode, memlock in (("440", "64"), ("644", "0")):
+            pod = ["unshare", "--mount", "bash", "-c", POD, "pod", mode, memlock]
+            process = self.run_program([*pod, "sh", "-ec", script, mode], USER_PIN)
+            self.assertEqual(self.output(process), b"value")
+            self.assertNotIn(b"every user", process.stderr)
+
 
 class Disclosure(SecretCommandTest):
     def pending_approvals(self, process):
@@ -347,7 +506,8 @@ class Disclosure(SecretCommandTest):
         certificate = self.run_command("keymoot pki show pki/officer.crt").output
         self.cluster.apply_policy(APPROVAL_POLICY % re.search(r"approver +(.*)", certificate)[1])
 
-        reading = ["--secret", "A=a", "--secret", "B=b", "--", "cp", "{A}", "/dev/stdout"]
+        reading = ["--secret", "A=a", "--secret", "B=b", "--env", "SAME_APPROVAL=a"]
+        reading += ["--", "cp", "{A}", "/dev/stdout"]
         processes = [
             self.secret("put", "a", stdin=marker),
             self.secret("put", "b", "--generate", "hex"),

@@ -101,8 +101,9 @@ class Messages(ApprovalTest):
         login = self.login(path.name)
         path.chmod(0o604)
 
-        text = self.screen(APP, f"secret get none {login}")
-        subprocess.run(text[text.index("chmod") : text.index("keymoot: error")], shell=True, check=True)
+        text = self.screen(APP, f"secret get none {login}", NO_COLOR="1")
+        remedy = text[text.index("chmod") : text.index("keymoot: error")]
+        subprocess.run(remedy, shell=True, check=True)
         self.assertEqual(path.stat().st_mode & 0o777, 0o600)
 
     def test_an_outage_is_announced_and_gives_one_error(self):

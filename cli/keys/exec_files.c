@@ -1,0 +1,160 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * By default, a file is a sealed memfd that the program inherits, so nothing can be left behind.
+ * Programs that close descriptors or resolve paths need files in a directory. That directory is
+ * used through its descriptor, because another user may control its parent. Main thread.
+ */
+#include "config.h"
+
+#include "cli/keys/exec_files.h"
+
+#include "cli/core/cli.h"
+#include "cli/core/process.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <linux/magic.h>
+#include <openssl/rand.h>
+#include <signal.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/vfs.h>
+#include <unistd.h>
+
+#define FD_MIN 64 /* shell scripts and socket activation take low descriptors without looking */
+#define SEALS (F_SEAL_WRITE | F_SEAL_GROW | F_SEAL_SHRINK | F_SEAL_SEAL)
+#define POLL_INTERVAL_US 200000
+
+static char *directory; /* NULL: the files have no names */
+static int directory_fd = -1;
+
+/* --- the directory --- */
+
+/* The program may close its end of the pipe early, or leave it to a daemon, so wait for both. */
+static _Noreturn void remove_after(pid_t program, int pipe_fd)
+{
+    char byte;
+
+    /* Keep nothing else open: whoever reads the program's output waits for its end. */
+    if (fchdir(directory_fd) != 0 || dup2(pipe_fd, STDIN_FILENO) < 0)
+        _exit(1);
+    closefrom(STDOUT_FILENO);
+
+    while (read(STDIN_FILENO, &byte, 1) > 0 || kill(program, 0) == 0 || errno == EPERM)
+        usleep(POLL_INTERVAL_US);
+
+    DIR *files = opendir(".");
+    for (const struct dirent *file; files && (file = readdir(files));)
+        unlink(file->d_name);
+    _exit(rmdir(directory) != 0);
+}
+
+/* The cleaner is no child of the program, and survives the signals that stop a service. */
+static bool start_cleaner(void)
+{
+    const pid_t program = getpid();
+    int ends[2];
+
+    if (pipe2(ends, O_CLOEXEC) != 0)
+        return false;
+
+    pid_t child = fork();
+    if (child == 0) {
+        sigset_t all;
+
+        sigfillset(&all);
+        sigprocmask(SIG_BLOCK, &all, NULL);
+        setsid();
+
+        pid_t cleaner = fork();
+        if (cleaner == 0)
+            remove_after(program, ends[0]);
+        _exit(cleaner < 0);
+    }
+
+    bool is_started = child > 0 && cli_wait(child) <= 0 && fcntl(ends[1], F_DUPFD, FD_MIN) >= 0;
+    close(ends[0]);
+    close(ends[1]);
+    return is_started;
+}
+
+bool exec_files_use_directory(const char *parent)
+{
+    char absolute[PATH_MAX];
+    struct statfs mount;
+    uint64_t id;
+
+    if (statfs(parent, &mount) != 0 || !km_path_absolute(parent, absolute))
+        return KM_LOG_FAILURE(false, "cannot use %s: %s; check --dir", parent, strerror(errno));
+    if (mount.f_type != TMPFS_MAGIC)
+        return KM_LOG_FAILURE(false, "%s is not in memory; give --dir a tmpfs, such as /dev/shm",
+                              parent);
+
+    /* The cleaner keeps the environment, which may hold the PIN. */
+    if (cli_disable_core_dumps() != CLI_OK)
+        return false;
+
+    cli_check_allocation(RAND_bytes((uint8_t *)&id, sizeof(id)) == 1 &&
+                         asprintf(&directory, "%s/keymoot-%016" PRIx64, absolute, id) > 0);
+
+    /* The owner of the files must be able to enter the directory, but not to change it. */
+    mode_t mask = umask(0);
+    if (mkdir(directory, 0711) == 0)
+        directory_fd = open(directory, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    umask(mask);
+
+    if (directory_fd < 0)
+        return KM_LOG_FAILURE(false, "cannot create %s: %s; check --dir", directory,
+                              strerror(errno));
+    if (start_cleaner())
+        return true;
+
+    rmdir(directory);
+    return KM_LOG_FAILURE(false, "cannot start a process to clean up --dir; check `ulimit -a`");
+}
+
+/* --- files --- */
+
+int exec_file_create(const char *name)
+{
+    int fd;
+
+    if (directory)
+        fd = openat(directory_fd, name, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, S_IRUSR);
+    else
+        fd = memfd_create("keymoot-secret", MFD_CLOEXEC | MFD_ALLOW_SEALING);
+
+    if (fd < 0)
+        km_log(KM_LOG_ERROR, "cannot create the file for %s: %s", name, strerror(errno));
+    return fd;
+}
+
+char *exec_file_publish(int fd, const char *name, uid_t uid)
+{
+    char *path = NULL;
+    int inherited = -1;
+
+    /* The mode satisfies programs that refuse a key file which others could read. A service's
+     * system call filter may forbid fchown, so call it only if necessary. */
+    if (fchmod(fd, S_IRUSR) != 0 || (uid != (uid_t)-1 && fchown(fd, uid, (gid_t)-1) != 0))
+        return KM_LOG_FAILURE(NULL, "cannot set the owner of the file for %s: %s; run as root",
+                              name, strerror(errno));
+
+    if (directory) {
+        cli_check_allocation(asprintf(&path, "%s/%s", directory, name) > 0);
+        return path;
+    }
+
+    if (lseek(fd, 0, SEEK_SET) == 0 && fcntl(fd, F_ADD_SEALS, SEALS) == 0)
+        inherited = fcntl(fd, F_DUPFD, FD_MIN);
+    if (inherited < 0)
+        return KM_LOG_FAILURE(NULL, "cannot pass on the file for %s: %s", name, strerror(errno));
+
+    cli_check_allocation(asprintf(&path, "/dev/fd/%d", inherited) > 0);
+    return path;
+}
