@@ -4,13 +4,14 @@
  * key that the token's SO has accepted, so these are two commands with different PINs. Main thread.
  */
 #include "cli/client/key_request.h"
+#include "cli/core/pin.h"
 #include "cli/keys/key_file.h"
 #include "cli/keys/key_transfer.h"
 
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
-#include "server/backend/secret_source.h"
+#include "common/util/random_id.h"
 #include "server/store/store.h"
 
 #include <openssl/decoder.h>
@@ -43,16 +44,13 @@ static enum cli_exit read_recipient(const char *path, Kml__Metadata **ret)
 static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_file,
                                   Kmw__Reply **ret)
 {
-    char source[PATH_MAX + 8] = "terminal:SO PIN of the token";
     struct km_secret pin = KM_SECRET_EMPTY;
     struct km_error error = {0};
     Kmw__Login body = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&body.base);
     uint8_t attempt[16];
 
-    if (pin_file)
-        snprintf(source, sizeof(source), "file:%s", pin_file);
-    if (km_pin_read(source, &pin, &error) != KM_OK)
+    if (pin_read("SO PIN of the token", pin_file, &pin, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s%s", error.reason,
                               pin_file ? "" : "; use --so-pin-file");
 
@@ -172,7 +170,7 @@ static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *versi
     body.key = &key;
     body.wrapping_key = &wrapping->key;
     body.mechanism = &wrapping->mechanism;
-    randombytes_buf(&request.export_id, sizeof(request.export_id)); /* retries share an approval */
+    request.export_id = km_random_id(); /* retries share an approval */
 
     enum cli_exit code = login_try_call(login, &request, false /* is_change */, ret, &error);
     if (error.rv == CKR_KEY_UNEXTRACTABLE)
