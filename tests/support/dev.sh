@@ -6,6 +6,8 @@
 # dev_start TEST: starts the server and exports KEYMOOT_CONF, KEYMOOT_MODULE, KEYMOOT_TOKEN,
 # KEYMOOT_PIN, KEYMOOT_SO_PIN and KEYMOOT_SERVER_PID. TEST is the prefix of error messages.
 dev_start() {
+    local attempt_ms=${KEYMOOT_TEST_ATTEMPT_MS:-30000}
+
     : >"$scratch/out"
     "$build/keymootd" --dev --dir "$scratch/dev" >"$scratch/out" 2>"$scratch/log" &
     KEYMOOT_SERVER_PID=$!
@@ -25,9 +27,9 @@ dev_start() {
     }
 
     eval "$(grep '^export ' "$scratch/out")"
-    sed -i -e '/^\[servers\]/i timeout_ms = 60000' \
+    sed -i -e "/^\[servers\]/i timeout_ms = $((2 * attempt_ms))" \
         -e '/^\[servers\]/i connect_timeout_ms = 30000' \
-        -e '/^\[servers\]/i attempt_timeout_ms = 30000' "$KEYMOOT_CONF"
+        -e "/^\[servers\]/i attempt_timeout_ms = $attempt_ms" "$KEYMOOT_CONF"
     read -r KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN < <(sed -n \
         's/^# token "\([^"]*\)", user PIN \([^,]*\), SO PIN \([^,]*\),.*/\1 \2 \3/p' "$scratch/out")
     KEYMOOT_MODULE=$build/.libs/keymoot-pkcs11.so
