@@ -8,6 +8,7 @@ from fixture import USER_PIN, ClusterTest, attribute, ck, made, reference, templ
 from fixture.backup import restore, take_backup
 from fixture.clock import DAY, Clock
 from fixture.production_case import ProductionCase
+from fixture.remedy import advised
 from .test_keys import POLICY, openssl
 
 # The class has an exact label, which the issuers' certificates lack.
@@ -119,7 +120,8 @@ class Certificates(Steps, ClusterTest):
 
         expired = self.certify(days=0)
         path = self.file("expired", expired)
-        command = ["certificate", "import", path, "--token", "web", "--pin-file", path.parent / "pin"]
+        pin = self.file("pin", USER_PIN)
+        command = ["certificate", "import", path, "--token", "web", "--pin-file", pin]
         config = self.cluster.config(self.owner)
         wait_until(
             lambda: "expired at" in self.cluster.keymoot(*command, config=config).stderr,
@@ -156,8 +158,15 @@ class Certificates(Steps, ClusterTest):
         self.assert_finds(second)
 
         self.cli("key rotate www")
-        self.assertIn("version 3 has no certificate", self.cli("key promote www"))
+        warning = self.cli("key promote www")
         self.assert_finds()
+
+        # certify() and store() run the commands that the warning advises.
+        self.assertEqual(advised(warning, "key csr"), ["key", "csr"])
+        self.assertEqual(advised(warning, "certificate import"), ["certificate", "import"])
+        third = self.certify()
+        self.store(third)
+        self.assert_finds(third)
 
     def test_destruction_and_restores(self):
         first = self.start()

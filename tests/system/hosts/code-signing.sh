@@ -11,7 +11,7 @@ signing_prepare() {
     local new_ca=(openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc)
 
     (umask 077 && echo "$PIN" >pin)
-    snip java.cfg >java.cfg
+    snip java.cfg >"$signing/java.cfg"
     python3 -m zipfile -c plain.jar java.cfg
     signing_blank_pdf >plain.pdf
     "${new_ca[@]}" -subj /CN=root -keyout root.key -out root.crt 2>/dev/null

@@ -142,10 +142,11 @@ site_prepare() {
 # site_version_signs NUMBER: uses that version of the key by its CKA_ID.
 site_version_signs() {
     local key
-    key=$(as_officer key uri --token shared --label "$site_key" --version "$1")
+    key=$(as_officer key uri --token shared --label "$site_key" --version "$1" \
+        --pin-source "$scratch/etc/pin")
 
-    with_provider "$scratch/etc" openssl req -new -subj /CN=localhost -out /dev/null \
-        -key "$key" 2>"$scratch/step"
+    with_guide "$scratch/etc" openssl dgst -sha256 -sign "$key" -out /dev/null "$data" \
+        2>"$scratch/step"
 }
 
 site_retire() {
