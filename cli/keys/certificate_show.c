@@ -18,9 +18,9 @@
 /* clang-format on */
 
 static const struct cli_column properties[] = {
-    {"Subject", "subject"},      {"Issuer", "issuer"},         {"Expires", "expires"},
-    {"Status", "status"},        {"Valid from", "valid_from"}, {"Names", "names"},
-    {"Serial number", "serial"}, {"SHA-256", "sha256"},        {0},
+    {"Subject", "subject"}, {"Issuer", "issuer"},         {"Expires", "expires"},
+    {"Status", "status"},   {"Valid from", "valid_from"}, {"Names", "names"},
+    {"Serial", "serial"},   {"SHA-256", "sha256"},        {0},
 };
 
 static const struct cli_column list_columns[] = {

@@ -11,6 +11,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* One row, which is printed as "HEADING: value" lines. */
 static const struct cli_column properties[] = {
@@ -200,6 +201,11 @@ void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool
 
 void key_print_properties(const struct cli_column *columns, const json_t *row)
 {
+    int width = 0;
+
+    for (const struct cli_column *property = columns; property->heading; property++)
+        width = MAX(width, (int)strlen(property->heading) + 2);
+
     for (const struct cli_column *property = columns; property->heading; property++) {
         const json_t *value = json_object_get(row, property->json_name);
         const char *text = json_string_value(value);
@@ -209,7 +215,8 @@ void key_print_properties(const struct cli_column *columns, const json_t *row)
         if (!text && strcmp(property->json_name, "last_use") == 0)
             text = "none recorded";
         if (text)
-            printf("%s:%*s%s\n", property->heading, 16 - (int)strlen(property->heading), "", text);
+            printf("%s:%*s%s\n", property->heading, width - (int)strlen(property->heading), "",
+                   text);
     }
 }
 
