@@ -65,7 +65,7 @@ struct new_key_options {
     {"readable", KM_OPT_FLAG, &(options)->is_readable, NULL, \
      .help = "let applications read the value of this secret key"}, \
     {"extractable", KM_OPT_FLAG, &(options)->is_extractable, NULL, \
-     .help = "let the key be wrapped, as by `keymoot key export`"}, \
+     .help = "let the key be exported in wrapped form"}, \
     {"id", KM_OPT_TEXT, &(options)->id, "HEX", .help = "the key's CKA_ID (default: random)"}
 /* clang-format on */
 

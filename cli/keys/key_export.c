@@ -164,7 +164,8 @@ static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *versi
     /* The servers wrap a readable key under any public key, also one that a client has planted. */
     if (!km_attr_bool(wrapping->object->attrs, wrapping->object->n_attrs, CKA_TRUSTED, false))
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "key '%s' is not trusted; add the recipient with `keymoot key trust`",
+                              "key '%s' is not trusted; add the recipient under a new label with "
+                              "`keymoot key trust`",
                               wrapping->label);
 
     body.key = &key;

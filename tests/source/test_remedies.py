@@ -103,11 +103,11 @@ def test_documents_show_only_options_that_the_help_shows():
 
 def test_commands_take_their_object_as_the_first_argument():
     for group, placeholder in [
-        ("key (?!import).*|token (?!list).*|hsm adopt", "LABEL"),
+        ("key (?!import|trust).*|token (?!list).*|hsm adopt", "LABEL"),
         ("secret (?!list).*", "NAME"),
         ("cluster (invite|remove|move|promote|demote|transfer-leader)|drill .*-server", "SERVER"),
         ("identity (list|revoke)|pki (issue|request)|policy explain", "ROLE/NAME"),
-        ("backup (share|verify)|restore|drill restore|key import", "FILE"),
+        ("backup (share|verify)|restore|drill restore|key (import|trust)", "FILE"),
     ]:
         for command in filter(re.compile(group).fullmatch, COMMANDS):
             assert re.match(rf"Usage: keymoot {command} \[?{placeholder}", synopsis_of(command))

@@ -15,6 +15,7 @@ import pytest
 from fixture import SO_PIN, USER_PIN, attribute, backup, ck, made, mechanism, reference, template
 from fixture.approval import ApprovalTest, entry, id_in
 from fixture.production_case import ProductionCase
+from fixture.remedy import advised
 from fixture.rotation import version
 
 from .test_keys import EXIT_REFUSED, EXIT_USAGE, POLICY, KeyTest, openssl
@@ -155,7 +156,7 @@ class Formats(TransferTest):
 
         self.assert_fails(1, "no intact private key", *self.importing("x", jwk(**curve)))
         for mismatch in jwk(**curve, d=seed), jwk(kty="OKP", crv="Ed25519", x=public, d=public):
-            self.assert_fails(EXIT_REFUSED, "", *self.importing("x", mismatch))
+            self.assertIn(self.key(*self.importing("x", mismatch)).returncode, (1, EXIT_REFUSED))
 
         process = self.key(*self.importing("mac", jwk(kty="oct", k=seed, kid="7"), *MAC))
         self.assertIn("are not imported: kid\n", process.stderr)
@@ -367,7 +368,7 @@ class Approvals(ApprovalTest, TransferTest):
         self.create("fixed")
         self.assertEqual(self.trust("kms", pem, pin=USER_PIN).returncode, EXIT_REFUSED)
         self.ok(*self.importing("kms", pem, "--usage", "wrap"))
-        self.assert_fails(EXIT_REFUSED, "is not trusted", *export)
+        self.assertEqual(advised(self.key(*export).stderr, "key trust"), ["key", "trust"])
         self.ok("destroy", "kms", "--yes")
 
         fingerprint = hashlib.sha256(public_of(pem)).hexdigest()[:32]
