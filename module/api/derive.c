@@ -8,6 +8,7 @@
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
+#include "module/core/new_template.h"
 #include "common/wire/message.h"
 
 #define KEYS_MAX 16
@@ -39,16 +40,23 @@ static bool needs_other(const struct derivation *d)
     return d->mech->param == KM_MP_HANDLE || other_handle(d) != CK_INVALID_HANDLE;
 }
 
+static bool is_zero_length(const Kmw__Attr *attr)
+{
+    return attr->type == CKA_VALUE_LEN && km_attr_get_u64(attr->value.data) == 0;
+}
+
 static CK_RV add_key(struct derivation *d, const CK_ATTRIBUTE *template, CK_ULONG n,
                      CK_OBJECT_HANDLE *handle)
 {
-    CK_RV rv = CKR_OK;
-
     KM_REQUIRE(template || n == 0, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(handle, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(d->n < KEYS_MAX, CKR_MECHANISM_PARAM_INVALID);
-    rv = km_template_from_ck(template, n, &d->templates[d->n], NULL);
-    KM_TRY(rv);
+    KM_TRY(km_new_template_read(template, n, &d->templates[d->n]));
+
+    /* In SoftHSMv2, a length of 0 asks for the whole shared secret. */
+    if (d->mech->param == KM_MP_ECDH)
+        km_template_remove_if(d->templates[d->n], is_zero_length);
+
     d->handles[d->n++] = handle;
     return CKR_OK;
 }

@@ -8,6 +8,7 @@
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
+#include "module/core/new_template.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
 
@@ -121,7 +122,7 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     if (rv == CKR_OK && !phKey)
         rv = CKR_ARGUMENTS_BAD;
     if (rv == CKR_OK)
-        rv = km_template_from_ck(pTemplate, ulAttributeCount, &template, NULL);
+        rv = km_new_template_read(pTemplate, ulAttributeCount, &template);
     if (rv == CKR_OK)
         rv = km_key_creation_check_destination(session, template, &is_on_token);
     if (rv == CKR_OK)
@@ -155,7 +156,7 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     rv = km_input_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE,
                            &kem_key);
     if (rv == CKR_OK)
-        rv = km_template_from_ck(pTemplate, ulAttributeCount, &op.template_, NULL);
+        rv = km_new_template_read(pTemplate, ulAttributeCount, &op.template_);
     if (rv == CKR_OK)
         rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
     if (rv == CKR_OK) {

@@ -100,12 +100,12 @@ static bool is_placeholder(const Kmw__Attr *attr)
            (attr->type == CKA_PUBLIC_KEY_INFO && attr->value.len == 0);
 }
 
-static void remove_placeholders(Kmw__Template *template)
+void km_template_remove_if(Kmw__Template *template, bool (*matches)(const Kmw__Attr *attr))
 {
     size_t n = 0;
 
     for (size_t i = 0; i < template->n_attrs; i++) {
-        if (is_placeholder(template->attrs[i]))
+        if (matches(template->attrs[i]))
             kmw__attr__free_unpacked(template->attrs[i], NULL);
         else
             template->attrs[n++] = template->attrs[i];
@@ -126,7 +126,7 @@ CK_RV km_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **re
 CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
 {
     KM_TRY(km_template_read(attrs, n, ret));
-    remove_placeholders(*ret);
+    km_template_remove_if(*ret, is_placeholder);
 
     for (size_t i = 0; i < (*ret)->n_attrs; i++)
         if ((*ret)->attrs[i]->type == CKA_EC_PARAMS)

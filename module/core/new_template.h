@@ -15,6 +15,9 @@ CK_RV km_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **re
  * X25519 or X448 key of type CKK_EC_EDWARDS becomes CKK_EC_MONTGOMERY. */
 CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret);
 
+/* Removes and frees the matching attributes of a template from km_template_read. */
+void km_template_remove_if(Kmw__Template *template, bool (*matches)(const Kmw__Attr *attr));
+
 /* Logs why the module itself refuses a template, if `error` has a reason. */
 void km_template_log(const struct km_error *error);
 

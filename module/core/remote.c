@@ -82,6 +82,14 @@ Kmw__Key km_remote_key(const struct km_cached_object *cached)
 
 /* --- one request --- */
 
+/* True if the only parameter of the request's mechanism is a peer's public key. */
+static bool is_plain_ecdh(const Kmw__Request *request)
+{
+    return request->op_case == KMW__REQUEST__OP_KEY_DERIVE &&
+           request->key_derive->mechanism->public_data.len > 0 &&
+           request->key_derive->mechanism->kdf == CKD_NULL;
+}
+
 /* Chooses the log level for a server's error. It is a warning unless it is routine in PKCS#11 and
  * the return value explains it. */
 static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__Request *request)
@@ -104,6 +112,8 @@ static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__
     case CKR_ENCRYPTED_DATA_LEN_RANGE:
     case CKR_AEAD_DECRYPT_FAILED:
         return KM_LOG_INFO;
+    case CKR_MECHANISM_PARAM_INVALID:
+        return is_plain_ecdh(request) ? KM_LOG_INFO : KM_LOG_WARN;
     default:
         return KM_LOG_WARN;
     }

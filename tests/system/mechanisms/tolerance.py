@@ -51,6 +51,14 @@ def digest_key(s, template):
     s.call("DigestKey", s.create(template))
 
 
+def derive(s, template):
+    public, private = s.generate_pair("EC_KEY_PAIR_GEN", P256, {"DERIVE": True})
+    point = s.read(public, "EC_POINT")
+    how = mechanism("ECDH1_DERIVE", (ck.CKD_NULL, 0, None, len(point), point))
+    kind = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_GENERIC_SECRET}
+    return s.new_object("DeriveKey", how, private, kind | template)
+
+
 def log_out_twice(s):
     s.call("Logout")
     s.call("Logout")
@@ -83,6 +91,8 @@ TOLERATED = {
     "foreign uses": lambda s: s.generate_pair(
         "EC_KEY_PAIR_GEN", P256 | {"ENCRYPT": True}, {"DECRYPT": True, "UNWRAP": True}
     ),
+    "derived placeholder": lambda s: derive(s, {"TRUSTED": False}),
+    "derived length 0": lambda s: derive(s, {"VALUE_LEN": 0}),
     "placeholders": lambda s: s.generate_pair(
         "EC_KEY_PAIR_GEN", P256 | {"TRUSTED": False}, {"PUBLIC_KEY_INFO": b""}
     ),
@@ -102,6 +112,8 @@ REFUSED = [
     ("turned on", "CKA_WRAP", lambda s: s.set(RSA_PUBLIC, {"WRAP": True})),
     ("invalid keys", "17 bytes", lambda s: s.create(AES | {"VALUE": bytes(17)})),
     ("512 bytes", "512", lambda s: s.create(HMAC | {"VALUE": bytes(513)})),
+    ("empty secret", "0 bytes", lambda s: s.create(HMAC | {"VALUE": b""})),
+    ("8192", "8192", lambda s: s.create(RSA_PUBLIC | {"MODULUS": b"\xc5" * 2048})),
     ("wrong size", "CKA_CLASS", lambda s: s.find({"CLASS": bytes(4)})),
     ("twice", "CKA_LABEL", lambda s: s.create_with_labels(b"a", b"b")),
     ("64 KiB", "CKA_VALUE", lambda s: s.create(DATA | {"VALUE": bytes(65537)})),
