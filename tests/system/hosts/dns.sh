@@ -42,13 +42,13 @@ dns_trust() {
 
     read -r flags protocol algorithm key < <(dig @127.0.0.1 -p $dns_port +short "$1" DNSKEY) &&
         echo "trust-anchors { $1 static-key $flags $protocol $algorithm \"$key\"; };" \
-            >"$dns/$1.anchor" && dns_validates "$1" ns
+            >"$dns/$1.anchor" && dns_validates "$1" ns 192.0.2.1
 }
 
-# dns_validates ZONE HOST
+# dns_validates ZONE HOST ANSWER
 dns_validates() {
     delv @127.0.0.1 -p $dns_port +tcp -a "$dns/$1.anchor" +root="$1" "$2.$1" A 2>&1 |
-        tee /dev/stderr | grep 'fully validated'
+        tee /dev/stderr | grep -z 'fully validated' | grep -aF "$3"
 }
 
 # dns_survives FUNCTION: repeats the function for each zone while the leader is killed.
@@ -67,7 +67,7 @@ powerdns_denies_a_new_name() {
     local host=h$SRANDOM
 
     prints NXDOMAIN dig @127.0.0.1 -p $dns_port +dnssec +timeout=60 +tries=1 "$host.$1" &&
-        wait_until dns_validates "$1" "$host"
+        wait_until dns_validates "$1" "$host" NXDOMAIN
 }
 
 powerdns_loses_no_query() {
@@ -75,6 +75,7 @@ powerdns_loses_no_query() {
 
     dns_prepare
     mkdir -p "$dns/pkcs11/modules"
+    echo 'user-config: only' >"$dns/pkcs11/pkcs11.conf" # omits the machine's other modules
     snip keymoot.module MODULE="$dns/module.so" >"$dns/pkcs11/modules/keymoot.module"
     printf '%s\n' launch=bind "bind-config=$dns/zones" "bind-dnssec-db=$dns/keys.db" \
         local-address=127.0.0.1 "local-port=$dns_port" "socket-dir=$dns" security-poll-suffix= \
@@ -94,12 +95,12 @@ powerdns_loses_no_query() {
     dns_survives powerdns_denies_a_new_name
 }
 
-# BIND signs a record before it confirms the update.
+# BIND confirms the update first, and denies the name until it has signed the record.
 bind_signs_a_new_name() {
     local host=h$SRANDOM
 
     printf '%s\n' "server 127.0.0.1 $dns_port" "zone $1" "add $host.$1 60 A 192.0.2.2" send |
-        nsupdate -v && wait_until dns_validates "$1" "$host"
+        nsupdate -v && wait_until dns_validates "$1" "$host" 192.0.2.2
 }
 
 bind_loses_no_update() {
@@ -124,7 +125,7 @@ controls { };
 END
         snip named.conf ZONE=ec.test ALGORITHM=ecdsa256
         snip named.conf ZONE=rsa.test ALGORITHM=rsasha256 | sed 's/"keymoot"/"second"/'
-    } | sed '/^dnssec-policy/a inline-signing no;' >"$dns/named.conf"
+    } >"$dns/named.conf"
 
     # Debian's AppArmor profile for /usr/sbin/named does not allow the test's directory.
     cp /usr/sbin/named "$dns"
@@ -134,4 +135,19 @@ END
     dns_survives bind_signs_a_new_name
 }
 
-tests_dns=(powerdns_loses_no_query bind_loses_no_update)
+bind_waits_for_the_cluster() {
+    local command server waiter
+
+    command=$(snip named-wait.conf | sed -n 's/^ExecStartPre=//p')
+    for server in a b c; do cluster_kill "$scratch/c" $server KILL; done
+    PATH=$bin:$PATH KEYMOOT_CONF=$scratch/c/client.conf timeout 300 sh -c "$command" \
+        >"$scratch/wait.log" 2>&1 &
+    waiter=$!
+    wait_until grep error "$scratch/wait.log"
+
+    for server in a b c; do cluster_start "$scratch/c" $server; done
+    cluster_wait "$scratch/c"
+    wait $waiter || fail "the wait did not end: $(cat "$scratch/wait.log")"
+}
+
+tests_dns=(powerdns_loses_no_query bind_loses_no_update bind_waits_for_the_cluster)
