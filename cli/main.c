@@ -15,6 +15,7 @@
 #include <locale.h>
 #include <openssl/crypto.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <unistd.h>
 
 #define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
@@ -40,6 +41,17 @@ static enum cli_exit print_help(int n, char **words)
     return cli_run_command(command, 3, help);
 }
 
+static enum cli_exit run_command(const struct cli_command *command, int n, char **words)
+{
+    /* OpenSSL calls mlock. A client command may run under an application's system call filter,
+     * which can end the process for that. */
+    bool may_lock = !(command->flags & CLI_TAKES_PIN) || prctl(PR_GET_SECCOMP) <= 0;
+
+    if (may_lock && CRYPTO_secure_malloc_init(SECURE_HEAP, 32) == 0)
+        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+    return cli_run_command(command, n, words);
+}
+
 /* `words` are the `n` arguments after the program's name. */
 static enum cli_exit run(int n, char **words)
 {
@@ -60,7 +72,7 @@ static enum cli_exit run(int n, char **words)
 
     const struct cli_command *command = cli_find_command(n, words);
     if (command)
-        return cli_run_command(command, n, words);
+        return run_command(command, n, words);
     if (n > 1 && is_help(words[1]))
         return print_help(1, words);
     if (n > 1 || !cli_has_subcommands(words[0]))
@@ -81,10 +93,8 @@ int main(int argc, char **argv)
     km_terminal_open();
     if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
         return CLI_FAILED;
-    if (OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1 ||
-        CRYPTO_secure_malloc_init(SECURE_HEAP, 32) == 0)
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "cannot initialize OpenSSL; check the locked memory limit (ulimit -l)");
+    if (OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize OpenSSL; check its installation");
 
     pin_init();
     cli_exit(run(argc - 1, argv + 1));

@@ -173,9 +173,8 @@ static void list_options(const struct km_option *own, struct km_option ret[KM_OP
 
     /* The object of a command comes first, unless it has to follow "--". */
     const struct km_option *object = own ? km_options_operand(own) : NULL;
-    if (object && object->placeholder[0] == '-')
-        object = NULL;
-    if (object)
+    bool is_object_last = object && object->placeholder[0] == '-';
+    if (object && !is_object_last)
         ret[n++] = *object;
 
     for (; own && own->target; own++) {
@@ -195,7 +194,12 @@ static void list_options(const struct km_option *own, struct km_option ret[KM_OP
 
     assert(n < KM_OPTIONS_MAX);
     if (!(cli_invocation.command->flags & CLI_PRINTS_DATA) && !has_option(ret, "json"))
-        ret[n] = (struct km_option)KM_JSON_OPTION(&cli_options.is_json);
+        ret[n++] = (struct km_option)KM_JSON_OPTION(&cli_options.is_json);
+
+    if (is_object_last) {
+        assert(n < KM_OPTIONS_MAX);
+        ret[n] = *object;
+    }
 }
 
 static bool is_standard_output(const char *path)

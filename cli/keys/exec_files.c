@@ -91,7 +91,7 @@ bool exec_files_use_directory(const char *parent)
 
     if (statfs(parent, &mount) != 0 || !km_path_absolute(parent, absolute))
         return KM_LOG_FAILURE(false, "cannot use %s: %s; check --dir", parent, strerror(errno));
-    if (mount.f_type != TMPFS_MAGIC)
+    if (mount.f_type != TMPFS_MAGIC && mount.f_type != RAMFS_MAGIC)
         return KM_LOG_FAILURE(false, "%s is not in memory; give --dir a tmpfs, such as /dev/shm",
                               parent);
 
@@ -111,7 +111,10 @@ bool exec_files_use_directory(const char *parent)
     if (directory_fd < 0)
         return KM_LOG_FAILURE(false, "cannot create %s: %s; check --dir", directory,
                               strerror(errno));
-    if (start_cleaner())
+
+    /* Process 1 would adopt the cleaner and might wait for it. Its exit kills the cleaner anyway.
+     */
+    if (getpid() == 1 || start_cleaner())
         return true;
 
     rmdir(directory);
@@ -142,8 +145,9 @@ char *exec_file_publish(int fd, const char *name, uid_t uid)
     /* The mode satisfies programs that refuse a key file which others could read. A service's
      * system call filter may forbid fchown, so call it only if necessary. */
     if (fchmod(fd, S_IRUSR) != 0 || (uid != (uid_t)-1 && fchown(fd, uid, (gid_t)-1) != 0))
-        return KM_LOG_FAILURE(NULL, "cannot set the owner of the file for %s: %s; run as root",
-                              name, strerror(errno));
+        return KM_LOG_FAILURE(
+            NULL, "cannot set the owner of the file for %s: %s; run as root with CAP_CHOWN", name,
+            strerror(errno));
 
     if (directory) {
         cli_check_allocation(asprintf(&path, "%s/%s", directory, name) > 0);
