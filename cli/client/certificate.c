@@ -7,6 +7,7 @@
 
 #include "cli/client/key_request.h"
 #include "cli/client/key_template.h"
+#include "cli/core/pin.h"
 #include "common/crypto/cert.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
@@ -193,6 +194,9 @@ static enum cli_exit decode_file(const char *name, const uint8_t *data, long len
 
 enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret)
 {
+    if (!pin_reserve_for_data(path))
+        return CLI_USAGE;
+
     bool is_stdin = strcmp(path, "-") == 0;
     const char *name = is_stdin ? "standard input" : path;
     uint8_t *data = cli_calloc(CLI_PEM_FILE_MAX + 1, 1);

@@ -4,6 +4,7 @@
  */
 #include "cli/client/login.h"
 
+#include "cli/core/pin.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 
@@ -33,6 +34,7 @@ static enum cli_exit read_identity(struct km_identity *ret)
 /* Prints who the caller is. JSON also gets `servers`, unless that is NULL. */
 static void print_caller(const struct km_identity *self, json_t *servers)
 {
+    const char *pin_file = login_pin_file(cli_options.pin_file);
     char expiry[CLI_TIME_SIZE];
     const struct {
         const char *heading;
@@ -45,7 +47,7 @@ static void print_caller(const struct km_identity *self, json_t *servers)
         {"Context:", "context", cli_options.context},
         {"Config:", "config", cluster_find_config(cli_options.config)},
         {"Token:", "token", cli_options.token},
-        {"PIN file:", "pin_file", login_pin_file(cli_options.pin_file)},
+        {"PIN file:", "pin_file", pin_file ? pin_source_name(pin_file) : NULL},
     };
     json_t *object = cli_options.is_json ? json_pack("{s:O*}", "servers", servers) : NULL;
 

@@ -14,6 +14,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <openssl/rand.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,6 +23,10 @@
 
 #define RANDOM_LEN (PIN_PORTABLE_LEN_MAX / 2) /* bytes; each becomes two hexadecimal digits */
 #define SOURCE_MAX 1024                       /* bytes */
+#define DESCRIPTORS_MAX 1024
+#define SHARED_INPUT "%s cannot supply both the data and a PIN or passphrase; name a file for one"
+
+enum use { FOR_CREDENTIAL = 1, FOR_DATA = 2 };
 
 /* unsetenv removes only the pointers to these strings. */
 static char **initial_environment;
@@ -75,6 +80,46 @@ int pin_descriptor(const char *source)
     return *end == '\0' && fcntl(fd, F_GETFD) == 0 ? fd : -1;
 }
 
+/* Returns false if `path` names an inherited descriptor that also has the other use. */
+static bool reserve(const char *path, enum use use)
+{
+    static _Atomic unsigned uses[DESCRIPTORS_MAX];
+    int fd = pin_descriptor(path);
+
+    if (fd < 0 || fd >= DESCRIPTORS_MAX)
+        return true;
+
+    uses[fd] |= use;
+    return uses[fd] == use;
+}
+
+bool pin_reserve_for_data(const char *path)
+{
+    if (!path || strcmp(path, "-") == 0)
+        path = "/dev/stdin";
+    if (!reserve(path, FOR_DATA))
+        return KM_LOG_FAILURE(false, SHARED_INPUT, path);
+    return true;
+}
+
+const char *pin_source_name(const char *source)
+{
+    const char *variable = skip_prefix(source, "env:");
+
+    if (variable)
+        return pin_get_variable(variable) ? source : "the variable named after env:";
+    if (fnmatch("*[.-]pin", source, 0) == 0)
+        return source;
+
+    /* A PIN in base64 can begin with a slash, but not with an existing directory. */
+    char directory[PATH_MAX];
+    int len = (int)strspn(source, "/");
+
+    len += (int)strcspn(source + len, "/");
+    snprintf(directory, sizeof(directory), "%.*s", len, source);
+    return access(directory, F_OK) == 0 ? source : "the named file";
+}
+
 void pin_hide(const char *source)
 {
     const char *variable = skip_prefix(source, "env:");
@@ -93,8 +138,14 @@ static void read_variable(const char *name, struct km_secret *text)
         memcpy(text->data, value, text->len);
 }
 
-static enum km_err read_path(const char *path, struct km_secret *text, struct km_error *error)
+static enum km_err read_path(const char *name, const char *path, struct km_secret *text,
+                             struct km_error *error)
 {
+    if (strcmp(path, "-") == 0)
+        return km_fail(error, KM_ERR_CONF, "cannot read the %s from '-'; use /dev/stdin", name);
+    if (!reserve(path, FOR_CREDENTIAL))
+        return km_fail(error, KM_ERR_CONF, SHARED_INPUT, path);
+
     enum km_err err = KM_OK;
     int inherited = pin_descriptor(path);
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
@@ -102,8 +153,12 @@ static enum km_err read_path(const char *path, struct km_secret *text, struct km
     /* A socket or another user's pipe cannot be opened again. */
     if (fd < 0 && inherited >= 0)
         fd = fcntl(inherited, F_DUPFD_CLOEXEC, 0);
-    if (fd < 0)
-        return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
+    if (fd < 0) {
+        const char *cause = strerror(errno);
+
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s; give the path of a file with the %s",
+                       pin_source_name(path), cause, name);
+    }
 
     if (inherited < 0 && km_file_is_exposed(path))
         km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, path);
@@ -145,15 +200,15 @@ enum km_err pin_read(const char *name, const char *source, struct km_secret *ret
     if (variable)
         read_variable(variable, &text);
     else
-        err = read_path(source, &text, error);
+        err = read_path(name, source, &text, error);
     pin_hide(source);
 
     /* A shell's $(...) leaves the CR of a CRLF. */
     remove_final(&text, '\n');
     remove_final(&text, '\r');
     if (!err && (text.len == 0 || text.len > SOURCE_MAX))
-        err = km_fail(error, KM_ERR_CONF, "%s is %s; it must contain only the %s", source,
-                      text.len == 0 ? "empty" : "too long", name);
+        err = km_fail(error, KM_ERR_CONF, "%s is %s; it must contain only the %s",
+                      pin_source_name(source), text.len == 0 ? "empty" : "too long", name);
     if (!err)
         *ret = km_secret_take(&text);
 
@@ -213,8 +268,9 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
 
     if (!km_file_exists(path)) {
         if (!generates)
-            return km_fail(error, KM_ERR_IO, "%s does not exist; add --generate to create it",
-                           path);
+            return km_fail(error, KM_ERR_IO,
+                           "%s does not exist; add --generate to create it with a random %s",
+                           pin_source_name(path), name);
 
         enum km_err err = generate(path, error);
         if (err)

@@ -29,6 +29,14 @@ const char *pin_get_variable(const char *name);
 /* Returns the inherited descriptor that a source such as /dev/fd/3 names, or -1. */
 int pin_descriptor(const char *source);
 
+/* Announces that the command reads data from `path`; NULL and "-" are standard input. One inherited
+ * descriptor cannot supply both data and a credential, so the later of this call and pin_read
+ * fails. Returns false after logging that. */
+bool pin_reserve_for_data(const char *path) KM_CHECKED;
+
+/* Returns `source` for a message, or a description if it may be a PIN that was given by mistake. */
+const char *pin_source_name(const char *source);
+
 /* Keeps other programs from inheriting the variable that `source` names, if any. */
 void pin_hide(const char *source);
 

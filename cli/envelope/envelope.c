@@ -7,6 +7,7 @@
 #include "cli/envelope/key.h"
 
 #include "cli/client/context.h"
+#include "cli/core/pin.h"
 #include "common/util/log.h"
 
 struct arguments {
@@ -22,6 +23,9 @@ typedef enum cli_exit (*convert_fn)(const struct arguments *arguments, struct en
 
 static enum cli_exit run(const char *verb, convert_fn convert, const struct arguments *arguments)
 {
+    if (!pin_reserve_for_data(arguments->io.input))
+        return CLI_USAGE;
+
     struct km_error error = {0};
     struct envelope_io io;
     enum cli_exit code = envelope_io_open(&io, &arguments->io);

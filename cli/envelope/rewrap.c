@@ -8,6 +8,7 @@
 #include "cli/envelope/io.h"
 #include "cli/envelope/key.h"
 
+#include "cli/core/pin.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -359,6 +360,10 @@ static enum cli_exit run(struct rewrap *rewrap, const struct km_option_list *pat
         .writes_ciphertext = true,
     };
     struct envelope_io io = {0};
+
+    if (paths->n == 0 && !pin_reserve_for_data(NULL))
+        return CLI_USAGE;
+
     enum cli_exit code = paths->n == 0 ? envelope_io_open(&io, &pipe_options) : CLI_OK;
 
     if (code == CLI_OK)

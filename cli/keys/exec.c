@@ -28,7 +28,8 @@
 
 #define VARIABLE_CHARACTERS "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_"
 #define TEMPLATE_MAX (1024 * 1024)
-#define TEMPLATE_KEYWORD "secret "
+#define TEMPLATE_KEYWORD "secret"
+#define BLANKS " \t"
 #define NO_ID ((id_t) - 1)
 
 enum binding_kind { AS_FILE, AS_VALUE, AS_TEMPLATE, N_KINDS };
@@ -97,6 +98,8 @@ static bool read_template(struct binding *binding)
     uint8_t *text = NULL;
     size_t len = 0;
 
+    if (!pin_reserve_for_data(binding->argument))
+        return false;
     if (km_file_read(binding->argument, TEMPLATE_MAX, &text, &len, &error) != KM_OK)
         return KM_LOG_FAILURE(false, "%s; check --template", error.reason);
 
@@ -216,8 +219,9 @@ static bool switch_user(const struct job *job)
 
     int result = has_own_groups ? initgroups(user->pw_name, gid) : setgroups(0, NULL);
     if (result != 0 || setgid(gid) != 0 || setuid(job->uid) != 0)
-        return KM_LOG_FAILURE(false, "cannot switch to user %s: %s; run as root", job->user,
-                              strerror(errno));
+        return KM_LOG_FAILURE(
+            false, "cannot switch to user %s: %s; run as root with CAP_SETUID and CAP_SETGID",
+            job->user, strerror(errno));
 
     /* setuid drops only root's capabilities. This fails if the kernel has no ambient ones. */
     (void)prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL, 0L, 0L, 0L);
@@ -292,11 +296,14 @@ static bool write_secret(struct job *job, const char *reference, int fd)
 static char *find_placeholder(char *text, char **ret_reference)
 {
     for (char *at = strstr(text, "{{"); at; at = strstr(at + 1, "{{")) {
-        char *word = at + 2 + strspn(at + 2, " ");
+        char *word = at + 2 + strspn(at + 2, BLANKS);
 
-        if (strncmp(word, TEMPLATE_KEYWORD, strlen(TEMPLATE_KEYWORD)) == 0) {
-            word += strlen(TEMPLATE_KEYWORD);
-            *ret_reference = word + strspn(word, " ");
+        if (strncmp(word, TEMPLATE_KEYWORD, strlen(TEMPLATE_KEYWORD)) != 0)
+            continue;
+
+        word += strlen(TEMPLATE_KEYWORD);
+        if (strspn(word, BLANKS) > 0) {
+            *ret_reference = word + strspn(word, BLANKS);
             return at;
         }
     }
@@ -322,8 +329,12 @@ static bool write_template(struct job *job, struct binding *binding, int fd)
             return false;
 
         rest = end + 2;
-        while (end > reference && end[-1] == ' ')
+        while (end > reference && strchr(BLANKS, end[-1]))
             end--;
+        if (end - reference >= 2 && reference[0] == '"' && end[-1] == '"') {
+            reference++;
+            end--;
+        }
         *end = '\0';
         has_all &= write_secret(job, reference, fd);
     }

@@ -50,6 +50,8 @@ static enum cli_exit read_to_end(int fd, const char *name, struct km_secret *ret
 
 enum cli_exit key_file_read(const char *path, struct km_secret *ret)
 {
+    if (!pin_reserve_for_data(path))
+        return CLI_USAGE;
     if (is_stdin(path) && isatty(STDIN_FILENO))
         return KM_LOG_FAILURE(CLI_USAGE, "name a file, or pipe the key to standard input");
     if (is_stdin(path))

@@ -4,6 +4,7 @@
  * algorithms need all of it in one request, or --prehash. The size of the input never selects that
  * option, because a signature of 64 bytes would then also be valid for a large file. Main thread.
  */
+#include "cli/core/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/pki/identity.h"
 #include "cli/signing/jwt.h"
@@ -57,6 +58,8 @@ static enum cli_exit copy_input(struct envelope_io *io, BIO *sink, const char *r
     uint8_t chunk[CHUNK_LEN];
     ssize_t len = CHUNK_LEN;
 
+    if (!pin_reserve_for_data(io->options->input))
+        return CLI_USAGE;
     if (!io->options->is_quiet && !isatty(io->input_fd))
         progress_start(&io->progress, "reading", io->input_fd);
 

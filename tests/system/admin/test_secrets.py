@@ -59,6 +59,19 @@ print(json.dumps({
 }))
 """
 
+# Runs its arguments under a filter that ends the process at a call of mlock.
+FORBID_MLOCK = """
+import ctypes, os, sys
+ALLOW, KILL = 0x7FFF0000, 0x80000000
+seccomp = ctypes.CDLL("libseccomp.so.2")
+seccomp.seccomp_init.restype = ctypes.c_void_p
+rules = ctypes.c_void_p(seccomp.seccomp_init(ALLOW))
+for name in (b"mlock", b"mlock2", b"munlock"):
+    assert seccomp.seccomp_rule_add(rules, KILL, seccomp.seccomp_syscall_resolve_name(name), 0) == 0
+assert seccomp.seccomp_load(rules) == 0
+os.execvp(sys.argv[1], sys.argv[1:])
+"""
+
 # Runs "$@" as an unknown user, with credentials in the layout of a Kubernetes volume.
 POD = r"""
 set -e
@@ -355,13 +368,17 @@ class Exec(SecretCommandTest):
         signals = ["grep", "-E", "Sig(Ign|Blk)", "/proc/self/status"]
         self.assertEqual(self.output(execute(*signals)), self.output(self.run_program(signals)))
 
+        filtered = [sys.executable, "-c", FORBID_MLOCK, "keymoot", "exec", "--secret", "A=a"]
+        self.assertEqual(self.output(self.run_program([*filtered, "cat", "{A}"])), b"x")
+        self.assertIn(b"[ARGUMENT]...\n\n", self.output(self.execute("--help")))
+
     def test_fields_templates_and_values(self):
         self.start()
         fields = b'{"user": "{{secret a#b#}}", "port": 5432, "none": "", "zero": "\\u0000"}'
         self.assert_ok(self.user.put_secret("db", fields, has_fields=True))
         self.assert_ok(self.user.put_secret("a#b", b"whole"))
         template = self.directory / "template"
-        template.write_text("{{{secret db#user}}:{{  secret  db#port }}} {{ .Other }} {{")
+        template.write_text('{{{secret db#user}}:{{  secret\t "db#port" }}} {{ .Other }} {{')
 
         options = ["--template", "T=template", "--secret", "P=db#port", "--env", "V=a#b#"]
         script = 'cat {T} "${P}"; echo " $V {V} [${E-unset}]"'
@@ -466,6 +483,25 @@ class Credentials(SecretCommandTest):
         agent.start()
         self.assertEqual(agent.status("POST", "db/data/a", {"data": {"a": 1}}, headers), 200)
 
+    def test_a_pin_is_neither_taken_as_data_nor_printed(self):
+        for command in ("create e --algorithm aes-256", "create s --algorithm ec-p256", "public s"):
+            self.output(self.shell(f"keymoot key {command} --pin-file /dev/stdin <shop.pin"))
+
+        for command in (
+            "keymoot secret put p <shop.pin",
+            "keymoot secret put p --in /dev/fd/0 <shop.pin",
+            "keymoot sign --key s <shop.pin",
+            "cat shop.pin | keymoot encrypt --key e",
+            "keymoot exec --template T=/dev/stdin cat {T} <shop.pin",
+        ):
+            process = self.shell(f"export KEYMOOT_PIN_FILE=/dev/stdin; ! {command}")
+            self.assert_fails(process, 0, "cannot supply both")
+
+        for source in (USER_PIN.decode(), f"env:{USER_PIN.decode()}"):
+            self.variables["KEYMOOT_PIN_FILE"] = source
+            output = self.output(self.shell("keymoot whoami; ! keymoot secret get a 2>&1"))
+            self.assertNotIn(USER_PIN, output)
+
     def test_files_that_are_open_to_every_user_cause_a_warning(self):
         self.output(self.shell("chmod 644 shop.pin pki/app.key"))
         process = self.secret("get", "a", "--pin-file", "shop.pin", "--config", "client.conf")
@@ -488,6 +524,15 @@ class Credentials(SecretCommandTest):
             process = self.run_program([*pod, "sh", "-ec", script, mode], USER_PIN)
             self.assertEqual(self.output(process), b"value")
             self.assertNotIn(b"every user", process.stderr)
+
+        # Process 1 has no child that it did not start.
+        script = """
+            mount -t tmpfs none pod
+            exec keymoot exec --pin-file shop.pin --dir pod --secret A=a -- \\
+                perl -e 'use POSIX; print waitpid(-1, WNOHANG)'
+        """
+        container = ["unshare", "--pid", "--fork", "--mount-proc", "sh", "-ec", script]
+        self.assertEqual(self.output(self.run_program(container)), b"-1")
 
 
 class Disclosure(SecretCommandTest):
