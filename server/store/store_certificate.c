@@ -38,24 +38,45 @@ static ProtobufCBinaryData attribute_of(ProtobufCBinaryData metadata, CK_ATTRIBU
 
 /* --- the key of a certificate --- */
 
+/* The names that a certificate shares with a key, from the worst match to the best. */
+enum match { MATCH_NONE, MATCH_LABEL, MATCH_ID, MATCH_BOTH };
+
+static enum match match_names(ProtobufCBinaryData certificate, ProtobufCBinaryData key)
+{
+    bool has_label =
+        km_bytes_equal(attribute_of(certificate, CKA_LABEL), attribute_of(key, CKA_LABEL));
+
+    if (km_bytes_equal(attribute_of(certificate, CKA_ID), attribute_of(key, CKA_ID)))
+        return has_label ? MATCH_BOTH : MATCH_ID;
+    return has_label ? MATCH_LABEL : MATCH_NONE;
+}
+
 static const struct km_object *find_copy(struct km_store *store, const uint8_t *token,
-                                         ProtobufCBinaryData certificate, CK_ATTRIBUTE_TYPE shared)
+                                         ProtobufCBinaryData certificate)
 {
     /* A certificate has CKA_PUBLIC_KEY_INFO as a public key does. */
     const struct km_fingerprint fingerprint =
         km_fingerprint_of(CKO_PUBLIC_KEY, certificate.data, certificate.len);
-    const ProtobufCBinaryData name = attribute_of(certificate, shared);
     struct km_copy_cursor cursor = {.skips_public_keys = true};
+    const struct km_object *best = NULL;
+    enum match best_match = MATCH_NONE;
 
-    for (size_t i = 0; i < COPIES_EXAMINED_MAX; i++) {
+    for (size_t i = 0; i < COPIES_EXAMINED_MAX && best_match != MATCH_BOTH; i++) {
         const struct km_object *key = km_store_next_copy(store, token, fingerprint, &cursor);
+        if (!key)
+            break;
 
-        if (!key || km_bytes_equal(attribute_of(km_object_record(key).metadata, shared), name))
-            return key;
-        km_object_unref(key);
+        enum match match = match_names(certificate, km_object_record(key).metadata);
+        if (match > best_match) {
+            km_object_unref(best);
+            best = key;
+            best_match = match;
+        } else {
+            km_object_unref(key);
+        }
     }
 
-    return NULL;
+    return best;
 }
 
 const struct km_object *km_store_certificate_key(struct km_store *store,
@@ -64,10 +85,8 @@ const struct km_object *km_store_certificate_key(struct km_store *store,
 {
     const uint8_t *named = km_cert_issuer_key(attribute_of(metadata, CKA_ID));
     const struct km_object *key =
-        named ? km_store_object(store, named) : find_copy(store, token, metadata, CKA_ID);
+        named ? km_store_object(store, named) : find_copy(store, token, metadata);
 
-    if (!key && !named)
-        key = find_copy(store, token, metadata, CKA_LABEL);
     if (key && key->class == CKO_PRIVATE_KEY && memcmp(key->token, token, KM_ID_LEN) == 0)
         return key;
 
@@ -143,6 +162,9 @@ struct survey {
     struct km_store *store;
     long long now_s;
     struct km_certificate_expiry *expiry;
+    km_certificate_filter_fn *filter;
+    const void *arg;
+    const struct km_token *token;
 };
 
 static void note_expiry(void *arg, const struct km_object *certificate, const struct km_object *key)
@@ -157,7 +179,7 @@ static void note_expiry(void *arg, const struct km_object *certificate, const st
 
     const struct km_validity validity =
         validity_of(attribute_of(km_object_record(certificate).metadata, CKA_VALUE));
-    if (validity.end_s == 0)
+    if (validity.end_s == 0 || !survey->filter(survey->arg, survey->token, certificate, key))
         return;
 
     if (expiry->first_end_s == 0 || validity.end_s < expiry->first_end_s)
@@ -171,19 +193,23 @@ static void note_expiry(void *arg, const struct km_object *certificate, const st
     }
 }
 
-struct km_certificate_expiry km_store_certificate_expiry(struct km_store *store, long long now_s)
+struct km_certificate_expiry km_store_certificate_expiry(struct km_store *store, long long now_s,
+                                                         km_certificate_filter_fn *filter,
+                                                         const void *arg)
 {
     struct km_certificate_expiry expiry = {0};
-    struct survey survey = {store, now_s, &expiry};
+    struct survey survey = {store, now_s, &expiry, filter, arg, NULL};
     struct km_token *tokens = NULL;
     size_t n = 0;
 
     if (km_store_tokens(store, &tokens, &n) != KM_OK)
         return expiry;
 
-    for (size_t i = 0; i < n; i++)
+    for (size_t i = 0; i < n; i++) {
+        survey.token = &tokens[i];
         expiry.n_examined +=
             1 + km_store_each_certificate(store, tokens[i].id, note_expiry, &survey);
+    }
 
     free(tokens);
     return expiry;

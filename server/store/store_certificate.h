@@ -12,7 +12,8 @@
 
 /* Returns a reference to the private key in `token` that the certificate with the packed `metadata`
  * belongs to, or NULL. That key has the certificate's public key, and its CKA_ID or else its label.
- * The certificate of an issuer names the key instead; see KM_ISSUER_ID_PREFIX. */
+ * A copy that has both comes first. The certificate of an issuer names the key instead; see
+ * KM_ISSUER_ID_PREFIX. */
 const struct km_object *km_store_certificate_key(struct km_store *store,
                                                  const uint8_t token[KM_ID_LEN],
                                                  ProtobufCBinaryData metadata);
@@ -35,7 +36,14 @@ struct km_certificate_expiry {
     size_t n_examined;           /* tokens and certificates */
 };
 
-/* Examines the certificates of all tokens. Finds none if memory runs out. */
-struct km_certificate_expiry km_store_certificate_expiry(struct km_store *store, long long now_s);
+/* Decides whether a certificate counts for its key. All arguments are borrowed. */
+typedef bool km_certificate_filter_fn(const void *arg, const struct km_token *token,
+                                      const struct km_object *certificate,
+                                      const struct km_object *key);
+
+/* Examines the certificates of all tokens that `filter` accepts. Finds none if memory runs out. */
+struct km_certificate_expiry km_store_certificate_expiry(struct km_store *store, long long now_s,
+                                                         km_certificate_filter_fn *filter,
+                                                         const void *arg);
 
 #endif

@@ -9,6 +9,7 @@
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
 #include "server/object/metadata.h"
+#include "server/policy/key_class.h"
 #include "server/service/state/policy_cache.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
@@ -155,10 +156,29 @@ static void check_identities(const struct km_service *service, const struct km_p
 
 /* --- the certificates of keys --- */
 
+/* A client could rename a certificate of its own class so that it fits another class's key. */
+static bool shares_class(const void *policy, const struct km_token *token,
+                         const struct km_object *certificate, const struct km_object *key)
+{
+    Kml__Metadata *a =
+        kml__metadata__unpack(NULL, certificate->metadata_len, certificate->metadata);
+    Kml__Metadata *b = kml__metadata__unpack(NULL, key->metadata_len, key->metadata);
+    bool differs =
+        policy && a && b && km_class_of(policy, token, a) != km_class_of(policy, token, b);
+
+    kml__metadata__free_unpacked(a, NULL);
+    kml__metadata__free_unpacked(b, NULL);
+    return !differs;
+}
+
 struct km_certificate_expiry km_service_survey_key_certificates(struct km_service *service)
 {
     long long now_s = (long long)(km_replica_time_ms(service->replica) / 1000);
-    const struct km_certificate_expiry expiry = km_store_certificate_expiry(service->store, now_s);
+    const struct km_policies *policies = km_service_policies(service);
+    const struct km_certificate_expiry expiry = km_store_certificate_expiry(
+        service->store, now_s, shares_class, policies ? policies->enforced : NULL);
+
+    km_policies_unref(policies);
 
     pthread_mutex_lock(&service->key_certificates_lock);
     service->key_certificates = expiry;

@@ -210,13 +210,16 @@ struct certificates {
 };
 
 /* Applications expect C_DestroyObject to leave the certificate, and a copy of the key may need it.
- * But that of another version than the current one would appear under the key's label. */
+ * But if the key has versions, it would appear beside that of the current one. */
 static bool takes_certificates(const struct km_call *call, const struct km_resolved_object *key)
 {
+    const struct plan *plan = call->prepared;
+
     if (is_cancellation(call) || !km_version_is_current(&key->policy_object.version))
         return true;
 
-    return call->operation != KM_OPERATION_OBJECT_DESTROY && !has_private_copy(call, key->stored);
+    return (call->operation != KM_OPERATION_OBJECT_DESTROY || plan->newest > 1) &&
+           !has_private_copy(call, key->stored);
 }
 
 static void note_certificate(void *arg, const struct km_object *certificate,
@@ -257,7 +260,8 @@ static enum km_flow select_certificates(struct km_call *call, struct plan *plan)
 
         const Kml__Metadata *metadata = certificate.policy_object.metadata;
         if (km_class_of(call->policy, &call->token, metadata) == class &&
-            km_metadata_bool(metadata, CKA_DESTROYABLE, true))
+            (km_metadata_bool(metadata, CKA_DESTROYABLE, true) || is_cancellation(call) ||
+             call->identity->role == KM_ROLE_OFFICER))
             plan->objects[plan->n_objects++] = certificate;
     }
 

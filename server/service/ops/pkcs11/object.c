@@ -81,6 +81,8 @@ static enum km_flow draft_renewal(struct km_call *call, Kml__Metadata *draft)
                                              CKA_DESTROYABLE};
     const Kml__Metadata *old = call->keys[KM_KEY_MAIN]->policy_object.metadata;
 
+    if (!km_call_is_user(call))
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to renew a certificate");
     if (old->class_ != CKO_CERTIFICATE || draft->class_ != CKO_CERTIFICATE || old->is_session ||
         old->key_type != draft->key_type ||
         !km_metadata_same_value(old, draft, CKA_PUBLIC_KEY_INFO))
@@ -89,7 +91,7 @@ static enum km_flow draft_renewal(struct km_call *call, Kml__Metadata *draft)
     if (km_metadata_bool(old, CKA_TRUSTED, false) || !km_metadata_bool(old, CKA_MODIFIABLE, true))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the old certificate is trusted or not modifiable; remove it with a "
-                          "PKCS#11 tool first");
+                          "PKCS#11 tool, or leave it behind with `keymoot key csr --new-version`");
 
     for (size_t i = 0; i < KM_COUNT(kept); i++) {
         const ProtobufCBinaryData *value = km_metadata_value(old, kept[i]);
