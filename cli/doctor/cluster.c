@@ -204,8 +204,22 @@ void doctor_check_health(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_OK, "every server that answers is serving");
 }
 
+static void report_expiries(struct doctor *doctor, const struct doctor_view *view)
+{
+    for (size_t i = 0; i < json_array_size(view->expiries); i++) {
+        doctor_add(doctor, DOCTOR_WARNING, "%s",
+                   json_string_value(json_array_get(view->expiries, i)));
+        doctor_remedy(doctor, "find its key with `keymoot certificate list`, and renew it with "
+                              "`keymoot key csr` and `keymoot certificate import`");
+    }
+
+    if (view->lacks_expiries)
+        doctor_add(doctor, DOCTOR_SKIPPED, "certificates in tokens: the search was not finished");
+}
+
 void doctor_check_warnings(struct doctor *doctor)
 {
+    report_expiries(doctor, &doctor->views[DOCTOR_APPLICATION]);
     if (!doctor_require_status(doctor, "other identities, erasures and the policy"))
         return;
 

@@ -60,6 +60,10 @@ struct doctor_view {
     /* The first server that has named its history, and one that has named another; or NULL. */
     const struct doctor_probe *reference;
     const struct doctor_probe *dissenter;
+
+    /* Only for an application: a message for each public certificate in a token that expires. */
+    json_t *expiries;
+    bool lacks_expiries; /* the search was not finished */
 };
 
 struct doctor {

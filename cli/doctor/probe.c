@@ -6,8 +6,12 @@
  */
 #include "cli/doctor/doctor.h"
 
+#include "cli/client/certificate.h"
+#include "cli/client/key_template.h"
+#include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/conf.h"
+#include "common/util/sanitize.h"
 #include "common/wire/sp.h"
 
 #include <pthread.h>
@@ -124,6 +128,7 @@ void doctor_view_fini(struct doctor_view *view)
         kmw__reply__free_unpacked(probe->status_reply, NULL);
     }
 
+    json_decref(view->expiries);
     km_tls_unref(view->tls);
     km_client_conf_fini(&view->conf);
     km_conf_fini(server_rows, view);
@@ -274,6 +279,95 @@ static void *probe_peer_port(void *arg)
     return NULL;
 }
 
+/* --- the certificates that an application finds without a PIN --- */
+
+static void note_expiry(struct doctor_view *view, const char *token, const Kmw__Object *object)
+{
+    const Kmw__Attr *value = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
+    const uint8_t *der = value ? value->value.data : NULL;
+    X509 *certificate = der ? d2i_X509(NULL, &der, (long)value->value.len) : NULL;
+
+    if (!certificate)
+        return;
+
+    const struct km_validity validity = certificate_validity(certificate);
+    long long now_s = (long long)(km_utc_ms() / 1000);
+    char name[CERTIFICATE_NAME_SIZE];
+    char date[KM_UTC_TEXT_MAX];
+    struct km_error message = {0};
+
+    km_error_set(&message, "the certificate '%s' in token '%s' %s on %s",
+                 certificate_name_text(X509_get_subject_name(certificate), name), token,
+                 validity.end_s < now_s ? "expired" : "expires",
+                 km_utc_format_date((uint64_t)validity.end_s * 1000, date));
+    km_sanitize_text(message.reason);
+    if (km_expiry_is_near(validity, now_s))
+        json_array_append_new(view->expiries, json_string(message.reason));
+    X509_free(certificate);
+}
+
+/* Returns false if the server has not answered in time. A token that is closed to this application
+ * has nothing to report. */
+static bool search_token(struct doctor_view *view, struct km_client *client,
+                         const Kmw__TokenInfo *token, int64_t deadline_ms)
+{
+    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+    uint8_t last[KEY_ID_MAX];
+
+    key_template_init(&template);
+    key_template_add_ulong(&template, CKA_CLASS, CKO_CERTIFICATE);
+    body.template_ = &template.message;
+    request.token = token->id;
+
+    while (km_now_ms() < deadline_ms) {
+        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+        struct km_error error = {0};
+
+        enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
+        if (code != CLI_OK || reply->result_case != KMW__REPLY__RESULT_OBJECTS)
+            return code == CLI_REFUSED;
+
+        Kmw__Object *const *objects = reply->objects->objects;
+        size_t n = reply->objects->n_objects;
+
+        for (size_t i = 0; i < n; i++)
+            note_expiry(view, token->label, objects[i]);
+        if (!reply->objects->more || n == 0 || objects[n - 1]->id.len > sizeof(last))
+            return true;
+
+        memcpy(last, objects[n - 1]->id.data, objects[n - 1]->id.len);
+        body.after = km_bytes(last, objects[n - 1]->id.len);
+    }
+
+    return false;
+}
+
+static void find_expiries(struct doctor_view *view, unsigned timeout_ms)
+{
+    struct task task = {.view = view, .timeout_ms = timeout_ms};
+    int64_t deadline_ms = km_now_ms() + timeout_ms;
+    struct km_client *client = NULL;
+    struct km_error error = {0};
+
+    for (size_t i = 0; i < view->n_probes && !task.probe; i++)
+        if (view->probes[i].tokens_reply)
+            task.probe = &view->probes[i];
+    if (!task.probe)
+        return;
+
+    const Kmw__TokenListReply *list = task.probe->tokens_reply->token_list;
+
+    view->expiries = json_array();
+    view->lacks_expiries = open_client(&task, &client, &error) != KM_OK;
+    for (size_t i = 0; i < list->n_tokens && !view->lacks_expiries; i++)
+        if (list->tokens[i]->flags & CKF_TOKEN_INITIALIZED)
+            view->lacks_expiries = !search_token(view, client, list->tokens[i], deadline_ms);
+
+    km_client_free(client);
+}
+
 /* --- all servers --- */
 
 static void start_task(struct task *ret, struct task task, void *(*run)(void *))
@@ -422,4 +516,8 @@ void doctor_probe_all(struct doctor *doctor, unsigned timeout_ms)
                 doctor->best = view;
 
     make_report(doctor);
+
+    /* An administrator gets the servers' own warning. */
+    if (!doctor->report.status)
+        find_expiries(&doctor->views[DOCTOR_APPLICATION], timeout_ms);
 }
