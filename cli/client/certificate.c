@@ -22,6 +22,7 @@
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 /* --- lists --- */
@@ -68,6 +69,23 @@ const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NA
 
     km_sanitize_text(ret);
     return ret;
+}
+
+char *certificate_alt_names_text(const X509 *certificate)
+{
+    int position = X509_get_ext_by_NID(certificate, NID_subject_alt_name, -1 /* from the start */);
+    BIO *names = BIO_new(BIO_s_mem());
+
+    cli_check_allocation(names != NULL);
+    if (position >= 0)
+        X509V3_EXT_print(names, X509_get_ext(certificate, position), 0 /* flags */, 0 /* indent */);
+
+    char *text = cli_calloc(BIO_ctrl_pending(names) + 1, 1);
+    BIO_read(names, text, BIO_pending(names));
+    BIO_free(names);
+
+    km_sanitize_text(text);
+    return text;
 }
 
 /* --- expiry --- */
@@ -218,6 +236,19 @@ enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret)
     return code;
 }
 
+enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret)
+{
+    struct stat st;
+
+    if (!path)
+        return CLI_OK;
+
+    enum cli_exit code = key_check_pem_output(path, PEM_STRING_X509);
+    if (code != CLI_OK || stat(path, &st) != 0 || st.st_size == 0)
+        return code;
+    return certificate_read_file(path, ret);
+}
+
 enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * chain)
 {
     BIO *pem = BIO_new(BIO_s_mem());
@@ -335,8 +366,11 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
 struct stored {
     struct key_list objects;
     STACK_OF(X509) * certificates; /* in the same order */
-    int own; /* the position of the version's own certificate that expires last, or -1 */
+    int own;          /* the position of the version's own certificate that expires last, or -1 */
+    bool has_several; /* of its own, which differ */
 };
+
+enum scope { ONE_VERSION, ONE_VERSION_IF_SUPPORTED, ALL_VERSIONS };
 
 X509 *certificate_decode(const Kmw__KeyInfo *object)
 {
@@ -352,10 +386,12 @@ static void free_stored(struct stored *stored)
 }
 
 /* Free `ret` with free_stored, also after a failure. */
-static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *version,
-                                 bool has_all_versions, struct stored *ret)
+static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *version, enum scope scope,
+                                 struct stored *ret)
 {
-    const struct key_selector selector = {.wants_certificates = true, .series = version->series};
+    const struct key_selector selector = {.wants_certificates = true,
+                                          .series = version->series,
+                                          .is_optional = scope == ONE_VERSION_IF_SUPPORTED};
 
     *ret = (struct stored){.certificates = new_list(), .own = -1};
     enum cli_exit code = key_find_with_login(login, &selector, &ret->objects);
@@ -363,7 +399,7 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
     for (size_t i = 0; i < ret->objects.n; i++) {
         Kmw__KeyInfo *object = ret->objects.keys[i];
         bool is_wanted = km_bytes_equal(object->series, version->series) &&
-                         (has_all_versions || object->key_version == version->key_version);
+                         (scope == ALL_VERSIONS || object->key_version == version->key_version);
         X509 *certificate = is_wanted ? certificate_decode(object) : NULL;
         int position = sk_X509_num(ret->certificates);
 
@@ -372,8 +408,13 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
 
         cli_check_allocation(sk_X509_push(ret->certificates, certificate) > 0);
         ret->objects.keys[position] = object;
-        if (certificate_is_for(certificate, version) &&
-            (ret->own < 0 || outlasts(certificate, sk_X509_value(ret->certificates, ret->own))))
+        if (!certificate_is_for(certificate, version))
+            continue;
+
+        const X509 *own = sk_X509_value(ret->certificates, ret->own);
+
+        ret->has_several |= own && X509_cmp(own, certificate) != 0;
+        if (!own || outlasts(certificate, own))
             ret->own = position;
     }
 
@@ -381,11 +422,23 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
 }
 
 enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *version,
-                                      STACK_OF(X509) * *ret)
+                                      enum certificate_purpose purpose, STACK_OF(X509) * *ret)
 {
+    enum scope scope = purpose == CERTIFICATE_TO_MENTION ? ONE_VERSION_IF_SUPPORTED : ONE_VERSION;
     struct stored stored;
 
-    enum cli_exit code = find_stored(login, version, false /* has_all_versions */, &stored);
+    enum cli_exit code = find_stored(login, version, scope, &stored);
+    if (stored.has_several && purpose == CERTIFICATE_TO_RENEW)
+        code = KM_LOG_FAILURE(CLI_REFUSED,
+                              "version %u has several certificates to take the names from; give "
+                              "--subject or --san",
+                              version->key_version);
+    else if (stored.has_several)
+        km_log(KM_LOG_WARN,
+               "version %u has several certificates; see `keymoot certificate list`, and keep the "
+               "right one with `keymoot certificate import`",
+               version->key_version);
+
     if (code == CLI_OK) {
         *ret = new_list();
         if (stored.own >= 0)
@@ -398,10 +451,13 @@ enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *v
 }
 
 enum cli_exit certificate_chain_complete(struct login *login, const Kmw__KeyInfo *version,
-                                         STACK_OF(X509) * chain)
+                                         const STACK_OF(X509) * others, STACK_OF(X509) * chain)
 {
     struct stored stored;
-    enum cli_exit code = find_stored(login, version, true /* has_all_versions */, &stored);
+    enum cli_exit code = find_stored(login, version, ALL_VERSIONS, &stored);
+
+    for (int i = 0; i < sk_X509_num(others); i++)
+        add_once(stored.certificates, sk_X509_value(others, i));
 
     extend_chain(chain, stored.certificates);
     free_stored(&stored);
@@ -482,13 +538,33 @@ static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *obj
 {
     Kmw__ObjectDestroy body = KMW__OBJECT_DESTROY__INIT;
     Kmw__Request request = km_request_of(&body.base);
+    struct km_error error = {0};
 
     body.id = object->id;
 
-    enum cli_exit code = login_call(login, &request, true /* is_change */, NULL);
-    if (code != CLI_OK)
-        km_log(KM_LOG_ERROR, "the new chain is stored, but an old certificate remains; repeat the "
-                             "command as a client that may destroy it");
+    /* Another import may have removed it. */
+    enum cli_exit code = login_try_call(login, &request, true /* is_change */, NULL, &error);
+    if (code == CLI_OK || error.rv == CKR_OBJECT_HANDLE_INVALID)
+        return CLI_OK;
+
+    km_log(KM_LOG_ERROR, "%s", error.reason);
+    return KM_LOG_FAILURE(code, "the new chain is stored, but an old certificate remains; repeat "
+                                "the command as a client that may destroy it, or leave it behind "
+                                "with `keymoot key csr --new-version`");
+}
+
+/* Concurrent imports each create what they found missing. The server lists objects by their ids, so
+ * all of them keep the same one. */
+static enum cli_exit remove_duplicates(struct login *login, const Kmw__KeyInfo *version)
+{
+    struct stored stored;
+    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
+
+    for (int i = 0; i < sk_X509_num(stored.certificates) && code == CLI_OK; i++)
+        if (position_in(stored.certificates, sk_X509_value(stored.certificates, i)) < i)
+            code = destroy_object(login, stored.objects.keys[i]);
+
+    free_stored(&stored);
     return code;
 }
 
@@ -501,7 +577,12 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
     bool is_changed = false;
 
     assert(own);
-    enum cli_exit code = find_stored(login, version, false /* has_all_versions */, &stored);
+    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
+    int same = position_in(stored.certificates, own);
+
+    if (same >= 0)
+        stored.own = same;
+
     const Kmw__KeyInfo *old = stored.own >= 0 ? stored.objects.keys[stored.own] : NULL;
 
     for (int i = 1; i < sk_X509_num(chain) && code == CLI_OK; i++) {
@@ -511,8 +592,7 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
         }
     }
 
-    if (code == CLI_OK && (!old || position_in(stored.certificates, own) != stored.own ||
-                           !km_bytes_equal(old->cka_id, version->cka_id))) {
+    if (code == CLI_OK && (!old || same < 0 || !km_bytes_equal(old->cka_id, version->cka_id))) {
         code = store_own(login, version, own, old);
         is_changed = true;
     }
@@ -526,6 +606,8 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
         }
     }
 
+    if (code == CLI_OK)
+        code = remove_duplicates(login, version);
     if (ret_is_changed)
         *ret_is_changed = is_changed;
     free_stored(&stored);

@@ -17,6 +17,10 @@
  * certificate_chain_free. */
 enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret);
 
+/* Checks that a chain can be written to `path`, and reads the certificates that it would replace.
+ * `*ret` is untouched if `path` is NULL, or the file is absent or empty. */
+enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret);
+
 /* Turns `certificates` into the chain of `key`, a public or private key. Fails unless exactly one
  * of them is for that key. Removes duplicates and, with a warning, certificates that are not part
  * of the chain. `source` names their file in messages. */
@@ -29,14 +33,23 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
 enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
                                       const STACK_OF(X509) * chain, bool *ret_is_changed);
 
+/* Why a chain is fetched. This matters if the server is older than certificates of keys, or if the
+ * version has several certificates: any client with `import` can add one, even without the PIN. */
+enum certificate_purpose {
+    CERTIFICATE_TO_MENTION, /* as the next, but an older server has none */
+    CERTIFICATE_TO_SHOW,    /* of several, takes the last to expire, with a warning */
+    CERTIFICATE_TO_RENEW,   /* several are an error */
+};
+
 /* Fetches the chain of the private key `version`, which is empty if it has no certificate. Free
  * `*ret` with certificate_chain_free. */
 enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *version,
-                                      STACK_OF(X509) * *ret);
+                                      enum certificate_purpose purpose, STACK_OF(X509) * *ret);
 
-/* Extends `chain` with the issuers that are stored for any version of the key of `version`. */
+/* Extends `chain` with the issuers that are stored for any version of the key of `version`, or are
+ * among `others`, which may be NULL. */
 enum cli_exit certificate_chain_complete(struct login *login, const Kmw__KeyInfo *version,
-                                         STACK_OF(X509) * chain);
+                                         const STACK_OF(X509) * others, STACK_OF(X509) * chain);
 
 /* Writes `chain` with key_write_pem. */
 enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * chain);
@@ -72,5 +85,8 @@ const char *certificate_status(const X509 *certificate);
 
 /* Writes a subject or issuer as sanitized text, which may be truncated, and returns `ret`. */
 const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NAME_SIZE]);
+
+/* Returns the alternative names as sanitized text, which may be empty. The caller frees it. */
+char *certificate_alt_names_text(const X509 *certificate);
 
 #endif

@@ -172,12 +172,16 @@ static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
 
     do {
         Kmw__Reply *reply = NULL;
-        enum cli_exit code = login ? login_call(login, &request, false /* is_change */, &reply)
-                                   : cluster_call(client, &request, &reply);
+        struct km_error error = {0};
+        enum cli_exit code =
+            login ? login_try_call(login, &request, false /* is_change */, &reply, &error)
+                  : cluster_try_call(client, &request, &reply, &error);
 
         if (code != CLI_OK) {
             key_list_free(ret);
-            return code;
+            if (selector->is_optional && error.rv == CKR_FUNCTION_NOT_SUPPORTED)
+                return CLI_OK;
+            return KM_LOG_FAILURE(code, "%s", error.reason);
         }
 
         list.after = reply->key_list->next;
@@ -306,6 +310,12 @@ const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_s
                                          unsigned *number, const Kmw__KeyShowReply **ret_versions)
 {
     const Kmw__KeyInfo *named = key_require_one(login, selector);
+
+    if (named->class_ == CKO_PUBLIC_KEY && !selector->object)
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+                                "only a public key has this name, which any client can give it; if "
+                                "you trust that key, select it with --object, as "
+                                "`keymoot key list --json` shows it"));
 
     if (*number == 0 && (selector->id || selector->object))
         *number = named->key_version;
@@ -451,20 +461,26 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
     cli_table_free(table);
 }
 
+/* OpenSSL's tools write lines of text before a block. */
 static bool has_only_blocks_of(const char *text, const char *type)
 {
+    const char *first = strstr(text, "-----BEGIN ");
     char begin[64];
 
+    if (!first || (first > text && first[-1] != '\n'))
+        return false;
+
     snprintf(begin, sizeof(begin), "-----BEGIN %s-----", type);
-    for (; text; text = strstr(text + 1, "-----BEGIN "))
+    for (text = first; text; text = strstr(text + 1, "-----BEGIN "))
         if (strncmp(text, begin, strlen(begin)) != 0)
             return false;
 
     return true;
 }
 
-/* The key file in an application's configuration may hold the only copy of a private key. */
-static enum km_err replace_pem(const char *path, ProtobufCBinaryData pem, const char *type,
+/* The key file in an application's configuration may hold the only copy of a private key. If `pem`
+ * is NULL, this writes the old content again, which meets every obstacle that new content would. */
+static enum km_err replace_pem(const char *path, const ProtobufCBinaryData *pem, const char *type,
                                struct km_error *error)
 {
     struct km_file_edit edit;
@@ -475,13 +491,32 @@ static enum km_err replace_pem(const char *path, ProtobufCBinaryData pem, const 
     if (!err && len > 0 && !has_only_blocks_of((const char *)old, type))
         err = km_fail(error, KM_ERR_EXISTS, "%s exists and is not a %s; choose another --out", path,
                       type);
-    if (!err)
-        err = km_file_edit_commit(&edit, pem.data, pem.len, error);
+    if (!err && pem)
+        err = km_file_edit_commit(&edit, pem->data, pem->len, error);
+    else if (!err)
+        err = km_file_edit_commit(&edit, old, len, error);
 
     km_wipe(old, len);
     free(old);
     km_file_edit_end(&edit);
     return err;
+}
+
+enum cli_exit key_check_pem_output(const char *path, const char *type)
+{
+    struct km_error error = {0};
+    enum km_err err;
+
+    if (km_file_exists(path)) {
+        err = replace_pem(path, NULL, type, &error);
+    } else {
+        struct km_file_draft draft;
+
+        err = km_file_draft_open(&draft, path, KM_FILE_CREATE, &error);
+        km_file_draft_close(&draft);
+    }
+
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
 
 enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type)
@@ -493,7 +528,7 @@ enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const cha
     if (!path)
         cli_print_document("pem", pem);
     else if (km_file_exists(path))
-        err = replace_pem(path, pem, type, &error);
+        err = replace_pem(path, &pem, type, &error);
     else
         err = km_file_write(path, 0644, pem.data, pem.len, KM_FILE_CREATE, &error);
 

@@ -22,6 +22,7 @@ struct key_selector {
     bool prefers_waiting;    /* key_require_one prefers a key that waits to be erased */
 
     ProtobufCBinaryData series; /* as in kmw.KeyList */
+    bool is_optional;           /* a server that is too old for the request finds nothing */
 };
 
 /* clang-format off */
@@ -70,13 +71,17 @@ const Kmw__KeyShowReply *key_require_versions(struct login *login, const Kmw__Ke
 const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned number);
 
 /* Calls the three key_require functions above. Returns version `*number` or, if that is 0, the one
- * that `selector` names. If it names one by an id, that sets `*number`. */
+ * that `selector` names. If it names one by an id, that sets `*number`. A public key without its
+ * private key must be named by --object. */
 const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_selector *selector,
                                          unsigned *number, const Kmw__KeyShowReply **ret_versions);
 
 /* Writes `pem`, blocks of `type`, to standard output if `path` is NULL. Otherwise it writes that
  * file, and replaces an existing one only if it is of the same type, keeping its owner and mode. */
 enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type);
+
+/* Fails if key_write_pem would fail for the file `path`, whose content stays the same. */
+enum cli_exit key_check_pem_output(const char *path, const char *type);
 
 /* Sorts the list by label, version and class. */
 void key_list_sort(struct key_list *list);

@@ -179,7 +179,7 @@ enum cli_exit signer_choose(struct signer *signer, struct signer_choice choice)
     if (signer_find_mechanism(signer, (struct signer_choice){0}))
         return KM_LOG_FAILURE(CLI_USAGE,
                               "this %s key does not allow that hash or padding; omit --hash and "
-                              "--pss",
+                              "--pss, or spell the hash like sha256",
                               key->algorithm);
     return KM_LOG_FAILURE(CLI_REFUSED,
                           "this is a %s %s key whose usage or mechanisms do not permit this use; "

@@ -20,6 +20,7 @@ struct job {
 
     struct login *login;
     STACK_OF(X509) * chain;
+    STACK_OF(X509) * replaced; /* the content of `out`, or NULL */
     struct key_list keys;
     const Kmw__KeyInfo *version; /* in `keys` */
 };
@@ -75,21 +76,75 @@ static enum cli_exit find_version(struct job *job)
     return certificate_chain_order(job->chain, public_key, job->file);
 }
 
-/* A file from the wrong year must not take the place of a certificate that works. */
-static enum cli_exit check_dates(const struct job *job)
+/* The CA's answer from an earlier renewal must not undo a rotation. */
+static enum cli_exit check_version(const struct job *job)
 {
-    const struct km_validity validity = certificate_validity(sk_X509_value(job->chain, 0));
-    bool enters_service = job->promotes || job->version->is_current;
+    const Kmw__KeyInfo *version = job->version;
+    bool is_previous = !version->is_current && !version->is_prepared;
+
+    if (is_previous && job->promotes)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "%s is for the previous version %u; use the CA's latest answer, or "
+                              "go back with `keymoot key promote --version %u`",
+                              job->file, version->key_version, version->key_version);
+    if (job->out && version->state != KMW__KEY_STATE__KEY_ACTIVE &&
+        version->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "%s is for version %u, which is %s; use the CA's latest answer, or "
+                              "omit --out",
+                              job->file, version->key_version, key_state_name(version->state));
+
+    if (is_previous)
+        km_log(KM_LOG_WARN, "%s is for the previous version %u; check that it is the right file",
+               job->file, version->key_version);
+    return CLI_OK;
+}
+
+/* Many CAs answer a renewal without their own certificates. */
+static enum cli_exit add_issuers(struct job *job)
+{
+    X509 *own = sk_X509_value(job->chain, 0);
+    char issuer[CERTIFICATE_NAME_SIZE];
+
+    if (sk_X509_num(job->chain) > 1 || certificate_has_signed(own, own))
+        return CLI_OK;
+
+    enum cli_exit code =
+        certificate_chain_complete(job->login, job->version, job->replaced, job->chain);
+    if (code != CLI_OK || sk_X509_num(job->chain) > 1)
+        return code;
+
+    certificate_name_text(X509_get_issuer_name(own), issuer);
+    if (sk_X509_num(job->replaced) > 1)
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "%s would lose its chain; add the certificate of the issuer '%s' to %s",
+            job->out, issuer, job->file);
+
+    km_log(KM_LOG_WARN, "%s lacks its issuer '%s'; unless that is a root, add it and import again",
+           job->file, issuer);
+    return CLI_OK;
+}
+
+/* A file from the wrong year must not take the place of a certificate that works. */
+static enum cli_exit check_dates(const struct job *job, const X509 *certificate)
+{
+    const struct km_validity validity = certificate_validity(certificate);
+    bool enters_service = job->promotes || job->out || job->version->is_current;
     long long now_s = (long long)(km_utc_ms() / 1000);
+    char name[CERTIFICATE_NAME_SIZE];
     char time[CLI_TIME_SIZE];
 
-    if (enters_service && validity.end_s < now_s)
+    certificate_name_text(X509_get_subject_name(certificate), name);
+    if ((enters_service || job->version->is_prepared) && validity.end_s < now_s)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s expired at %s; request another with `keymoot key csr`", job->file,
+                              "'%s' in the chain of %s expired at %s; get a current chain from the "
+                              "CA, or request one with `keymoot key csr`",
+                              name, job->file,
                               cli_format_time((uint64_t)validity.end_s * 1000, time));
     if (enters_service && validity.start_s > now_s + CLOCK_TOLERANCE_S)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is not valid before %s; import it then", job->file,
-                              cli_format_time((uint64_t)validity.start_s * 1000, time));
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "'%s' in the chain of %s is not valid before %s; import it then", name,
+            job->file, cli_format_time((uint64_t)validity.start_s * 1000, time));
     return CLI_OK;
 }
 
@@ -99,13 +154,8 @@ static enum cli_exit store(struct job *job)
     char label[CERTIFICATE_NAME_SIZE];
     char expiry[CLI_TIME_SIZE];
     bool is_changed = false;
-    enum cli_exit code = CLI_OK;
 
-    /* Many CAs answer a renewal without their own certificates. */
-    if (sk_X509_num(job->chain) == 1)
-        code = certificate_chain_complete(job->login, version, job->chain);
-    if (code == CLI_OK)
-        code = certificate_chain_store(job->login, version, job->chain, &is_changed);
+    enum cli_exit code = certificate_chain_store(job->login, version, job->chain, &is_changed);
     if (code != CLI_OK)
         return code;
 
@@ -144,10 +194,13 @@ static enum cli_exit promote(const struct job *job)
         return code;
 
     km_result_set("is_current=%d previous_version=%u", true, previous->key_version);
-    km_print(stdout,
-             "It is now the current version. Running applications keep version %u until "
-             "you reload them.\n",
-             previous->key_version);
+    if (!previous->is_current)
+        puts("It is now the current version.");
+    else
+        km_print(stdout,
+                 "It is now the current version. Running applications keep version %u until "
+                 "you reload them.\n",
+                 previous->key_version);
     return CLI_OK;
 }
 
@@ -158,7 +211,13 @@ static enum cli_exit run(struct job *job)
     if (code == CLI_OK)
         code = find_version(job);
     if (code == CLI_OK)
-        code = check_dates(job);
+        code = check_version(job);
+    if (code == CLI_OK)
+        code = certificate_read_output(job->out, &job->replaced);
+    if (code == CLI_OK)
+        code = add_issuers(job);
+    for (int i = 0; code == CLI_OK && i < sk_X509_num(job->chain); i++)
+        code = check_dates(job, sk_X509_value(job->chain, i));
     if (code == CLI_OK)
         code = store(job);
     if (code != CLI_OK)
@@ -186,7 +245,7 @@ enum cli_exit cli_certificate_import(void)
         {"object", KM_OPT_TEXT, &job.selector.object, "HEX",
          .help = "select the key by CKA_UNIQUE_ID"},
         {"promote", KM_OPT_FLAG, &job.promotes, NULL,
-         .help = "also make the certificate's version the current one"},
+         .help = "also make the certificate's prepared version the current one"},
         {"out", KM_OPT_OUTPUT, &job.out, "FILE",
          .help = "then write the ordered chain to this file, such as a web server's"},
         {0},
@@ -195,7 +254,7 @@ enum cli_exit cli_certificate_import(void)
         options,
         "The file may be PEM, DER or PKCS #7. Its public key selects the key and the version, and "
         "it replaces the certificate that the version has. If the file has no issuers, those that "
-        "the key has already are used.\n"
+        "the key or --out has already are used.\n"
         "The command requires a client certificate and the user PIN.",
         "new.crt --token web --promote --out /etc/nginx/www.crt",
     };
@@ -207,5 +266,6 @@ enum cli_exit cli_certificate_import(void)
 
     key_list_free(&job.keys);
     certificate_chain_free(job.chain);
+    certificate_chain_free(job.replaced);
     return code;
 }

@@ -7,7 +7,7 @@
 #include "common/crypto/cert.h"
 #include "common/util/log.h"
 
-#include <openssl/x509v3.h>
+#include <stdlib.h>
 
 #define ROLE_TEXT "A client needs the token's user PIN. Operators, officers and auditors need none."
 
@@ -50,7 +50,7 @@ static STACK_OF(X509) * require_chain(const struct key_selector *selector, unsig
     if (number > 0)
         version = key_require_version(key_require_versions(login, version), number);
 
-    cli_exit_on_failure(certificate_chain_fetch(login, version, &chain));
+    cli_exit_on_failure(certificate_chain_fetch(login, version, CERTIFICATE_TO_SHOW, &chain));
     if (sk_X509_num(chain) > 0) {
         km_result_set("version=%u", version->key_version);
         return chain;
@@ -65,35 +65,22 @@ static STACK_OF(X509) * require_chain(const struct key_selector *selector, unsig
 
 /* --- show --- */
 
-static void names_cell(struct cli_table *table, const X509 *certificate)
-{
-    int position = X509_get_ext_by_NID(certificate, NID_subject_alt_name, -1 /* from the start */);
-    BIO *names = BIO_new(BIO_s_mem());
-    char *text = NULL;
-
-    cli_check_allocation(names != NULL);
-    if (position >= 0)
-        X509V3_EXT_print(names, X509_get_ext(certificate, position), 0 /* flags */, 0 /* indent */);
-
-    int len = (int)BIO_get_mem_data(names, &text);
-    cli_table_cell(table, "%.*s", len, len > 0 ? text : "");
-    BIO_free(names);
-}
-
 static void add_properties(struct cli_table *table, const X509 *certificate)
 {
     const ASN1_INTEGER *number = X509_get0_serialNumber(certificate);
     const ProtobufCBinaryData serial =
         km_bytes(ASN1_STRING_get0_data(number), (size_t)ASN1_STRING_length(number));
+    char *names = certificate_alt_names_text(certificate);
     uint8_t hash[SHA256_DIGEST_LENGTH];
 
     cli_check_allocation(X509_digest(certificate, EVP_sha256(), hash, NULL) == 1);
 
     summary_cells(table, certificate);
     cli_table_time(table, (uint64_t)certificate_validity(certificate).start_s * 1000);
-    names_cell(table, certificate);
+    cli_table_cell(table, "%s", names);
     key_hex_cell(table, &serial);
     key_hex_cell(table, &(ProtobufCBinaryData){sizeof(hash), hash});
+    free(names);
 }
 
 enum cli_exit cli_certificate_show(void)

@@ -169,18 +169,39 @@ static void free_names(struct names *names)
     GENERAL_NAMES_free(names->alt_names);
 }
 
-/* Takes the names from the certificate of `key`. A self-signed one can do with the key's label. */
+/* Another client may have stored the certificate, so the user must see what is requested. */
+static void print_inherited_names(const X509 *certificate)
+{
+    char *alt_names = certificate_alt_names_text(certificate);
+    char subject[CERTIFICATE_NAME_SIZE];
+
+    km_print(stderr, "Using the names of the stored certificate: %s%s%s\n",
+             certificate_name_text(X509_get_subject_name(certificate), subject),
+             alt_names[0] != '\0' ? "; " : "", alt_names);
+    free(alt_names);
+}
+
+/* Takes the names from the certificate of the current version, or else of the last one before it
+ * that has one. A self-signed certificate can do with the key's label. */
 static enum cli_exit inherit_names(const struct csr_options *opt, struct login *login,
-                                   const Kmw__KeyInfo *key, struct names *names)
+                                   const Kmw__KeyShowReply *show, struct names *names)
 {
     STACK_OF(X509) *chain = NULL;
+    enum cli_exit code = CLI_OK;
 
-    enum cli_exit code = certificate_chain_fetch(login, key, &chain);
-    if (code != CLI_OK)
-        return code;
+    for (size_t i = show->n_versions; i > 0 && sk_X509_num(chain) <= 0; i--) {
+        if (show->versions[i - 1]->key_version > show->key->key_version)
+            continue;
+
+        certificate_chain_free(chain);
+        code = certificate_chain_fetch(login, show->versions[i - 1], CERTIFICATE_TO_RENEW, &chain);
+        if (code != CLI_OK)
+            return code;
+    }
 
     const X509 *certificate = sk_X509_value(chain, 0);
     if (certificate) {
+        print_inherited_names(certificate);
         free_names(names);
         names->subject = X509_NAME_dup(X509_get_subject_name(certificate));
         names->alt_names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
@@ -294,20 +315,41 @@ static enum cli_exit self_sign(const struct signer *signer, const struct names *
     return sign_body(signer, body, len, algorithm, signature);
 }
 
-/* The token may have the only copy of a certificate that this command cannot make again. */
-static enum cli_exit check_replacement(const struct signer *signer)
+static bool involves_ca(const STACK_OF(X509) * list)
 {
-    STACK_OF(X509) *chain = NULL;
-    enum cli_exit code = certificate_chain_fetch(signer->login, signer->version, &chain);
-    X509 *old = sk_X509_value(chain, 0);
+    for (int i = 0; i < sk_X509_num(list); i++) {
+        X509 *certificate = sk_X509_value(list, i);
 
-    if (old && (X509_self_signed(old, 1 /* verify */) != 1 || X509_check_ca(old) != 0))
+        if (X509_self_signed(certificate, 1 /* verify */) != 1 || X509_check_ca(certificate) != 0)
+            return true;
+    }
+
+    return false;
+}
+
+/* The token or `out` may have the only copy of a certificate that this command cannot make. */
+static enum cli_exit check_replacement(const struct signer *signer, const char *out)
+{
+    STACK_OF(X509) *stored = NULL;
+    STACK_OF(X509) *in_file = NULL;
+    enum cli_exit code =
+        certificate_chain_fetch(signer->login, signer->version, CERTIFICATE_TO_SHOW, &stored);
+
+    if (involves_ca(stored))
         code = KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u has a certificate from a CA or of a CA; omit "
                               "--self-signed to renew it, or add --force to discard it",
                               signer->version->key_version);
+    if (code == CLI_OK)
+        code = certificate_read_output(out, &in_file);
+    if (involves_ca(in_file))
+        code = KM_LOG_FAILURE(CLI_REFUSED,
+                              "%s has a certificate from a CA or of a CA; choose another --out, or "
+                              "add --force to discard it",
+                              out);
 
-    certificate_chain_free(chain);
+    certificate_chain_free(in_file);
+    certificate_chain_free(stored);
     return code;
 }
 
@@ -319,7 +361,7 @@ static enum cli_exit write_certificate(const struct csr_options *opt, const stru
 
     cli_check_allocation(chain && cert && sk_X509_push(chain, cert) > 0);
 
-    enum cli_exit code = opt->is_forced ? CLI_OK : check_replacement(signer);
+    enum cli_exit code = opt->is_forced ? CLI_OK : check_replacement(signer, opt->out);
     if (code == CLI_OK)
         code = self_sign(signer, names, opt->days > 0 ? (int)opt->days : DEFAULT_DAYS, cert);
 
@@ -396,7 +438,7 @@ static enum cli_exit run(struct csr_options *opt, struct names *names)
     enum cli_exit code = CLI_OK;
 
     if (!opt->subject && opt->alt_names.n == 0)
-        code = inherit_names(opt, login, show->key, names);
+        code = inherit_names(opt, login, show, names);
     if (code == CLI_OK)
         code = open_key(opt, login, key, &signer);
 
@@ -439,7 +481,7 @@ enum cli_exit cli_key_csr(void)
         {"days", KM_OPT_NUMBER, &opt.days, "DAYS",
          .help = "how long that certificate is valid (default: 365)", .min = 1, .max = 36500},
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL,
-         .help = "let it replace a stored certificate from a CA or of a CA"},
+         .help = "let it replace a certificate from a CA or of a CA"},
         KEY_OUT_OPTION(&opt.out),
         {0},
     };

@@ -7,6 +7,7 @@
 #include "cli/client/key.h"
 #include "cli/core/daemon.h"
 
+#include "common/crypto/cert.h"
 #include "common/backup/shares.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
@@ -367,6 +368,30 @@ static void leave_out_key(struct job *job, const struct object *object)
         km_log(KM_LOG_WARN, "leaving out '%.*s'", (int)label->len, (const char *)label->data);
 }
 
+static bool is_issuer(const struct object *object)
+{
+    const ProtobufCBinaryData *id = km_metadata_value(object->metadata, CKA_ID);
+
+    return object->rank == CERTIFICATE && id && km_cert_issuer_key(*id);
+}
+
+/* If a version still has its certificate, a renewal has replaced the issuers that are missing. */
+static void leave_out_former_issuers(struct job *job)
+{
+    for (struct object *issuer = job->objects; issuer < job->objects + job->n; issuer++) {
+        if (!issuer->is_missing || !is_issuer(issuer))
+            continue;
+
+        for (const struct object *own = job->objects; own < job->objects + job->n; own++) {
+            if (own->rank == CERTIFICATE && !own->is_missing && own->number == issuer->number &&
+                memcmp(own->key, issuer->key, KM_ID_LEN) == 0 && !is_issuer(own)) {
+                issuer->is_refused = true;
+                issuer->is_missing = false;
+            }
+        }
+    }
+}
+
 /* Continues after a refusal, so that one key does not hold up the others, and one run asks for all
  * approvals. A dry run checks each key by itself. */
 static enum cli_exit send_all(struct job *job, bool is_dry_run)
@@ -481,6 +506,8 @@ static void print_all_obstacles(const struct job *job)
 static enum cli_exit restore_missing(struct job *job)
 {
     enum cli_exit check = send_all(job, true /* is_dry_run */);
+
+    leave_out_former_issuers(job);
     size_t n = count_missing(job->objects, job->n);
 
     km_result_set("token=%s missing=%zu restored=%u", cli_options.token, n, 0u);

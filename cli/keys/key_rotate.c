@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/policy/policy.h"
+#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 
@@ -117,25 +118,32 @@ static void warn_of_derivation(const struct command *command)
               stderr);
 }
 
-static bool has_certificate(const struct command *command, const Kmw__KeyInfo *version)
+/* Returns 0 if the version has no certificate. */
+static uint64_t chain_end_ms(const struct command *command, const Kmw__KeyInfo *version)
 {
     STACK_OF(X509) *chain = NULL;
-    bool is_found = version->class_ == CKO_PRIVATE_KEY &&
-                    certificate_chain_fetch(command->login, version, &chain) == CLI_OK &&
-                    sk_X509_num(chain) > 0;
+    uint64_t end_ms = 0;
+
+    if (certificate_chain_fetch(command->login, version, CERTIFICATE_TO_MENTION, &chain) == CLI_OK)
+        end_ms = certificate_chain_end_ms(chain);
 
     certificate_chain_free(chain);
-    return is_found;
+    return end_ms;
 }
 
 static void warn_of_missing_certificate(const struct command *command, const Kmw__KeyInfo *version)
 {
-    if (version->is_current && has_certificate(command, command->before->key) &&
-        !has_certificate(command, version))
-        km_log(KM_LOG_WARN,
-               "version %u has no certificate, so applications no longer find one; "
-               "run `keymoot key csr` and `keymoot certificate import`",
-               version->key_version);
+    if (!version->is_current || version->class_ != CKO_PRIVATE_KEY)
+        return;
+
+    uint64_t end_ms = chain_end_ms(command, version);
+    if (end_ms > km_utc_ms() || (end_ms == 0 && chain_end_ms(command, command->before->key) == 0))
+        return;
+
+    km_log(KM_LOG_WARN, "version %u has %s; run `keymoot key csr` and `keymoot certificate import`",
+           version->key_version,
+           end_ms > 0 ? "an expired certificate"
+                      : "no certificate, so applications no longer find one");
 }
 
 /* --- rotate --- */

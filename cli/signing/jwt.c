@@ -116,8 +116,10 @@ enum cli_exit jwt_sign(const struct signer *signer, ProtobufCBinaryData claims, 
                               "docs/signing.md lists them",
                               signer->version->algorithm, signer->mech->name);
     if (!payload)
-        return KM_LOG_FAILURE(CLI_FAILED, "the input is not one JSON object with distinct names; "
-                                          "give claims such as {\"sub\": \"alice\"}");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the input is not one JSON object with distinct names and "
+                              "signed 64-bit integers; "
+                              "give claims such as {\"sub\": \"alice\"}");
 
     if (valid_ms > 0) {
         json_t *times = json_pack("{s:I, s:I}", "iat", now, "exp", now + valid_ms / 1000);

@@ -9,11 +9,26 @@
 #include "common/util/log.h"
 
 #include <openssl/evp.h>
+#include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
+
+static bool replaces_input(const struct envelope_io_options *options)
+{
+    bool is_named = options->input && strcmp(options->input, "-") != 0;
+    struct stat in;
+    struct stat out;
+
+    return options->output && stat(options->output, &out) == 0 && S_ISREG(out.st_mode) &&
+           (is_named ? stat(options->input, &in) : fstat(STDIN_FILENO, &in)) == 0 &&
+           in.st_dev == out.st_dev && in.st_ino == out.st_ino;
+}
 
 enum cli_exit output_open(struct envelope_io *io, struct envelope_io_options *options,
                           enum output_kind kind)
 {
+    if (replaces_input(options))
+        return KM_LOG_FAILURE(CLI_USAGE, "%s is the input; choose another --out", options->output);
     if (kind == OUTPUT_BINARY && !options->output && !cli_options.is_json && isatty(STDOUT_FILENO))
         return KM_LOG_FAILURE(CLI_USAGE, "refusing to write binary data to a terminal; add --out, "
                                          "or redirect standard output");

@@ -1,12 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """`keymoot certificate`, and certificates in the life cycle of their keys."""
 
+import contextlib
 import json
 import ssl
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from fixture import USER_PIN, ClusterTest, attribute, ck, made, reference, template, wait_until
 from fixture.backup import restore, take_backup
 from fixture.clock import DAY, Clock
+from fixture.impostor import Impostor
 from fixture.production_case import ProductionCase
 from fixture.remedy import advised
 from .test_keys import POLICY, openssl
@@ -70,6 +77,15 @@ class Steps:
         command = f"x509 -req -copy_extensions copy -days {days}".split()
         return openssl(*command, *self.signed_by(ca), data=request.encode()).decode()
 
+    def redate(self, pem, days_left, ca="issuer"):
+        """Issues the certificate again, for a period of 90 days."""
+        old = x509.load_pem_x509_certificate(pem.encode())
+        end = datetime.now(timezone.utc).replace(tzinfo=None) + timedelta(days_left)
+        key = load_pem_private_key((self.cluster.directory / f"{ca}.key").read_bytes(), None)
+        fields = old.issuer, old.subject, old.public_key(), 1, end - timedelta(90), end
+        builder = x509.CertificateBuilder(*fields, list(old.extensions))
+        return builder.sign(key, None).public_bytes(Encoding.PEM).decode()
+
     def create_key(self):
         """Returns a certificate for it, which is not stored yet."""
         self.root = self.new_ca("root")
@@ -91,6 +107,11 @@ class Certificates(Steps, ClusterTest):
         self.cluster = self.start_cluster(policy=policy, initial_election_ms=100, **options)
         self.user = self.cluster.new_token("web")
         return self.create_key()
+
+    def erasure_times(self, object_class):
+        officer = self.cluster.connect("officer/officer", self.user.token)
+        reply = self.assert_ok(officer.call(key_list={"template": template(CLASS=object_class)}))
+        return [each.erase_ms for each in reply.key_list.keys]
 
     def test_files_and_renewal(self):
         leaf = self.start()
@@ -115,18 +136,10 @@ class Certificates(Steps, ClusterTest):
             (leaf + renewed, 1, "several certificates"),
             (renewed + self.issuer[:200], 1, "damaged"),
             ("text", 1, "not a certificate"),
+            (self.redate(renewed, -1), 1, "expired at"),
+            (renewed + self.redate(self.issuer, -1, "root"), 1, "'CN=issuer' in the chain"),
         ):
             self.assertIn(reason, self.store(content, status=status))
-
-        expired = self.certify(days=0)
-        path = self.file("expired", expired)
-        pin = self.file("pin", USER_PIN)
-        command = ["certificate", "import", path, "--token", "web", "--pin-file", pin]
-        config = self.cluster.config(self.owner)
-        wait_until(
-            lambda: "expired at" in self.cluster.keymoot(*command, config=config).stderr,
-            "the expired certificate is refused",
-        )
 
         out = self.file("out", chain)
         self.store(renewed, f"--out {out}")
@@ -142,6 +155,85 @@ class Certificates(Steps, ClusterTest):
         out = self.file("out", chain + (self.cluster.directory / "root.key").read_text())
         self.cli(f"certificate export www --out {out}", status=1)
         self.assertIn("PRIVATE KEY", out.read_text())
+
+    def test_a_web_servers_file_stays_usable(self):
+        first = self.start()
+        second = self.certify("--new-version")
+        out = self.file("out", "Bag Attributes\n" + first + self.issuer)
+        for wrong in self.file("notes", "text"), out.parent / "absent" / "out":
+            self.store(second, f"--promote --out {wrong}", status=1)
+        self.assertIn("lacks its issuer", self.store(first))
+
+        self.new_ca("next", *self.signed_by("root"))
+        moved = self.certify("--version 2", ca="next")
+        self.assertIn("lose its chain", self.store(moved, f"--promote --out {out}", status=1))
+        self.assertIn("expired at", self.store(self.redate(second, -1), status=1))
+        self.assert_finds(first)
+
+        self.store(second, f"--promote --out {out}")
+        refusal = self.store(first, f"--promote --out {out}", status=4)
+        for command in advised(refusal, "key promote"), ["key promote --version 2"]:
+            self.cli(" ".join([*command, "www"]))
+        self.cli("key retire www --version 1 --yes")
+        self.assertIn("deactivated", self.store(first, f"--out {out}", status=4))
+        self.assertEqual(out.read_text(), second + self.issuer)
+
+        expired = self.redate(self.certify("--new-version"), -1)
+        self.assert_ok(self.user.create(**object_of(expired, LABEL=b"www")))
+        self.assertIn("an expired certificate", self.cli("key promote www"))
+
+    def test_duplicates_copies_and_planted_certificates(self):
+        leaf = self.start()
+        command = ["certificate", "import", self.file("chain", leaf + self.issuer)]
+        command += ["--token", "web", "--pin-file", self.file("pin", USER_PIN)]
+        config = self.cluster.config(self.owner)
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(lambda _: self.cluster.run(*command, config=config), range(4)))
+        self.assert_finds(leaf, self.issuer)
+
+        self.assert_ok(self.user.copy(made(self.user.find(VALUE=der(self.issuer)))))
+        self.store(leaf)
+        self.assert_finds(leaf, self.issuer)
+
+        key = made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY))
+        for _ in range(8):
+            self.assert_ok(self.user.copy(key, LABEL=b"copy"))
+        self.assertEqual(self.cli("certificate export www"), leaf + self.issuer)
+
+        # As in SoftHSMv2, storing a public certificate needs no login.
+        forged = object_of(self.certify(days=200), LABEL=b"www")
+        anonymous = self.user.without_login()
+        stored = reference(made(self.user.find(VALUE=der(leaf))))
+        body = {"template": template(**forged), "renews": stored}
+        self.assert_refused(anonymous.call(object_create=body), "USER_NOT_LOGGED_IN")
+        self.assert_ok(anonymous.create(**forged, MODIFIABLE=False, DESTROYABLE=False))
+        self.assertIn("several certificates", self.cli("key csr www", status=4))
+        self.cli(" ".join(advised(self.cli("certificate show www"), "certificate list")))
+
+        refusal = self.store(self.certify(), "--label www", status=4)
+        self.assertIn("--new-version", advised(refusal, "key csr"))
+        second = self.certify("--new-version")
+        self.store(second, "--promote")
+        self.cli("key destroy www --version 1 --yes", who="officer/officer")
+        self.assert_finds(second, self.issuer)
+
+    def test_key_show_with_a_server_that_cannot_list_a_keys_certificates(self):
+        self.start()
+        key = reference(made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY)))
+        bodies = {"server_list": {}, "token_list": {}, "key_list": {}, "key_show": {"key": key}}
+        replies = {op: getattr(self.user.call(**{op: body}), op) for op, body in bodies.items()}
+
+        def answer(request):
+            op = request.WhichOneof("op")
+            if request.key_list.series:
+                return {"rv": ck.CKR_FUNCTION_NOT_SUPPORTED, "reason": "unknown field"}
+            return {op: replies[op]}
+
+        with contextlib.closing(Impostor(self.cluster, self.cluster.servers[0])) as impostor:
+            impostor.answer = answer
+            self.assertIn("ec-p256", self.cli("key show www", who="officer/officer"))
+            refusal = self.cli("certificate show www", who="officer/officer", status=4)
+            self.assertIn("unknown field", refusal)
 
     def test_an_applications_certificates_follow_their_versions(self):
         first = self.start(hsm=True, hsm_settings="mode = native")
@@ -164,9 +256,15 @@ class Certificates(Steps, ClusterTest):
         # certify() and store() run the commands that the warning advises.
         self.assertEqual(advised(warning, "key csr"), ["key", "csr"])
         self.assertEqual(advised(warning, "certificate import"), ["certificate", "import"])
+        self.assertIn("CN=www.example; DNS:www.example", self.cli("key csr www"))
         third = self.certify()
         self.store(third)
         self.assert_finds(third)
+
+        fourth = self.certify("--new-version")
+        self.assert_ok(self.user.destroy(made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY))))
+        self.assertNotIn("keep version", self.store(fourth, "--promote"))
+        self.assert_finds(fourth)
 
     def test_destruction_and_restores(self):
         first = self.start()
@@ -185,8 +283,10 @@ class Certificates(Steps, ClusterTest):
         self.assert_finds(renewed, self.issuer)
         restore_key("--version 1")
         self.assertEqual(self.cli("certificate export www --version 1"), first + self.issuer)
+        reissued = self.redate(self.issuer, 80, "root")
+        self.store(renewed + reissued)
         restore_key()
-        self.assert_finds(renewed, self.issuer)
+        self.assert_finds(renewed, reissued)
 
         self.assertNotIn("remain", self.cli("key destroy www --yes"))
         self.assert_finds()
@@ -218,10 +318,35 @@ class Certificates(Steps, ClusterTest):
         self.assert_ok(other.set(planted, ID=key_id))
         self.assertEqual(self.cli("certificate export www"), leaf + self.issuer)
 
+        expired = made(other.create(**object_of(self.redate(leaf, -1))))
+        self.assert_ok(other.set(expired, ID=key_id))
+        self.assertNotIn("www", self.cluster.run("cluster", "status"))
+        self.assert_ok(self.user.destroy(expired))
+
         self.assertIn("certificates remain", self.cli("key destroy www --yes"))
         self.assert_finds(forged)
         self.cli("key destroy www --cancel")
         self.assert_finds(leaf, self.issuer, forged)
+
+        # A jump of the clock postpones the erasure of the certificates as it does the key's.
+        self.cli("key destroy www --yes")
+        before = self.erasure_times(ck.CKO_PRIVATE_KEY)
+        clock = Clock(self.cluster.servers[0])
+        self.cluster.restart()
+        clock.advance_cluster(2 * DAY, self.user.clone())
+
+        wait_until(lambda: self.erasure_times(ck.CKO_PRIVATE_KEY) > before, "it is postponed")
+        (erase_ms,) = self.erasure_times(ck.CKO_PRIVATE_KEY)
+        self.assertCountEqual(self.erasure_times(ck.CKO_CERTIFICATE), [0, erase_ms, erase_ms])
+
+    def test_certificates_are_erased_with_their_version(self):
+        self.store(self.start(CLASSES.replace("1d", "1s")) + self.issuer)
+        second = self.certify("--new-version")
+        self.store(second, "--promote")
+
+        self.cli("key destroy www --version 1 --yes")
+        wait_until(lambda: self.erasure_times(ck.CKO_CERTIFICATE) == [0, 0], "they are erased")
+        self.assert_finds(second, self.issuer)
 
     def test_expiry(self):
         leaf = self.start()
@@ -243,6 +368,28 @@ class Certificates(Steps, ClusterTest):
 
         self.cli("key promote www")
         self.assertNotIn("www", self.cluster.run("cluster", "status"))
+
+    def test_expiry_among_many_certificates(self):
+        leaf = self.start()
+        for _ in range(70):
+            self.assert_ok(self.user.create(**object_of(self.root)))
+
+        def status():
+            return self.cluster.run("cluster", "status")
+
+        def owners_doctor():
+            command = ["doctor", "--json", "--timeout", "30", "--dir", self.cluster.directory]
+            return self.cluster.keymoot(*command, config=self.cluster.config(self.owner)).stdout
+
+        # From this request on, the server answers with the result of its periodic survey.
+        self.assertNotIn("www", status())
+        self.store(self.redate(leaf, 2))
+        self.assertIn("'CN=www.example' in token 'web' expires", owners_doctor())
+        wait_until(lambda: "key 'www' in token 'web' expires" in status(), "there is a warning")
+
+        self.store(self.certify("--new-version"), "--promote")
+        self.assertNotIn("www", owners_doctor())
+        wait_until(lambda: "www" not in status(), "the warning ends")
 
 
 class Production(Steps, ProductionCase):

@@ -118,6 +118,9 @@ class Requests(KeyTest):
         self.ok("import", private, "--label", "ca", "--certificate", root)
         self.assert_fails(EXIT_REFUSED, "add --force", "csr", "ca", "--self-signed")
         self.ok("csr", "ca", "--self-signed", "--force")
+        self.assert_fails(EXIT_REFUSED, "add --force", "csr", "tls", "--self-signed", "--out", root)
+        for options in ["--force"], []:
+            self.ok("csr", "tls", "--self-signed", "--out", root, *options)
 
     def test_refusals(self):
         self.start()

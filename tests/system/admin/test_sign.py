@@ -166,7 +166,13 @@ class Signatures(Commands, KeyTest):
             self.check_pair(mechanism, dgst)
 
         self.assert_ok(self.user.destroy(made(self.user.find(LABEL=b"ecdsa-sha512", PRIVATE=True))))
-        self.verify("ecdsa-sha512")
+        for line in "key public ecdsa-sha512", "verify --key ecdsa-sha512 --signature sig":
+            self.assertIn("--object", self.cli(line, status=EXIT_REFUSED))
+        lone = made(self.user.find(LABEL=b"ecdsa-sha512"))
+        self.verify(f"ecdsa-sha512 --object {lone.id.hex()}")
+
+        refusal = self.cli("sign sig --key ecdsa --out ./sig --force", status=EXIT_USAGE)
+        self.assertIn("is the input", refusal)
 
         key = self.create("x", "--algorithm", "x25519")
         self.assertEqual(self.cli("key public x --format der"), attribute(key, "PUBLIC_KEY_INFO"))
