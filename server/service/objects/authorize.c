@@ -5,6 +5,8 @@
 #include "server/service/objects/authorize.h"
 
 #include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+#include "server/policy/lineage.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"
@@ -92,6 +94,41 @@ struct km_decision km_authorize_under(const struct km_call *call, const struct k
                             km_replica_time_ms(call->service->replica));
 }
 
+/* Orders the keys of one type. km_lineage_strength does not tell all sizes of XTS, RSA and SLH-DSA
+ * keys apart. */
+static size_t size_of(const Kml__Metadata *key)
+{
+    const struct km_param_set *param_set = km_metadata_param_set(key);
+    const ProtobufCBinaryData *modulus = km_metadata_value(key, CKA_MODULUS);
+
+    if (param_set)
+        return param_set->bits;
+    if (modulus)
+        return modulus->len;
+    if (key->key_type == CKK_AES_XTS)
+        return km_metadata_ulong(key, CKA_VALUE_LEN, 0);
+    return km_lineage_strength(key);
+}
+
+static enum km_flow check_imported_version(struct km_call *call, const Kml__Metadata *version)
+{
+    struct km_state_name name = km_state_name_of(km_fingerprint_of_metadata(version), NULL);
+    Kml__KeyStatus status = km_store_status(call->service->store, call->token.id, name);
+
+    /* A state outlasts its object, and would disable the key that gets this version. */
+    if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the token has suspended or revoked this value; import another one");
+
+    /* Generated versions, also the replacement of a compromised one, inherit the size. */
+    if (size_of(version) < size_of(call->keys[KM_KEY_MAIN]->policy_object.metadata))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the value is shorter than the key's current version; check the input, "
+                          "or import it as a new key");
+
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow authorize_record(struct km_call *call, const Kml__Object *record)
 {
     Kml__Metadata *metadata =
@@ -114,6 +151,8 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
     decision = km_call_decide(call, &request);
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
+    if (call->operation == KM_OPERATION_VERSION_IMPORT)
+        KM_STEP(check_imported_version(call, metadata));
 
     km_call_consult_report_only(call, &request);
     return KM_FLOW_CONTINUE;

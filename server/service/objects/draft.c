@@ -301,6 +301,11 @@ enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *templ
 {
     const char *backend = previous->backend;
 
+    /* A full template may have lost an attribute, such as the one that ties a pair together. */
+    if (template->n_attrs == KM_ATTRS_MAX)
+        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                          "the new version has too many attributes; give each only once");
+
     /* A readable key is never in an HSM, but its class may make its successor sensitive. */
     if (!km_lineage_is_protected(previous))
         backend = km_call_backend_for(call, call->token.label);

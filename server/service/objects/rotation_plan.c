@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
 #include "server/policy/rotation.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
@@ -124,6 +125,13 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
 {
     const Kml__Metadata *key = rotation->model.policy_object.metadata;
     const Kml__Series *series = rotation->series;
+
+    /* Later versions inherit the limits of an imported one, even if they are generated. */
+    if (call->operation == KM_OPERATION_VERSION_IMPORT && km_lineage_is_kek(key)) {
+        km_error_set(error, "with an imported version, this key-encryption key could no longer "
+                            "protect sensitive keys; import the value as a new key");
+        return false;
+    }
 
     if (!choose_mode(call, rotation, wanted, error))
         return false;
