@@ -41,6 +41,9 @@ static const struct cli_column columns[] = {
     {NULL, "last_use"},
     {NULL, "next_rotation"},
     {NULL, "erase_at"},
+    {NULL, "origin"},
+    {NULL, "extractable"},
+    {NULL, "trusted"},
     {0},
 };
 
@@ -412,6 +415,19 @@ void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
                    key_erasure_text(key->erase_ms, erasure));
 }
 
+void key_exposure_cells(struct cli_table *table, const Kmw__KeyInfo *key)
+{
+    /* An older server sends none of these fields, which must not read as "no". */
+    if (key->origin[0] == '\0') {
+        cli_table_cell(table, "%s", "");
+        cli_table_cell(table, "%s", "");
+        return;
+    }
+
+    cli_table_bool(table, key->is_extractable);
+    cli_table_bool(table, key->is_trusted);
+}
+
 struct cli_table *key_table_new(bool has_tokens, bool is_json)
 {
     return cli_table_new("keys", has_tokens ? columns : &columns[1], is_json);
@@ -425,7 +441,8 @@ void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInf
 
     key_hex_cell(table, &key->cka_id);
     cli_table_label(table, key->label.data, key->label.len);
-    cli_table_cell(table, "%s", object_class_name(key->class_));
+    cli_table_cell(table, "%s%s", object_class_name(key->class_),
+                   key->is_trusted && !is_json && !cli_options.is_json ? ", trusted" : "");
     cli_table_cell(table, "%s", key->algorithm);
     cli_table_number(table, key->key_version);
     cli_table_cell(table, "%s", key->key_class);
@@ -444,6 +461,8 @@ void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInf
     cli_table_time(table, key->last_use_ms);
     cli_table_time(table, key->next_rotation_ms);
     cli_table_time(table, key->erase_ms);
+    cli_table_cell(table, "%s", key->origin);
+    key_exposure_cells(table, key);
 }
 
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)

@@ -241,12 +241,15 @@ enum cli_exit cli_key_export(void)
 
     struct login *login = login_connect();
     const Kmw__KeyInfo *key = key_require_one(login, &selector);
+    const Kmw__KeyShowReply *show = key_require_versions(login, key);
     if (version > 0)
-        key = key_require_version(key_require_versions(login, key), version);
+        key = key_require_version(show, version);
 
     enum cli_exit code = key_wrapping_find(login, CKO_PUBLIC_KEY, &wrapping);
     if (code == CLI_OK)
         code = export_key(login, key, &wrapping, path);
+    if (code == CLI_OK && version == 0 && show->n_versions > 1)
+        puts("The key has other versions, which data may need; export each with --version.");
 
     cluster_free_reply(&wrapping.found);
     return code;

@@ -22,6 +22,8 @@ static const struct cli_column properties[] = {
     {"Usage", "usage"},
     {"Mechanisms", "mechanisms"},
     {"Readable", "readable"},
+    {"Extractable", "extractable"},
+    {"Trusted", "trusted"},
     {"Back end", "backend"},
     {"Policy class", "policy_class"},
     {"Owner", "owner"},
@@ -42,21 +44,14 @@ static const struct cli_column properties[] = {
 };
 
 static const struct cli_column version_columns[] = {
-    {"VERSION", "version"},
-    {"STATE", "state"},
-    {"POSITION", "position"},
-    {"ID", "id"},
-    {"CREATED", "created"},
-    {"CREATOR", "creator"},
-    {"LAST USE", "last_use"},
-    {NULL, "may_process"},
-    {NULL, "since"},
-    {NULL, "erase_at"},
-    {NULL, "algorithm"},
-    {NULL, "backend"},
-    {NULL, "object"},
-    {NULL, "fingerprint"},
-    {0},
+    {"VERSION", "version"},   {"STATE", "state"},
+    {"POSITION", "position"}, {"ID", "id"},
+    {"ORIGIN", "origin"},     {"CREATED", "created"},
+    {"CREATOR", "creator"},   {"LAST USE", "last_use"},
+    {NULL, "may_process"},    {NULL, "since"},
+    {NULL, "erase_at"},       {NULL, "algorithm"},
+    {NULL, "backend"},        {NULL, "object"},
+    {NULL, "fingerprint"},    {0},
 };
 
 static void mechanisms_cell(struct cli_table *table, const ProtobufCBinaryData *list)
@@ -137,6 +132,7 @@ static json_t *describe_key(const char *token, const Kmw__KeyShowReply *show,
     cli_table_list(table, ", ", show->usages, show->n_usages);
     mechanisms_cell(table, &show->mechanisms);
     cli_table_bool(table, show->is_readable);
+    key_exposure_cells(table, key);
     cli_table_cell(table, "%s", key->backend);
 
     cli_table_cell(table, "%s", key->key_class);
@@ -172,7 +168,7 @@ struct cli_table *key_versions_new(bool is_json)
 {
     struct cli_table *table = cli_table_new("versions", version_columns, is_json);
 
-    cli_table_set_optional(table, "CREATOR,CREATED");
+    cli_table_set_optional(table, "CREATOR,CREATED,ORIGIN");
     return table;
 }
 
@@ -186,6 +182,7 @@ void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool
 
     cli_table_cell(table, "%s", key_position_name(version));
     key_hex_cell(table, &version->cka_id);
+    cli_table_cell(table, "%s", version->origin);
     cli_table_time(table, version->created_ms);
     cli_table_cell(table, "%s", version->creator);
     cli_table_time(table, version->last_use_ms);

@@ -109,6 +109,13 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
             "key's objects may have been renamed or destroyed",
             cli_options.token);
 
+    if (!selector->object && list->n == 1 && has_only_public_keys(list) &&
+        list->keys[0]->is_trusted)
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "this names only a trusted public key, so nothing was changed; to stop exports to it, "
+            "use --object with the value from `keymoot key list --json`");
+
     if (!is_one_key(list))
         problem = "this names more than one key";
     else if (!selector->object && has_only_public_keys(list))

@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
+#include "common/util/array.h"
 #include "server/backend/hsm.h"
 #include "server/object/metadata.h"
 #include "server/policy/algorithm.h"
@@ -263,6 +264,23 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     return copy_text(call, is_identity ? creator.who : metadata->owner, &info->creator);
 }
 
+static void put_exposure(const Kml__Metadata *metadata, Kmw__KeyInfo *info)
+{
+    static const char *const origins[] = {
+        [KML__LINEAGE__ORIGIN__UNKNOWN] = "unknown",
+        [KML__LINEAGE__ORIGIN__GENERATED] = "generated",
+        [KML__LINEAGE__ORIGIN__IMPORTED] = "imported",
+        [KML__LINEAGE__ORIGIN__UNWRAPPED] = "unwrapped",
+        [KML__LINEAGE__ORIGIN__DERIVED] = "derived",
+        [KML__LINEAGE__ORIGIN__ADOPTED] = "adopted",
+    };
+
+    if (metadata->lineage && (size_t)metadata->lineage->origin < KM_COUNT(origins))
+        info->origin = (char *)origins[metadata->lineage->origin];
+    info->is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, false);
+    info->is_trusted = km_metadata_bool(metadata, CKA_TRUSTED, false);
+}
+
 static enum km_flow put_backend(struct km_call *call, const struct km_object *object,
                                 const Kml__Metadata *metadata, Kmw__KeyInfo *info)
 {
@@ -293,6 +311,7 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
     KM_STEP(put_names(call, object, metadata, info));
     KM_STEP(put_history(call, object, &key, info));
     KM_STEP(put_backend(call, object, metadata, info));
+    put_exposure(metadata, info);
     if (object->class == CKO_CERTIFICATE)
         KM_STEP(put_certificate(call, object, metadata, info));
     else
