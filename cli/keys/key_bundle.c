@@ -12,12 +12,14 @@
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <openssl/pkcs12.h>
+#include <sodium.h>
 #include <string.h>
 
 #define DER_KEY_LEN_MIN 40 /* shorter data could be a raw key that looks like DER by chance */
 #define DER_ERROR 0x80     /* in the result of ASN1_get_object */
 #define LONG_HEADER_LEN 4  /* of a sequence with two length bytes */
 #define PEM_BEGIN "-----BEGIN "
+#define PKCS_OID "\x2a\x86\x48\x86\xf7\x0d\x01" /* 1.2.840.113549.1 */
 
 #define DAMAGED "it is damaged; use another copy"
 #define NO_KEY "it has no private key, but perhaps a public key or certificate; name the key's file"
@@ -114,6 +116,19 @@ static bool is_der(const uint8_t *data, size_t len)
     return end - data >= DER_KEY_LEN_MIN && (first == V_ASN1_INTEGER || first == V_ASN1_SEQUENCE);
 }
 
+static bool is_der_in_base64(const uint8_t *text, size_t text_len)
+{
+    uint8_t *data = OPENSSL_malloc(text_len);
+    size_t len = 0;
+    bool is_match = data &&
+                    sodium_base642bin(data, text_len, (const char *)text, text_len, " \r\n=", &len,
+                                      NULL, sodium_base64_VARIANT_ORIGINAL_NO_PADDING) == 0 &&
+                    is_der(data, len);
+
+    OPENSSL_clear_free(data, text_len);
+    return is_match;
+}
+
 /* OpenSSL 3.0 rejects PKCS#8 version 2 (RFC 5958), which appends the public key. Its first three
  * elements are those of version 1. */
 static EVP_PKEY *decode_pkcs8_v2(const uint8_t *data, size_t len)
@@ -208,6 +223,14 @@ static bool decrypt_pkcs8(struct key_bundle *bundle, const X509_SIG *encrypted,
 
 /* --- PKCS#12 (RFC 7292) --- */
 
+/* Asks for the passphrase if it is NULL. A file without a MAC may never need one. */
+static bool require_passphrase(struct key_bundle *bundle, const struct km_secret **passphrase)
+{
+    if (!*passphrase)
+        *passphrase = bundle->get_passphrase(bundle->arg, &bundle->error);
+    return *passphrase != NULL;
+}
+
 static bool decode_bag(struct key_bundle *bundle, const PKCS12_SAFEBAG *bag,
                        const struct km_secret *passphrase)
 {
@@ -215,7 +238,8 @@ static bool decode_bag(struct key_bundle *bundle, const PKCS12_SAFEBAG *bag,
     case NID_keyBag:
         return key_bundle_add_key(bundle, EVP_PKCS82PKEY(PKCS12_SAFEBAG_get0_p8inf(bag)));
     case NID_pkcs8ShroudedKeyBag:
-        return decrypt_pkcs8(bundle, PKCS12_SAFEBAG_get0_pkcs8(bag), passphrase);
+        return require_passphrase(bundle, &passphrase) &&
+               decrypt_pkcs8(bundle, PKCS12_SAFEBAG_get0_pkcs8(bag), passphrase);
     case NID_certBag:
         return key_bundle_add_certificate(bundle, PKCS12_SAFEBAG_get1_cert(bag));
     default:
@@ -235,6 +259,8 @@ static bool decode_safe(struct key_bundle *bundle, PKCS7 *safe, const struct km_
 
     if (PKCS7_type_is_data(safe))
         bags = PKCS12_unpack_p7data(safe);
+    else if (!require_passphrase(bundle, &passphrase))
+        return false;
     else
         bags = PKCS12_unpack_p7encdata(safe, (const char *)passphrase->data, (int)passphrase->len);
     if (!bags)
@@ -260,10 +286,10 @@ static bool decode_pkcs12(struct key_bundle *bundle, PKCS12 *file)
     const struct km_secret *passphrase = has_valid_mac(file, &absent) ? &absent : &empty;
 
     if (!has_valid_mac(file, passphrase))
-        passphrase = bundle->get_passphrase(bundle->arg, &bundle->error);
-    if (!passphrase)
+        passphrase = NULL;
+    if (PKCS12_mac_present(file) && !require_passphrase(bundle, &passphrase))
         return false;
-    if (PKCS12_mac_present(file) && !has_valid_mac(file, passphrase))
+    if (passphrase && !has_valid_mac(file, passphrase))
         return fail_decryption(bundle, "that of the MAC");
 
     STACK_OF(PKCS7) *safes = PKCS12_unpack_authsafes(file);
@@ -394,9 +420,16 @@ static bool decode_pem(struct key_bundle *bundle, const uint8_t *text, size_t te
 
 enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, size_t len)
 {
-    for (size_t i = 0; i < KM_COUNT(foreign_formats); i++)
-        if (memmem(data, len, foreign_formats[i].marker, foreign_formats[i].len))
+    bool has_pem_key = count_occurrences(data, len, "PRIVATE KEY-----") > 0;
+
+    for (size_t i = 0; i < KM_COUNT(foreign_formats); i++) {
+        if (!memmem(data, len, foreign_formats[i].marker, foreign_formats[i].len))
+            continue;
+        if (!has_pem_key || strcmp(foreign_formats[i].reason, NO_KEY) != 0)
             return km_fail(&bundle->error, KM_ERR_ARG, "%s", foreign_formats[i].reason);
+
+        key_bundle_skip(bundle, "an SSH public key");
+    }
 
     json_t *json = json_loadb((const char *)data, len, JSON_REJECT_DUPLICATES, NULL);
     enum km_err err = KM_ERR_ARG;
@@ -409,6 +442,11 @@ enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, si
         is_ok = decode_der(bundle, data, len);
     else if (count_occurrences(data, len, PEM_BEGIN) > 0)
         is_ok = decode_pem(bundle, data, len);
+    else if (is_der_in_base64(data, len))
+        is_ok = key_bundle_fail(
+            bundle, "it is DER or PKCS#12 in base64; convert it with `base64 -di FILE`");
+    else if (count_occurrences(data, len, PKCS_OID) > 0)
+        is_ok = key_bundle_fail(bundle, "it is damaged DER or PKCS#12; use another copy");
     else
         err = km_fail(&bundle->error, KM_ERR_NOT_FOUND,
                       "it is not a private key in PEM, DER, PKCS#12, OpenSSH or JWK form; only if "

@@ -16,6 +16,7 @@
 #include "server/backend/builtin/crypto.h"
 #include "server/store/store.h"
 
+#include <ctype.h>
 #include <string.h>
 
 /* The command's options and state. free_import frees what it owns. */
@@ -62,6 +63,14 @@ static void free_import(struct import *import)
 
 /* --- reading --- */
 
+static bool is_text(const struct km_secret *secret)
+{
+    for (size_t i = 0; i < secret->len; i++)
+        if (!isprint(secret->data[i]) && !isspace(secret->data[i]))
+            return false;
+    return true;
+}
+
 static enum cli_exit check_secret(const struct import *import)
 {
     const struct key_algorithm *algorithm = import->algorithm;
@@ -75,6 +84,10 @@ static enum cli_exit check_secret(const struct import *import)
                               "%zu bytes are not a key for %s; the input must be the raw bytes, "
                               "without a newline, as from `base64 -d` or `xxd -r -p`",
                               len, algorithm->name);
+
+    if (is_text(&import->bundle.secret))
+        km_log(KM_LOG_WARN, "the key is text, and is taken as it is, with any newline; if it is "
+                            "encoded, import the output of `base64 -d` or `xxd -r -p` instead");
     return CLI_OK;
 }
 
@@ -215,14 +228,17 @@ static void describe_unwrapped(struct import *import)
     const Kmw__Attr *info =
         key ? km_attr_find(key->attrs, key->n_attrs, CKA_PUBLIC_KEY_INFO) : NULL;
 
-    if (info)
-        import->bundle.pkey =
-            d2i_PUBKEY(NULL, &(const uint8_t *){info->value.data}, (long)info->value.len);
+    if (!info || import->bundle.pkey)
+        return;
+
+    import->bundle.pkey =
+        d2i_PUBKEY(NULL, &(const uint8_t *){info->value.data}, (long)info->value.len);
     if (import->bundle.pkey)
         import->public_part = key_describe(import->bundle.pkey, CKO_PUBLIC_KEY);
 }
 
-static enum cli_exit unwrap_key(struct import *import)
+/* Without `is_kept`, the result is a session key, which the servers do not store. */
+static enum cli_exit unwrap_key(struct import *import, bool is_kept)
 {
     bool is_secret = km_secret_type_is_known(import->key.type);
     struct key_wrapping *wrapping = &import->wrapping;
@@ -231,13 +247,12 @@ static enum cli_exit unwrap_key(struct import *import)
     struct key_template template;
     struct km_error error = {0};
 
-    enum cli_exit code = key_wrapping_find(import->login, CKO_PRIVATE_KEY, wrapping);
-    if (code != CLI_OK)
-        return code;
-
     new_key_template(&import->key, is_secret ? CKO_SECRET_KEY : CKO_PRIVATE_KEY, &template);
     if (is_secret && import->algorithm->bits > 0)
         key_template_add_ulong(&template, CKA_VALUE_LEN, import->algorithm->bits / 8);
+    for (size_t i = 0; i < template.message.n_attrs; i++)
+        if (template.attrs[i].type == CKA_TOKEN && !is_kept)
+            template.attrs[i].value = km_bytes("\0", 1);
 
     body.unwrapping_key = &wrapping->key;
     body.mechanism = &wrapping->mechanism;
@@ -246,7 +261,8 @@ static enum cli_exit unwrap_key(struct import *import)
     body.needs_unused_label = true;
     request.needs_hsm = wrapping->object->needs_hsm;
 
-    code = login_try_call(import->login, &request, true /* is_change */, &import->created, &error);
+    enum cli_exit code =
+        login_try_call(import->login, &request, is_kept /* is_change */, &import->created, &error);
     if (error.rv == CKR_WRAPPED_KEY_INVALID || error.rv == CKR_WRAPPED_KEY_LEN_RANGE)
         km_error_set(&error, "%s; check --wrapping-key, --wrapping and --algorithm", error.reason);
     if (code != CLI_OK)
@@ -280,6 +296,9 @@ static enum cli_exit find_stored(struct import *import)
             continue;
 
         import->stored = key;
+        if (import->options.id)
+            continue;
+
         import->key.id_len = key->cka_id.len;
         if (key->cka_id.len > 0)
             memcpy(import->key.id, key->cka_id.data, key->cka_id.len);
@@ -288,15 +307,103 @@ static enum cli_exit find_stored(struct import *import)
     return code;
 }
 
+/* If the label is in use, learns the public part of a wrapped private key, by which find_stored
+ * recognizes the result of an interrupted command. */
+static enum cli_exit prepare_unwrapping(struct import *import)
+{
+    enum cli_exit code = key_wrapping_find(import->login, CKO_PRIVATE_KEY, &import->wrapping);
+
+    if (code == CLI_OK && !km_secret_type_is_known(import->key.type))
+        code = find_stored(import);
+    if (code != CLI_OK || import->list.n == 0)
+        return code;
+
+    code = unwrap_key(import, false /* is_kept */);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "the token already has a key with this label, and cannot "
+                                    "compare it with the input; choose another label");
+
+    cluster_free_reply(&import->created);
+    import->created = NULL;
+    return CLI_OK;
+}
+
+/* A repeated command sets no attributes, so it must ask for those that the key has. */
+static enum cli_exit check_stored_attributes(const struct import *import)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__Key key = key_reference(import->stored->id, 0 /* version */);
+    struct key_template template;
+    struct km_error error = {0};
+
+    enum cli_exit code = key_request_get(import->login, key, &reply, &error);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "%s", error.reason);
+
+    new_key_template(&import->key, CKO_PRIVATE_KEY, &template);
+    if (import->key.mechanisms_len == 0)
+        key_template_add(&template, CKA_ALLOWED_MECHANISMS, "", 0);
+
+    const Kmw__Object *object = reply->objects->objects[0];
+    for (size_t i = 0; i < template.message.n_attrs; i++) {
+        const Kmw__Attr *wanted = &template.attrs[i];
+        const Kmw__Attr *stored = km_attr_find(object->attrs, object->n_attrs, wanted->type);
+
+        if (!km_bytes_equal(wanted->value, stored ? stored->value : km_bytes("", 0)))
+            return KM_LOG_FAILURE(CLI_REFUSED,
+                                  "the token already has this key, with another %s; give the "
+                                  "options of its first import, or choose another label",
+                                  km_attr_name(wanted->type));
+    }
+
+    return CLI_OK;
+}
+
+/* A repeated command only extends the chain, because its file may be older than a renewal. */
+static enum cli_exit check_stored_chain(const struct import *import)
+{
+    STACK_OF(X509) *stored = NULL;
+    enum cli_exit code =
+        certificate_chain_fetch(import->login, import->stored, CERTIFICATE_TO_SHOW, &stored);
+
+    for (int i = 0; code == CLI_OK && i < sk_X509_num(stored); i++) {
+        const X509 *given = sk_X509_value(import->bundle.certificates, i);
+
+        if (!given || X509_cmp(given, sk_X509_value(stored, i)) != 0)
+            code = KM_LOG_FAILURE(
+                CLI_REFUSED, "the token already has this key, with other certificates; to replace "
+                             "them, use `keymoot certificate import`");
+    }
+
+    certificate_chain_free(stored);
+    return code;
+}
+
+/* Decides whether the command may complete a key that the token had already. */
+static enum cli_exit check_stored(const struct import *import)
+{
+    if (import->stored->erase_ms != 0)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the token has this key, but it is scheduled for "
+                              "destruction; `keymoot key destroy --cancel` restores it");
+
+    enum cli_exit code = import->predecessor ? CLI_OK : check_stored_attributes(import);
+    if (code == CLI_OK && import->bundle.certificates)
+        code = check_stored_chain(import);
+    return code;
+}
+
 /* Sets import->stored. */
 static enum cli_exit store_key(struct import *import)
 {
     enum cli_exit code = import->public_part ? find_stored(import) : CLI_OK;
-    if (code != CLI_OK || import->stored)
+    if (code != CLI_OK)
         return code;
+    if (import->stored)
+        return check_stored(import);
 
     if (import->wrapping.label)
-        code = unwrap_key(import);
+        code = unwrap_key(import, true /* is_kept */);
     else if (import->predecessor)
         code = create_version(import);
     else
@@ -328,20 +435,12 @@ static enum cli_exit store_rest(const struct import *import)
     bool has_new_chain = false;
     enum cli_exit code = CLI_OK;
 
-    if (import->stored->erase_ms != 0)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "the token has this key, but it is scheduled for "
-                              "destruction; `keymoot key destroy --cancel` restores it");
-
     if (needs_public)
         code = create_public_key(import);
     if (code == CLI_OK && import->bundle.certificates)
         code = certificate_chain_store(import->login, import->stored, import->bundle.certificates,
                                        &has_new_chain);
 
-    if (code != CLI_OK && import->wrapping.label)
-        return KM_LOG_FAILURE(code, "the private key is imported, but has no public key object; if "
-                                    "applications need one, import it again with another label");
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code,
                               "the private key is imported; repeat the command to add the rest");
@@ -382,6 +481,8 @@ static enum cli_exit run(struct import *import)
         import->algorithm ? import->algorithm->key_type : import->public_part->key_type;
 
     code = new_key_init(&import->options, type, &import->key);
+    if (code == CLI_OK && import->wrapping.label)
+        code = prepare_unwrapping(import);
     if (code == CLI_OK)
         code = store_key(import);
     if (code == CLI_OK)
@@ -396,6 +497,9 @@ static enum cli_exit run(struct import *import)
         print_version(import, verb);
     else
         new_key_print(&import->key, verb, import->stored->algorithm);
+    if (import->wrapping.label && import->stored->key_class[0] != '\0')
+        km_print(stdout, "Its policy class is '%s'. A wrapping key passes on its own class.\n",
+                 import->stored->key_class);
     if (n_certificates > 1)
         printf("Its chain has %d certificates.\n", n_certificates);
     return CLI_OK;
