@@ -133,6 +133,9 @@ class Formats(TransferTest):
         wrong = self.importing("x", self.pkcs12_of(pem, "-passout", "pass:other"), *passphrase)
         self.assert_fails(1, "check the passphrase", *wrong)
 
+        plain = ["-nomac", "-keypbe", "NONE", "-certpbe", "NONE", *PASSPHRASE]
+        self.ok(*self.importing("plain", self.pkcs12_of(generate(*P256), *plain)))
+
     def test_jwk_and_pkcs8_version_2(self):
         self.start()
         rsa, ec, edwards = generate("RSA"), generate(*P256), generate("ED25519")
@@ -197,6 +200,9 @@ class Formats(TransferTest):
             (1, "indented", pem + b" " + pem),
             (1, "not a valid JWK", b'{"data": {"keys": {}}}'),
             (1, "`base64 -d", base64.b64encode(pem)),
+            (1, "`base64 -d", base64.encodebytes(pkcs8_of(generate("X448")))),
+            (1, "damaged DER", self.pkcs12_of(pem, *PASSPHRASE)[:-9]),
+            (EXIT_USAGE, "leave out --algorithm", pem + b"ssh-ed25519 AAAAC3 x\n"),
             (1, "`iconv", pem.decode().encode("utf-16")),
             (1, "`keytool", bytes.fromhex("feedfeed00000002") + bytes(32)),
             (1, "`puttygen", b"PuTTY-User-Key-File-3: ssh-ed25519\n"),
@@ -206,6 +212,7 @@ class Formats(TransferTest):
 
         process = self.key(*self.importing("x", pem + openssl("pkey", "-pubout", data=pem)))
         self.assertIn("are not imported: PUBLIC KEY", process.stderr)
+        self.assertIn("is text", self.key(*self.importing("hex", b"0f" * 32, *MAC)).stderr)
 
 
 class BackEnds(TransferTest):
@@ -221,10 +228,14 @@ class BackEnds(TransferTest):
         self.assert_value(self.find("mac"), second)
         if recognizes_secrets:
             self.assert_fails(EXIT_REFUSED, "already has this key", *command)
+        short = self.importing("mac", os.urandom(31), *MAC, "--new-version")
+        self.assert_fails(EXIT_REFUSED, "shorter", *short)
         self.ok("rotate", "mac")
+        origins = [row["origin"] for row in self.show("mac")["versions"]]
+        self.assertEqual(origins, ["imported", "imported", "generated"])
 
-        pem = generate(*P256)
-        key = self.create("tls", "--algorithm", "ec-p384")
+        pem = generate("EC", "-pkeyopt", "group:P-384")
+        key = self.create("tls", "--algorithm", "ec-p256")
         self.assert_fails(
             EXIT_REFUSED, "another type", *self.importing("tls", first, *MAC, "--new-version")
         )
@@ -234,6 +245,9 @@ class BackEnds(TransferTest):
         self.ok("promote", "tls")
         self.assert_pair("tls", pem)
         self.assertEqual(self.count_certificates(), 2)
+
+        short = self.importing("tls", generate(*P256), "--new-version")
+        self.assert_fails(EXIT_REFUSED, "shorter", *short)
 
         # The halves of a version must belong together.
         public = self.find("tls", "PUBLIC_KEY")
@@ -245,14 +259,25 @@ class BackEnds(TransferTest):
         }
         reply = self.user.call(key_rotate={"imported": imported})
         self.assert_refused(reply, "TEMPLATE_INCONSISTENT")
+
+        # Repeated attributes must not displace the one by which the server checks that.
+        for _ in range(120):
+            imported["template"].attrs.add(type=ck.CKA_EC_PARAMS, value=curve["EC_PARAMS"])
+        reply = self.user.call(key_rotate={"imported": imported})
+        self.assert_refused(reply, "TEMPLATE_INCONSISTENT", "too many")
         return second
 
-    def check_wrapping(self, digest):
+    def check_wrapping(self, digest, has_session_keys=True):
         """OpenSSL wraps two keys for the cluster, and gets them back."""
         kek = self.create("kek", "--algorithm", "rsa-2048", "--usage", "wrap")
         public = self.file("kek", attribute(kek, "PUBLIC_KEY_INFO"))
         recipient = self.file("kms.key", generate("RSA"))
         self.assertEqual(self.trust("kms", recipient.read_bytes()).returncode, 0)
+        self.assertTrue(self.show("kms")["trusted"])
+        self.assertIn("public, trusted", self.ok("list", "kms"))
+
+        command = ["import", recipient, "--label", "kek", "--new-version"]
+        self.assert_fails(EXIT_REFUSED, "key-encryption key", *command)
 
         def export(label, *options):
             out = self.cluster.directory / "wrapped"
@@ -261,15 +286,19 @@ class BackEnds(TransferTest):
             blob = out.read_bytes()
             return oaep(digest, blob[:256], "-decrypt", "-inkey", recipient), blob[256:]
 
-        def round_trip(algorithm, payload):
+        method = ["--wrapping", f"rsa-aes-{digest}"]
+
+        def wrapped(algorithm, payload):
             temporary = os.urandom(32)
             blob = oaep(digest, temporary, "-encrypt", "-pubin", "-inkey", public)
-            method = ["--wrapping", f"rsa-aes-{digest}"]
             options = ["--algorithm", algorithm, "--wrapping-key", "kek", "--extractable", *method]
-            command = self.importing(algorithm, blob + kwp(temporary, payload), *options)
+            return self.importing(algorithm, blob + kwp(temporary, payload), *options)
 
+        def round_trip(algorithm, payload):
+            command = wrapped(algorithm, payload)
             self.ok(*command)
-            self.assert_fails(EXIT_REFUSED, "a key with this label", *command)
+            self.assert_fails(EXIT_REFUSED, "already has", *command)
+            self.assertTrue(self.show(algorithm)["extractable"])
             return kwp(*export(algorithm, "kms", *method), "-d")
 
         value, pem = os.urandom(32), generate(*P256)
@@ -277,9 +306,23 @@ class BackEnds(TransferTest):
         self.assertEqual(public_of(round_trip("ec-p256", pkcs8_of(pem)), "DER"), public_of(pem))
         self.assert_pair("ec-p256", pem)
 
+        # Only the same key completes an interrupted import.
+        self.assert_ok(self.user.destroy(self.find("ec-p256", "PUBLIC_KEY")))
+        other = wrapped("ec-p256", pkcs8_of(generate(*P256)))
+        self.assert_fails(EXIT_REFUSED, "a key with this label", *other)
+        if has_session_keys:
+            self.assertIn("Completed", self.ok(*wrapped("ec-p256", pkcs8_of(pem))))
+            self.assert_pair("ec-p256", pem)
+
         self.trust("direct", recipient.read_bytes(), "--mechanisms", "rsa-pkcs-oaep")
         exported = export("aes-256", "direct", "--wrapping", f"rsa-oaep-{digest}")
         self.assertEqual(exported, (value, b""))
+
+        self.assert_fails(EXIT_REFUSED, "stop exports", "suspend", "kms", who="officer/officer")
+        recipient_id = self.rows("kms")[0]["object"]
+        self.ok("suspend", "--object", recipient_id, who="officer/officer")
+        options = ["--wrapping-key", "kms", "--out", self.cluster.directory / "refused", *method]
+        self.assert_fails(EXIT_REFUSED, "suspended", "export", "aes-256", *options)
 
         shared = os.urandom(32)
         self.ok(*self.importing("shared", shared, "--algorithm", "aes-256", "--usage", "wrap"))
@@ -299,7 +342,7 @@ class BackEnds(TransferTest):
     def check_hsm(self, mode):
         self.start(hsm=True, hsm_settings=f"min_hsms = 1\nmode = {mode}")
         self.check_versions(recognizes_secrets=mode != "native")
-        self.check_wrapping("sha1")
+        self.check_wrapping("sha1", has_session_keys=mode != "native")
         keys = [row for row in self.rows("--versions") if row["class"] != "public"]
         self.assertEqual({row["backend"] for row in keys}, {"hsm"})
 
@@ -334,6 +377,20 @@ class Substitution(TransferTest):
         self.assertEqual(b"".join(attribute(new, name) for name in names), b"\1\0\0\0card-1")
         self.assertEqual(self.show("card-1")["rotation_mode"], "staged")
 
+        revoked = self.importing("old", os.urandom(32), *MAC)
+        self.ok(*revoked)
+        self.ok("rotate", "old", "--compromised", "--yes", who="officer/officer")
+        self.ok("destroy", "old", "--yes", who="officer/officer")
+        self.create("healthy", *MAC)
+        command = [*revoked[:3], "healthy", *MAC, "--new-version"]
+        self.assert_fails(EXIT_REFUSED, "revoked this value", *command)
+
+        self.cluster.apply_policy(POLICY + "classes: {transport: {label: inbox}}")
+        shared = os.urandom(32)
+        self.ok(*self.importing("inbox", shared, "--algorithm", "aes-256", "--usage", "wrap"))
+        command = self.importing("x", kwp(shared, os.urandom(32)), *MAC, "--wrapping-key", "inbox")
+        self.assertIn("class is 'transport'", self.ok(*command))
+
     def test_a_private_key_without_a_public_key_gets_a_complete_version(self):
         self.start()
         key, pem = self.create("tls", "--algorithm", "rsa-2048"), generate("RSA")
@@ -342,6 +399,18 @@ class Substitution(TransferTest):
         self.ok(*self.importing("tls", pem, "--new-version"))
         self.assert_ok(self.user.call(key_promote={"key": version(key, 2)}))
         self.assert_pair("tls", pem)
+
+        # Leading zeros do not make a modulus longer.
+        short = numbers_of(generate("RSA", "-pkeyopt", "rsa_keygen_bits:2048"))
+        longer = self.create("longer", "--algorithm", "rsa-3072")
+        public = {"MODULUS": short["modulus"].rjust(384, b"\0"), "PUBLIC_EXPONENT": b"\1\0\1"}
+        imported = {
+            "key": reference(longer),
+            "template": template(PRIVATE_EXPONENT=short["privateExponent"], **public),
+            "public_template": template(**public),
+        }
+        reply = self.user.call(key_rotate={"imported": imported})
+        self.assert_refused(reply, "ACTION_PROHIBITED", "shorter")
 
 
 class Production(ProductionCase, TransferTest):

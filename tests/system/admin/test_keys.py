@@ -271,7 +271,12 @@ class Import(KeyTest):
 
         for kind in (ck.CKO_PUBLIC_KEY, ck.CKO_CERTIFICATE):
             self.assert_ok(self.user.destroy(made(self.user.find(CLASS=kind))))
+        for other_options in ["--extractable"], ["--id", "01"], ["--mechanisms", "eddsa"]:
+            self.assert_fails(EXIT_REFUSED, "another CKA_", *arguments, *other_options, **options)
         self.assertIn("Completed key 'tls'", self.ok(*arguments, **options))
+
+        renewed = self.certificate_for("renewed", pem)
+        self.assert_fails(EXIT_REFUSED, "other certificates", *arguments[:-1], renewed, **options)
 
         self.check_pair("tls", pem)
         stored = made(self.user.find(CLASS=ck.CKO_CERTIFICATE))
