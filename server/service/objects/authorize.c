@@ -121,7 +121,12 @@ static enum km_flow check_imported_version(struct km_call *call, const Kml__Meta
                           "the token has suspended or revoked this value; import another one");
 
     /* Generated versions, also the replacement of a compromised one, inherit the size. */
-    if (size_of(version) < size_of(call->keys[KM_KEY_MAIN]->policy_object.metadata))
+    const Kml__Metadata *current = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+    if (size_of(version) == size_of(current) &&
+        km_metadata_param_set(version) != km_metadata_param_set(current))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the value has another curve or parameter set; import it as a new key");
+    if (size_of(version) < size_of(current))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the value is shorter than the key's current version; check the input, "
                           "or import it as a new key");

@@ -234,8 +234,18 @@ class BackEnds(TransferTest):
         origins = [row["origin"] for row in self.show("mac")["versions"]]
         self.assertEqual(origins, ["imported", "imported", "generated"])
 
+        # A rotation does not hand out a prepared version whose value a client knows.
+        self.ok("promote", "mac")
+        self.ok(*self.importing("mac", os.urandom(48), *MAC, "--new-version"))
+        self.ok("rotate", "mac")
+        self.ok("promote", "mac")
+        newest = self.show("mac")["versions"][-1]
+        self.assertEqual((newest["origin"], newest["position"]), ("generated", "current"))
+
         pem = generate("EC", "-pkeyopt", "group:P-384")
         key = self.create("tls", "--algorithm", "ec-p256")
+        other = generate("EC", "-pkeyopt", "group:secp256k1")
+        self.assert_fails(EXIT_REFUSED, "curve", *self.importing("tls", other, "--new-version"))
         self.assert_fails(
             EXIT_REFUSED, "another type", *self.importing("tls", first, *MAC, "--new-version")
         )

@@ -231,7 +231,12 @@ static enum km_flow prepare_rotate(struct km_call *call)
         return KM_FLOW_CONTINUE;
     }
 
+    /* A client may know the value of an imported version, so it cannot stand for a new one. */
     plan->existing = find_existing(plan);
+    if (plan->existing && !in->imported &&
+        !km_lineage_is_generated(plan->existing->policy_object.metadata))
+        plan->existing = NULL;
+
     if (plan->existing && in->imported)
         km_error_set(&plan->refusal,
                      "version %u is not current yet; run `keymoot key promote` before you import "
