@@ -246,7 +246,9 @@ enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret)
     enum cli_exit code = key_check_pem_output(path, PEM_STRING_X509);
     if (code != CLI_OK || stat(path, &st) != 0 || st.st_size == 0)
         return code;
-    return certificate_read_file(path, ret);
+    if (certificate_read_file(path, ret) != CLI_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot check the old %s; move it away", path);
+    return CLI_OK;
 }
 
 enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * chain)
@@ -385,6 +387,28 @@ static void free_stored(struct stored *stored)
     key_list_free(&stored->objects);
 }
 
+/* Applications find a certificate by its key's label, so those that have it take precedence.
+ * The order within both groups stays the same. */
+static void move_to_front(struct key_list *list, ProtobufCBinaryData label)
+{
+    for (size_t i = 0, n_moved = 0; i < list->n; i++) {
+        Kmw__KeyInfo *object = list->keys[i];
+
+        if (!km_bytes_equal(object->label, label))
+            continue;
+
+        for (size_t to = i; to > n_moved; to--)
+            list->keys[to] = list->keys[to - 1];
+        list->keys[n_moved++] = object;
+    }
+}
+
+static bool is_labeled_like_own(const struct stored *stored, int position)
+{
+    return stored->own < 0 || km_bytes_equal(stored->objects.keys[position]->label,
+                                             stored->objects.keys[stored->own]->label);
+}
+
 /* Free `ret` with free_stored, also after a failure. */
 static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *version, enum scope scope,
                                  struct stored *ret)
@@ -396,6 +420,7 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
     *ret = (struct stored){.certificates = new_list(), .own = -1};
     enum cli_exit code = key_find_with_login(login, &selector, &ret->objects);
 
+    move_to_front(&ret->objects, version->label);
     for (size_t i = 0; i < ret->objects.n; i++) {
         Kmw__KeyInfo *object = ret->objects.keys[i];
         bool is_wanted = km_bytes_equal(object->series, version->series) &&
@@ -414,7 +439,7 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
         const X509 *own = sk_X509_value(ret->certificates, ret->own);
 
         ret->has_several |= own && X509_cmp(own, certificate) != 0;
-        if (!own || outlasts(certificate, own))
+        if (!own || (outlasts(certificate, own) && is_labeled_like_own(ret, position)))
             ret->own = position;
     }
 
@@ -580,7 +605,7 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
     enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
     int same = position_in(stored.certificates, own);
 
-    if (same >= 0)
+    if (same >= 0 && is_labeled_like_own(&stored, same))
         stored.own = same;
 
     const Kmw__KeyInfo *old = stored.own >= 0 ? stored.objects.keys[stored.own] : NULL;
@@ -592,7 +617,8 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
         }
     }
 
-    if (code == CLI_OK && (!old || same < 0 || !km_bytes_equal(old->cka_id, version->cka_id))) {
+    if (code == CLI_OK &&
+        (!old || same != stored.own || !km_bytes_equal(old->cka_id, version->cka_id))) {
         code = store_own(login, version, own, old);
         is_changed = true;
     }

@@ -480,7 +480,8 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
     cli_table_free(table);
 }
 
-/* OpenSSL's tools write lines of text before a block. */
+/* OpenSSL's tools write lines of text before a block. Text after the last one is a sign of a
+ * configuration file that embeds it. */
 static bool has_only_blocks_of(const char *text, const char *type)
 {
     const char *first = strstr(text, "-----BEGIN ");
@@ -490,11 +491,15 @@ static bool has_only_blocks_of(const char *text, const char *type)
         return false;
 
     snprintf(begin, sizeof(begin), "-----BEGIN %s-----", type);
-    for (text = first; text; text = strstr(text + 1, "-----BEGIN "))
-        if (strncmp(text, begin, strlen(begin)) != 0)
+    for (const char *block = first; block; block = strstr(block + 1, "-----BEGIN ")) {
+        if (strncmp(block, begin, strlen(begin)) != 0)
             return false;
+        text = block;
+    }
 
-    return true;
+    const char *end = strstr(text, "-----END ");
+    const char *rest = end ? end + strcspn(end, "\n") : "";
+    return rest[strspn(rest, " \t\r\n")] == '\0';
 }
 
 /* The key file in an application's configuration may hold the only copy of a private key. If `pem`

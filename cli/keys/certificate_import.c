@@ -94,6 +94,14 @@ static enum cli_exit check_version(const struct job *job)
                               "omit --out",
                               job->file, version->key_version, key_state_name(version->state));
 
+    /* A server that reads the file would no longer match its key. */
+    if (!version->is_current && !job->promotes && job->replaced &&
+        !certificate_find(job->replaced, version))
+        return KM_LOG_FAILURE(
+            CLI_REFUSED, "version %u is not current, and %s has another key's certificate; %s",
+            version->key_version, job->out,
+            is_previous ? "choose a new --out" : "add --promote, or choose a new --out");
+
     if (is_previous)
         km_log(KM_LOG_WARN, "%s is for the previous version %u; check that it is the right file",
                job->file, version->key_version);
@@ -211,9 +219,9 @@ static enum cli_exit run(struct job *job)
     if (code == CLI_OK)
         code = find_version(job);
     if (code == CLI_OK)
-        code = check_version(job);
-    if (code == CLI_OK)
         code = certificate_read_output(job->out, &job->replaced);
+    if (code == CLI_OK)
+        code = check_version(job);
     if (code == CLI_OK)
         code = add_issuers(job);
     for (int i = 0; code == CLI_OK && i < sk_X509_num(job->chain); i++)

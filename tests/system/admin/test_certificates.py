@@ -104,7 +104,7 @@ class Steps:
 
 class Certificates(Steps, ClusterTest):
     def start(self, policy=POLICY, **options):
-        self.cluster = self.start_cluster(policy=policy, initial_election_ms=100, **options)
+        self.cluster = self.start_cluster(policy=policy, **options)
         self.user = self.cluster.new_token("web")
         return self.create_key()
 
@@ -160,7 +160,9 @@ class Certificates(Steps, ClusterTest):
         first = self.start()
         second = self.certify("--new-version")
         out = self.file("out", "Bag Attributes\n" + first + self.issuer)
-        for wrong in self.file("notes", "text"), out.parent / "absent" / "out":
+        self.assertIn("add --promote", self.store(second, f"--out {out}", status=4))
+        config = self.file("vpn.conf", f"client\n<ca>\n{self.root}</ca>\n")
+        for wrong in config, self.file("notes", "text"), out.parent / "absent" / "out":
             self.store(second, f"--promote --out {wrong}", status=1)
         self.assertIn("lacks its issuer", self.store(first))
 
@@ -194,6 +196,12 @@ class Certificates(Steps, ClusterTest):
         self.assert_ok(self.user.copy(made(self.user.find(VALUE=der(self.issuer)))))
         self.store(leaf)
         self.assert_finds(leaf, self.issuer)
+
+        renewed = self.certify(days=100)
+        self.assert_ok(self.user.create(**object_of(renewed, LABEL=b"x", ID=self.id_of(1))))
+        for certificate in renewed, leaf:
+            self.store(certificate)
+            self.assert_finds(certificate, LABEL=b"www")
 
         key = made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY))
         for _ in range(8):
