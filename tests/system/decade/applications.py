@@ -108,14 +108,17 @@ class Nginx(Application):
 
     def switch(self, old):
         recipe, key = "rotation.md", ("www", "web")
-        request = "keymoot key csr {} --token {} --new-version --san DNS:{} --out {}"
-        self.job.follow(recipe, request, *key, "www.example.com", "new.csr")
+        request = "keymoot key csr {} --token {} --new-version --out {}"
+        self.job.follow(recipe, request, *key, "new.csr")
         self.job.shell("scp new.csr web:www.csr")
         self.web.follow(
             GUIDE,
             "openssl x509 -req -in www.csr -copy_extensions copy -CA trial.crt -CAkey trial.key "
-            "-out /etc/nginx/www.crt",
+            "| cat - trial.crt >answer.crt",
         )
+
+        # An import would refuse the trial CA, which has expired.
+        self.web.shell("cp answer.crt /etc/nginx/www.crt")
 
         uri = "keymoot key uri {} --token {} --certificate {} --pin-source {} --pem --out {}"
         files = "/etc/nginx/www.crt", "/etc/keymoot/web.pin", "/etc/nginx/www.pem"
