@@ -404,7 +404,7 @@ class Production(Steps, ProductionCase):
     owner = "client/deploy"
 
     def test_the_deployment_job_renews_a_key_in_an_hsm(self):
-        self.deploy("web", "deploy", hsm=True, initial_election_ms=100)
+        self.deploy("web", "deploy", hsm=True)
         self.user = self.client("web-1").login()
         first = self.create_key()
         self.store(first + self.issuer)
