@@ -118,8 +118,8 @@ class WrongKey(MasterKeyTest):
         self.assert_out_of_service(c, WRONG)
 
         user = self.app.connect(c)
-        for _ in range(11):  # one more than locks a PIN
-            self.assert_refused(user.exchange(user.login_request(USER_PIN)), "RETRY_OTHER")
+        for pin in (USER_PIN, *(b"guess %d" % n for n in range(10))):  # enough for a lockout
+            self.assert_refused(user.exchange(user.login_request(pin)), "RETRY_OTHER")
         for operation in ("object_find", "object_create"):
             self.assert_refused(user.call_once(change=None, **{operation: {}}), "RETRY_OTHER")
 

@@ -3,11 +3,13 @@
 runs with the current key, where it must succeed."""
 
 import hmac
+import re
 import struct
 
 from fixture import SO_PIN, USER_PIN, ClusterTest, backup, ck, log, master_key, require_ok
 from fixture.approval import ApprovalTest, entry
 
+IDENTITY_MAX = 223
 NEW_PIN = b"a later PIN"
 PINS = {ck.CKU_SO: SO_PIN, ck.CKU_USER: USER_PIN}
 TICKET_GENERATION = slice(57, 65)
@@ -118,7 +120,8 @@ class FormerServer(ClusterTest):
         number = struct.pack("<I", request.DESCRIPTOR.fields_by_name["pin_init"].number)
         change = b"C" + number + so.token.id + request.pin_init.SerializeToString()
         stored = self.snapshot().SerializeToString()
-        for data in (change, b"A" + bytes(16 + 32)):
+        identity = re.search(rb"spiffe://[\w.-]+/client/app", stored)[0]
+        for data in (change, b"W" + bytes(32) + identity.ljust(IDENTITY_MAX, b"\0")):
             found = [mac(key, b"pin", data)[:16] in stored for key in self.keys]
             self.assertEqual(found, [False, True])
 

@@ -217,8 +217,8 @@ class KeyProcess(SeparationTest):
         path.write_text(master_key.new_key())
         self.kill_key_process()
 
-        for _ in range(11):  # one more than locks a PIN
-            reply = self.user.exchange(self.user.login_request(USER_PIN))
+        for pin in (USER_PIN, *(b"guess %d" % n for n in range(10))):  # enough for a lockout
+            reply = self.user.exchange(self.user.login_request(pin))
             self.assert_refused(reply, "RETRY_OTHER")
         wait_until(lambda: "lacks the cluster's master key" in self.server.log(), "it is logged")
 
