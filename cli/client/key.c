@@ -480,11 +480,12 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
     cli_table_free(table);
 }
 
-/* OpenSSL's tools write lines of text before a block. Text after the last one is a sign of a
- * configuration file that embeds it. */
+/* OpenSSL's tools write lines of text before a block. Text both before and after the blocks is a
+ * sign of a configuration file that embeds them. */
 static bool has_only_blocks_of(const char *text, const char *type)
 {
     const char *first = strstr(text, "-----BEGIN ");
+    const char *last = first;
     char begin[64];
 
     if (!first || (first > text && first[-1] != '\n'))
@@ -494,12 +495,12 @@ static bool has_only_blocks_of(const char *text, const char *type)
     for (const char *block = first; block; block = strstr(block + 1, "-----BEGIN ")) {
         if (strncmp(block, begin, strlen(begin)) != 0)
             return false;
-        text = block;
+        last = block;
     }
 
-    const char *end = strstr(text, "-----END ");
+    const char *end = strstr(last, "-----END ");
     const char *rest = end ? end + strcspn(end, "\n") : "";
-    return rest[strspn(rest, " \t\r\n")] == '\0';
+    return first == text || rest[strspn(rest, " \t\r\n")] == '\0';
 }
 
 /* The key file in an application's configuration may hold the only copy of a private key. If `pem`
