@@ -241,6 +241,7 @@ class BackEnds(TransferTest):
         self.ok("promote", "mac")
         newest = self.show("mac")["versions"][-1]
         self.assertEqual((newest["origin"], newest["position"]), ("generated", "current"))
+        self.ok("promote", "mac", "--version", "2")
 
         pem = generate("EC", "-pkeyopt", "group:P-384")
         key = self.create("tls", "--algorithm", "ec-p256")
