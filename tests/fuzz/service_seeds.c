@@ -352,7 +352,7 @@ static void seed_tokens(void)
 
     for (int i = 0; i < STEPS_MAX - 1; i++)
         send_request(no_login, MAY_FAIL,
-                     "login { user_type: CKU_USER pin: 'mistyped' attempt: '%016d' }", i);
+                     "login { user_type: CKU_USER pin: 'mistyped %d' attempt: 16 }", i);
     send_request(client, LAST, "token_list { }");
 
     send_request(
@@ -710,7 +710,8 @@ static void seed_administration(void)
     send_request(officer, CHANGE | LAST,
                  "key_rotate { key { id: $id.aes } mode: ROTATION_STAGED compromised_version: 1 }");
     send_request(user, CHANGE | LAST,
-                 "key_rotate { imported { key { id: $id.aes } template { CKA_VALUE: 24 } } }");
+                 "key_rotate { imported { key { id: $id.aes } "
+                 "template { CKA_VALUE: '0123456789abcdef0123456789abcdef' } } }");
 
     send_request(user, PLAIN, "key_list { by_key: 1 }");
     send_request(user, PLAIN, "key_show { key { id: $id.aes } }");
