@@ -480,8 +480,8 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
     cli_table_free(table);
 }
 
-/* OpenSSL's tools write lines of text before a block. Text both before and after the blocks is a
- * sign of a configuration file that embeds them. */
+/* OpenSSL's tools write lines of text before a block. Text after the last one may be the rest of a
+ * configuration file, or a key in another format. */
 static bool has_only_blocks_of(const char *text, const char *type)
 {
     const char *first = strstr(text, "-----BEGIN ");
@@ -500,7 +500,7 @@ static bool has_only_blocks_of(const char *text, const char *type)
 
     const char *end = strstr(last, "-----END ");
     const char *rest = end ? end + strcspn(end, "\n") : "";
-    return first == text || rest[strspn(rest, " \t\r\n")] == '\0';
+    return rest[strspn(rest, " \t\r\n")] == '\0';
 }
 
 /* The key file in an application's configuration may hold the only copy of a private key. If `pem`

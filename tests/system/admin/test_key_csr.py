@@ -188,12 +188,12 @@ class Uris(KeyTest):
             command += ["--label", "tls"]
             same_kind = self.ok(*command).encode()
 
-            for content in (private, same_kind + private):
+            for content in (private, same_kind + private, same_kind + b"PuTTY-User-Key-File-3:\n"):
                 out = self.file("out", content)
                 self.assert_fails(1, "choose another --out", *command, "--out", out)
                 self.assertEqual(out.read_bytes(), content)
 
-            out = self.file("out", same_kind + b"old\n")
+            out = self.file("out", b"old\n" + same_kind)
             self.ok(*command, "--out", out)
-            self.assertFalse(out.read_text().endswith("old\n"))
+            self.assertFalse(out.read_text().startswith("old\n"))
             self.assertEqual(out.stat().st_mode & 0o777, 0o600)
