@@ -146,7 +146,7 @@ static enum cli_exit check_dates(const struct job *job, const X509 *certificate)
     if ((enters_service || job->version->is_prepared) && validity.end_s < now_s)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "'%s' in the chain of %s expired at %s; get a current chain from the "
-                              "CA, or request one with `keymoot key csr`",
+                              "CA, leave out an old root, or start with `keymoot key csr`",
                               name, job->file,
                               cli_format_time((uint64_t)validity.end_s * 1000, time));
     if (enters_service && validity.start_s > now_s + CLOCK_TOLERANCE_S)

@@ -391,9 +391,8 @@ static void warn_of_prepared_version(const Kmw__KeyShowReply *show, const Kmw__K
     const Kmw__KeyInfo *newest = show->versions[show->n_versions - 1];
 
     if (newest->is_prepared && newest->state == KMW__KEY_STATE__KEY_ACTIVE &&
-        newest->key_version != key->key_version)
-        km_log(KM_LOG_WARN,
-               "this is for version %u; add --version %u or --new-version for the prepared version",
+        newest->key_version > key->key_version)
+        km_log(KM_LOG_WARN, "this is for version %u; add --version %u for the prepared version",
                key->key_version, newest->key_version);
 }
 
@@ -470,7 +469,7 @@ enum cli_exit cli_key_csr(void)
         {"version", KM_OPT_NUMBER, &opt.version, "N",
          .help = "use this version (default: the current one)", .min = 1, .max = INT_MAX},
         {"new-version", KM_OPT_FLAG, &opt.is_for_new_version, NULL,
-         .help = "use the prepared version, and prepare one if there is none"},
+         .help = "generate a version, unless a generated one is prepared, and use it"},
         {"subject", KM_OPT_TEXT, &opt.subject, "NAME",
          .help = "such as /O=Example/CN=www.example.com (default: the first DNS name as CN)"},
         {"san", KM_OPT_LIST, &opt.alt_names, "TYPE:VALUE",

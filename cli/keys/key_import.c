@@ -466,7 +466,7 @@ static void print_version(const struct import *import, const char *verb)
     if (version->is_current)
         puts("It is the current version.");
     else if (version->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION)
-        puts("Run `keymoot backup create` and then `keymoot key promote` to make it current.");
+        puts("It becomes usable when an operator has run `keymoot backup create`.");
     else if (version->is_prepared)
         puts("Run `keymoot key promote` to make it the current version.");
 }

@@ -222,6 +222,22 @@ static void print_revoked_version(const Kmw__KeyInfo *version)
         puts("The key cannot protect new data until the new version is current.");
 }
 
+/* Whoever has compromised a client may have added a version whose value they know. */
+static void warn_of_imported_versions(const Kmw__KeyShowReply *show)
+{
+    for (size_t i = 0; i < show->n_versions; i++) {
+        const Kmw__KeyInfo *version = show->versions[i];
+
+        if (strcmp(version->origin, "imported") == 0 &&
+            version->state != KMW__KEY_STATE__KEY_COMPROMISED &&
+            version->state != KMW__KEY_STATE__KEY_DESTROYED)
+            km_log(KM_LOG_WARN,
+                   "version %u was imported by %s; unless you trust its source, repeat this "
+                   "command with --version %u",
+                   version->key_version, version->creator, version->key_version);
+    }
+}
+
 static void print_rotation(const struct command *command, const Kmw__KeyInfo *version)
 {
     const Kmw__KeyInfo *revoked = command->is_compromised
@@ -235,6 +251,7 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
 
     if (revoked) {
         print_revoked_version(revoked);
+        warn_of_imported_versions(command->after->key_show);
         cli_json_print(json_pack("{s:o}", "revoked", version_json(command, revoked)));
     }
 }

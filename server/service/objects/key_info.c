@@ -12,6 +12,7 @@
 #include "server/object/metadata.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
 #include "server/policy/rotation.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
@@ -111,7 +112,12 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
     const struct km_version *pending = &rotation.pending.policy_object.version;
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
 
-    if (rotation.pending.stored && pending->awaits_backup)
+    if (rotation.pending.stored &&
+        !km_lineage_is_generated(rotation.pending.policy_object.metadata))
+        km_error_set(ret,
+                     "the imported version %u is waiting; unless you trust its source, revoke it",
+                     pending->number);
+    else if (rotation.pending.stored && pending->awaits_backup)
         km_error_set(ret, "version %u waits for `keymoot backup create`", pending->number);
     else if (rotation.pending.stored)
         km_error_set(ret, "version %u is prepared and waits for `keymoot key promote`",

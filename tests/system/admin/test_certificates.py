@@ -184,6 +184,26 @@ class Certificates(Steps, ClusterTest):
         self.assert_ok(self.user.create(**object_of(expired, LABEL=b"www")))
         self.assertIn("an expired certificate", self.cli("key promote www"))
 
+    def test_an_imported_version_does_not_pass_for_a_generated_one(self):
+        self.start()
+        key = openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "group:P-256")
+        self.cli(f"key import {self.file('key', key)} --label www --new-version")
+
+        schedule = "classes: {www: {label: www, rotation: {mode: staged, every: 1s}}}"
+        self.cluster.apply_policy(POLICY + schedule)
+        command = "key list --noncompliant --token web --json".split()
+        wait_until(
+            lambda: "the imported version 2 is waiting" in self.cluster.keymoot(*command).stdout,
+            "the overdue rotation names the import",
+        )
+        self.cluster.apply_policy(POLICY)
+
+        self.assertNotIn("warning", self.cli("key csr www --new-version --subject /CN=www"))
+        replace = "key rotate www --compromised --yes"
+        warning = self.cli(replace, who="officer/officer")
+        self.assertRegex(warning, "version 2 was imported by client/app.* --version 2")
+        self.assertNotIn("imported", self.cli(f"{replace} --version 2", who="officer/officer"))
+
     def test_duplicates_copies_and_planted_certificates(self):
         leaf = self.start()
         command = ["certificate", "import", self.file("chain", leaf + self.issuer)]
