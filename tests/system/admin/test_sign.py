@@ -9,7 +9,7 @@ import subprocess
 import jwt
 import pytest
 
-from fixture import BUILD, USER_PIN, attribute, made
+from fixture import BUILD, USER_PIN, attribute, ck, made
 from fixture.environment import TIMEOUT_S
 from fixture.guide import GuideTest
 from fixture.production_case import ProductionCase
@@ -168,7 +168,7 @@ class Signatures(Commands, KeyTest):
         self.assert_ok(self.user.destroy(made(self.user.find(LABEL=b"ecdsa-sha512", PRIVATE=True))))
         for line in "key public ecdsa-sha512", "verify --key ecdsa-sha512 --signature sig":
             self.assertIn("--object", self.cli(line, status=EXIT_REFUSED))
-        lone = made(self.user.find(LABEL=b"ecdsa-sha512"))
+        lone = made(self.user.find(LABEL=b"ecdsa-sha512", CLASS=ck.CKO_PUBLIC_KEY))
         self.verify(f"ecdsa-sha512 --object {lone.id.hex()}")
 
         refusal = self.cli("sign sig --key ecdsa --out ./sig --force", status=EXIT_USAGE)
