@@ -25,6 +25,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#define OTHER_OUTPUT "choose a new --out, or move the file away if nothing needs them"
+
 /* --- lists --- */
 
 static STACK_OF(X509) * new_list(void)
@@ -296,6 +298,23 @@ bool certificate_has_signed(const X509 *issuer, X509 *certificate)
            X509_verify(certificate, X509_get0_pubkey(issuer)) == 1;
 }
 
+static bool has_same_key(const X509 *a, const X509 *b)
+{
+    return ASN1_STRING_cmp(X509_get0_pubkey_bitstr(a), X509_get0_pubkey_bitstr(b)) == 0;
+}
+
+bool certificate_is_issuer_in(const STACK_OF(X509) * list, const X509 *certificate)
+{
+    for (int i = 0; i < sk_X509_num(list); i++) {
+        X509 *other = sk_X509_value(list, i);
+
+        if (!has_same_key(other, certificate) && certificate_has_signed(certificate, other))
+            return true;
+    }
+
+    return false;
+}
+
 /* Returns the candidate that continues `chain`, or NULL. Of several, it takes the last to expire.
  */
 static X509 *next_issuer(const STACK_OF(X509) * chain, const STACK_OF(X509) * candidates)
@@ -359,6 +378,49 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
 
     cli_check_allocation(X509_add_certs(certificates, chain, X509_ADD_FLAG_UP_REF) == 1);
     certificate_chain_free(chain);
+    return CLI_OK;
+}
+
+/* Returns the certificate that has signed none of the others, or NULL if there are several. */
+static X509 *find_leaf(const STACK_OF(X509) * list)
+{
+    X509 *leaf = NULL;
+
+    for (int i = 0; i < sk_X509_num(list); i++) {
+        X509 *certificate = sk_X509_value(list, i);
+
+        if (certificate_is_issuer_in(list, certificate))
+            continue;
+        if (leaf)
+            return NULL;
+        leaf = certificate;
+    }
+
+    return leaf;
+}
+
+enum cli_exit certificate_check_replacement(const char *path, const STACK_OF(X509) * old,
+                                            const X509 *certificate, const char *remedy)
+{
+    if (!old)
+        return CLI_OK;
+
+    X509 *leaf = find_leaf(old);
+    if (!leaf)
+        return KM_LOG_FAILURE(CLI_REFUSED, "%s has certificates of several chains; " OTHER_OUTPUT,
+                              path);
+    if (has_same_key(leaf, certificate))
+        return CLI_OK;
+
+    /* `openssl req -x509` marks any certificate as a CA's, so allow one with the same subject. */
+    if (X509_check_ca(leaf) != 0 && X509_subject_name_cmp(leaf, certificate) != 0)
+        return KM_LOG_FAILURE(CLI_REFUSED, "%s has only certificates of CAs; " OTHER_OUTPUT, path);
+
+    /* A server that reads the file would no longer match its key. */
+    if (remedy)
+        return KM_LOG_FAILURE(
+            CLI_REFUSED, "this version is not current, and %s has another key's certificate; %s",
+            path, remedy);
     return CLI_OK;
 }
 

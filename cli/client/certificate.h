@@ -21,6 +21,12 @@ enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret);
  * `*ret` is untouched if `path` is NULL, or the file is absent or empty. */
 enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret);
 
+/* Checks that the chain of `certificate` may replace `old`, which certificate_read_output has read
+ * from `path`. Refuses a bundle and a CA's file. `remedy` is NULL if the certificate is for the
+ * current version. Otherwise the file must be that of the same version, or `remedy` is advised. */
+enum cli_exit certificate_check_replacement(const char *path, const STACK_OF(X509) * old,
+                                            const X509 *certificate, const char *remedy);
+
 /* Turns `certificates` into the chain of `key`, a public or private key. Fails unless exactly one
  * of them is for that key. Removes duplicates and, with a warning, certificates that are not part
  * of the chain. `source` names their file in messages. */
@@ -71,6 +77,9 @@ X509 *certificate_find(const STACK_OF(X509) * list, const Kmw__KeyInfo *version)
 
 /* True if `certificate` names `issuer` and has its signature. */
 bool certificate_has_signed(const X509 *issuer, X509 *certificate);
+
+/* True if `certificate` has signed one in `list` that is for another key. */
+bool certificate_is_issuer_in(const STACK_OF(X509) * list, const X509 *certificate);
 
 /* Decodes a listed certificate, which the caller frees. Returns NULL unless it is X.509. */
 X509 *certificate_decode(const Kmw__KeyInfo *object);

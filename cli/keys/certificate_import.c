@@ -32,13 +32,8 @@ static const X509 *certificate_for(const struct job *job, const Kmw__KeyInfo *ke
     bool is_named = job->selector.label || job->selector.id || job->selector.object;
     const X509 *certificate = certificate_find(job->chain, key);
 
-    for (int i = 0; certificate && !is_named && i < sk_X509_num(job->chain); i++) {
-        X509 *other = sk_X509_value(job->chain, i);
-
-        if (!certificate_is_for(other, key) && certificate_has_signed(certificate, other))
-            return NULL;
-    }
-
+    if (certificate && !is_named && certificate_is_issuer_in(job->chain, certificate))
+        return NULL;
     return certificate;
 }
 
@@ -94,18 +89,15 @@ static enum cli_exit check_version(const struct job *job)
                               "omit --out",
                               job->file, version->key_version, key_state_name(version->state));
 
-    /* A server that reads the file would no longer match its key. */
-    if (!version->is_current && !job->promotes && job->replaced &&
-        !certificate_find(job->replaced, version))
-        return KM_LOG_FAILURE(
-            CLI_REFUSED, "version %u is not current, and %s has another key's certificate; %s",
-            version->key_version, job->out,
-            is_previous ? "choose a new --out" : "add --promote, or choose a new --out");
+    const char *remedy = NULL;
+    if (!version->is_current && !job->promotes)
+        remedy = is_previous ? "choose a new --out" : "add --promote, or choose a new --out";
 
     if (is_previous)
         km_log(KM_LOG_WARN, "%s is for the previous version %u; check that it is the right file",
                job->file, version->key_version);
-    return CLI_OK;
+    return certificate_check_replacement(job->out, job->replaced, sk_X509_value(job->chain, 0),
+                                         remedy);
 }
 
 /* Many CAs answer a renewal without their own certificates. */

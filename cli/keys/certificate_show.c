@@ -40,15 +40,18 @@ static void summary_cells(struct cli_table *table, const X509 *certificate)
     cli_table_cell(table, "%s", certificate_status(certificate));
 }
 
-/* Returns the chain of the selected version, which the caller frees, or exits if it has none. */
-static STACK_OF(X509) * require_chain(const struct key_selector *selector, unsigned number)
+static const Kmw__KeyInfo *require_version(struct login *login, const struct key_selector *selector,
+                                           unsigned number)
 {
-    struct login *login = login_connect();
-    const Kmw__KeyInfo *version = key_require_one(login, selector);
-    STACK_OF(X509) *chain = NULL;
+    const Kmw__KeyInfo *key = key_require_one(login, selector);
 
-    if (number > 0)
-        version = key_require_version(key_require_versions(login, version), number);
+    return number > 0 ? key_require_version(key_require_versions(login, key), number) : key;
+}
+
+/* Returns the chain of `version`, which the caller frees, or exits if it has none. */
+static STACK_OF(X509) * require_chain(struct login *login, const Kmw__KeyInfo *version)
+{
+    STACK_OF(X509) *chain = NULL;
 
     cli_exit_on_failure(certificate_chain_fetch(login, version, CERTIFICATE_TO_SHOW, &chain));
     if (sk_X509_num(chain) > 0) {
@@ -97,7 +100,8 @@ enum cli_exit cli_certificate_show(void)
 
     cli_parse(&usage);
 
-    STACK_OF(X509) *chain = require_chain(&selector, version);
+    struct login *login = login_connect();
+    STACK_OF(X509) *chain = require_chain(login, require_version(login, &selector, version));
     struct cli_table *table = cli_table_new("certificates", properties, true /* is_json */);
 
     for (int i = 0; i < sk_X509_num(chain); i++)
@@ -132,15 +136,25 @@ enum cli_exit cli_certificate_export(void)
     const struct cli_usage usage = {
         options,
         "The key's certificate comes first, and its issuers follow in the order that TLS servers "
-        "need. --out replaces a file only if it has nothing but certificates.\n" ROLE_TEXT,
+        "need. --out replaces a file only if it has nothing but one chain.\n" ROLE_TEXT,
         "tls --token web --out tls.crt",
     };
 
     cli_parse(&usage);
 
-    STACK_OF(X509) *chain = require_chain(&selector, version);
-    enum cli_exit code = certificate_chain_write(out, chain);
+    struct login *login = login_connect();
+    const Kmw__KeyInfo *key = require_version(login, &selector, version);
+    STACK_OF(X509) *chain = require_chain(login, key);
+    STACK_OF(X509) *old = NULL;
 
+    enum cli_exit code = certificate_read_output(out, &old);
+    if (code == CLI_OK)
+        code = certificate_check_replacement(out, old, sk_X509_value(chain, 0),
+                                             key->is_current ? NULL : "choose a new --out");
+    if (code == CLI_OK)
+        code = certificate_chain_write(out, chain);
+
+    certificate_chain_free(old);
     certificate_chain_free(chain);
     return code;
 }

@@ -328,7 +328,8 @@ static bool involves_ca(const STACK_OF(X509) * list)
 }
 
 /* The token or `out` may have the only copy of a certificate that this command cannot make. */
-static enum cli_exit check_replacement(const struct signer *signer, const char *out)
+static enum cli_exit check_replacement(const struct signer *signer, const X509 *cert,
+                                       const char *out)
 {
     STACK_OF(X509) *stored = NULL;
     STACK_OF(X509) *in_file = NULL;
@@ -347,6 +348,9 @@ static enum cli_exit check_replacement(const struct signer *signer, const char *
                               "%s has a certificate from a CA or of a CA; choose another --out, or "
                               "add --force to discard it",
                               out);
+    if (code == CLI_OK)
+        code = certificate_check_replacement(
+            out, in_file, cert, signer->version->is_current ? NULL : "choose a new --out");
 
     certificate_chain_free(in_file);
     certificate_chain_free(stored);
@@ -361,18 +365,14 @@ static enum cli_exit write_certificate(const struct csr_options *opt, const stru
 
     cli_check_allocation(chain && cert && sk_X509_push(chain, cert) > 0);
 
-    enum cli_exit code = opt->is_forced ? CLI_OK : check_replacement(signer, opt->out);
-    if (code == CLI_OK)
-        code = self_sign(signer, names, opt->days > 0 ? (int)opt->days : DEFAULT_DAYS, cert);
+    enum cli_exit code =
+        self_sign(signer, names, opt->days > 0 ? (int)opt->days : DEFAULT_DAYS, cert);
+    if (code == CLI_OK && !opt->is_forced)
+        code = check_replacement(signer, cert, opt->out);
 
     /* Write the file first, so that a wrong --out does not change the token's certificate. */
-    if (code == CLI_OK) {
-        BIO *pem = identity_certificate_pem(cert);
-
-        code = key_write_pem(opt->out, identity_bio_bytes(pem), PEM_STRING_X509);
-        BIO_free(pem);
-    }
-
+    if (code == CLI_OK)
+        code = certificate_chain_write(opt->out, chain);
     if (code == CLI_OK)
         code = certificate_chain_store(signer->login, signer->version, chain, NULL);
     if (code == CLI_OK)

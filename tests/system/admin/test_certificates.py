@@ -184,6 +184,32 @@ class Certificates(Steps, ClusterTest):
         self.assert_ok(self.user.create(**object_of(expired, LABEL=b"www")))
         self.assertIn("an expired certificate", self.cli("key promote www"))
 
+    def test_no_command_replaces_a_file_that_something_else_needs(self):
+        answer = self.file("new.crt", self.start() + self.issuer)
+        for command in f"certificate import {answer}", "certificate export www":
+            for content, reason in (
+                (self.issuer + self.root, "only certificates of CAs"),
+                (answer.read_text() + self.new_ca("other"), "several chains"),
+            ):
+                out = self.file("out", content)
+                self.assertIn(reason, self.cli(f"{command} --out {out}", status=4))
+                self.assertEqual(out.read_text(), content)
+            self.cli(f"{command} --out {self.file('out', self.new_ca('www.example'))}")
+
+        self.cli(f"key csr www --self-signed --force --out {out}")
+        live = out.read_text()
+        for command in (
+            "key csr www --self-signed --new-version",
+            "certificate export www --version 2",
+        ):
+            self.assertIn("is not current", self.cli(f"{command} --out {out}", status=4))
+            self.cli(f"{command} --out {out}.new")
+        self.assertEqual(out.read_text(), live)
+
+        self.cli("key promote www")
+        self.cli(f"certificate export www --out {out}")
+        self.assertNotEqual(out.read_text(), live)
+
     def test_an_imported_version_does_not_pass_for_a_generated_one(self):
         self.start()
         key = openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "group:P-256")
