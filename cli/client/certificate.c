@@ -645,7 +645,7 @@ static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *obj
 static enum cli_exit remove_duplicates(struct login *login, const Kmw__KeyInfo *version)
 {
     struct stored stored;
-    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
+    enum cli_exit code = find_stored(login, version, ONE_VERSION_IF_SUPPORTED, &stored);
 
     for (int i = 0; i < sk_X509_num(stored.certificates) && code == CLI_OK; i++)
         if (position_in(stored.certificates, sk_X509_value(stored.certificates, i)) < i)
@@ -657,14 +657,16 @@ static enum cli_exit remove_duplicates(struct login *login, const Kmw__KeyInfo *
 
 /* The order of the steps gives applications a complete chain at all times. */
 enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
-                                      const STACK_OF(X509) * chain, bool *ret_is_changed)
+                                      const STACK_OF(X509) * chain, bool is_new_key,
+                                      bool *ret_is_changed)
 {
     const X509 *own = sk_X509_value(chain, 0);
     struct stored stored;
     bool is_changed = false;
 
     assert(own);
-    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
+    enum cli_exit code =
+        find_stored(login, version, is_new_key ? ONE_VERSION_IF_SUPPORTED : ONE_VERSION, &stored);
     int same = position_in(stored.certificates, own);
 
     if (same >= 0 && is_labeled_like_own(&stored, same))

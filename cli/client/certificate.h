@@ -35,9 +35,11 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
 
 /* Stores `chain` for the private key `version`, and removes that version's other certificates. This
  * needs a client's login. It can be repeated after an interruption. `ret_is_changed` may be NULL;
- * it gets false if the version had exactly this chain. */
+ * it gets false if the version had exactly this chain. With `is_new_key`, there is nothing to
+ * replace, so this also works with a server that is too old to list a key's certificates. */
 enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
-                                      const STACK_OF(X509) * chain, bool *ret_is_changed);
+                                      const STACK_OF(X509) * chain, bool is_new_key,
+                                      bool *ret_is_changed);
 
 /* Why a chain is fetched. This matters if the server is older than certificates of keys, or if the
  * version has several certificates: any client with `import` can add one, even without the PIN. */

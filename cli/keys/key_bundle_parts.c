@@ -288,6 +288,10 @@ bool key_bundle_decode_jwk(struct key_bundle *bundle, json_t *json)
     if (json_unpack(jwk.members, "{s:s, s?s}", "kty", &type, "crv", &curve) != 0)
         return key_bundle_fail(bundle, "it is JSON, but not a valid JWK; extract the key with `jq "
                                        "-r`, and decode any base64");
+    if (strcmp(type, "RSA") == 0 && json_object_get(jwk.members, "d") &&
+        !json_object_get(jwk.members, "p"))
+        return key_bundle_fail(bundle, "it is an RSA JWK without the primes p and q; export the "
+                                       "key again with them, or as PEM");
     if (km_secret_new(&jwk.buffer, json_dumpb(json, NULL, 0, 0) + 1) != KM_OK)
         return key_bundle_fail(bundle, "out of memory");
 

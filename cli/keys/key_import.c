@@ -10,6 +10,7 @@
 #include "cli/keys/key_transfer.h"
 
 #include "common/pkcs11/mech.h"
+#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
@@ -439,7 +440,7 @@ static enum cli_exit store_rest(const struct import *import)
         code = create_public_key(import);
     if (code == CLI_OK && import->bundle.certificates)
         code = certificate_chain_store(import->login, import->stored, import->bundle.certificates,
-                                       &has_new_chain);
+                                       import->created != NULL, &has_new_chain);
 
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code,
@@ -471,6 +472,29 @@ static void print_version(const struct import *import, const char *verb)
         puts("Run `keymoot key promote` to make it the current version.");
 }
 
+/* An old key may still be needed to decrypt, so its certificates are no reason to refuse it. */
+static void warn_of_chain(const struct import *import)
+{
+    const STACK_OF(X509) *chain = import->bundle.certificates;
+    long long now_s = (long long)(km_utc_ms() / 1000);
+    char name[CERTIFICATE_NAME_SIZE];
+
+    for (int i = 0; i < sk_X509_num(chain); i++) {
+        const X509 *certificate = sk_X509_value(chain, i);
+        const struct km_validity validity = certificate_validity(certificate);
+
+        if (now_s < validity.start_s || now_s > validity.end_s)
+            km_log(KM_LOG_WARN, "the certificate '%s' is %s; check that it is the right file",
+                   certificate_name_text(X509_get_subject_name(certificate), name),
+                   certificate_status(certificate));
+    }
+
+    if (chain && !certificate_find(chain, import->stored))
+        km_log(KM_LOG_WARN,
+               "the certificate has a compressed point or explicit curve parameters, so it will "
+               "not follow the key's versions; get a new one with `keymoot key csr`");
+}
+
 static enum cli_exit run(struct import *import)
 {
     enum cli_exit code = read_input(import);
@@ -493,6 +517,7 @@ static enum cli_exit run(struct import *import)
     const char *verb = import->created ? "Imported" : "Completed";
     int n_certificates = sk_X509_num(import->bundle.certificates);
 
+    warn_of_chain(import);
     if (import->predecessor)
         print_version(import, verb);
     else

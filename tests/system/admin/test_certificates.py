@@ -3,9 +3,11 @@
 
 import contextlib
 import json
+import os
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
+from unittest import mock
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
@@ -13,7 +15,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from fixture import USER_PIN, ClusterTest, attribute, ck, made, reference, template, wait_until
 from fixture.backup import restore, take_backup
 from fixture.clock import DAY, Clock
+from fixture.environment import BUILD
 from fixture.impostor import Impostor
+from fixture.interrupt import interruptions
 from fixture.production_case import ProductionCase
 from fixture.remedy import advised
 from .test_keys import POLICY, openssl
@@ -107,6 +111,10 @@ class Certificates(Steps, ClusterTest):
         self.cluster = self.start_cluster(policy=policy, **options)
         self.user = self.cluster.new_token("web")
         return self.create_key()
+
+    def importing_issuer(self, label, chain):
+        key = self.cluster.directory / "issuer.key"
+        return f"key import {key} --label {label} --certificate {self.file('chain', chain)}"
 
     def erasure_times(self, object_class):
         officer = self.cluster.connect("officer/officer", self.user.token)
@@ -271,23 +279,75 @@ class Certificates(Steps, ClusterTest):
         self.cli("key destroy www --version 1 --yes", who="officer/officer")
         self.assert_finds(second, self.issuer)
 
-    def test_key_show_with_a_server_that_cannot_list_a_keys_certificates(self):
+    def test_a_server_that_cannot_list_a_keys_certificates(self):
         self.start()
-        key = reference(made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY)))
-        bodies = {"server_list": {}, "token_list": {}, "key_list": {}, "key_show": {"key": key}}
-        replies = {op: getattr(self.user.call(**{op: body}), op) for op, body in bodies.items()}
+        real = self.cluster.servers[0]
+        older = mock.Mock(address=(real.address[0], 0))
+        older.name = real.name
 
         def answer(request):
-            op = request.WhichOneof("op")
-            if request.key_list.series:
+            if request.key_list.series or request.HasField("server_list"):
                 return {"rv": ck.CKR_FUNCTION_NOT_SUPPORTED, "reason": "unknown field"}
-            return {op: replies[op]}
 
-        with contextlib.closing(Impostor(self.cluster, self.cluster.servers[0])) as impostor:
-            impostor.answer = answer
-            self.assertIn("ec-p256", self.cli("key show www", who="officer/officer"))
-            refusal = self.cli("certificate show www", who="officer/officer", status=4)
-            self.assertIn("unknown field", refusal)
+            fields = self.user.exchange(request).ListFields()
+            return {field.name: value for field, value in fields if field.name != "version"}
+
+        impostor = self.enterContext(contextlib.closing(Impostor(self.cluster, older)))
+        impostor.answer = answer
+        config = self.cluster.directory / "operator.conf"  # the model of all others
+        ports = f":{real.address[1]}", f":{impostor.server_address[1]}"
+        config.write_text(config.read_text().replace(*ports))
+
+        self.assertIn("ec-p256", self.cli("key show www"))
+        self.assertIn("unknown field", self.cli("certificate show www", status=4))
+        self.cli(self.importing_issuer("ca", self.issuer + self.root))
+        self.assert_finds(self.issuer, self.root)
+
+    def test_a_key_is_imported_with_a_warning_if_its_certificate_is_unfit(self):
+        self.start()
+        for days_left, status in (-1, "expired"), (100, "not yet valid"):
+            command = self.importing_issuer(f"k{days_left}", self.redate(self.issuer, days_left))
+            self.assertIn(f"'CN=issuer' is {status}", self.cli(command))
+
+        key = openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "group:P-256")
+        path = self.file("issuer.key", openssl("ec", "-conv_form", "compressed", data=key))
+        certificate = openssl("req", "-x509", "-key", path, "-subj", "/CN=short")
+        self.assertIn("compressed point", self.cli(self.importing_issuer("short", certificate)))
+
+    def interrupt(self, run, line):
+        command = [BUILD / "keymoot", *line.split(), "--config", self.cluster.config(self.owner)]
+        with mock.patch.dict(os.environ, INTERRUPT_SENDS="1"):
+            run([*command, "--token", "web", "--pin-file", self.file("pin", USER_PIN)])
+
+    def test_a_renewal_is_killed_at_each_step_and_repeated(self):
+        first = self.start() + self.issuer
+        out = self.file("out", first)
+        self.store(first)
+
+        for run in interruptions("kill"):
+            old, new = out.read_text(), self.certify("--new-version")
+            command = f"certificate import {self.file('answer', new)} --promote --out {out}"
+            self.interrupt(run, command)
+            for chain in out.read_text(), self.cli("certificate export www"):
+                self.assertIn(chain, (old, new + self.issuer), str(run))
+
+            self.cli(command)
+            self.assertEqual(out.read_text(), new + self.issuer, str(run))
+            self.assert_finds(new, self.issuer)
+
+    def test_a_key_import_is_killed_at_each_step_and_repeated(self):
+        self.start()
+        command = self.importing_issuer("ca", self.issuer + self.root)
+
+        def is_complete():
+            return len(self.user.find(LABEL=b"ca").objects.objects) == 3
+
+        for run in interruptions("kill"):
+            self.interrupt(run, command)
+            self.cli(command, status=4 if is_complete() else 0)
+            self.assertTrue(is_complete(), str(run))
+            self.assert_finds(self.issuer, self.root)
+            self.cli("key destroy ca --yes")
 
     def test_an_applications_certificates_follow_their_versions(self):
         first = self.start(hsm=True, hsm_settings="mode = native")

@@ -196,6 +196,7 @@ class Formats(TransferTest):
             (1, "no intact private key", public_of(pem)),
             (1, "several keys", pem + pem),
             (1, "several keys", jwk(keys=[{}, {}])),
+            (1, "without the primes", jwk(kty="RSA", n="AQAB", e="AQAB", d="AQAB")),
             (1, "damaged", pem + pem[:60]),
             (1, "indented", pem + b" " + pem),
             (1, "not a valid JWK", b'{"data": {"keys": {}}}'),
