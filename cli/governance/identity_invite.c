@@ -13,6 +13,7 @@
 
 #include <fnmatch.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define ARGUMENT_SIZE 128
@@ -62,6 +63,12 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
             CLI_FAILED,
             "%s or %s exists, but the token does not; move them away, and repeat this command",
             opt->new_pin_file, opt->new_so_pin_file);
+
+    /* Both commands read the PIN, so this one would find a pipe empty. */
+    struct stat st;
+    if (stat(opt->pin_file, &st) == 0 && !S_ISREG(st.st_mode))
+        return KM_LOG_FAILURE(CLI_USAGE, "--create-token cannot read the PIN from a pipe or "
+                                         "device; give --pin-file a file or env:VARIABLE");
 
     snprintf(timeout, sizeof(timeout), "--timeout=%u", cli_options.timeout_s);
 

@@ -8,6 +8,7 @@
 #include "cli/setup/setup.h"
 
 #include "cli/core/daemon.h"
+#include "cli/core/pin.h"
 #include "cli/core/process.h"
 #include "cli/pki/invitation.h"
 
@@ -395,10 +396,8 @@ static enum cli_exit check_data_dir(const struct setup *setup)
 static enum cli_exit read_hsm_pin(struct setup *setup)
 {
     struct km_error error = {0};
-    char source[PATH_MAX + 8];
 
-    snprintf(source, sizeof(source), "file:%s", setup->options.hsm_pin_file);
-    if (km_pin_read(source, &setup->hsm_pin, &error) != KM_OK)
+    if (pin_read("HSM's user PIN", setup->options.hsm_pin_file, &setup->hsm_pin, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "--hsm-pin-file: %s", error.reason);
     return CLI_OK;
 }

@@ -112,6 +112,7 @@ class Mistakes(BootstrapTest):
             (["--host", "127.0.0.1", "--data-dir", "a#b"], "cannot write"),
             (["--host", "127.0.0.1", "--hsm-token", "a"], "--hsm-library"),
             (["--host", "127.0.0.1", *hsm, "--hsm-preset", "unknown"], "preset"),
+            (["--host", "127.0.0.1", *hsm, "--hsm-preset", "softhsm"], "read the named file"),
         ):
             names = ["--cluster", "prod", "--name", "a", "--zone", "a", *self.machine(self.a)]
             self.assert_fails(self.keymoot("cluster", "create", *names, *options), text)

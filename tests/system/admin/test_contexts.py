@@ -51,6 +51,7 @@ class Contexts(BootstrapTest):
 
     def check_the_invitation(self):
         self.refuse("no token 'web'", f"{INVITE} --token web")
+        self.refuse("from a pipe", f"{INVITE} --token web --create-token --pin-file /dev/stdin")
         self.succeed(f"{INVITE} --token web --create-token")
         self.refuse("exists already", f"{INVITE} --token web --create-token")
         self.refuse("exists already", f"{INVITE} --token web --create-token --pin-file new.pin")
