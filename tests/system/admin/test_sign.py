@@ -203,6 +203,11 @@ class Signatures(Commands, KeyTest):
         self.assertEqual(claims["exp"] - claims["iat"], 3600)
         self.assertEqual(path.stat().st_mode & 0o777, 0o600)
 
+        for number in b"19.99", b"0.30000000000000004":
+            token = self.cli("sign --key hmac --jwt", b'{"a": %s}' % number).strip()
+            self.assertEqual(jwt.PyJWS().decode(token, SECRET, ["HS256"]), b'{"a":%s}' % number)
+            self.assertEqual(self.cli("verify --key hmac --jwt", token), b'{"a": %s}\n' % number)
+
         self.create("ec", "--algorithm", "ec-p256")
         good = jwt.encode(CLAIMS, SECRET)
         self.cli("verify --jwt --key hmac", good.encode() + b"\r\n")
