@@ -616,7 +616,8 @@ static enum cli_exit store_issuer(struct login *login, const Kmw__KeyInfo *versi
     key_template_init(&template);
     key_template_add(&template, CKA_ID, id, sizeof(id));
 
-    /* `ssh-keygen -D` lists the key of every public certificate, often for authorized_keys. */
+    /* Make issuers private, because `ssh-keygen -D` lists the key of every public certificate, and
+     * a CA's key must not end up in authorized_keys. */
     key_template_add_bool(&template, CKA_PRIVATE, true);
     return create_object(login, &template, certificate, NULL);
 }

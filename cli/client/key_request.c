@@ -106,7 +106,7 @@ enum cli_exit key_request_use(struct login *login, Kmw__CryptoRequest *body, boo
 {
     Kmw__Request request = km_request_of(&body->base);
 
-    /* This takes seconds, so give one server all the time instead of starting again on another. */
+    /* SLH-DSA takes seconds, so give one server all the time instead of retrying on another. */
     if (body->mechanism->type == CKM_SLH_DSA)
         request.timeout_ms = UINT32_MAX;
 

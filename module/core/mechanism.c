@@ -214,7 +214,7 @@ static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanis
     /* The application's structure may be misaligned. */
     _Alignas(max_align_t) uint8_t aligned[PARAM_MAX];
 
-    /* Without a parameter, some applications, such as PowerDNS, initialize only the type. */
+    /* Ignore the other fields if there is no parameter: PowerDNS initializes only the type. */
     if (mech->param == KM_MP_NONE || (reader->is_optional && mechanism->ulParameterLen == 0))
         return CKR_OK;
 
