@@ -91,12 +91,25 @@ class Nginx(Application):
         # pkcs11-provider would load the module with RTLD_DEEPBIND, which bypasses libfaketime.
         self.web.variables["LD_PRELOAD"] += ":/usr/lib/keymoot/keymoot-pkcs11.so"
         site.follow_guide("nginx")
+
+        # The cluster would warn of the guide's trial certificate, which lasts a month.
+        self.certify(self.web, "www.csr", "answer.crt")
+        self.web.follow(GUIDE, "keymoot certificate import answer.crt --out /etc/nginx/www.crt")
+
         self.key = ScheduledKey(site, "web", "www")
         self.job = self.enroll("deploy", "web")
         self.job.shell("scp -p a:prod-web.pin web.pin")
 
+    def certify(self, machine, request, answer):
+        days = f"-days {3 * ROTATION_DAYS}"
+        machine.shell(
+            f"openssl req -x509 -newkey ed25519 -noenc -subj /CN=ca {days} -keyout ca.key >ca.crt"
+            f" && openssl x509 -req -in {request} -copy_extensions copy -CA ca.crt -CAkey ca.key"
+            f" {days} | cat - ca.crt >{answer}"
+        )
+
     def call(self):
-        # The trial CA lasts a month. The handshake's signature is verified regardless.
+        # Each certificate has a new CA. The handshake's signature is verified regardless.
         assert self.web.shell("curl -sS --insecure https://192.0.2.10") == "welcome\n"
 
     def work(self):
@@ -110,15 +123,11 @@ class Nginx(Application):
         recipe, key = "rotation.md", ("www", "web")
         request = "keymoot key csr {} --token {} --new-version --out {}"
         self.job.follow(recipe, request, *key, "new.csr")
-        self.job.shell("scp new.csr web:www.csr")
-        self.web.follow(
-            GUIDE,
-            "openssl x509 -req -in www.csr -copy_extensions copy -CA trial.crt -CAkey trial.key "
-            "| cat - trial.crt >answer.crt",
-        )
+        self.certify(self.job, "new.csr", "new.crt")
 
-        # An import would refuse the trial CA, which has expired.
-        self.web.shell("cp answer.crt /etc/nginx/www.crt")
+        store = "keymoot certificate import {} --token {} --out {}"
+        self.job.follow(recipe, store, "new.crt", "web", "chain.crt")
+        self.job.shell("scp chain.crt web:/etc/nginx/www.crt && rm chain.crt")
 
         uri = "keymoot key uri {} --token {} --certificate {} --pin-source {} --pem --out {}"
         files = "/etc/nginx/www.crt", "/etc/keymoot/web.pin", "/etc/nginx/www.pem"
