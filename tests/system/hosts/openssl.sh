@@ -54,6 +54,22 @@ openssl_finds_keys_and_pins_by_their_uris() {
     as_officer key destroy "$@" --yes >/dev/null
 }
 
+openssl_provider_derives_with_keys_in_the_token_and_in_files() {
+    local dir=$scratch/etc
+
+    needs_provider
+    as_officer key create dh --token shared --algorithm ec-p256 --usage derive >/dev/null
+    "$bin/keymoot" key public dh --token shared --pin-file "$dir/pin" --out "$dir/dh.pub"
+    openssl genpkey -algorithm EC -pkeyopt group:P-256 | tee "$dir/peer.key" |
+        openssl pkey -pubout -out "$dir/peer.pub"
+
+    set -- with_provider "$dir" openssl pkeyutl -derive
+    "$@" -inkey "$(uri dh)" -peerkey "$dir/peer.pub" -out "$dir/shared"
+    "$@" -inkey "$dir/peer.key" -peerkey "$dir/dh.pub" | cmp - "$dir/shared"
+    "$@" -kdf HKDF -kdflen 32 -pkeyopt md:SHA256 -pkeyopt key:secret -out "$dir/derived"
+    as_officer key destroy dh --token shared --yes >/dev/null
+}
+
 # as_ca NAME [WORD=VALUE]...: runs a block of the README in the CA's directory.
 as_ca() {
     with_provider "$scratch/etc" env -C "$scratch/ca" PATH="$bin:$PATH" \
@@ -105,6 +121,7 @@ tests_openssl=(
     openssl_provider_signs_with_ec_rsa_and_pss
     openssl_provider_makes_certificates_and_decrypts
     openssl_finds_keys_and_pins_by_their_uris
+    openssl_provider_derives_with_keys_in_the_token_and_in_files
     openssl_runs_a_ca_whose_key_is_in_the_token
     openssl_engine_signs_with_ec_and_rsa
     openssl_loses_no_signature_when_the_leader_dies
