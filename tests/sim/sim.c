@@ -136,7 +136,8 @@ static struct outcome run_in_child(uint64_t seed, const struct mutant *mutant, c
         if (is_quiet && freopen("/dev/null", "w", stdout) == NULL)
             _exit(2);
 
-        alarm(120);
+        /* Limit the processor time, because a run at a low priority may wait for long. */
+        (void)setrlimit(RLIMIT_CPU, &(struct rlimit){120, 120});
 
         /* Keep freed memory: mapping and unmapping pages is slow. */
         (void)mallopt(M_MMAP_THRESHOLD, 1 << 30);
