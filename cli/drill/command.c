@@ -13,7 +13,9 @@
 #include "common/util/log.h"
 
 #include <assert.h>
+#include <fcntl.h>
 #include <openssl/pem.h>
+#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
@@ -306,15 +308,38 @@ static int run_shell(const char *line, unsigned timeout_s)
     return wait_for_command(pid, timeout_s);
 }
 
+/* Ctrl-C also ends a `tee` that reads standard error, and a command that then prints would die of
+ * SIGPIPE. Switches to the terminal or to /dev/null in that case, and returns whether it has. */
+static bool replace_broken_output(void)
+{
+    struct pollfd output = {.fd = STDERR_FILENO};
+
+    if (poll(&output, 1, 0 /* timeout */) != 1)
+        return false;
+
+    int fd = isatty(STDERR_FILENO) ? -1 : open("/dev/tty", O_WRONLY | O_CLOEXEC);
+    if (fd < 0)
+        fd = open("/dev/null", O_WRONLY | O_CLOEXEC);
+    if (fd < 0)
+        return false;
+
+    bool is_replaced = dup2(fd, STDERR_FILENO) >= 0;
+    close(fd);
+    return is_replaced;
+}
+
 /* A SIGTERM to the process group ends the command too. It cannot ignore that signal, because a
  * server that it starts would inherit the setting, so an interrupted undo is repeated. */
 static int run_undo(const char *line, unsigned timeout_s)
 {
+    replace_broken_output();
+
     for (;;) {
         int interrupts = drill_interrupts;
         int status = run_shell(line, timeout_s);
+        bool is_interrupted = replace_broken_output() || drill_interrupts != interrupts;
 
-        if (status == 0 || status == TIMED_OUT || drill_interrupts == interrupts)
+        if (status == 0 || status == TIMED_OUT || !is_interrupted)
             return status;
     }
 }
@@ -347,17 +372,37 @@ static bool run_on_target(const struct drill_fault *fault, size_t i, const char 
     return status == 0;
 }
 
+/* Returns false if a signal ends the wait. An earlier one does not, so that the operator can still
+ * end the fault. */
+static bool ask_operator(const struct drill_fault *fault, const char *function)
+{
+    const int interrupts = drill_interrupts;
+    int c;
+
+    replace_broken_output();
+    print_command(fault, function, false /* is_preview */);
+    fputs("Press Enter when that is done. ", stderr);
+
+    do
+        c = getchar();
+    while (c != '\n' && c != EOF && drill_interrupts == interrupts);
+
+    return drill_interrupts == interrupts;
+}
+
+void drill_print_undo(const struct drill_fault *fault, const char *introduction)
+{
+    replace_broken_output();
+    km_print(stderr, "%s: %s:\n", fault->drill->name, introduction);
+    print_command(fault, fault->drill->undo, true /* is_preview */);
+}
+
 bool drill_run_command(const struct drill_fault *fault, const char *function)
 {
     bool has_succeeded = true;
 
-    if (!fault->options->run) {
-        print_command(fault, function, false /* is_preview */);
-        fputs("Press Enter when that is done. ", stderr);
-        while (!drill_interrupts && !feof(stdin) && getchar() != '\n')
-            ;
-        return true;
-    }
+    if (!fault->options->run)
+        return ask_operator(fault, function);
 
     for (size_t i = 0; i < fault->n_targets; i++)
         has_succeeded &= run_on_target(fault, i, function);

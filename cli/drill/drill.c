@@ -340,6 +340,7 @@ static bool run_planned(struct session *session, const struct drill *drill, cons
         return true;
     }
 
+    drill_print_undo(&fault, "if this drill is killed, end its fault with");
     return drill_run_fault(&fault, result);
 }
 

@@ -130,6 +130,9 @@ enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *erro
 /* Prints the commands of the drill to standard error. */
 void drill_print_commands(const struct drill_fault *fault);
 
+/* Prints `introduction` and the commands that end the fault to standard error. */
+void drill_print_undo(const struct drill_fault *fault, const char *introduction);
+
 /* Runs `function` of faults.sh on each target, or asks the operator to. Ctrl-C does not
  * reach the command. Logs an error and returns false if it fails on a target, or exceeds --timeout
  * there. */

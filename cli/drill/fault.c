@@ -45,6 +45,7 @@ struct run {
     struct drill_result *result;
     struct drill_load *load;
     struct watcher watcher;
+    bool may_persist; /* the fault */
 };
 
 /* --- watching the cluster --- */
@@ -217,6 +218,9 @@ static bool inject_and_undo(struct run *run)
     bool is_undone = drill_run_command(run->fault, drill->undo);
     result->undo_ns = load_now_ns();
 
+    /* A remote command can outlive its ssh, and so take effect after the undo. */
+    run->may_persist = !is_injected || !is_undone;
+
     const char *outcome = "noticed and ended";
     if (!is_injected && !is_undone)
         outcome = "the command that injects it failed, and so did the one that ends it";
@@ -248,6 +252,7 @@ static bool recover(struct run *run)
         km_error_set(&error, "%.1f s after the fault ended",
                      drill_ms(result->undo_ns, result->healthy_ns) / 1000);
     } else {
+        run->may_persist = true;
         km_log(KM_LOG_ERROR,
                "drill: the cluster has not recovered: %s; see `keymoot cluster status`",
                error.reason);
@@ -317,6 +322,10 @@ bool drill_run_fault(const struct drill_fault *fault, struct drill_result *ret)
     } else {
         drill_add_objective(ret, "fault", "Fault", false, "", "not injected: %s", error.reason);
     }
+
+    if (run.may_persist)
+        drill_print_undo(fault, "the fault may persist, or begin late; if `keymoot cluster status` "
+                                "shows it, end it with");
 
     km_client_free(run.watcher.client);
     drill_load_free(run.load);

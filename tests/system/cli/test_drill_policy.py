@@ -16,9 +16,15 @@ case $1 in *CONT*) mkdir "$0.term" && kill -QUIT 0 && touch "$0.survived" && kil
 sh -c "$1"
 """
 
+# The injection ends the reader of the drill's output, and the undo prints a line.
+BREAK_OUTPUT = """
+case $1 in *CONT*) echo resuming ;; *) pkill -KILL --session 0 --exact cat ;; esac
+sh -c "$1"
+"""
+
 
 class Drill(ProductionCase):
-    def drill(self, token, owner, prefix='sh -c "$1"'):
+    def drill(self, token, owner, prefix='sh -c "$1"', launcher=()):
         self.owner = self.deploy(token, owner, size=3)
         self.owner.generate_ec({"LABEL": b"load"}, LABEL=b"load")
         self.namesake = self.owner.generate_aes(LABEL=b"keymoot drill")
@@ -32,6 +38,7 @@ class Drill(ProductionCase):
         self.prefix.write_text(prefix)
 
         command = [
+            *launcher,
             BUILD / "keymoot",
             *"drill pause-server b --seconds 1 --use-ms 60000 --change-ms 60000 --yes".split(),
             *("--run", f"sh {self.prefix}", "--pid-file", pid_file),
@@ -49,14 +56,32 @@ class Drill(ProductionCase):
             preexec_fn=lambda: signal.signal(signal.SIGQUIT, signal.SIG_DFL),
         )
 
-    def test_a_signal_to_the_process_group_does_not_leave_the_fault_in_place(self):
-        process = self.drill("drill", "drill", INTERRUPT_UNDO)
+    def assert_resumed(self, output):
         pid = self.cluster.servers[1].process.pid
         self.addCleanup(os.kill, pid, signal.SIGCONT)
 
-        self.assertTrue(self.prefix.with_suffix(".survived").exists(), process.stderr)
+        self.assertIn("starting the load", output)
         with open(f"/proc/{pid}/status") as status:
-            self.assertNotIn("(stopped)", status.read(), process.stderr)
+            self.assertNotIn("(stopped)", status.read(), output)
+
+    def test_a_signal_to_the_process_group_does_not_leave_the_fault_in_place(self):
+        process = self.drill("drill", "drill", INTERRUPT_UNDO)
+        self.assert_resumed(process.stderr)
+        self.assertTrue(self.prefix.with_suffix(".survived").exists(), process.stderr)
+
+    def test_a_broken_pipe_does_not_leave_the_fault_in_place(self):
+        process = self.drill("drill", "drill", BREAK_OUTPUT, ["bash", "-c", '"$@" |& cat', "-"])
+        self.assert_resumed(process.stdout)
+        self.assertEqual(process.returncode, 128 + signal.SIGKILL)
+
+    def test_the_operator_can_end_a_fault_that_begins_after_its_undo(self):
+        prefix = 'case $1 in *STOP*) exit 255 ;; esac; sh -c "$1"'
+        output = self.drill("drill", "drill", prefix).stderr
+        self.assertIn("or begin late", output)
+
+        os.kill(self.cluster.servers[1].process.pid, signal.SIGSTOP)
+        subprocess.run(output.rpartition("for server b: ")[2], shell=True, check=True)
+        self.assert_resumed(output)
 
     def test_the_identity_for_drills_has_what_it_needs_and_removes_only_its_own_object(self):
         process = self.drill("drill", "drill")
