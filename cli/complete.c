@@ -178,6 +178,8 @@ static void offer_actions(void)
         offer(km_action_name(action));
 }
 
+#define RSA_WRAPPINGS "rsa-aes-sha256", "rsa-aes-sha1", "rsa-oaep-sha256", "rsa-oaep-sha1"
+
 /* The first row whose pattern matches "GROUP NAME --OPTION PLACEHOLDER" has the values. */
 static const struct source {
     const char *pattern;
@@ -189,7 +191,7 @@ static const struct source {
     {"@(hsm|pki) * @(LABEL|ROLE/NAME)", .offer = NULL}, /* these take no client.conf */
     {"* --?(to-)token *", .offer = offer_tokens},
     {"token * LABEL", .offer = offer_tokens},
-    {"* --?(key|to-key) @(LABEL|KEY)", .offer = offer_keys},
+    {"* --?(key|to-key|wrapping-key) @(LABEL|KEY)", .offer = offer_keys},
     {"secret * -- *", .offer = offer_secrets},
     {"* --secret NAME", .offer = offer_secrets},
     {"* SERVER", .offer = offer_servers},
@@ -201,6 +203,10 @@ static const struct source {
     {"* --consistency *", .words = {"lease", "strict"}},
     {"key public --format *", .words = {"pem", "der", "openssh", "jwks"}},
     {"* --hash *", .words = {"sha256", "sha384", "sha512"}},
+    {"key trust --mechanisms *", .words = {"rsa-aes-key-wrap", "rsa-pkcs-oaep"}},
+    {"key export --wrapping *", .words = {RSA_WRAPPINGS}},
+    {"key import --wrapping *", .words = {RSA_WRAPPINGS, "aes-kwp", "aes-kw"}},
+    {"key import --mode *", .words = {"versioned", "staged"}},
     {"* --mode *", .words = {"transparent", "versioned", "staged"}},
     {"* --protection *", .words = {"hsm", "tpm", "none"}},
     {"* --usage *", .words = {"encrypt", "decrypt", "sign", "wrap", "derive"}},

@@ -262,9 +262,7 @@ const Kmw__KeyInfo *key_require_one(struct login *login, const struct key_select
     struct key_selector by_key = *selector;
 
     assert(list.n == 0);
-    if (!selector->id && !selector->label && !selector->object)
-        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "give the key's label, or --id or --object"));
-
+    assert(selector->id || selector->label || selector->object);
     by_key.is_by_key = !selector->object;
 
     cli_exit_on_failure(key_find_with_login(login, &by_key, &list));

@@ -27,7 +27,10 @@ struct key_selector {
 
 /* clang-format off */
 #define KEY_NAME_OPTIONS(selector) \
-    {NULL, KM_OPT_TEXT, &(selector)->label, "LABEL", .alias = "label", .help = "the key's label"}, \
+    KEY_FILTER_OPTIONS(selector, "@(id|object|fingerprint|secret|all)")
+#define KEY_FILTER_OPTIONS(selector, alternatives_to_label) \
+    {NULL, KM_OPT_TEXT, &(selector)->label, "LABEL", .alias = "label", .help = "the key's label", \
+     .alternatives = alternatives_to_label}, \
     {"id", KM_OPT_TEXT, &(selector)->id, "HEX", .help = "select by CKA_ID"}, \
     {"object", KM_OPT_TEXT, &(selector)->object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}

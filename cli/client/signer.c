@@ -37,8 +37,8 @@ struct login *signer_connect(void)
     struct login *login = login_connect();
 
     if (!login_is_client(login))
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "only a client can use or read a key; give the "
-                                             "application's client.conf with --config"));
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "only a client can use or read a key; use --context "
+                                             "or --config with a client certificate"));
     return login;
 }
 

@@ -50,9 +50,8 @@ static enum cli_exit find_version(struct job *job)
         if (key->class_ != CKO_PRIVATE_KEY || key->erase_ms != 0 || !certificate_for(job, key))
             continue;
         if (job->version)
-            return KM_LOG_FAILURE(CLI_REFUSED,
-                                  "%s fits several keys; select one with --label or --object",
-                                  job->file);
+            return KM_LOG_FAILURE(
+                CLI_REFUSED, "%s fits several keys; select one with --key or --object", job->file);
         job->version = key;
     }
 
@@ -240,7 +239,7 @@ enum cli_exit cli_certificate_import(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &job.file, "FILE", .is_required = true,
          .help = "the certificate and its issuers, in any order; - is standard input"},
-        {"label", KM_OPT_TEXT, &job.selector.label, "LABEL",
+        {"key", KM_OPT_TEXT, &job.selector.label, "LABEL", .alias = "label",
          .help = "the key's label (default: the key that the certificate is for)"},
         {"id", KM_OPT_TEXT, &job.selector.id, "HEX", .help = "select the key by CKA_ID"},
         {"object", KM_OPT_TEXT, &job.selector.object, "HEX",

@@ -607,8 +607,9 @@ enum cli_exit cli_key_import(void)
     /* The servers refuse other roles too, but only after the key has been sent. */
     import.login = login_connect();
     if (!login_is_client(import.login))
-        return KM_LOG_FAILURE(CLI_REFUSED, "only a client can import a key; use --config with a "
-                                           "client certificate, or `keymoot key create`");
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "only a client can import a key; use --context or --config with a "
+                              "client certificate, or `keymoot key create`");
     if (import.is_new_version)
         import.predecessor =
             key_require_one(import.login, &(struct key_selector){.label = import.options.label});

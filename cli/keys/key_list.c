@@ -233,7 +233,7 @@ enum cli_exit cli_key_list(void)
     const struct km_option options[] = {
         {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
          .help = "token label (default: a client's default token, or all visible ones)"},
-        KEY_NAME_OPTIONS(&listing.selector),
+        KEY_FILTER_OPTIONS(&listing.selector, NULL /* the label is optional */),
         {"versions", KM_OPT_FLAG, &listing.has_all_versions, NULL,
          .help = "list every version, not only the current one"},
         {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,

@@ -42,7 +42,7 @@ enum cli_exit cli_token_unlock(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &label, "LABEL", .help = "token label", .is_required = true},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME",
-         .help = "the application to unlock, as client/NAME"},
+         .help = "the application to unlock, as client/NAME", .alternatives = "all"},
         {"all", KM_OPT_FLAG, &is_for_all, NULL, .help = "unlock all identities"},
         {0},
     };
@@ -56,7 +56,7 @@ enum cli_exit cli_token_unlock(void)
 
     cli_parse(&usage);
 
-    if (is_for_all == (identity != NULL))
+    if (is_for_all && identity)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --identity or --all");
 
     unlock(label, is_for_all ? "" : identity);

@@ -40,7 +40,9 @@ struct command {
 #define COMMON_OPTIONS(command, version_help) \
     {NULL, KM_OPT_TEXT, &(command)->files.input, "FILE", \
      .help = "the input (default: standard input)"}, \
-    {"key", KM_OPT_TEXT, &(command)->selector.label, "LABEL", .help = "the key's label"}, \
+    {"key", KM_OPT_TEXT, &(command)->selector.label, "LABEL", .help = "the key's label", \
+     .alias = "label", .alternatives = "@(id|object)"}, \
+    {"id", KM_OPT_TEXT, &(command)->selector.id, "HEX", .help = "select by CKA_ID"}, \
     {"object", KM_OPT_TEXT, &(command)->selector.object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}, \
     {"version", KM_OPT_NUMBER, &(command)->version, "N", .help = version_help, .min = 1, \
@@ -109,8 +111,6 @@ static ProtobufCBinaryData get_content(BIO *bio)
 
 static enum cli_exit open_key(struct command *command)
 {
-    if (!command->selector.label && !command->selector.object)
-        return KM_LOG_FAILURE(CLI_USAGE, "no key is named; add --key with its label");
     if (command->is_jwt && command->is_prehashed)
         return KM_LOG_FAILURE(CLI_USAGE, "a JWT cannot be prehashed; omit --prehash");
 
@@ -315,7 +315,7 @@ enum cli_exit cli_verify(void)
     const struct km_option options[] = {
         COMMON_OPTIONS(&command, "accept only this version (default: any usable one)"),
         {"signature", KM_OPT_TEXT, &command.signature_file.input, "FILE",
-         .help = "the file with the signature"},
+         .help = "the file with the signature", .alternatives = "jwt"},
         {"jwt", KM_OPT_FLAG, &command.is_jwt, NULL,
          .help = "read a JWT, check its signature, exp and nbf, and print its claims"},
         {"quiet", KM_OPT_FLAG, &command.files.is_quiet, NULL, .help = "do not show progress"},
@@ -329,8 +329,8 @@ enum cli_exit cli_verify(void)
     };
 
     cli_parse(&usage);
-    if (command.is_jwt == (command.signature_file.input != NULL))
-        return KM_LOG_FAILURE(CLI_USAGE, "one signature is needed; give --signature or --jwt");
+    if (command.is_jwt && command.signature_file.input)
+        return KM_LOG_FAILURE(CLI_USAGE, "a JWT contains its signature; omit --signature");
 
     return run(&command, OUTPUT_TEXT, command.is_jwt ? verify_jwt : verify_file);
 }

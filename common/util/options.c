@@ -4,11 +4,14 @@
  * take --y for --yes, and an abbreviation in a script would change its meaning when an option is
  * added. Main thread only.
  */
+#include "config.h"
+
 #include "common/util/options.h"
 
 #include "common/util/duration.h"
 
 #include <assert.h>
+#include <fnmatch.h>
 #include <getopt.h>
 #include <stdlib.h>
 #include <string.h>
@@ -218,6 +221,18 @@ static enum km_err take_argument(struct parser *parser, int result, const char *
     return set_value(parser, option, optarg, error);
 }
 
+static bool is_required(const struct parser *parser, const struct km_option *option)
+{
+    if (!option->alternatives)
+        return option->is_required;
+
+    for (size_t i = 0; parser->options[i].target; i++)
+        if (parser->is_given[i] &&
+            fnmatch(option->alternatives, name_of(&parser->options[i]), FNM_EXTMATCH) == 0)
+            return false;
+    return true;
+}
+
 static enum km_err check_required(const struct parser *parser, struct km_error *error)
 {
     const struct km_option *missing[KM_OPTIONS_MAX];
@@ -225,7 +240,7 @@ static enum km_err check_required(const struct parser *parser, struct km_error *
     size_t n = 0;
 
     for (size_t i = 0; parser->options[i].target; i++)
-        if (parser->options[i].is_required && !parser->is_given[i])
+        if (!parser->is_given[i] && is_required(parser, &parser->options[i]))
             missing[n++] = &parser->options[i];
 
     if (n == 0)

@@ -38,6 +38,8 @@ struct km_option {
     const char *placeholder; /* the value's name in messages ("FILE"); NULL for flags */
     const char *help;        /* NULL hides the option from the help and from completion */
     bool is_required;
+    /* If set, the option is required unless one of these is given, as in "@(id|object)". */
+    const char *alternatives;
     const char *alias; /* a former name, which is accepted but never shown; may be NULL */
     unsigned min;
     unsigned max;

@@ -103,6 +103,10 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
     expect 2 "--ca-dir is missing" pki init --cluster prod
     expect 2 "CLUSTER, --server, --zone and --host are missing" cluster create
+    expect 2 "--key and --signature are missing" verify
+    expect 2 "LABEL, --wrapping-key and --out are missing" key export
+    expect 2 "error: --from is missing" key restore --all
+    expect 2 "LABEL and --identity are missing" token unlock
     expect 2 "--client-config, --token and --pin-file" drill kill-leader --token web
     expect 2 "--out cannot be standard output" pki master-key --out -
     expect 2 "put it after the command" --json status
