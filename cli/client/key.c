@@ -478,27 +478,49 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
     cli_table_free(table);
 }
 
-/* OpenSSL's tools write lines of text before a block. Text after the last one may be the rest of a
- * configuration file, or a key in another format. */
-static bool has_only_blocks_of(const char *text, const char *type)
+static bool starts_with(const char *text, const char *prefix)
 {
-    const char *first = strstr(text, "-----BEGIN ");
-    const char *last = first;
+    return strncmp(text, prefix, strlen(prefix)) == 0;
+}
+
+/* True for the first line of a description that OpenSSL's tools write before a block. */
+static bool is_preamble(const char *line)
+{
+    static const char *const starts[] = {"subject=", "issuer=", "Bag Attributes",
+                                         "Certificate:", "Certificate Request:"};
+
+    for (size_t i = 0; i < KM_COUNT(starts); i++)
+        if (starts_with(line, starts[i]))
+            return true;
+    return false;
+}
+
+/* Any other text may be a part of a configuration file, or a key in another format. */
+static bool has_only_blocks_of(const char *text, size_t len, const char *type)
+{
+    enum { BETWEEN, IN_PREAMBLE, IN_BLOCK } state = BETWEEN;
     char begin[64];
 
-    if (!first || (first > text && first[-1] != '\n'))
-        return false;
-
     snprintf(begin, sizeof(begin), "-----BEGIN %s-----", type);
-    for (const char *block = first; block; block = strstr(block + 1, "-----BEGIN ")) {
-        if (strncmp(block, begin, strlen(begin)) != 0)
+    for (const char *at = text; (at = strstr(at, "-----BEGIN ")); at++)
+        if (!starts_with(at, begin))
             return false;
-        last = block;
+
+    for (const char *line = text; line < text + len; line += strcspn(line, "\n") + 1) {
+        size_t indent = strspn(line, " \t\r");
+        bool is_blank = line[indent] == '\n' || line[indent] == '\0';
+
+        if (state == IN_BLOCK)
+            state = starts_with(line, "-----END ") ? BETWEEN : IN_BLOCK;
+        else if (starts_with(line, begin))
+            state = IN_BLOCK;
+        else if (is_preamble(line))
+            state = IN_PREAMBLE;
+        else if (!is_blank && (indent == 0 || state != IN_PREAMBLE))
+            return false;
     }
 
-    const char *end = strstr(last, "-----END ");
-    const char *rest = end ? end + strcspn(end, "\n") : "";
-    return rest[strspn(rest, " \t\r\n")] == '\0';
+    return state == BETWEEN && strlen(text) == len;
 }
 
 /* The key file in an application's configuration may hold the only copy of a private key. If `pem`
@@ -511,9 +533,9 @@ static enum km_err replace_pem(const char *path, const ProtobufCBinaryData *pem,
     size_t len = 0;
 
     enum km_err err = km_file_edit_begin(&edit, path, CLI_PEM_FILE_MAX, &old, &len, error);
-    if (!err && len > 0 && !has_only_blocks_of((const char *)old, type))
-        err = km_fail(error, KM_ERR_EXISTS, "%s exists and is not a %s; choose another --out", path,
-                      type);
+    if (!err && len > 0 && !has_only_blocks_of((const char *)old, len, type))
+        err = km_fail(error, KM_ERR_EXISTS, "%s exists and is not just a %s; choose another --out",
+                      path, type);
     if (!err && pem)
         err = km_file_edit_commit(&edit, pem->data, pem->len, error);
     else if (!err)

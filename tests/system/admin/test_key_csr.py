@@ -188,12 +188,19 @@ class Uris(KeyTest):
             command += ["--label", "tls"]
             same_kind = self.ok(*command).encode()
 
-            for content in (private, same_kind + private, same_kind + b"PuTTY-User-Key-File-3:\n"):
+            for content in (
+                private,
+                same_kind + private,
+                same_kind + b"\0" + private,
+                same_kind + b"PuTTY-User-Key-File-3:\n",
+                same_kind + b' {"kty": "oct"}\n' + same_kind,
+                openssl("pkey", "-text", "-noout", data=private) + same_kind,
+            ):
                 out = self.file("out", content)
                 self.assert_fails(1, "choose another --out", *command, "--out", out)
                 self.assertEqual(out.read_bytes(), content)
 
-            out = self.file("out", b"old\n" + same_kind)
+            out = self.file("out", b"Bag Attributes\n    old\n\nsubject=CN=old\n" + same_kind)
             self.ok(*command, "--out", out)
-            self.assertFalse(out.read_text().startswith("old\n"))
+            self.assertFalse(out.read_text().startswith("Bag"))
             self.assertEqual(out.stat().st_mode & 0o777, 0o600)
