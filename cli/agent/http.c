@@ -41,7 +41,8 @@ static void free_text(void *text)
 /* Takes the response's body. MHD_NO makes the library close the connection without writing. */
 static enum MHD_Result respond(struct MHD_Connection *connection, struct agent_response answer)
 {
-    char *text = answer.body ? json_dumps(answer.body, JSON_COMPACT) : strdup("");
+    size_t flags = JSON_COMPACT | cli_json_precision(answer.body);
+    char *text = answer.body ? json_dumps(answer.body, flags) : strdup("");
     struct MHD_Response *response = NULL;
 
     json_decref(answer.body);

@@ -66,7 +66,8 @@ enum km_err agent_kv_write(struct login *login, const struct agent_request *requ
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     const Kmw__Object *stored = NULL;
 
-    char *text = is_plain ? strdup(plain) : json_dumps(request->fields, JSON_COMPACT);
+    size_t flags = JSON_COMPACT | cli_json_precision(request->fields);
+    char *text = is_plain ? strdup(plain) : json_dumps(request->fields, flags);
     if (!text)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 

@@ -204,6 +204,10 @@ void cli_table_free(struct cli_table *table);
 /* Calls km_result_merge, so that cli_exit prints the object. NULL counts as a failed allocation. */
 void cli_json_print(json_t *value);
 
+/* Returns the flag for json_dumps with the fewest digits that preserve all numbers in `value`. By
+ * default, Jansson writes 19.99 as 19.989999999999998. Any thread. */
+size_t cli_json_precision(const json_t *value);
+
 /* The reason for a failure of km_secret_new. */
 #define CLI_NO_LOCKED_MEMORY "cannot allocate locked memory; raise `ulimit -l`"
 

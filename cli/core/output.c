@@ -11,6 +11,7 @@
 #include "common/util/sanitize.h"
 
 #include <assert.h>
+#include <float.h>
 #include <fnmatch.h>
 #include <inttypes.h>
 #include <libsmartcols.h>
@@ -62,6 +63,35 @@ void cli_json_print(json_t *value)
 {
     cli_check_allocation(value != NULL);
     km_result_merge(value);
+}
+
+static bool is_exact(json_t *value, int digits)
+{
+    char text[32];
+
+    if (json_is_real(value)) {
+        snprintf(text, sizeof(text), "%.*g", digits, json_real_value(value));
+        return strtod(text, NULL) == json_real_value(value);
+    }
+
+    for (size_t i = 0; i < json_array_size(value); i++)
+        if (!is_exact(json_array_get(value, i), digits))
+            return false;
+
+    for (void *at = json_object_iter(value); at; at = json_object_iter_next(value, at))
+        if (!is_exact(json_object_iter_value(at), digits))
+            return false;
+
+    return true;
+}
+
+size_t cli_json_precision(const json_t *value)
+{
+    int digits = DBL_DIG;
+
+    while (digits < DBL_DECIMAL_DIG && !is_exact((json_t *)value, digits))
+        digits++;
+    return JSON_REAL_PRECISION(digits);
 }
 
 struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, bool is_json)

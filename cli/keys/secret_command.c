@@ -22,7 +22,7 @@ enum cli_exit secret_log_failure(const char *name, enum km_err err, const struct
 
 static bool copy_json(const json_t *json, struct km_secret *ret)
 {
-    const size_t flags = JSON_COMPACT | JSON_ENCODE_ANY;
+    const size_t flags = JSON_COMPACT | JSON_ENCODE_ANY | cli_json_precision(json);
     const char *text = json_string_value(json);
     size_t len = text ? json_string_length(json) : json_dumpb(json, NULL, 0, flags);
 

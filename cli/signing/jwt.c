@@ -11,7 +11,6 @@
 #include "common/util/log.h"
 #include "common/wire/message.h"
 
-#include <float.h>
 #include <sodium.h>
 #include <string.h>
 #include <time.h>
@@ -82,23 +81,11 @@ json_t *jwt_key_id(const Kmw__KeyInfo *version)
     return json_sprintf("%u", version->key_version);
 }
 
-/* Jansson would write 19.99 as 19.989999999999998, so use the fewest digits that lose nothing. */
-char *jwt_dump(const json_t *object, size_t flags)
-{
-    for (int digits = DBL_DIG;; digits++) {
-        char *text = json_dumps(object, flags | JSON_REAL_PRECISION(digits));
-
-        cli_check_allocation(text != NULL);
-        json_auto_t *again = json_loads(text, 0 /* flags */, NULL);
-        if (json_equal(again, object) || digits == DBL_DECIMAL_DIG)
-            return text;
-        free(text);
-    }
-}
-
 static json_t *encode_object(const json_t *object)
 {
-    char *text = jwt_dump(object, JSON_COMPACT);
+    char *text = json_dumps(object, JSON_COMPACT | cli_json_precision(object));
+
+    cli_check_allocation(text != NULL);
     json_t *string = jwt_encode(km_bytes(text, strlen(text)));
 
     free(text);

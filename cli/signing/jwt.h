@@ -21,9 +21,6 @@ struct jwt {
 /* Returns a new JSON string with the base64url of `data`. */
 json_t *jwt_encode(ProtobufCBinaryData data);
 
-/* Like json_dumps, but adds no digits to decimal fractions. The caller frees the result. */
-char *jwt_dump(const json_t *object, size_t flags);
-
 /* Returns a new JSON string with the `kid` of a version. */
 json_t *jwt_key_id(const Kmw__KeyInfo *version);
 

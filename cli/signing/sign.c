@@ -299,10 +299,8 @@ static enum cli_exit verify_jwt(struct command *command, ProtobufCBinaryData tex
     if (code == CLI_OK && cli_options.is_json) {
         cli_json_print(json_pack("{s:O}", "claims", jwt.claims));
     } else if (code == CLI_OK) {
-        char *claims = jwt_dump(jwt.claims, JSON_ENSURE_ASCII);
-
-        puts(claims);
-        free(claims);
+        json_dumpf(jwt.claims, stdout, JSON_ENSURE_ASCII | cli_json_precision(jwt.claims));
+        putchar('\n');
     }
 
     jwt_fini(&jwt);

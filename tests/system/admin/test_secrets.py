@@ -386,6 +386,10 @@ class Exec(SecretCommandTest):
         expected = b"{{{secret a#b#}}:5432} {{ .Other }} {{5432 whole {V} []\n"
         self.assertEqual(self.output(process), expected)
 
+        self.assert_ok(self.user.put_secret("price", b'{"n": [19.99]}', has_fields=True))
+        process = self.execute("--env", "N=price#n", "printenv", "N")
+        self.assertEqual(self.output(process), b"[19.99]\n")
+
         self.assert_fails(self.execute("echo"), 125, "is missing")
         self.assert_fails(self.execute("--env", "V=db#zero", "echo"), 125, "zero byte")
         for text, reason in [
