@@ -70,6 +70,11 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
         return KM_LOG_FAILURE(CLI_USAGE, "--create-token cannot read the PIN from a pipe or "
                                          "device; give --pin-file a file or env:VARIABLE");
 
+    /* pin_init has hidden this variable from children. pin_read does so again. */
+    const char *pin = pin_get_variable("KEYMOOT_PIN");
+    if (pin && strcmp(opt->pin_file, "env:KEYMOOT_PIN") == 0)
+        cli_check_allocation(setenv("KEYMOOT_PIN", pin, 1) == 0);
+
     snprintf(timeout, sizeof(timeout), "--timeout=%u", cli_options.timeout_s);
 
     pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);

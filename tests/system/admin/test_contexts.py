@@ -56,6 +56,10 @@ class Contexts(BootstrapTest):
         self.refuse("exists already", f"{INVITE} --token web --create-token")
         self.refuse("exists already", f"{INVITE} --token web --create-token --pin-file new.pin")
 
+        line = "identity invite client/job --context prod-officer --token job --create-token"
+        self.succeed(f"{line} --pin-file env:KEYMOOT_PIN", KEYMOOT_PIN="a PIN of the job")
+        self.succeed("token destroy job --yes --context prod-officer")
+
         forged = read_invitation(self.directory / "web.invitation")
         forged.token = "../web"
         text = base64.encodebytes(forged.SerializeToString()).decode()
