@@ -372,20 +372,35 @@ static bool run_on_target(const struct drill_fault *fault, size_t i, const char 
     return status == 0;
 }
 
-/* Returns false if a signal ends the wait. An earlier one does not, so that the operator can still
- * end the fault. */
-static bool ask_operator(const struct drill_fault *fault, const char *function)
+/* Returns true at the end of a line or of the input. On a terminal, it waits only briefly. */
+static bool read_enter(void)
 {
-    const int interrupts = drill_interrupts;
+    struct pollfd input = {.fd = STDIN_FILENO, .events = POLLIN};
     int c;
 
-    replace_broken_output();
-    print_command(fault, function, false /* is_preview */);
-    fputs("Press Enter when that is done. ", stderr);
+    if (isatty(STDIN_FILENO) && poll(&input, 1, POLL_US / 1000) != 1)
+        return false;
 
     do
         c = getchar();
-    while (c != '\n' && c != EOF && drill_interrupts == interrupts);
+    while (c != '\n' && c != EOF);
+    return true;
+}
+
+/* Returns false if a signal ends the wait. An earlier one does not, so that the operator can still
+ * end the fault. The request is repeated if it may have gone into a pipe that then broke. */
+static bool ask_operator(const struct drill_fault *fault, const char *function)
+{
+    const int interrupts = drill_interrupts;
+    bool is_shown = false;
+
+    do {
+        if (replace_broken_output() || !is_shown) {
+            print_command(fault, function, false /* is_preview */);
+            fputs("Press Enter when that is done. ", stderr);
+            is_shown = true;
+        }
+    } while (!read_enter() && drill_interrupts == interrupts);
 
     return drill_interrupts == interrupts;
 }

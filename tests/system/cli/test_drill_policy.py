@@ -2,6 +2,7 @@
 """A drill under conf/policy/production.yaml."""
 
 import os
+import select
 import signal
 import subprocess
 
@@ -24,7 +25,8 @@ sh -c "$1"
 
 
 class Drill(ProductionCase):
-    def drill(self, token, owner, prefix='sh -c "$1"', launcher=()):
+    def prepare(self, token, owner):
+        """Returns the command of a manual drill."""
         self.owner = self.deploy(token, owner, size=3)
         self.owner.generate_ec({"LABEL": b"load"}, LABEL=b"load")
         self.namesake = self.owner.generate_aes(LABEL=b"keymoot drill")
@@ -34,21 +36,23 @@ class Drill(ProductionCase):
         pin_file.touch(0o600)
         pin_file.write_bytes(USER_PIN)
 
-        self.prefix = self.cluster.directory / "run"
-        self.prefix.write_text(prefix)
-
-        command = [
-            *launcher,
+        return [
             BUILD / "keymoot",
             *"drill pause-server b --seconds 1 --use-ms 60000 --change-ms 60000 --yes".split(),
-            *("--run", f"sh {self.prefix}", "--pid-file", pid_file),
+            *("--pid-file", pid_file),
             *("--config", self.cluster.directory / "operator.conf"),
             *("--module", MODULE),
             *("--client-config", self.cluster.config(f"client/{owner}")),
             *("--token", token, "--pin-file", pin_file),
         ]
+
+    def drill(self, token, owner, prefix='sh -c "$1"', launcher=()):
+        command = self.prepare(token, owner)
+        self.prefix = self.cluster.directory / "run"
+        self.prefix.write_text(prefix)
+
         return subprocess.run(
-            command,
+            [*launcher, *command, "--run", f"sh {self.prefix}"],
             capture_output=True,
             text=True,
             timeout=TIMEOUT_S,
@@ -73,6 +77,31 @@ class Drill(ProductionCase):
         process = self.drill("drill", "drill", BREAK_OUTPUT, ["bash", "-c", '"$@" |& cat', "-"])
         self.assert_resumed(process.stdout)
         self.assertEqual(process.returncode, 128 + signal.SIGKILL)
+
+    def test_an_interrupted_manual_drill_asks_for_the_undo_on_the_terminal(self):
+        def read_request(fd):
+            text = b""
+            while b"Press Enter" not in text:
+                self.assertTrue(select.select([fd], [], [], TIMEOUT_S)[0], text)
+                self.assertTrue(more := os.read(fd, 4096), text)
+                text += more
+            return text
+
+        screen, terminal = os.openpty()
+        for fd in screen, terminal:
+            self.addCleanup(os.close, fd)
+        command = ["setsid", "--ctty", *self.prepare("drill", "drill")]
+        process = subprocess.Popen(command, stdin=terminal, stderr=subprocess.PIPE)
+        self.addCleanup(process.kill)
+
+        with process.stderr as pipe:
+            read_request(pipe.fileno())
+            process.send_signal(signal.SIGINT)
+            read_request(pipe.fileno())
+
+        self.assertIn(b"-CONT", read_request(screen))
+        os.write(screen, b"\n")
+        self.assertEqual(process.wait(TIMEOUT_S), 1)
 
     def test_the_operator_can_end_a_fault_that_begins_after_its_undo(self):
         prefix = 'case $1 in *STOP*) exit 255 ;; esac; sh -c "$1"'
