@@ -66,7 +66,9 @@ static enum cli_exit check_fields(const struct km_secret *value)
 
     json_decref(fields);
     if (!is_object)
-        return KM_LOG_FAILURE(CLI_FAILED, "--fields needs a JSON object without duplicate names");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "--fields needs a JSON object without duplicate names, and with "
+                              "integers of at most 63 bits; give larger ones as strings");
     return CLI_OK;
 }
 

@@ -297,6 +297,7 @@ static enum cli_exit verify_jwt(struct command *command, ProtobufCBinaryData tex
         code = check_jwt(command, &jwt);
 
     if (code == CLI_OK && cli_options.is_json) {
+        km_result_set_precision(cli_json_precision(jwt.claims));
         cli_json_print(json_pack("{s:O}", "claims", jwt.claims));
     } else if (code == CLI_OK) {
         json_dumpf(jwt.claims, stdout, JSON_ENSURE_ASCII | cli_json_precision(jwt.claims));

@@ -21,6 +21,7 @@ static _Thread_local json_t *result; /* NULL: fields are ignored */
 static _Thread_local bool needs_exit_status;
 static FILE *stream;
 static bool has_secrets;
+static size_t precision = JSON_REAL_PRECISION(15);
 
 static void require(bool has_succeeded)
 {
@@ -132,6 +133,11 @@ bool km_result_write_secret(const char *name, const void *text, size_t len)
     return is_written && km_file_write_all(fd, "\"", 1);
 }
 
+void km_result_set_precision(size_t flag)
+{
+    precision = flag;
+}
+
 bool km_result_close(int exit_status)
 {
     FILE *out = km_result_stream();
@@ -141,7 +147,7 @@ bool km_result_close(int exit_status)
 
     if (json_object_size(result) > 0) {
         fputc(has_secrets ? ',' : '{', out);
-        json_dumpf(result, out, JSON_EMBED | JSON_INDENT(2) | JSON_REAL_PRECISION(15));
+        json_dumpf(result, out, JSON_EMBED | JSON_INDENT(2) | precision);
         fputs("}\n", out);
     }
 

@@ -37,6 +37,9 @@ void km_result_merge(json_t *fields);
  * after a write error. */
 bool km_result_write_secret(const char *name, const void *text, size_t len);
 
+/* Sets the JSON_REAL_PRECISION of the result. The default of 15 digits suits computed figures. */
+void km_result_set_precision(size_t flag);
+
 /* Prints the result unless it is empty, and ignores later fields. Also without km_result_open, it
  * flushes standard output and returns false after a write error. */
 bool km_result_close(int exit_status);

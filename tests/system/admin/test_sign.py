@@ -207,6 +207,7 @@ class Signatures(Commands, KeyTest):
             token = self.cli("sign --key hmac --jwt", b'{"a": %s}' % number).strip()
             self.assertEqual(jwt.PyJWS().decode(token, SECRET, ["HS256"]), b'{"a":%s}' % number)
             self.assertEqual(self.cli("verify --key hmac --jwt", token), b'{"a": %s}\n' % number)
+            self.assertIn(number, self.cli("verify --key hmac --jwt --json", token))
 
         self.create("ec", "--algorithm", "ec-p256")
         good = jwt.encode(CLAIMS, SECRET)
