@@ -483,16 +483,16 @@ static bool starts_with(const char *text, const char *prefix)
     return strncmp(text, prefix, strlen(prefix)) == 0;
 }
 
-/* True for the first line of a description that OpenSSL's tools write before a block. */
+/* True for the heading of an indented description that OpenSSL's tools write before a block. */
 static bool is_preamble(const char *line)
 {
-    static const char *const starts[] = {"subject=", "issuer=", "Bag Attributes",
-                                         "Certificate:", "Certificate Request:"};
+    return starts_with(line, "Bag Attributes") || starts_with(line, "Certificate:") ||
+           starts_with(line, "Certificate Request:");
+}
 
-    for (size_t i = 0; i < KM_COUNT(starts); i++)
-        if (starts_with(line, starts[i]))
-            return true;
-    return false;
+static bool is_blank(const char *line)
+{
+    return strspn(line, " \t\r") == strcspn(line, "\n");
 }
 
 /* Any other text may be a part of a configuration file, or a key in another format. */
@@ -500,24 +500,28 @@ static bool has_only_blocks_of(const char *text, size_t len, const char *type)
 {
     enum { BETWEEN, IN_PREAMBLE, IN_BLOCK } state = BETWEEN;
     char begin[64];
+    char end[64];
 
     snprintf(begin, sizeof(begin), "-----BEGIN %s-----", type);
+    snprintf(end, sizeof(end), "-----END %s-----", type);
     for (const char *at = text; (at = strstr(at, "-----BEGIN ")); at++)
         if (!starts_with(at, begin))
             return false;
 
     for (const char *line = text; line < text + len; line += strcspn(line, "\n") + 1) {
-        size_t indent = strspn(line, " \t\r");
-        bool is_blank = line[indent] == '\n' || line[indent] == '\0';
-
-        if (state == IN_BLOCK)
-            state = starts_with(line, "-----END ") ? BETWEEN : IN_BLOCK;
-        else if (starts_with(line, begin))
+        if (state == IN_BLOCK && starts_with(line, "-----")) {
+            if (!starts_with(line, end) || !is_blank(line + strlen(end)))
+                return false;
+            state = BETWEEN;
+        } else if (state == IN_BLOCK || starts_with(line, begin)) {
             state = IN_BLOCK;
-        else if (is_preamble(line))
+        } else if (is_preamble(line)) {
             state = IN_PREAMBLE;
-        else if (!is_blank && (indent == 0 || state != IN_PREAMBLE))
+        } else if (starts_with(line, "subject=") || starts_with(line, "issuer=")) {
+            state = BETWEEN;
+        } else if (!is_blank(line) && !(state == IN_PREAMBLE && line[0] == ' ')) {
             return false;
+        }
     }
 
     return state == BETWEEN && strlen(text) == len;

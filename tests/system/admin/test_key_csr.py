@@ -191,6 +191,8 @@ class Uris(KeyTest):
             for content in (
                 private,
                 same_kind + private,
+                same_kind.strip() + b'{"kty": "oct"}\n',
+                b'subject=CN=a\n {"kty": "oct"}\n' + same_kind,
                 same_kind + b"\0" + private,
                 same_kind + b"PuTTY-User-Key-File-3:\n",
                 same_kind + b' {"kty": "oct"}\n' + same_kind,
