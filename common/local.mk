@@ -191,6 +191,8 @@ common_libkmcommon_la_SOURCES = \
 	common/util/sanitize.h \
 	common/util/secret.c \
 	common/util/secret.h \
+	common/util/sha256.c \
+	common/util/sha256.h \
 	common/wire/channel.c \
 	common/wire/channel.h \
 	common/wire/message.c \

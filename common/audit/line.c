@@ -9,10 +9,10 @@
 #include "common/audit/line.h"
 
 #include "common/util/hex.h"
+#include "common/util/sha256.h"
 
 #include <assert.h>
 #include <inttypes.h>
-#include <openssl/sha.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -79,7 +79,7 @@ size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t
     memcpy(line + len, body, body_len);
     len += body_len;
 
-    SHA256((const unsigned char *)line, len, chain->hash);
+    km_sha256(line, len, chain->hash);
     km_hex_encode(chain->hash, sizeof(chain->hash), hex, sizeof(hex));
     return len + (size_t)sprintf(line + len, ",\"hash\":\"%s\"}\n", hex);
 }
@@ -105,7 +105,7 @@ enum km_err km_audit_line_parse(const char *line, size_t len, struct km_audit_li
     if (!is_record)
         return km_fail(error, KM_ERR_CORRUPT, "the record is malformed");
 
-    SHA256((const unsigned char *)line, len - TRAILER_LEN, hash);
+    km_sha256(line, len - TRAILER_LEN, hash);
     if (memcmp(hash, link.self.hash, sizeof(hash)) != 0)
         return km_fail(error, KM_ERR_CORRUPT, "the record does not match its hash");
 

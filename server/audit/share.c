@@ -12,8 +12,8 @@
 #include "server/audit/audit_private.h"
 
 #include "common/util/clock.h"
+#include "common/util/sha256.h"
 
-#include <openssl/sha.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
@@ -59,11 +59,11 @@ static bool allows_summaries(const struct km_audit *audit)
 static uint64_t estimate_bytes(struct km_audit *audit, const char *json, size_t len)
 {
     struct km_audit_shares *shares = &audit->shares;
-    uint64_t hash[SHA256_DIGEST_LENGTH / sizeof(uint64_t)];
+    uint64_t hash[KM_SHA256_LEN / sizeof(uint64_t)];
 
     /* The time and the request's id, which always differ, come before the identity. */
     const char *rest = memmem(json, len, "\"identity\"", strlen("\"identity\""));
-    if (!rest || !SHA256((const uint8_t *)rest, (size_t)(json + len - rest), (uint8_t *)hash))
+    if (!rest || !km_sha256(rest, (size_t)(json + len - rest), (uint8_t *)hash))
         return len;
 
     if (shares->recent_bytes >= MIN(audit->log->segment_bytes, REPEAT_DISTANCE_BYTES)) {

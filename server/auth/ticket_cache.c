@@ -5,8 +5,9 @@
  */
 #include "server/auth/ticket_cache.h"
 
+#include "common/util/sha256.h"
+
 #include <openssl/crypto.h>
-#include <openssl/sha.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -16,7 +17,7 @@
 
 struct entry {
     uint64_t version;
-    uint8_t hash[SHA256_DIGEST_LENGTH];
+    uint8_t hash[KM_SHA256_LEN];
 };
 
 struct km_ticket_cache {
@@ -45,7 +46,7 @@ void km_ticket_cache_add(struct km_ticket_cache *cache, uint64_t version, const 
 {
     struct entry entry = {.version = version};
 
-    if (!SHA256(ticket, len, entry.hash))
+    if (!km_sha256(ticket, len, entry.hash))
         return;
 
     pthread_mutex_lock(&cache->lock);
@@ -58,10 +59,10 @@ void km_ticket_cache_add(struct km_ticket_cache *cache, uint64_t version, const 
 bool km_ticket_cache_has(struct km_ticket_cache *cache, uint64_t version, const uint8_t *ticket,
                          size_t len)
 {
-    uint8_t hash[SHA256_DIGEST_LENGTH];
+    uint8_t hash[KM_SHA256_LEN];
     bool is_found = false;
 
-    if (!SHA256(ticket, len, hash))
+    if (!km_sha256(ticket, len, hash))
         return false;
 
     pthread_mutex_lock(&cache->lock);

@@ -5,6 +5,7 @@
  * state. It detects servers that diverged through a bug or disk corruption. It does not resist
  * an attacker who can choose the records. See store_state.h for the locking rules.
  */
+#include "common/util/sha256.h"
 #include "server/store/state_client.h"
 #include "server/store/state_object.h"
 #include "server/store/state_token.h"
@@ -114,7 +115,7 @@ static void check_crypto(int ok)
 
 void km_xsha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN])
 {
-    check_crypto(EVP_Digest(data, len, ret, NULL, EVP_sha256(), NULL));
+    check_crypto(km_sha256(data, len, ret));
 }
 
 static void put_u64(uint8_t out[8], uint64_t value)
