@@ -35,6 +35,7 @@ struct km_segment_reader {
     char compressed[BUFFER_LEN];
     bool is_frame_complete;
     struct km_audit_chain chain;
+    uint64_t first_expanded; /* the hashes of earlier records are not computed */
 };
 
 char *km_segment_path(const char *dir, uint64_t first, const char *suffix, char ret[PATH_MAX])
@@ -163,6 +164,7 @@ enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
         return err;
     }
 
+    reader->first_expanded = from - from % KM_SEGMENT_FULL_LINE_PERIOD;
     if (is_compressed)
         ZSTD_DCtx_setParameter(reader->zstd, ZSTD_d_windowLogMax, WINDOW_LOG_MAX);
     else if (from > first)
@@ -278,20 +280,22 @@ enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
         return err;
 
     const char *stored = reader->text + reader->start;
+    uint64_t sequence = km_audit_line_sequence(stored, stored_len);
+    bool is_expanded = reader->zstd && sequence >= reader->first_expanded;
     size_t len = 0;
 
     reader->start += stored_len;
-    if (reader->zstd)
+    if (is_expanded)
         len = km_audit_line_expand(stored, stored_len, &reader->chain, reader->line);
 
     if (len == 0) {
         len = stored_len;
         memcpy(reader->line, stored, len);
-        if (reader->zstd && km_audit_line_parse(stored, len, &link, NULL) == KM_OK)
+        if (is_expanded && km_audit_line_parse(stored, len, &link, NULL) == KM_OK)
             reader->chain = link.self;
     }
 
     reader->line[len] = '\0';
-    *ret = (struct km_audit_record){reader->line, len, km_audit_line_sequence(reader->line, len)};
+    *ret = (struct km_audit_record){reader->line, len, sequence};
     return KM_OK;
 }

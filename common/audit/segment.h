@@ -15,6 +15,10 @@
 /* No change of the settings makes a server delete younger records. */
 #define KM_AUDIT_FRESH_MS (UINT64_C(7) * 24 * 3600 * 1000)
 
+/* In a compressed segment, records whose numbers are multiples of this keep their hashes. That
+ * locates a later change of the file, and lets a reader begin there. */
+#define KM_SEGMENT_FULL_LINE_PERIOD 256
+
 #define KM_SEGMENT_PLAIN ".jsonl"
 #define KM_SEGMENT_COMPRESSED ".jsonl.zst"
 
@@ -29,8 +33,8 @@ enum km_err km_segment_list(const char *dir, uint64_t **ret, size_t *ret_n,
 /* Reads the lines of one segment in their full form. */
 struct km_segment_reader;
 
-/* Opens a segment, at its start or at some record before `from`. Errors: KM_ERR_NOT_FOUND,
- * KM_ERR_IO, KM_ERR_NOMEM. */
+/* Opens a segment for reading from the record `from` on. Earlier lines may be left out, or lack
+ * their hashes. Errors: KM_ERR_NOT_FOUND, KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
                             struct km_segment_reader **ret, struct km_error *error) KM_CHECKED;
 

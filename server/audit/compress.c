@@ -18,9 +18,6 @@
 #include <unistd.h>
 #include <zstd.h>
 
-/* Every so many records keep their hashes, which locates a later change of the file. */
-#define FULL_LINE_PERIOD 256
-
 struct compressor {
     int fd;
     ZSTD_CCtx *zstd;
@@ -58,7 +55,7 @@ static bool put_line(struct compressor *c, const struct km_audit_record *record)
     bool is_valid = km_audit_line_parse(record->line, record->len, &link, NULL) == KM_OK;
     bool follows = is_valid && c->is_valid && km_audit_chain_equal(&link.previous, &c->chain);
 
-    if (c->follows && follows && c->chain.sequence % FULL_LINE_PERIOD != 0)
+    if (c->follows && follows && c->chain.sequence % KM_SEGMENT_FULL_LINE_PERIOD != 0)
         c->len = km_audit_line_shorten(c->line, c->len);
     if (!flush_line(c, ZSTD_e_continue))
         return false;

@@ -13,7 +13,6 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
-#include <sys/param.h>
 
 #define TEXT_MAX 256 /* longer strings are truncated */
 
@@ -62,16 +61,21 @@ static void put_string(struct out *out, const char *name, const char *value, siz
     put_name(out, name);
     put(out, "\"", 1);
 
+    size_t start = 0; /* of the characters that need no escaping and are not written yet */
     for (size_t i = 0; i < len; i++) {
         unsigned char c = (unsigned char)value[i];
         char text[8];
 
         if (c >= 0x20 && c < 0x7f && c != '"' && c != '\\')
-            put(out, &value[i], 1);
-        else
-            put(out, text, (size_t)snprintf(text, sizeof(text), "\\u%04x", c));
+            continue;
+
+        put(out, value + start, i - start);
+        put(out, text, (size_t)snprintf(text, sizeof(text), "\\u%04x", c));
+        start = i + 1;
     }
 
+    if (start < len)
+        put(out, value + start, len - start);
     put(out, "\"", 1);
 }
 
@@ -83,14 +87,10 @@ static void put_text(struct out *out, const char *name, const char *value)
 
 static void put_hex(struct out *out, const char *name, const uint8_t *data, size_t len)
 {
-    char byte[KM_HEX_SIZE(1)];
+    char text[KM_HEX_SIZE(KM_AUDIT_VALUE_MAX)];
 
-    put_name(out, name);
-    put(out, "\"", 1);
-
-    for (size_t i = 0; i < len; i++)
-        put(out, km_hex_encode(&data[i], 1, byte, sizeof(byte)), 2);
-    put(out, "\"", 1);
+    km_hex_encode(data, len, text, sizeof(text));
+    put_string(out, name, text, strlen(text));
 }
 
 /* Byte strings may be secret, so only those that name or describe an object are written. */

@@ -494,11 +494,14 @@ static void a_reader_starts_anywhere_and_follows_the_writer(void **state)
     maintain_in(0);
     put(1000);
 
-    for (uint64_t from = 1; from <= committed.sequence; from += 50) {
+    for (uint64_t from = 1; from <= committed.sequence; from++) {
+        struct km_audit_link link;
+
         km_audit_reader_close(reader);
         assert_int_equal(km_audit_reader_open(dir, from, &reader, NULL), KM_OK);
         assert_int_equal(km_audit_reader_next(reader, &record, NULL), KM_OK);
         assert_int_equal(record.sequence, from);
+        assert_int_equal(km_audit_line_parse(record.line, record.len, &link, NULL), KM_OK);
     }
 
     limits.quota_bytes /= 1024;
