@@ -23,14 +23,11 @@ void km_batch_queue_init(struct km_batch_queue *queue)
     queue->last = &queue->first;
 }
 
-void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned kind,
-                                    unsigned concurrency)
+void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned concurrency)
 {
-    atomic_uint *known = &queue->concurrency[kind % KM_HEDGING_KINDS];
-
     /* All threads read this value, so it is written only when it changes. */
-    if (atomic_load_explicit(known, memory_order_relaxed) != concurrency)
-        atomic_store_explicit(known, concurrency, memory_order_relaxed);
+    if (queue->concurrency != concurrency)
+        queue->concurrency = concurrency;
 }
 
 static void wake(struct km_batch_entry *entry, enum km_batch_role role)
@@ -50,6 +47,7 @@ static bool dequeue(struct km_batch_queue *queue, const struct km_batch_entry *e
     bool was_queued = *at;
     if (was_queued) {
         queue->n_requests--;
+        queue->n_queued--;
         *at = entry->next;
         if (!*at)
             queue->last = at;
@@ -80,11 +78,48 @@ static void wait_in_queue(struct km_batch_queue *queue, struct km_batch_entry *e
     }
 }
 
-enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned kind,
-                                       struct km_batch_entry *entry, int64_t until)
+/* A message costs more than a signature, so only a quarter of those in flight may be less than a
+ * full batch. The caller holds the lock. */
+static bool may_send(const struct km_batch_queue *queue, unsigned n_entries)
 {
-    unsigned concurrency =
-        atomic_load_explicit(&queue->concurrency[kind % KM_HEDGING_KINDS], memory_order_relaxed);
+    /* If batching has just been disabled, the queue must still drain. */
+    if (queue->n_messages == 0)
+        return true;
+
+    if (n_entries < KM_BATCH_MAX)
+        return 4 * queue->n_messages < queue->concurrency;
+    return queue->n_messages < queue->concurrency;
+}
+
+/* Removes the oldest entry from the queue. The caller holds the lock. */
+static struct km_batch_entry *pop(struct km_batch_queue *queue)
+{
+    struct km_batch_entry *entry = queue->first;
+
+    queue->first = entry->next;
+    entry->next = NULL;
+    if (--queue->n_queued == 0)
+        queue->last = &queue->first;
+    return entry;
+}
+
+/* Moves the oldest entries from the queue to the batch of `leader`. The caller holds the lock. */
+static void begin_message(struct km_batch_queue *queue, struct km_batch_entry *leader)
+{
+    struct km_batch_entry *last = leader;
+
+    for (int n = 1; n < KM_BATCH_MAX && queue->first; n++) {
+        last->next = pop(queue);
+        last = last->next;
+    }
+
+    queue->n_messages++;
+}
+
+enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, struct km_batch_entry *entry,
+                                       int64_t until)
+{
+    unsigned concurrency = queue->concurrency;
 
     if (concurrency == 0)
         return KM_BATCH_ALONE;
@@ -92,52 +127,31 @@ enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned ki
     pthread_mutex_lock(&queue->lock);
     queue->n_requests++;
 
-    /* With few requests, waiting for a batch costs more than it saves. The lower threshold adds
-     * hysteresis, because threads that were answered together soon return together. */
+    /* With few requests, waiting for a batch costs more than it saves. Threads that were answered
+     * together soon return together, so batching continues for a while after their number drops. */
     if (queue->n_requests > concurrency * 5 / 2)
-        queue->is_batching = true;
-    else if (queue->n_requests <= (concurrency + 1) / 2)
-        queue->is_batching = false;
+        queue->n_to_batch = concurrency * KM_BATCH_MAX;
+    else if (queue->n_to_batch > 0)
+        queue->n_to_batch--;
 
-    bool may_send = !queue->is_batching || queue->n_messages < concurrency;
+    bool is_leader = queue->n_to_batch == 0 || may_send(queue, queue->n_queued + 1);
     entry->next = NULL;
-    if (may_send) {
-        queue->n_messages++;
+    if (is_leader) {
+        begin_message(queue, entry);
     } else {
         sem_init(&entry->wakeup, 0, 0);
         entry->role = KM_BATCH_ALONE;
-        entry->concurrency = concurrency;
         *queue->last = entry;
         queue->last = &entry->next;
+        queue->n_queued++;
     }
 
     pthread_mutex_unlock(&queue->lock);
-    if (may_send)
+    if (is_leader)
         return KM_BATCH_LEADER;
 
     wait_in_queue(queue, entry, until);
     return entry->role;
-}
-
-/* Removes the next batch from the queue and returns its leader, or NULL if none may be sent. The
- * caller holds the lock. */
-static struct km_batch_entry *next_message(struct km_batch_queue *queue)
-{
-    struct km_batch_entry *leader = queue->first;
-    struct km_batch_entry *last = leader;
-
-    if (!leader || queue->n_messages >= leader->concurrency)
-        return NULL;
-
-    for (int n = 1; n < KM_BATCH_MAX && last->next; n++)
-        last = last->next;
-    queue->first = last->next;
-    last->next = NULL;
-    if (!queue->first)
-        queue->last = &queue->first;
-
-    queue->n_messages++;
-    return leader;
 }
 
 void km_batch_queue_leave(struct km_batch_queue *queue, const struct km_batch_entry *leader)
@@ -147,7 +161,12 @@ void km_batch_queue_leave(struct km_batch_queue *queue, const struct km_batch_en
         queue->n_requests--;
     queue->n_messages--;
 
-    struct km_batch_entry *next = next_message(queue);
+    struct km_batch_entry *next = NULL;
+    if (queue->first && may_send(queue, queue->n_queued)) {
+        next = pop(queue);
+        begin_message(queue, next);
+    }
+
     pthread_mutex_unlock(&queue->lock);
     if (next)
         wake(next, KM_BATCH_LEADER);

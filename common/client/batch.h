@@ -3,11 +3,12 @@
  * Combines fast key operations from several threads into one Batch request. When the application
  * has many more requests in flight than the server executes concurrently (Reply.concurrency),
  * the number of messages in flight is limited. Further requests wait in a queue. When a reply
- * arrives, the first waiting thread becomes the leader and sends the waiting requests together.
+ * arrives or a batch is full, one thread becomes the leader and sends the waiting requests.
  * They would have waited for a core on the server anyway, and now share the cost of one message.
  *
  * Batching is only an optimization: a request that gets no answer this way is sent on its own.
- * Each process has its own queue (process_state.h). Any thread.
+ * Each process has a queue for each kind of request (process_state.h), so that a quick operation
+ * does not wait for slower ones. Any thread.
  */
 #ifndef KM_COMMON_CLIENT_BATCH_H
 #define KM_COMMON_CLIENT_BATCH_H
@@ -30,7 +31,6 @@ struct km_batch_entry {
     size_t len;
     Kmw__Reply *reply;
     struct km_batch_entry *next;
-    unsigned concurrency;            /* the limit on messages in flight for its kind */
     _Atomic enum km_batch_role role; /* atomic because ThreadSanitizer ignores sem_clockwait */
     sem_t wakeup;
 };
@@ -40,23 +40,22 @@ struct km_batch_queue {
     struct km_batch_entry *first;
     struct km_batch_entry **last;
     unsigned n_requests; /* queued or in flight */
-    unsigned n_messages; /* in flight */
-    bool is_batching;    /* the limit on messages in flight is being enforced */
-    atomic_uint concurrency[KM_HEDGING_KINDS];
+    unsigned n_queued;
+    unsigned n_messages;     /* in flight */
+    unsigned n_to_batch;     /* further requests to which the limits on messages apply */
+    atomic_uint concurrency; /* the limit on messages in flight */
 };
 
 /* Initializes a zeroed queue. */
 void km_batch_queue_init(struct km_batch_queue *queue);
 
-/* Records the concurrency that a server reported for requests of `kind` (hedging.h). 0 disables
- * batching for them. */
-void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned kind,
-                                    unsigned concurrency);
+/* Records the concurrency that a server reported. 0 disables batching. */
+void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned concurrency);
 
 /* Returns the caller's role, waiting in the queue if too many messages are in flight. Returns
  * KM_BATCH_ALONE if the entry is still queued at `until` (km_now_ms). */
-enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned kind,
-                                       struct km_batch_entry *entry, int64_t until);
+enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, struct km_batch_entry *entry,
+                                       int64_t until);
 
 /* Called by a leader when its message has been answered or has failed. Starts the next batch. */
 void km_batch_queue_leave(struct km_batch_queue *queue, const struct km_batch_entry *leader);

@@ -510,8 +510,7 @@ static enum km_attempt_result send_through_queue(struct km_client *client,
                                                  const Kmw__Request *request, Kmw__Reply **ret)
 {
     struct km_batch_entry entry = {.bytes = call->bytes, .len = call->len};
-    enum km_batch_role role =
-        km_batch_queue_join(queue, call->kind, &entry, km_now_ms() + BATCH_WAIT_MS);
+    enum km_batch_role role = km_batch_queue_join(queue, &entry, km_now_ms() + BATCH_WAIT_MS);
 
     if (role == KM_BATCH_LEADER && entry.next) {
         send_batch(call, queue, &entry);
@@ -529,7 +528,7 @@ static enum km_attempt_result send_through_queue(struct km_client *client,
 
     /* A reply with an error says nothing about the cost of the operation. */
     if (outcome == KM_ATTEMPT_ANSWERED && (*ret)->rv == 0)
-        km_batch_queue_set_concurrency(queue, call->kind, call->concurrency);
+        km_batch_queue_set_concurrency(queue, call->concurrency);
     return outcome;
 }
 
@@ -537,7 +536,7 @@ static enum km_attempt_result send_call(struct km_client *client, struct km_outg
                                         const Kmw__Request *request, Kmw__Reply **ret)
 {
     struct km_batch_queue *queue =
-        may_batch(call, request) ? km_pool_batch_queue(client->pool) : NULL;
+        may_batch(call, request) ? km_pool_batch_queue(client->pool, call->kind) : NULL;
     int before;
 
     if (!queue)

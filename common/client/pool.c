@@ -559,10 +559,10 @@ void km_pool_clear_unused(struct km_pool *pool, int server)
             close_idle(process, i, km_now_ms() - JUST_USED_MS);
 }
 
-struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool)
+struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool, unsigned kind)
 {
     struct km_process_state *process = km_process_state_get(&pool->process);
-    return process ? &process->batch_queue : NULL;
+    return process ? &process->batch_queues[kind % KM_HEDGING_KINDS] : NULL;
 }
 
 /* --- new connections --- */

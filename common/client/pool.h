@@ -112,8 +112,9 @@ void km_pool_put(struct km_pool *pool, struct km_conn *conn);
 /* Closes and frees a connection, which may be NULL. */
 void km_pool_drop(struct km_pool *pool, struct km_conn *conn);
 
-/* Returns this process's batch queue, or NULL if out of memory. */
-struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool);
+/* Returns this process's batch queue for requests of `kind` (hedging.h), or NULL if out of memory.
+ */
+struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool, unsigned kind);
 
 /* Closes the idle connections to `server`, or to all servers if it is -1. Connections that are
  * in use are closed when they are returned. */

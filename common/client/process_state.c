@@ -29,7 +29,8 @@ struct km_process_state *km_process_state_new(void)
 
     process->pid = km_cached_pid();
     pthread_mutex_init(&process->lock, NULL);
-    km_batch_queue_init(&process->batch_queue);
+    for (size_t i = 0; i < KM_HEDGING_KINDS; i++)
+        km_batch_queue_init(&process->batch_queues[i]);
     init_block(&process->fds);
     return process;
 }

@@ -27,7 +27,7 @@ struct km_process_state {
     unsigned n_idle[KM_SERVERS_MAX];
     SSL_SESSION *ticket[KM_SERVERS_MAX];
     unsigned generation[KM_SERVERS_MAX];
-    struct km_batch_queue batch_queue;
+    struct km_batch_queue batch_queues[KM_HEDGING_KINDS];
     struct km_fd_block fds; /* updated without the lock, so that a child can always read it */
 };
 

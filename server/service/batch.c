@@ -2,7 +2,7 @@
  *
  * Batches: several CryptoRequests in one message. Each member is a separate call with its own
  * checks, audit record and result. The receiving thread sends the quick members to the key process
- * as one message. Members with HSM keys go to the HSM pool, and the thread that finishes the last
+ * as one message. The others run in parallel on the pools, and the thread that finishes the last
  * one sends the reply.
  *
  * A member that is slow or would block is refused with BUSY, so that it cannot delay the others.
@@ -118,7 +118,7 @@ static enum km_flow execute_batch(struct km_call *call)
 
         batch->members[i] = member;
         bool is_ready = start_member(member, &in->messages[i]);
-        if (is_ready && !km_call_has_hsm_key(member))
+        if (is_ready && km_use_is_quick(member))
             quick[n_quick++] = member;
         else if (is_ready && call->request)
             pending[n_pending++] = member;

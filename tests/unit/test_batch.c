@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "common/client/process_state.h"
+#include "common/util/clock.h"
 #include "tests/unit/net_fixture.h"
 
 #include <signal.h>
@@ -154,6 +155,58 @@ static void a_canceled_thread_does_not_block_others(void **state)
     net_server_stop(&server);
 }
 
+static void *join_and_wait(void *queue)
+{
+    struct km_batch_entry entry = {0};
+
+    km_batch_queue_join(queue, &entry, km_now_ms() + 600000);
+    return NULL;
+}
+
+static unsigned count_queued(struct km_batch_queue *queue)
+{
+    pthread_mutex_lock(&queue->lock);
+    unsigned n = queue->n_queued;
+    pthread_mutex_unlock(&queue->lock);
+    return n;
+}
+
+static void after_a_burst_only_a_full_batch_joins_a_message_in_flight(void **state)
+{
+    enum { CONCURRENCY = 4, N_UNBATCHED = 10, N_FOLLOWERS = KM_BATCH_MAX - 1 };
+
+    (void)state;
+    struct km_batch_queue queue = {0};
+    struct km_batch_entry entry = {0};
+    pthread_t threads[N_FOLLOWERS];
+
+    km_batch_queue_init(&queue);
+    km_batch_queue_set_concurrency(&queue, CONCURRENCY);
+    for (int i = 0; i < N_UNBATCHED; i++)
+        assert_int_equal(km_batch_queue_join(&queue, &entry, 0), KM_BATCH_LEADER);
+    assert_int_equal(km_batch_queue_join(&queue, &entry, 0), KM_BATCH_ALONE);
+
+    for (int i = 1; i < N_UNBATCHED; i++)
+        km_batch_queue_leave(&queue, &entry);
+    assert_int_equal(km_batch_queue_join(&queue, &entry, 0), KM_BATCH_ALONE);
+
+    for (int i = 0; i < N_FOLLOWERS; i++)
+        assert_int_equal(pthread_create(&threads[i], NULL, join_and_wait, &queue), 0);
+    while (count_queued(&queue) < N_FOLLOWERS)
+        usleep(1000);
+
+    assert_int_equal(km_batch_queue_join(&queue, &entry, 0), KM_BATCH_LEADER);
+    assert_int_equal(count_queued(&queue), 0);
+    km_batch_queue_leave(&queue, &entry);
+    km_batch_distribute(&entry, NULL);
+    for (int i = 0; i < N_FOLLOWERS; i++)
+        pthread_join(threads[i], NULL);
+
+    /* Without another burst, requests soon stop waiting. */
+    for (int i = 0; km_batch_queue_join(&queue, &entry, 0) != KM_BATCH_LEADER; i++)
+        assert_true(i < CONCURRENCY * KM_BATCH_MAX);
+}
+
 static void a_child_starts_with_an_empty_batch_queue(void **state)
 {
     (void)state;
@@ -162,15 +215,14 @@ static void a_child_starts_with_an_empty_batch_queue(void **state)
     _Atomic(struct km_process_state *) at = process;
 
     int status;
-    process->batch_queue.n_messages = process->batch_queue.n_requests = 100;
-    process->batch_queue.is_batching = true;
-    process->batch_queue.first = &waiting;
+    process->batch_queues[0].n_messages = process->batch_queues[0].n_requests = 100;
+    process->batch_queues[0].n_to_batch = 1;
+    process->batch_queues[0].first = &waiting;
 
     pid_t pid = fork();
     if (pid == 0) {
-        const struct km_batch_queue *queue = &km_process_state_get(&at)->batch_queue;
-        _exit(queue->first || queue->is_batching ? 1
-                                                 : (int)(queue->n_messages + queue->n_requests));
+        const struct km_batch_queue *queue = &km_process_state_get(&at)->batch_queues[0];
+        _exit(queue->first || queue->n_to_batch ? 1 : (int)(queue->n_messages + queue->n_requests));
     }
 
     assert_int_equal(waitpid(pid, &status, 0), pid);
@@ -186,6 +238,7 @@ int main(void)
         cmocka_unit_test(a_request_that_fails_in_a_batch_is_retried_individually),
         cmocka_unit_test(batched_requests_survive_a_server_failure),
         cmocka_unit_test(a_canceled_thread_does_not_block_others),
+        cmocka_unit_test(after_a_burst_only_a_full_batch_joins_a_message_in_flight),
         cmocka_unit_test(a_child_starts_with_an_empty_batch_queue),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);

@@ -125,6 +125,22 @@ class Batches(ClusterTest):
 
         wait_until(first_request_is_served, "the valid request is not BUSY")
 
+    def test_rsa_runs_in_a_batch_beside_quick_operations(self):
+        user = self.user
+        signers = [(user.generate_rsa()[1], "RSA_PKCS"), (user.generate_ec()[1], "ECDSA")] * 4
+        uses = [
+            wire.CryptoRequest(key=reference(key), mechanism=mechanism(name), data=bytes([i] * 32))
+            for i, (key, name) in enumerate(signers)
+        ]
+
+        messages = [user.request(use=use).SerializeToString() for use in uses]
+        batch = self.assert_ok(user.call(batch={"messages": messages})).batch
+
+        replies = [self.assert_ok(wire.Reply.FromString(reply)) for reply in batch.messages]
+        self.assertEqual([len(reply.use.data) for reply in replies], [256, 64] * 4)
+        for use, reply in zip(uses[::2], replies[::2]):
+            self.assertEqual(reply.use.data, user.call(use=use).use.data)
+
     def test_a_batch_has_at_most_eight_requests(self):
         self.assert_ok(self.user.call(batch={"messages": [self.valid] * 8}))
         self.assert_refused(self.user.call(batch={"messages": [self.valid] * 9}), "DEVICE_ERROR")

@@ -85,17 +85,32 @@ void km_batch_use_keys(struct km_call *const *calls, size_t n)
     }
 }
 
-/* True if clients should batch operations like this one: it is too short to delay the others in a
- * batch. An HSM runs the members of a batch in parallel, so RSA qualifies there too. */
-static bool is_batchable(const struct km_call *call, enum km_cost_class cost)
+static enum km_cost_class cost_of(const struct km_call *call)
 {
-    if (call->context != KM_CONTEXT_NETWORK)
+    /* Trying versions may take many operations and then wait for the leader. */
+    if (call->n_candidates > 0)
+        return KM_COST_HIGH;
+
+    return km_mech_cost_class(call->mech, call->keys[KM_KEY_MAIN]->policy_object.metadata,
+                              call->in->use);
+}
+
+bool km_use_is_quick(const struct km_call *call)
+{
+    return cost_of(call) == KM_COST_LOW && !km_call_has_hsm_key(call);
+}
+
+/* True if clients should batch operations like this one: it is too short to delay the others in a
+ * batch. */
+static bool is_batchable(const struct km_call *call)
+{
+    if (call->context != KM_CONTEXT_NETWORK || cost_of(call) == KM_COST_HIGH)
         return false;
     if (!km_call_has_hsm_key(call))
-        return cost == KM_COST_LOW;
+        return true;
 
     struct km_backend *hsm = km_router_hsm(call->service->backend);
-    return hsm && km_hsm_is_software(hsm) && cost != KM_COST_HIGH &&
+    return hsm && km_hsm_is_software(hsm) &&
            !km_hsm_may_be_slow(&call->keys[KM_KEY_MAIN]->record, call->mech);
 }
 
@@ -122,19 +137,13 @@ static enum km_flow parse_use(struct km_call *call)
 
 static enum km_flow execute_use(struct km_call *call)
 {
-    const Kmw__CryptoRequest *use = call->in->use;
-    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
-    enum km_cost_class cost = km_mech_cost_class(call->mech, key->policy_object.metadata, use);
-
-    /* Trying versions may take many operations and then wait for the leader. */
-    if (call->n_candidates > 0)
-        cost = KM_COST_HIGH;
-    if (is_batchable(call, cost))
+    if (is_batchable(call))
         call->out.concurrency = call->service->concurrency;
 
     /* A batch collects its members instead of moving them to a worker. */
-    bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call) && !call->is_in_batch;
-    return is_quick ? use_key(call) : km_call_run_on_worker(call, use_key);
+    if (!call->is_in_batch && km_use_is_quick(call))
+        return use_key(call);
+    return km_call_run_on_worker(call, use_key);
 }
 
 KM_DEFINE_OP(km_op_use, km_effects_of_operation, .parse = parse_use, .prepare = km_version_select,

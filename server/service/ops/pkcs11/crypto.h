@@ -11,4 +11,7 @@
  * back end, and sets their replies. */
 void km_batch_use_keys(struct km_call *const *calls, size_t n);
 
+/* True if the authorized key use `call` has a built-in key and may run on a network thread. */
+bool km_use_is_quick(const struct km_call *call);
+
 #endif
