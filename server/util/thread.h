@@ -9,6 +9,9 @@
 #include <signal.h>
 #include <stdbool.h>
 
+/* A thread that was started on demand ends after this long without work. */
+#define KM_THREAD_IDLE_MS 3000
+
 /* Blocks all signals in this thread and saves the previous mask. Threads that a library starts
  * afterwards inherit the blocked signals. */
 void km_thread_block_signals(sigset_t *ret_old);

@@ -19,13 +19,15 @@ struct km_task {
     STAILQ_ENTRY(km_task) link;        /* private to the pool */
 };
 
-/* Starts `threads` threads for applications and another `reserve` for each other class of
- * identities, at least 1 each. `name` has at most 15 characters. Errors: KM_ERR_NOMEM. */
+/* Creates a pool of up to `threads` threads for applications and another `reserve` for each other
+ * class of identities, at least 1 each. Threads start when tasks need them. `name` is borrowed and
+ * has at most 15 characters. Errors: KM_ERR_NOMEM. */
 enum km_err km_thread_pool_new(const char *name, unsigned threads, unsigned reserve,
                                struct km_thread_pool **ret) KM_CHECKED;
 
 /* Queues `task` on behalf of `identity`, which is copied. The caller bounds the number of tasks.
- * Any thread. Errors, after which the task does not run: KM_ERR_CLOSED, KM_ERR_NOMEM. */
+ * Any thread. Errors, after which the task does not run: KM_ERR_CLOSED, KM_ERR_NOMEM (also if the
+ * pool has no thread and cannot start one). */
 enum km_err km_thread_pool_submit(struct km_thread_pool *pool, const struct km_identity *identity,
                                   struct km_task *task) KM_CHECKED;
 

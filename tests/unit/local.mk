@@ -122,6 +122,7 @@ tests_unit_test_disk_crash_LDADD = $(unit_libs)
 tests_unit_test_disk_damage_SOURCES = tests/unit/test_disk_damage.c $(disk_fixture)
 tests_unit_test_disk_damage_LDADD = $(unit_libs)
 
+tests_unit_test_executor_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_thread_start
 tests_unit_test_executor_LDADD = $(net_libs)
 
 tests_unit_test_file_LDADD = $(unit_libs)

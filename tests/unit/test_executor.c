@@ -6,6 +6,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "server/service/call/executor.h"
+#include "server/util/thread.h"
 
 #include <semaphore.h>
 #include <stdio.h>
@@ -34,6 +35,16 @@ struct blocking_work {
 static struct km_executor *executor;
 static struct caller callers[16];
 static unsigned n_callers;
+static _Atomic bool lacks_threads;
+
+__typeof__(km_thread_start) __real_km_thread_start;
+__typeof__(km_thread_start) __wrap_km_thread_start;
+
+bool __wrap_km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name,
+                            void *(*run)(void *), void *arg)
+{
+    return !lacks_threads && __real_km_thread_start(ret, attr, name, run, arg);
+}
 
 static struct caller *new_caller(const char *role)
 {
@@ -121,6 +132,7 @@ static int start(void **state)
 
     (void)state;
     n_callers = 0;
+    lacks_threads = false;
     return km_executor_new(threads, QUEUE_MAX, &executor);
 }
 
@@ -266,6 +278,24 @@ static void slow_unwraps_and_imports_share_the_key_generation_threads(void **sta
     assert_int_equal(km_executor_blocking_pool(&unwrap), KM_POOL_KEYGEN);
 }
 
+static void without_new_threads_work_waits_for_a_busy_one_or_is_refused(void **state)
+{
+    struct caller *caller = new_caller("client");
+
+    (void)state;
+    lacks_threads = true;
+    assert_non_null(strstr(submit(caller, KM_POOL_COMPUTE, 1), "threads"));
+
+    lacks_threads = false;
+    assert_string_equal(submit(caller, KM_POOL_COMPUTE, 1), "");
+    await_starts(caller, 1);
+
+    lacks_threads = true;
+    assert_string_equal(submit(caller, KM_POOL_COMPUTE, 1), "");
+    sem_post(&caller->may_finish);
+    await_starts(caller, 1);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, start, stop)
 
 int main(void)
@@ -275,6 +305,7 @@ int main(void)
         TEST(a_new_identity_does_not_wait_behind_a_backlog),
         TEST(identities_take_turns_on_the_last_thread),
         TEST(administrators_and_servers_have_reserves),
+        TEST(without_new_threads_work_waits_for_a_busy_one_or_is_refused),
         TEST(queued_memory_is_limited_per_identity),
         TEST(a_stalled_hsm_does_not_delay_other_work),
         TEST(rsa_key_generation_does_not_delay_other_work),

@@ -11,11 +11,13 @@
 #include "server/backend/process/child_spawn.h"
 #include "server/backend/process/messages.h"
 #include "server/object/metadata.h"
+#include "server/util/thread.h"
 
 #include <poll.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define IDLE_MAX 64    /* channels, each of which has a thread in the key process */
 #define ATTEMPTS_MAX 4 /* the request itself may be what ends the process */
@@ -31,6 +33,8 @@ struct km_key_process {
     unsigned incarnation;          /* counts the processes that have ended */
     struct km_ipc_channel idle[IDLE_MAX];
     size_t n_idle;
+    size_t n_unused; /* the minimum of n_idle since the last trim */
+    int64_t trim_ms; /* the time of the next trim */
     int64_t retry_ms;
     struct km_error logged;             /* why the last process did not start */
     bool awaits_hardware;               /* the last process could not have its files decrypted */
@@ -138,6 +142,7 @@ static bool take_channel(struct km_key_process *process, struct km_ipc_channel *
 {
     if (process->n_idle > 0) {
         *ret = process->idle[--process->n_idle];
+        process->n_unused = MIN(process->n_unused, process->n_idle);
         return true;
     }
 
@@ -161,9 +166,24 @@ static bool take_channel(struct km_key_process *process, struct km_ipc_channel *
     return !err;
 }
 
+/* Closes as many channels as were not needed lately, which ends their threads. On an idle server,
+ * the periodic probe of the back end leads here. */
+static void trim_channels(struct km_key_process *process)
+{
+    if (km_now_ms() < process->trim_ms)
+        return;
+
+    for (size_t n = MIN(process->n_unused, process->n_idle); n > 0; n--)
+        km_ipc_fini(&process->idle[--process->n_idle]);
+
+    process->n_unused = process->n_idle;
+    process->trim_ms = km_now_ms() + KM_THREAD_IDLE_MS;
+}
+
 static void return_channel(struct km_key_process *process, struct km_ipc_channel *channel,
                            bool is_reusable)
 {
+    trim_channels(process);
     if (is_reusable && process->n_idle < IDLE_MAX)
         process->idle[process->n_idle++] = *channel;
     else

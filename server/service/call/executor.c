@@ -144,5 +144,5 @@ enum km_err km_executor_submit(struct km_executor *executor, struct km_work *wor
 
     release(executor, work->identity, work->bytes);
     return km_fail(error, err, "this server is %s",
-                   err == KM_ERR_CLOSED ? "stopping" : "out of memory");
+                   err == KM_ERR_CLOSED ? "stopping" : "out of memory or threads");
 }

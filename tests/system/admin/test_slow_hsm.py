@@ -5,10 +5,8 @@ The applications use the real module with its default timeouts. A generation las
 the file SERVER/hsm/hold exists. The built-in back end is made slow by pausing its server.
 """
 
-import re
 import subprocess
 import time
-from pathlib import Path
 
 import pytest
 
@@ -19,6 +17,7 @@ from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
 from fixture.hsm_objects import object_files
+from fixture.process import read_threads
 
 ON_GENERATE = "echo >>generations; while [ -e hold ]; do sleep 0.2; done"
 
@@ -189,8 +188,8 @@ class BuiltinGeneration(ClusterTest):
         user = cluster.new_token()
 
         def is_generating():
-            threads = Path(f"/proc/{server.pid_of('keys')}/task").glob("*/stat")
-            return any(re.search(r"\(km-channel\) R", path.read_text()) for path in threads)
+            threads = read_threads(server.pid_of("keys"), "stat")
+            return any("(km-channel) R" in stat for stat in threads)
 
         body = {
             "mechanism": mechanism("RSA_PKCS_KEY_PAIR_GEN"),

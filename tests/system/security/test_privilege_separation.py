@@ -240,10 +240,10 @@ class KeyProcess(SeparationTest):
         blocks = [bytes([i]) * 16 for i in range(8)]
         expected = [self.user.encrypt(self.key, data=block).use.data for block in blocks]
         batch = {"messages": [self.encryption(block).SerializeToString() for block in blocks]}
-        threads = Path(f"/proc/{self.server.pid_of('keys')}/task")
+        pid = self.server.pid_of("keys")
 
         def count_switches():
-            text = "".join(path.read_text() for path in threads.glob("*/status"))
+            text = "".join(process.read_threads(pid, "status"))
             return sum(map(int, re.findall(r"ctxt_switches:\s+(\d+)", text)))
 
         # Each message costs a context switch. Health checks and other load only add to the count.

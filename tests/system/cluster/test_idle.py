@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An idle server keeps few threads. `make bench` measures its processor use."""
+
+import collections
+import os
+import signal
+
+from fixture import ClusterTest, mechanism, template, wait_until
+from fixture.process import read_threads
+
+BURST = 12
+
+
+def count_threads(pid):
+    """Returns the number of threads with each name."""
+    return collections.Counter(name.strip() for name in read_threads(pid, "comm"))
+
+
+class Idle(ClusterTest):
+    def test_threads_end_after_a_burst_and_start_again(self):
+        cluster = self.start_cluster()
+        (server,) = cluster.servers
+        user = cluster.new_token()
+        clients = [user.clone() for _ in range(BURST)]
+        keys_pid = server.pid_of("keys")
+        body = {"mechanism": mechanism("AES_KEY_GEN"), "template": template(VALUE_LEN=32)}
+
+        # While the key process is stopped, each request needs a thread and a channel of its own.
+        requests = [client.request(key_generate=body) for client in clients]
+        os.kill(keys_pid, signal.SIGSTOP)
+        for client, request in zip(clients, requests):
+            client.send(request)
+        os.kill(keys_pid, signal.SIGCONT)
+
+        for client in clients:
+            client.receive()
+
+        def is_idle():
+            names = count_threads(server.process.pid)
+            pools = ("km-worker", "km-hsm", "km-keygen", "km-blocking")
+            return not any(map(names.get, pools)) and count_threads(keys_pid)["km-channel"] <= 1
+
+        wait_until(is_idle, "the threads of the pools and of the key process have ended")
+        self.assert_ok(user.encrypt(user.generate_aes()))
