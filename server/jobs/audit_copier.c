@@ -3,7 +3,7 @@
  * The holders follow from the membership alone, so they stay the same across restarts and outages.
  * A copy only grows at its end, so a new holder must receive all old records before any new one.
  * With two holders, one of them usually stays current meanwhile. Each round asks a holder where
- * each copy ends, so nothing needs to be remembered.
+ * each copy ends, unless the cluster is idle.
  */
 #include "config.h"
 
@@ -24,13 +24,15 @@
 
 #define HOLDERS 2
 #define TURN_MS 400         /* after which a holder that is catching up yields to the next */
+#define RECHECK_MS 10000    /* after which an idle holder is asked whether it has lost records */
 #define WARN_AFTER_MS 10000 /* of failures; a new member is refused until all know it */
 
 enum result { RESULT_FAILED, RESULT_BEHIND, RESULT_CURRENT };
 
 struct round {
     const struct km_job_env *env;
-    uint64_t head; /* the last record of this server to copy */
+    uint64_t head;    /* the last record of this server to copy */
+    uint64_t applied; /* the index in the replicated log */
     struct km_member members[KM_COPIER_MEMBERS_MAX];
     size_t n_members;
     char lines[KM_AUDIT_PAGE_MAX];
@@ -247,11 +249,19 @@ static enum result copy_to(struct km_audit_copier *copier, struct round *round,
     if (!holder)
         return RESULT_FAILED;
 
+    if (holder->head == round->head && holder->applied == round->applied &&
+        km_now_ms() < holder->recheck_ms)
+        return RESULT_CURRENT;
+
     round->member = member;
     round->client = holder->client;
 
     enum result result = copy_logs(round);
     log_result(holder, round, result);
+
+    holder->head = round->head;
+    holder->applied = round->applied;
+    holder->recheck_ms = result == RESULT_CURRENT ? km_now_ms() + RECHECK_MS : 0;
     return result;
 }
 
@@ -308,6 +318,7 @@ bool km_audit_copier_run(struct km_audit_copier *copier, uint64_t head)
     round->n_members = MIN(status.n_members, KM_COPIER_MEMBERS_MAX);
     round->env = env;
     round->head = head;
+    round->applied = status.applied;
 
     const struct km_member *self = find_member(round, env->server_id);
     bool is_current = !self || copy_to_holders(copier, round, *self);

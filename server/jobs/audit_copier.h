@@ -17,6 +17,11 @@ struct km_copy_holder {
     struct km_client *client; /* NULL: the entry is unused */
     int64_t failing_since_ms; /* 0: the last round succeeded */
     bool has_warned;
+
+    /* It was current at this head and log index. While neither changes, it is asked less often. */
+    uint64_t head;
+    uint64_t applied;
+    int64_t recheck_ms;
 };
 
 /* Starts zeroed, except for `env`. */
