@@ -2,7 +2,7 @@
  *
  * However many events there are, a server adds at most one entry per second to the replicated log.
  * An alert is logged before it is proposed, so that it leaves a trace without a quorum too. Reports
- * stay queued until they are committed. Runs on the job's thread.
+ * stay queued until they are committed. Runs on a job thread.
  */
 #include "server/jobs/alert_commit.h"
 
@@ -14,7 +14,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#define POLL_MS 200
+#define POLL_MS 250
 #define PAUSE_MS 1000 /* after a proposal */
 #define PROPOSAL_TIMEOUT_MS 5000
 

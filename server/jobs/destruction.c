@@ -2,7 +2,7 @@
  *
  * The store decides whether an object is due, and an object can be erased only once, so it does not
  * matter how many leaders try. Each server then removes native keys from its HSM, as after any
- * destruction (housekeeping.c). Runs on the job's thread.
+ * destruction (housekeeping.c). Runs on a job thread.
  */
 #include "server/jobs/destruction.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Short periodic jobs, each on its own thread. A command that fails is not retried at once; the
- * next round proposes it again if it is still needed.
+ * Short periodic jobs. A command that fails is not retried at once; the next round proposes it
+ * again if it is still needed.
  */
 #include "server/jobs/housekeeping.h"
 

@@ -56,22 +56,22 @@ struct km_jobs {
 static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
 {
     const struct km_job table[N_JOBS] = {
-        [JOB_WIPE_KEYS] = {"km-job-wipe", km_job_wipe_keys, &jobs->housekeeping},
-        [JOB_PROBE_BACKEND] = {"km-job-probe", km_job_probe_backend, &jobs->housekeeping},
-        [JOB_AUDIT_HEAD] = {"km-job-audit", km_job_commit_audit_head, &jobs->audit},
-        [JOB_AUDIT_FILES] = {"km-job-segments", km_job_maintain_audit, &jobs->audit},
-        [JOB_CLUSTER_TIME] = {"km-job-time", km_job_advance_time, &jobs->housekeeping},
-        [JOB_SIGHTINGS] = {"km-job-seen", km_job_record_sightings, &jobs->housekeeping},
-        [JOB_LAST_USE] = {"km-job-last-use", km_job_record_uses, &jobs->housekeeping},
-        [JOB_OLD_LOG] = {"km-job-old-log", km_job_remove_old_log, &jobs->housekeeping},
-        [JOB_CERTIFICATES] = {"km-job-expiry", km_job_survey_certificates, &jobs->housekeeping},
-        [JOB_ALERTS] = {"km-job-alerts", km_job_commit_alerts, &jobs->alerts},
-        [JOB_DESTRUCTIONS] = {"km-job-erase", km_job_finish_destructions, &jobs->env},
-        [JOB_VOTERS] = {"km-job-voters", km_job_promote_voters, &jobs->voters},
-        [JOB_LEADER_ZONE] = {"km-job-leader", km_job_follow_leader_zone, &jobs->leader_zone},
-        [JOB_MASTER_KEY] = {"km-job-master", km_job_rotate_master_key, &jobs->master_key},
-        [JOB_KEY_ROTATION] = {"km-job-rotate", km_job_rotate_keys, &jobs->keys},
-        [JOB_KEYSETS] = {"km-job-keysets", km_job_rotate_keysets, &jobs->keysets},
+        [JOB_WIPE_KEYS] = {km_job_wipe_keys, &jobs->housekeeping},
+        [JOB_PROBE_BACKEND] = {km_job_probe_backend, &jobs->housekeeping},
+        [JOB_AUDIT_HEAD] = {km_job_commit_audit_head, &jobs->audit},
+        [JOB_AUDIT_FILES] = {km_job_maintain_audit, &jobs->audit},
+        [JOB_CLUSTER_TIME] = {km_job_advance_time, &jobs->housekeeping},
+        [JOB_SIGHTINGS] = {km_job_record_sightings, &jobs->housekeeping},
+        [JOB_LAST_USE] = {km_job_record_uses, &jobs->housekeeping},
+        [JOB_OLD_LOG] = {km_job_remove_old_log, &jobs->housekeeping},
+        [JOB_CERTIFICATES] = {km_job_survey_certificates, &jobs->housekeeping},
+        [JOB_ALERTS] = {km_job_commit_alerts, &jobs->alerts},
+        [JOB_DESTRUCTIONS] = {km_job_finish_destructions, &jobs->env},
+        [JOB_VOTERS] = {km_job_promote_voters, &jobs->voters},
+        [JOB_LEADER_ZONE] = {km_job_follow_leader_zone, &jobs->leader_zone},
+        [JOB_MASTER_KEY] = {km_job_rotate_master_key, &jobs->master_key},
+        [JOB_KEY_ROTATION] = {km_job_rotate_keys, &jobs->keys},
+        [JOB_KEYSETS] = {km_job_rotate_keysets, &jobs->keysets},
     };
 
     return km_scheduler_start(table, has_hsm ? N_JOBS : JOB_KEYSETS, &jobs->scheduler);

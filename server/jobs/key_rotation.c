@@ -5,7 +5,7 @@
  *
  * The job keeps no state about single keys. It visits all objects at an interval that depends on
  * the shortest schedule, and rotates those that would be overdue at the next visit. A key that
- * cannot be rotated is therefore tried once in each interval. Runs on the job's thread.
+ * cannot be rotated is therefore tried once in each interval. Runs on a job thread.
  */
 #include "server/jobs/key_rotation.h"
 

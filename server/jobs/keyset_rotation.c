@@ -3,7 +3,7 @@
  * The first key set enters the log as soon as one server has it. A later one enters only when
  * every member's HSM has identical keys, and is the current set from then on. Rewrapping needs
  * the unwrapping keys that `keymoot hsm rotate` left in the HSM where it ran, so usually one
- * server does all of it. Runs on its own job thread.
+ * server does all of it. Runs on a job thread.
  */
 #include "server/jobs/keyset_rotation.h"
 

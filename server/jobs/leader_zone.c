@@ -3,7 +3,7 @@
  * A voter in the preferred zone asks a leader outside it for the leadership. The voter decides,
  * because only it knows whether it is healthy. It must have been so for a while, and for twice as
  * long after each request, so that a server that cannot keep the leadership does not cause one
- * election after another. Runs on its own job thread.
+ * election after another. Runs on a job thread.
  */
 #include "server/jobs/leader_zone.h"
 

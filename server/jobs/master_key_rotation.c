@@ -4,7 +4,7 @@
  * records and masks the PIN verifiers after a rotation.
  *
  * Each step follows from the store alone and is checked by the state machine, so any server can
- * continue after any interruption. Runs on its own job thread.
+ * continue after any interruption. Runs on a job thread.
  */
 #include "server/jobs/master_key_rotation.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Runs periodic background jobs. Each job has its own thread, so a job that blocks for minutes does
- * not delay any other. Client requests do not run here; see service/executor.h.
+ * Runs periodic background jobs. The jobs share threads, but one that blocks for minutes does
+ * not hold up any other. Client requests do not run here; see service/executor.h.
  */
 #ifndef KM_JOBS_SCHEDULER_H
 #define KM_JOBS_SCHEDULER_H
@@ -10,12 +10,15 @@
 
 #include <stddef.h>
 
+/* A delay of this length or more is shortened to end at a multiple of it, so that jobs wake the
+ * server together. */
+#define KM_JOB_SLOT_MS 250
+
 struct km_scheduler;
 
 struct km_job {
-    const char *thread_name; /* at most 15 characters */
-
-    /* Does one round of work and returns the milliseconds until the next round. May block. */
+    /* Does one round of work and returns the milliseconds until the next round. May block.
+     * The rounds of a job never overlap, but may run on different threads. */
     unsigned (*run)(void *arg);
     void *arg;
 };

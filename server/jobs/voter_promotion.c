@@ -3,7 +3,7 @@
  * The leader first demotes a voter that has been down for the configured time, because such a voter
  * only raises the quorum. It then promotes a standby. It does neither unless a standby is ready.
  * Each step follows from the current membership alone, so a new leader continues where the old one
- * stopped. Runs on its own job thread.
+ * stopped. Runs on a job thread.
  */
 #include "server/jobs/voter_promotion.h"
 

@@ -32,7 +32,7 @@ static struct km_job init_job(struct test_job *job, unsigned delay_ms)
     sem_init(&job->started, 0, 0);
     sem_init(&job->may_finish, 0, 0);
     job->delay_ms = delay_ms;
-    return (struct km_job){"test-job", run_round, job};
+    return (struct km_job){run_round, job};
 }
 
 static void await_round(struct test_job *job)
