@@ -40,7 +40,8 @@ enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret,
                                struct km_error *error) KM_CHECKED;
 
 /* Writes the wire form of `hello`, signed with `member_key` for use on the open `channel` only.
- * Returns false if OpenSSL fails. */
+ * `ret` must hold zeros or the last result for this channel, whose signature is kept if the hello
+ * is the same. Returns false if OpenSSL fails. */
 bool km_hello_encode(const struct km_hello *hello, EVP_PKEY *member_key,
                      const struct km_channel *channel, uint8_t ret[KM_HELLO_LEN]) KM_CHECKED;
 

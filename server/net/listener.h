@@ -23,7 +23,7 @@
 /* Bytes of request ids: the client's, and those of up to seven nng devices in between. */
 #define KM_PIPE_HEADER_MAX 32
 
-#define KM_LISTENER_TICK_MS 100
+#define KM_LISTENER_TICK_MS 250
 
 struct km_pipe;
 struct km_listener;

@@ -28,7 +28,8 @@ struct inbound {
     /* Used only by the I/O thread. */
     struct km_channel *channel;
     bool is_authenticated;
-    uint8_t *buffer; /* decrypted bytes that do not yet form a complete message */
+    uint8_t reply[KM_HELLO_LEN]; /* the last hello that this server sent */
+    uint8_t *buffer;             /* decrypted bytes that do not yet form a complete message */
     size_t len;
     size_t cap;
 
@@ -162,14 +163,13 @@ static bool acknowledge(struct inbound *conn, const struct km_pipe_header *heade
                         enum km_hello_verdict verdict)
 {
     struct km_hello hello = conn->owner->hello;
-    uint8_t bytes[KM_HELLO_LEN];
     const uint8_t *frame;
     size_t len;
 
     hello.verdict = verdict;
-    if (!km_hello_encode(&hello, conn->owner->member_key, conn->channel, bytes) ||
-        km_channel_seal(conn->channel, bytes, sizeof(bytes), false /* has_more */, &frame, &len) !=
-            KM_OK)
+    if (!km_hello_encode(&hello, conn->owner->member_key, conn->channel, conn->reply) ||
+        km_channel_seal(conn->channel, conn->reply, KM_HELLO_LEN, false /* has_more */, &frame,
+                        &len) != KM_OK)
         return false;
 
     km_pipe_send(conn->pipe, header, frame, len);

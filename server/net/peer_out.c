@@ -22,6 +22,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#define PING_TICKS 4 /* between two pings: one second */
+
 /* A connection is dead if a ping is not answered in time. The longer timeout applies if the ping is
  * behind more than LOADED_BYTES of data and the peer is still sending on its own connection. */
 #define PING_TIMEOUT_MS 1500
@@ -80,6 +82,9 @@ struct outbound {
     } state;
 
     struct km_channel *channel;
+    uint8_t reply[KM_HELLO_LEN]; /* while UP: the last hello that was verified on this channel */
+    struct km_hello hello;       /* the same, decoded */
+    unsigned n_ticks;            /* since the last ping */
     bool wants_ping;
     size_t unconfirmed_bytes; /* sent since the last reply */
     int64_t attempt_started_ms;
@@ -267,7 +272,7 @@ static bool send_next(struct outbound *peer)
 /* The hello is the first message after the handshake. */
 static bool send_hello(struct outbound *peer)
 {
-    uint8_t hello[KM_HELLO_LEN];
+    uint8_t hello[KM_HELLO_LEN] = {0};
 
     drop_queue(peer);
     return km_hello_encode(&peer->owner->hello, peer->owner->member_key, peer->channel, hello) &&
@@ -280,13 +285,18 @@ static bool send_hello(struct outbound *peer)
  * history after it has connected. */
 static bool check_hello(struct outbound *peer, const uint8_t *data, size_t len)
 {
-    struct km_hello hello;
     char reason[KM_LINK_REASON_MAX];
 
-    if (!km_hello_decode(data, len, peer->channel, &hello)) {
+    /* Verifying a signature costs several times as much as the rest of a ping. */
+    bool is_verified =
+        peer->state == UP && len == KM_HELLO_LEN && memcmp(data, peer->reply, len) == 0;
+    if (!is_verified && !km_hello_decode(data, len, peer->channel, &peer->hello)) {
         report_error(peer, "its hello has an unknown format or a bad signature");
         return false;
     }
+
+    const struct km_hello hello = peer->hello;
+    memcpy(peer->reply, data, KM_HELLO_LEN);
 
     if (peer->state == AWAITING_HELLO)
         km_peers_notify_mismatch(peer->owner, peer->id, "", false /* is_excluded */);
@@ -583,7 +593,8 @@ static void tick(struct outbound *peer, int64_t now)
         peer->waiting_since_ms && now > peer->waiting_since_ms + reply_timeout_ms(peer, now);
     bool is_old = is_up && now - peer->up_since_ms > AGE_MAX_MS;
 
-    if (is_up && !peer->waiting_since_ms) {
+    if (++peer->n_ticks >= PING_TICKS && is_up && !peer->waiting_since_ms) {
+        peer->n_ticks = 0;
         peer->wants_ping = true;
         peer->waiting_since_ms = now;
     }
