@@ -55,8 +55,8 @@ raft_index km_io_stored_index(const struct km_io *io);
  * succeeded. */
 void km_io_free(struct km_io *io);
 
-/* Advances libraft's timers and starts pending snapshot reads. Call it once per heartbeat
- * interval. Does nothing before raft_start. */
+/* Advances libraft's timers and starts pending snapshot reads. Call it on each of the replica's
+ * ticks. Does nothing before raft_start. */
 void km_io_tick(struct km_io *io);
 
 /* Sets libraft's timers. Call it after raft_init. */

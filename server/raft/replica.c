@@ -208,6 +208,7 @@ void km_replica_advance(struct km_replica *replica)
     km_reads_run(replica);
     km_changes_run(replica);
     observe_raft(replica); /* a proposal may have changed the configuration */
+    km_settings_adjust_tick(replica);
     km_replica_advance_shutdown(replica);
 }
 

@@ -223,6 +223,8 @@ struct km_replica {
 
     unsigned election_ms;
     unsigned heartbeat_ms;
+    unsigned tick_ms;                   /* heartbeat_ms, or longer while the cluster is idle */
+    uint64_t busy_us;                   /* when it was last seen not to be idle */
     uint64_t settings_index;            /* of the settings in use; 0 until the store has them */
     struct km_lease_wait settings_wait; /* for those settings to take effect on all servers */
     uint64_t settings_retry_us;
@@ -431,6 +433,10 @@ void km_settings_init(struct km_replica *replica);
 
 /* Adopts the store's settings. Call it before publishing the applied index. */
 void km_settings_refresh(struct km_replica *replica);
+
+/* Ticks less often while the cluster is idle, and at the heartbeat interval again as soon as it is
+ * not. Call it after each event. */
+void km_settings_adjust_tick(struct km_replica *replica);
 
 /* Lengthens the election timeout while the cluster cannot keep a leader. Call it on each tick. */
 void km_settings_tick(struct km_replica *replica);

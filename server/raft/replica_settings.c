@@ -12,9 +12,17 @@
 #include <sys/param.h>
 
 #define HEARTBEAT_MAX_MS 50 /* also bounds how late a follower learns of a commit */
+#define IDLE_TICK_MAX_MS 250
 #define RETRY_US 1000000
 #define FALLBACK_AFTER_US 5000000
 #define FALLBACK_FOR_US 60000000
+
+static void set_tick(struct km_replica *replica, unsigned tick_ms)
+{
+    if (tick_ms != replica->tick_ms)
+        replica->platform->set_timer(replica->platform, tick_ms, km_replica_on_tick, replica);
+    replica->tick_ms = tick_ms;
+}
 
 static void set_election_timeout(struct km_replica *replica, unsigned election_ms)
 {
@@ -24,8 +32,48 @@ static void set_election_timeout(struct km_replica *replica, unsigned election_m
     replica->election_ms = election_ms;
     replica->heartbeat_ms = MIN(election_ms / 10, HEARTBEAT_MAX_MS);
     km_io_set_timers(replica->io, election_ms, replica->heartbeat_ms);
-    replica->platform->set_timer(replica->platform, replica->heartbeat_ms, km_replica_on_tick,
-                                 replica);
+    set_tick(replica, replica->heartbeat_ms);
+}
+
+/* True if nothing is pending here, and the leader or its live followers have applied the whole log
+ * and sent a message within `silence_us`. */
+static bool is_idle(struct km_replica *replica, uint64_t silence_us)
+{
+    uint64_t last = raft_last_index(replica->raft);
+
+    if (replica->phase != KM_RUNNING || replica->n_proposals > 0 || replica->n_reads > 0 ||
+        !TAILQ_EMPTY(&replica->changes) || raft_last_applied(replica->raft) != last ||
+        !km_replica_has_quorum(replica))
+        return false;
+
+    for (size_t i = 0; i < replica->n_peers; i++) {
+        const struct km_replica_peer *peer = &replica->peers[i];
+
+        if ((replica->seen_state == RAFT_LEADER || peer->id == replica->seen_leader) &&
+            km_replica_is_peer_up(replica, peer) &&
+            (peer->applied != last || !km_replica_has_heard(replica, peer, silence_us)))
+            return false;
+    }
+
+    return true;
+}
+
+/* Heartbeats are sent on ticks, and are most of an idle server's work. A follower notices a silent
+ * leader after three idle ticks, which is half an election timeout, so its election starts on time.
+ * Its lease is up to two idle ticks old, which is a tenth of its length. */
+void km_settings_adjust_tick(struct km_replica *replica)
+{
+    unsigned lease_ms = (unsigned)(atomic_load(&replica->lease.length_us) / 1000);
+    unsigned idle_ms = MIN(MIN(replica->election_ms / 6, lease_ms / 20), IDLE_TICK_MAX_MS);
+    uint64_t two_ticks_us = 2000 * (uint64_t)idle_ms;
+    uint64_t now_us = km_replica_now_us(replica);
+
+    if (idle_ms <= replica->heartbeat_ms || !is_idle(replica, two_ticks_us))
+        replica->busy_us = now_us;
+
+    /* Changing the interval restarts the timer, so the last tick decides when idling begins. */
+    bool has_settled = replica->ticked_us > replica->busy_us + two_ticks_us;
+    set_tick(replica, has_settled ? idle_ms : replica->heartbeat_ms);
 }
 
 void km_settings_init(struct km_replica *replica)
