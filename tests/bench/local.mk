@@ -9,6 +9,9 @@ EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/benc
 	tests/bench/recovery tests/bench/regions tests/bench/envelope tests/bench/bench.sh \
 	tests/bench/capacity tests/bench/idle-connections
 
+# Parts of tests/bench/run.
+EXTRA_DIST += tests/bench/chart tests/bench/usage tests/bench/vault.sh
+
 tests_bench_bare_stream_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
 tests_bench_bare_stream_LDADD = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(SODIUM_LIBS)

@@ -22,51 +22,94 @@ def ratio($a; $b; $op; $threads; $field):
         | select(.round == $x.round and .[$field] > 0) | $x[$field] / .[$field]]
     | median;
 
-def row($what; $result; $goal): {$what, result: ($result | rounded(100)), $goal};
+# $goal is "<= N", ">= N" or null. The result is judged as it is printed.
+def row($what; $result; $goal):
+    {$what, result: ($result | rounded(if . < 100 then 100 else 1 end)), $goal}
+    | .is_missed = ($goal != null and .result != null and (
+        ($goal[3:] | tonumber) as $limit
+        | if $goal[:2] == "<=" then .result > $limit else .result < $limit end));
 
-map(select(.op == "leader-kill")) as $kills
-| map(select(.op == "sign-kill")) as $signing
-| {
+def figures($keymoot; $other): {keymoot: ($keymoot | rounded(1)), other: ($other | rounded(1))};
+
+def if_measured($side): select(any(.name == $side));
+
+def group($group; rows): {$group} + rows;
+
+# A ratio beside the median of each side: the latency with one thread, otherwise the throughput.
+def compare($what; $a; $b; $op; $threads; $goal):
+    (if $threads == 1 then "p50_us" else "per_s" end) as $field
+    | row($what; ratio($a; $b; $op; $threads; $field); $goal)
+        + figures(value($a; $op; $threads; $field); value($b; $op; $threads; $field));
+
+def optional_sides($op; $threads; $vault_goal):
+    (if_measured("vault")
+        | compare("/ Vault's transit engine"; "keymoot-3"; "vault"; $op; $threads; $vault_goal)),
+    (if_measured("before-3")
+        | compare("/ before"; "keymoot-3"; "before-3"; $op; $threads; null),
+            compare("on SoftHSMv2 / before"; "keymoot-hsm"; "before-hsm"; $op; $threads; null));
+
+def leader_kill($what; $op; summary; $goal):
+    map(select(.op == $op))
+    | row($what; map(.timeouts) | summary; $goal)
+        + figures(map(.longest_ms) | summary; .[0].election_ms);
+
+def idle($what; $side; $goal):
+    runs($side; "idle"; 0)[]
+    | row("\($what), percent of a core"; .cores * 100; $goal),
+        row("\($what), threads"; .server_threads; null);
+
+{
+    conditions: [$conditions, $versions],
     ratios: [
-        row("P-256, 1 thread, p50: keymoot / SoftHSMv2 behind p11-kit";
-            ratio("keymoot-3"; "p11-kit"; "ecdsa"; 1; "p50_us"); "<= 1.0"),
-        row("P-256, 1 thread, p50: keymoot / SoftHSMv2 in process";
-            ratio("keymoot-3"; "softhsm"; "ecdsa"; 1; "p50_us"); "-"),
-        row("P-256, 16 threads, throughput: keymoot / SoftHSMv2 in process";
-            ratio("keymoot-3"; "softhsm"; "ecdsa"; 16; "per_s"); ">= 1.2"),
-        row("RSA-2048, 16 threads, throughput: keymoot / openssl speed -multi";
-            ratio("keymoot-3"; "openssl-speed"; "rsa"; 16; "per_s"); ">= 0.8"),
-        row("RSA-2048, 16 threads, throughput: keymoot / SoftHSMv2 in process";
-            ratio("keymoot-3"; "softhsm"; "rsa"; 16; "per_s"); "-"),
-        row("RSA-2048, 16 threads: servers backed by SoftHSMv2 / in process";
-            ratio("keymoot-hsm"; "softhsm"; "rsa"; 16; "per_s"); ">= 0.85"),
-        row("P-256, 16 threads: servers backed by SoftHSMv2 / in process";
-            ratio("keymoot-hsm"; "softhsm"; "ecdsa"; 16; "per_s"); ">= 0.6"),
-        row("P-256, 16 threads, throughput: policy of 1,000 rules / of one rule";
-            ratio("1000-rules"; "one-rule"; "ecdsa"; 16; "per_s"); ">= 0.95"),
-        row("nginx TLS 1.3 handshakes: keymoot / SoftHSMv2";
-            ratio("keymoot-3"; "softhsm"; "handshake"; 4; "per_s"); ">= 0.9"),
-        row("AES-256-GCM, 16 KiB, readable session key, p50: openssl speed / keymoot";
-            ratio("openssl-speed"; "keymoot-3"; "bulk"; 1; "p50_us"); "-"),
-        row("P-256, 1 thread, p50: one server / three servers";
-            ratio("keymoot-1"; "keymoot-3"; "ecdsa"; 1; "p50_us"); "-"),
-        row("create and destroy an AES key, p50: keymoot / SoftHSMv2";
-            ratio("keymoot-3"; "softhsm"; "change"; 1; "p50_us"); "-"),
-        row("C_Initialize, login and search, p50 in microseconds";
-            value("keymoot-3"; "start"; 1; "p50_us") | rounded(1); "-"),
-        row("audit bytes per signature, once compressed";
-            value("keymoot-1"; "audit"; 16; "bytes") | rounded(1); "<= 64"),
-        row("P-256, p50: regions 150 ms apart / one site";
-            ratio("regions"; "one-site"; "regions"; 1; "p50_us"); "<= 1.2"),
-        row("process start to first signature, in round trips between regions";
-            runs("regions"; "regions"; 1) | map(.first_ms / .round_trip_ms) | median; "<= 1.5"),
-        row("longest signature when the leader is killed / election timeout: maximum";
-            $signing | map(.timeouts) | max; "<= 0.1"),
-        row("the same: failed calls"; $signing | map(.errors) | add; "0"),
-        row("longest change when the leader is killed / election timeout: median";
-            $kills | map(.timeouts) | median; "<= 1.5"),
-        row("the same: maximum"; $kills | map(.timeouts) | max; "-"),
-        row("the same: failed calls"; $kills | map(.errors) | add; "0")
+        group("P-256, 16 threads, signatures per second";
+            compare("/ SoftHSMv2 in process"; "keymoot-3"; "softhsm"; "ecdsa"; 16; ">= 1.0"),
+            compare("on SoftHSMv2 / in process"; "keymoot-hsm"; "softhsm"; "ecdsa"; 16; ">= 0.6"),
+            optional_sides("ecdsa"; 16; ">= 5"),
+            compare("1,000 rules / one rule"; "1000-rules"; "keymoot-1"; "ecdsa"; 16; ">= 0.95")),
+        group("RSA-2048, 16 threads, signatures per second";
+            compare("/ openssl speed -multi"; "keymoot-3"; "openssl-speed"; "rsa"; 16; ">= 0.85"),
+            compare("/ SoftHSMv2 in process"; "keymoot-3"; "softhsm"; "rsa"; 16; null),
+            compare("on SoftHSMv2 / in process"; "keymoot-hsm"; "softhsm"; "rsa"; 16; ">= 0.9"),
+            optional_sides("rsa"; 16; null)),
+        group("nginx, TLS 1.3 handshakes per second";
+            compare("/ SoftHSMv2 in process"; "keymoot-3"; "softhsm"; "handshake"; 4; ">= 1.0")),
+        group("P-256, 1 thread, median in microseconds";
+            compare("/ SoftHSMv2 behind p11-kit"; "keymoot-3"; "p11-kit"; "ecdsa"; 1; "<= 1.0"),
+            compare("/ SoftHSMv2 in process"; "keymoot-3"; "softhsm"; "ecdsa"; 1; null),
+            optional_sides("ecdsa"; 1; null),
+            compare("three servers / one"; "keymoot-3"; "keymoot-1"; "ecdsa"; 1; null),
+            compare("regions 150 ms apart / one site"; "regions"; "one-site"; "regions"; 1;
+                "<= 1.2")),
+        group("Other operations, median in microseconds";
+            compare("AES-GCM, 16 KiB, readable key / openssl"; "keymoot-3"; "openssl-speed";
+                "bulk"; 1; null),
+            compare("create and destroy a key / SoftHSMv2"; "keymoot-3"; "softhsm"; "change"; 1;
+                null),
+            row("C_Initialize, login and search"; value("keymoot-3"; "start"; 1; "p50_us"); null)),
+        group("Regions: milliseconds / round trip";
+            runs("regions"; "regions"; 1)
+            | row("process start to first signature"; map(.first_ms / .round_trip_ms) | median;
+                "<= 1.5") + figures(map(.first_ms) | median; .[0].round_trip_ms)),
+        group("The leader is killed: milliseconds / election timeout";
+            leader_kill("longest signature of a running process"; "sign-kill"; max; "<= 0.02"),
+            ((map(.op | capture("^start-(?<program>.*)-kill$").program) | unique[]) as $program
+                | leader_kill("longest start to signature: \($program)"; "start-\($program)-kill";
+                    max; "<= 0.1")),
+            leader_kill("longest change, median of the kills"; "leader-kill"; median; "<= 1.25"),
+            leader_kill("longest change"; "leader-kill"; max; null),
+            row("failed calls"; map(select(.op | endswith("-kill")).errors) | add; "<= 0")),
+        group("The audit log";
+            row("bytes per signature, once compressed"; value("keymoot-1"; "audit"; 16; "bytes");
+                "<= 32"),
+            row("processor seconds after a P-256 load";
+                value("keymoot-3"; "ecdsa"; 16; "deferred_cpu_s"); null),
+            (if_measured("before-3")
+                | row("the same before"; value("before-3"; "ecdsa"; 16; "deferred_cpu_s"); null))),
+        group("The busiest of three idle servers, with its child processes";
+            idle("built-in"; "keymoot-3"; "<= 0.5"),
+            idle("on SoftHSMv2"; "keymoot-hsm"; null),
+            idle("before: built-in"; "before-3"; null),
+            idle("before: on SoftHSMv2"; "before-hsm"; null))
     ],
     medians: [
         (map(select(.op == "ecdsa") | .name) | unique[]) as $side | {

@@ -3,6 +3,7 @@
 
 import json
 import re
+from xml.etree import ElementTree
 
 import pytest
 
@@ -42,9 +43,14 @@ def test_run(run_suite, tmp_path):
 
     output = run_suite("tests/bench/run", env=SMALLEST | {"BENCH_OUT": results})
 
-    rows = json.loads(results.read_text())["ratios"]
+    summary = json.loads(results.read_text())
+    rows = summary["ratios"]
     assert rows
+    assert [row for row in rows if row["result"] is None] == []
     assert_reports(output, *(f"{row['what']} #" for row in rows))
+
+    (rate,) = (row["P-256 16t/s"] for row in summary["medians"] if row["side"] == "keymoot-3")
+    assert f"{rate:,}" in ElementTree.parse(tmp_path / "bench.svg").getroot().itertext()
 
 
 def test_gaps(run_suite):
