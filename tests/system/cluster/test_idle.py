@@ -9,6 +9,7 @@ from fixture import ClusterTest, mechanism, template, wait_until
 from fixture.process import read_threads
 
 BURST = 12
+HSM_SESSIONS = 16
 
 
 def count_threads(pid):
@@ -42,3 +43,11 @@ class Idle(ClusterTest):
 
         wait_until(is_idle, "the threads of the pools and of the key process have ended")
         self.assert_ok(user.encrypt(user.generate_aes()))
+
+    def test_the_hsm_process_has_no_threads_for_unused_sessions(self):
+        cluster = self.start_cluster(hsm=True)
+        user = cluster.new_token()
+
+        self.assert_ok(user.sign(user.generate_ec()[1]))
+
+        self.assertLess(count_threads(cluster.servers[0].pid_of("hsm")).total(), HSM_SESSIONS)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The main loop of the child process. It enters the sandbox, loads the library, and runs one
- * thread per channel, which receives a request, executes it and replies. The process exits when
+ * thread for each channel in use, which executes that channel's requests. The process exits when
  * the parent closes the channels or dies. It never recovers from an HSM failure; the supervisor
  * replaces it.
  */
@@ -15,6 +15,7 @@
 
 #include <assert.h>
 #include <dlfcn.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,10 +24,11 @@
 
 #define CHANNELS_MAX 512
 
-struct worker {
+/* The channels that have no thread yet. They belong to the newest worker. */
+struct unused_channels {
     struct km_p11 *p11;
-    struct km_ipc_channel channel;
-    pthread_t thread;
+    struct pollfd fds[CHANNELS_MAX];
+    unsigned n;
 };
 
 /* --- serving requests --- */
@@ -65,11 +67,41 @@ static void serve(struct km_p11 *p11, struct km_ipc_channel *channel)
     }
 }
 
+/* Waits until a channel is used or closed, and returns its descriptor. */
+static int take_channel(struct unused_channels *unused)
+{
+    struct pollfd *ready = unused->fds;
+
+    while (poll(unused->fds, unused->n, -1) <= 0)
+        continue;
+    while (ready->revents == 0)
+        ready++;
+
+    int fd = ready->fd;
+    *ready = unused->fds[--unused->n];
+    return fd;
+}
+
+/* Serves the next channel that is used, after starting another worker for the remaining ones. */
 static void *worker_main(void *arg)
 {
-    struct worker *worker = arg;
+    struct unused_channels *unused = arg;
+    struct km_ipc_channel channel;
+    pthread_t next;
 
-    serve(worker->p11, &worker->channel);
+    km_ipc_init(&channel, take_channel(unused));
+
+    bool has_next = unused->n > 0;
+    if (has_next && pthread_create(&next, NULL, worker_main, unused) != 0) {
+        fputs("keymoot-hsm: cannot start a thread; check the limits of memory and processes\n",
+              stderr);
+        _exit(EXIT_FAILURE);
+    }
+
+    serve(unused->p11, &channel);
+    km_ipc_fini(&channel);
+    if (has_next)
+        pthread_join(next, NULL);
     return NULL;
 }
 
@@ -192,31 +224,17 @@ static bool log_in(struct km_ipc_channel *control, struct km_p11 *p11)
  * closes them. If a worker hangs in the library, the parent kills the process. */
 static bool run_workers(struct km_p11 *p11, struct km_ipc_channel *control, unsigned n_workers)
 {
-    struct worker *workers = calloc(n_workers + 1, sizeof(*workers));
-    unsigned n_started = 0;
+    struct unused_channels unused = {.p11 = p11, .n = n_workers};
+    pthread_t first;
 
-    if (!workers)
+    for (unsigned i = 0; i < n_workers; i++)
+        unused.fds[i] = (struct pollfd){.fd = KM_CHILD_FD + 1 + (int)i, .events = POLLIN};
+    if (n_workers == 0 || pthread_create(&first, NULL, worker_main, &unused) != 0)
         return false;
 
-    for (; n_started < n_workers; n_started++) {
-        struct worker *worker = &workers[n_started];
-
-        worker->p11 = p11;
-        km_ipc_init(&worker->channel, KM_CHILD_FD + 1 + (int)n_started);
-        if (pthread_create(&worker->thread, NULL, worker_main, worker) != 0)
-            break;
-    }
-
-    if (n_started == n_workers)
-        serve(p11, control);
-
-    for (unsigned i = 0; i < n_started; i++) {
-        pthread_join(workers[i].thread, NULL);
-        km_ipc_fini(&workers[i].channel);
-    }
-
-    free(workers);
-    return n_started == n_workers;
+    serve(p11, control);
+    pthread_join(first, NULL);
+    return true;
 }
 
 static bool serve_backend(struct km_ipc_channel *control, const struct km_hsm_conf *conf,
