@@ -6,6 +6,7 @@
 #ifndef KM_STORE_STATE_OBJECT_H
 #define KM_STORE_STATE_OBJECT_H
 
+#include "common/pkcs11/attr.h"
 #include "server/store/state_token.h"
 
 /* A stored object: the public view, the index links, and the serialized form. */
@@ -40,11 +41,21 @@ struct km_packed {
 bool km_packed_read_attr(struct km_packed *metadata, uint64_t *ret_type,
                          struct km_packed *ret_value);
 
-/* Checks that `metadata`, which was unpacked from `packed`, is canonical and fits a token object.
- * Errors: KM_ERR_CORRUPT. */
-enum km_err km_metadata_check_stored(const Kml__Metadata *metadata,
-                                     const ProtobufCBinaryData *packed,
-                                     struct km_error *error) KM_CHECKED;
+/* Metadata whose attributes point into the packed form. Unpacking those would take most of the time
+ * of a restart. */
+struct km_stored_metadata {
+    Kml__Metadata *fields; /* all others */
+    struct km_stored_attr {
+        uint64_t type;
+        ProtobufCBinaryData value;
+    } attrs[KM_ATTRS_MAX];
+    size_t n_attrs;
+};
+
+/* Reads `packed`, and checks that it is canonical and fits a token object. The caller frees
+ * `ret->fields`, also after a failure. Errors: KM_ERR_VERSION (unknown fields), KM_ERR_CORRUPT. */
+enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored_metadata *ret,
+                                    struct km_error *error) KM_CHECKED;
 
 /* The size of an object for quotas, and the identity that it is charged to. `identity` is
  * borrowed from the record and is not NUL-terminated. */
@@ -88,6 +99,16 @@ struct km_record *km_record_find(const struct km_state *state, const uint8_t *id
 
 /* Adds a record whose id is unused. Takes over the caller's reference. */
 void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record);
+
+/* A record for km_records_add. */
+struct km_addition {
+    struct km_token_state *token;
+    struct km_record *record;
+    uint64_t order; /* internal */
+};
+
+/* Like km_record_add for `n` records, and much faster if they are sorted by id. Reorders `list`. */
+void km_records_add(struct km_state *state, struct km_addition *list, size_t n);
 
 /* Removes a record from all indexes and calls km_record_release. */
 void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record);
@@ -186,9 +207,6 @@ void km_counts_free(struct km_state *state);
 /* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that the last backup lacks.
  */
 void km_backup_count(struct km_state *state, const struct km_record *record, int delta);
-
-/* Recomputes state->keys_since_backup. Visits every object. */
-void km_backup_recount(struct km_state *state);
 
 /* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
 void km_backup_limit_time(struct km_state *state);

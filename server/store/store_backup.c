@@ -64,13 +64,6 @@ static void begin_recount(struct km_state *state)
     continue_recount(state);
 }
 
-void km_backup_recount(struct km_state *state)
-{
-    begin_recount(state);
-    while (state->recount.is_running)
-        continue_recount(state);
-}
-
 bool km_store_continue_recount(struct km_store *store)
 {
     /* Look first, because a waiting writer would hold up all readers. */

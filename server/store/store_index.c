@@ -14,6 +14,8 @@
 #include "common/wire/message.h"
 
 #include <assert.h>
+#include <endian.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define FIND_BATCH 64             /* candidates fetched per acquisition of the lock */
@@ -127,7 +129,8 @@ static struct km_sum record_sum(struct km_state *state, const struct km_record *
     return km_hash_end(state);
 }
 
-void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record)
+static void add_by_id(struct km_state *state, struct km_token_state *token,
+                      struct km_record *record)
 {
     struct km_class_index *class = class_get_or_add(token, record->object.class);
     struct km_sum sum = record_sum(state, record);
@@ -136,16 +139,53 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
     km_tree_insert(&state->objects, &record->by_id, km_record_cmp_id);
     km_tree_insert(&class->objects, &record->by_class, cmp_class);
     class->n++;
-    if (record->has_cka_id)
-        km_tree_insert(&token->by_cka_id, &record->by_cka_id, cmp_cka_id);
-    if (record->has_label)
-        km_tree_insert(&token->by_label, &record->by_label, cmp_label);
 
-    km_fingerprint_index_add(token, record);
     km_usage_add(state, record);
     km_count_record(state, record, 1);
     state->n_objects++;
     token->token.objects++;
+}
+
+static int cmp_addition(const void *a, const void *b)
+{
+    const struct km_addition *left = a;
+    const struct km_addition *right = b;
+
+    return (left->order > right->order) - (left->order < right->order);
+}
+
+/* An insertion at a random place of a large tree misses the processor's cache at most levels, so
+ * fill each index in its own order. Each pass also sets the order of the next. */
+void km_records_add(struct km_state *state, struct km_addition *list, size_t n)
+{
+    for (struct km_addition *at = list; at < list + n; at++) {
+        add_by_id(state, at->token, at->record);
+        memcpy(&at->order, at->record->object.fingerprint.data, sizeof(at->order));
+        at->order = be64toh(at->order);
+    }
+
+    qsort(list, n, sizeof(*list), cmp_addition);
+    for (struct km_addition *at = list; at < list + n; at++) {
+        km_fingerprint_index_add(at->token, at->record);
+        at->order = at->record->cka_id_hash;
+    }
+
+    qsort(list, n, sizeof(*list), cmp_addition);
+    for (struct km_addition *at = list; at < list + n; at++) {
+        if (at->record->has_cka_id)
+            km_tree_insert(&at->token->by_cka_id, &at->record->by_cka_id, cmp_cka_id);
+        at->order = at->record->label_hash;
+    }
+
+    qsort(list, n, sizeof(*list), cmp_addition);
+    for (struct km_addition *at = list; at < list + n; at++)
+        if (at->record->has_label)
+            km_tree_insert(&at->token->by_label, &at->record->by_label, cmp_label);
+}
+
+void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record)
+{
+    km_records_add(state, &(struct km_addition){.token = token, .record = record}, 1);
 }
 
 void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record)

@@ -29,8 +29,8 @@ enum {
 
 /* Reads one field. `*ret_value` is the value of a varint or the length of a byte string, whose
  * content is `*ret_bytes`. Returns false at the end or on malformed input. */
-static bool read_field(struct km_packed *c, uint64_t *ret_number, struct km_packed *ret_bytes,
-                       uint64_t *ret_value)
+static inline bool read_field(struct km_packed *c, uint64_t *ret_number,
+                              struct km_packed *ret_bytes, uint64_t *ret_value)
 {
     uint64_t tag;
 
@@ -156,19 +156,74 @@ struct km_charge km_record_charge(const struct km_record *record)
     return charge;
 }
 
-static bool attr_is_ulong(const Kml__Attr *attr, uint64_t value)
+/* --- checks --- */
+
+/* Consumes `tag` and a varint, if that has its shortest encoding and is not 0. */
+static inline bool take_field(struct km_packed *c, uint8_t tag, uint64_t *ret)
+{
+    if (c->at == c->end || *c->at != tag)
+        return false;
+
+    const uint8_t *at = c->at + 1;
+    if (!km_varint_read(&at, c->end, ret) || at[-1] == 0 || (at - c->at > 10 && at[-1] > 1))
+        return false;
+
+    c->at = at;
+    return true;
+}
+
+/* Consumes the next field if it is an attribute, encoded exactly as protobuf-c would pack it. */
+static bool take_canonical_attr(struct km_packed *metadata, struct km_stored_attr *ret)
+{
+    const uint8_t tag = METADATA_ATTRS << 3 | KM_WIRE_BYTES;
+    struct km_packed c = *metadata;
+    uint64_t len = 0;
+
+    if (c.end - c.at >= 2 && c.at[0] == tag && c.at[1] == 0)
+        c.at += 2;
+    else if (!take_field(&c, tag, &len) || len > (uint64_t)(c.end - c.at))
+        return false;
+
+    c.end = c.at + len;
+    if (!take_field(&c, ATTR_TYPE << 3 | KM_WIRE_VARINT, &ret->type))
+        ret->type = 0;
+    if (!take_field(&c, ATTR_VALUE << 3 | KM_WIRE_BYTES, &len))
+        len = 0;
+    if (len != (uint64_t)(c.end - c.at))
+        return false;
+
+    ret->value = km_bytes(c.at, len);
+    metadata->at = c.end;
+    return true;
+}
+
+/* Consumes the fields that precede the attributes in canonical metadata. */
+static void skip_to_attrs(struct km_packed *metadata)
+{
+    struct km_packed next = *metadata;
+    struct km_packed bytes;
+    uint64_t number;
+    uint64_t value;
+
+    while (read_field(&next, &number, &bytes, &value) && number < METADATA_ATTRS)
+        *metadata = next;
+}
+
+static bool attr_is_ulong(const struct km_stored_attr *attr, uint64_t value)
 {
     return attr->value.len == 8 && km_attr_get_u64(attr->value.data) == value;
 }
 
-static enum km_err check_attrs(const Kml__Metadata *metadata, struct km_error *error)
+static enum km_err check_attrs(const struct km_stored_metadata *stored, struct km_error *error)
 {
-    if (metadata->n_attrs > KM_ATTRS_MAX)
+    const Kml__Metadata *metadata = stored->fields;
+
+    if (stored->n_attrs + metadata->n_attrs > KM_ATTRS_MAX)
         return km_fail(error, KM_ERR_CORRUPT, "the object has too many attributes");
 
-    for (size_t i = 0; i < metadata->n_attrs; i++) {
-        const Kml__Attr *attr = metadata->attrs[i];
-        if (i && metadata->attrs[i - 1]->type >= attr->type)
+    for (size_t i = 0; i < stored->n_attrs; i++) {
+        const struct km_stored_attr *attr = &stored->attrs[i];
+        if (i && stored->attrs[i - 1].type >= attr->type)
             return km_fail(error, KM_ERR_CORRUPT, "the object's attributes are not sorted");
         if (attr->value.len > KM_ATTR_VALUE_MAX)
             return km_fail(error, KM_ERR_CORRUPT, "an attribute of the object is too long");
@@ -187,9 +242,12 @@ static enum km_err check_attrs(const Kml__Metadata *metadata, struct km_error *e
     return KM_OK;
 }
 
-enum km_err km_metadata_check_stored(const Kml__Metadata *metadata,
-                                     const ProtobufCBinaryData *packed, struct km_error *error)
+static enum km_err check_fields(const Kml__Metadata *metadata, struct km_error *error)
 {
+    if (!metadata)
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata cannot be decoded");
+    if (km_has_unknown_fields(&metadata->base))
+        return km_fail(error, KM_ERR_VERSION, "object metadata has an unknown field");
     if (metadata->id.len != KM_ID_LEN || metadata->token.len != KM_ID_LEN)
         return km_fail(error, KM_ERR_CORRUPT, "the object has an invalid id or token id");
     if (metadata->version == 0)
@@ -199,20 +257,41 @@ enum km_err km_metadata_check_stored(const Kml__Metadata *metadata,
     if (metadata->secret_id.len != 0 && metadata->secret_id.len != SECRET_ID_LEN)
         return km_fail(error, KM_ERR_CORRUPT, "the object's fingerprint has the wrong length");
 
-    enum km_err err = check_attrs(metadata, error);
-    if (err)
-        return err;
-
-    if (kml__metadata__get_packed_size(metadata) != packed->len)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
-
-    uint8_t *again = km_xcalloc(packed->len);
-    kml__metadata__pack(metadata, again);
-
-    bool is_equal = memcmp(again, packed->data, packed->len) == 0;
-    free(again);
-    if (!is_equal)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
-
     return KM_OK;
+}
+
+enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored_metadata *ret,
+                                    struct km_error *error)
+{
+    const uint8_t *start = packed.len > 0 ? packed.data : (const uint8_t *)"";
+    struct km_packed tail = {start, start + packed.len};
+
+    skip_to_attrs(&tail);
+    size_t head_len = (size_t)(tail.at - start);
+
+    ret->n_attrs = 0;
+    while (ret->n_attrs < KM_ATTRS_MAX && take_canonical_attr(&tail, &ret->attrs[ret->n_attrs]))
+        ret->n_attrs++;
+
+    /* Unpack the rest, which includes any attribute that is misplaced or not canonical. */
+    size_t len = head_len + (size_t)(tail.end - tail.at);
+    uint8_t *rest = km_xrealloc(NULL, 2 * len + 1);
+    uint8_t *again = rest + len;
+
+    memcpy(rest, start, head_len);
+    memcpy(rest + head_len, tail.at, len - head_len);
+    ret->fields = kml__metadata__unpack(&km_xallocator, len, rest);
+
+    enum km_err err = check_fields(ret->fields, error);
+    if (!err)
+        err = check_attrs(ret, error);
+
+    bool is_in_order = tail.at == tail.end || *tail.at >> 3 > METADATA_ATTRS;
+    if (!err && !(is_in_order && ret->fields->n_attrs == 0 &&
+                  kml__metadata__get_packed_size(ret->fields) == len &&
+                  memcmp(again, rest, kml__metadata__pack(ret->fields, again)) == 0))
+        err = km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
+
+    free(rest);
+    return err;
 }

@@ -23,7 +23,7 @@ enum {
     TAG_MAX = 1 + 10
 };
 
-static void index_attr(struct km_record *record, const Kml__Attr *attr)
+static void index_attr(struct km_record *record, const struct km_stored_attr *attr)
 {
     if (attr->type == CKA_ID) {
         record->has_cka_id = true;
@@ -130,17 +130,11 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
 {
     const ProtobufCBinaryData *packed = &from->metadata;
     const ProtobufCBinaryData *seal = &from->seal;
-    enum km_err err = KM_OK;
+    struct km_stored_metadata stored;
     struct km_record *record;
-    Kml__Metadata *metadata = kml__metadata__unpack(&km_xallocator, packed->len, packed->data);
 
-    if (!metadata)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata cannot be decoded");
-
-    if (km_has_unknown_fields(&metadata->base))
-        err = km_fail(error, KM_ERR_VERSION, "object metadata has an unknown field");
-    else
-        err = km_metadata_check_stored(metadata, packed, error);
+    enum km_err err = km_metadata_read_stored(*packed, &stored, error);
+    Kml__Metadata *metadata = stored.fields;
     if (err)
         goto out;
 
@@ -156,8 +150,8 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
         km_fingerprint_of(metadata->class_, record->object.metadata, record->object.metadata_len);
     record->object.state_name = km_state_name_of(record->object.fingerprint, record->object.id);
 
-    for (size_t i = 0; i < metadata->n_attrs; i++)
-        index_attr(record, metadata->attrs[i]);
+    for (size_t i = 0; i < stored.n_attrs; i++)
+        index_attr(record, &stored.attrs[i]);
     *ret_instance = metadata->token_instance;
     *ret = record;
 

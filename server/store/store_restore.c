@@ -11,11 +11,14 @@
 #include "server/store/state_object.h"
 #include "server/store/state_token.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 struct reader {
     struct km_state *state;
-    uint8_t object_id[KM_ID_LEN]; /* of the previous object, to check the order */
+    struct km_addition *objects; /* not yet in the state */
+    size_t n_objects;
+    size_t objects_max;
     uint64_t session;
     uint8_t digest[KM_DIGEST_LEN];
     bool has_digest;
@@ -38,6 +41,29 @@ static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const ui
     return KM_OK;
 }
 
+static enum km_err take_record(struct reader *r, struct km_record *record, uint64_t instance)
+{
+    struct km_token_state *token = km_token_find(r->state, record->object.token, KM_ID_LEN);
+    bool is_next =
+        r->n_objects == 0 ||
+        km_record_cmp_id(&record->by_id, &r->objects[r->n_objects - 1].record->by_id) > 0;
+    if ((token && token->token.instance < instance) || !is_next) {
+        km_object_unref(&record->object);
+        return KM_ERR_CORRUPT;
+    }
+
+    if (!token || token->token.instance != instance)
+        token = km_erasure_get_or_add(r->state, record->object.token, instance);
+
+    if (r->n_objects == r->objects_max) {
+        r->objects_max = 2 * r->objects_max + 1;
+        r->objects = km_xrealloc(r->objects, r->objects_max * sizeof(*r->objects));
+    }
+
+    r->objects[r->n_objects++] = (struct km_addition){.token = token, .record = record};
+    return KM_OK;
+}
+
 static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
@@ -51,23 +77,7 @@ static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t 
     const Kml__Object *from = (const Kml__Object *)message;
     err = km_record_new(from, &record, &instance, NULL);
     protobuf_c_message_free_unpacked(message, &km_xallocator);
-    if (err)
-        return err;
-
-    struct km_token_state *token = km_token_find(r->state, record->object.token, KM_ID_LEN);
-    bool is_next =
-        r->state->n_objects == 0 || memcmp(record->object.id, r->object_id, KM_ID_LEN) > 0;
-    if ((token && token->token.instance < instance) || !is_next) {
-        km_object_unref(&record->object);
-        return KM_ERR_CORRUPT;
-    }
-
-    if (!token || token->token.instance != instance)
-        token = km_erasure_get_or_add(r->state, record->object.token, instance);
-
-    memcpy(r->object_id, record->object.id, KM_ID_LEN);
-    km_record_add(r->state, token, record);
-    return KM_OK;
+    return err ? err : take_record(r, record, instance);
 }
 
 static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t len)
@@ -230,6 +240,13 @@ enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state 
     r.state->next_slot = 0; /* the protobuf default, if the field is absent */
     r.state->feature_level = 0;
     err = read_fields(&r, data + sizeof(km_snapshot_magic), data + len);
+
+    /* Add the objects last, because counting them needs the record of the last backup. After an
+     * error, they are freed with the state. */
+    if (r.objects)
+        km_records_add(r.state, r.objects, r.n_objects);
+    free(r.objects);
+
     if (!err && r.state->feature_level < KM_FEATURE_LEVEL_MIN)
         err = KM_ERR_VERSION;
     if (err)
@@ -240,7 +257,6 @@ enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state 
     if (memcmp(digest, r.digest, sizeof(digest)) != 0 || r.state->next_slot == 0)
         goto out;
 
-    km_backup_recount(r.state);
     *ret = r.state;
     r.state = NULL;
     err = KM_OK;
