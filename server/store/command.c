@@ -228,17 +228,23 @@ static void set_time(struct km_state *state, uint64_t time_ms)
     }
 }
 
-/* False for the frequent commands that neither carry nor remove a secret. Even a refused or
- * repeated command leaves its content in the log. */
-static bool may_leave_secrets(const Kml__Command *command)
+/* False if the command has no secret that the state lacks, and removes none except through
+ * km_record_drop. Even a refused or repeated command leaves its content in the log. */
+static bool may_leave_secrets(const Kml__Command *command, bool has_succeeded)
 {
     switch (command->body_case) {
+    case KML__COMMAND__BODY_OBJECT_CREATE:
+        return !has_succeeded || command->object_create->session_half.len > 0;
+    case KML__COMMAND__BODY_ALERT_CLEAR:
     case KML__COMMAND__BODY_ALERT_RAISE:
     case KML__COMMAND__BODY_APPROVAL_REQUEST:
     case KML__COMMAND__BODY_APPROVAL_USE:
     case KML__COMMAND__BODY_APPROVAL_VOTE:
     case KML__COMMAND__BODY_AUDIT_HEAD:
+    case KML__COMMAND__BODY_AUTO_PROMOTE:
+    case KML__COMMAND__BODY_BACKUP_RECORD:
     case KML__COMMAND__BODY_CLIENT_REGISTER:
+    case KML__COMMAND__BODY_CREATION_FENCE:
     case KML__COMMAND__BODY_DESTRUCTION_CANCEL:
     case KML__COMMAND__BODY_FEATURE_LEVEL:
     case KML__COMMAND__BODY_HISTORY_BEGIN:
@@ -246,35 +252,40 @@ static bool may_leave_secrets(const Kml__Command *command)
     case KML__COMMAND__BODY_IDENTITY_INVITE:
     case KML__COMMAND__BODY_IDENTITY_REVOKE:
     case KML__COMMAND__BODY_IDENTITY_SEEN:
+    case KML__COMMAND__BODY_KEY_STATE:
+    case KML__COMMAND__BODY_LEASE_SETTLED:
     case KML__COMMAND__BODY_MASTER_KEY_REPORT:
     case KML__COMMAND__BODY_OBJECTS_USED:
+    case KML__COMMAND__BODY_OBJECT_DESTROY:
     case KML__COMMAND__BODY_PIN_ATTEMPT:
     case KML__COMMAND__BODY_POLICY_CHANGE:
     case KML__COMMAND__BODY_SERVER_BIND:
     case KML__COMMAND__BODY_SERVER_CLAIM:
     case KML__COMMAND__BODY_SERVER_INVITE:
+    case KML__COMMAND__BODY_SERVER_MOVE:
+    case KML__COMMAND__BODY_SERVER_NOTICE:
+    case KML__COMMAND__BODY_SETTINGS_CHANGE:
     case KML__COMMAND__BODY_TICK:
+    case KML__COMMAND__BODY_TOKEN_SET:
     case KML__COMMAND__BODY_TOKEN_UNLOCK:
+    case KML__COMMAND__BODY_VERSION_PROMOTE:
         return false;
     default:
         return true;
     }
 }
 
-void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
-                      Kml__Result **ret)
+/* Returns false if the command was refused or is a retry. */
+static bool execute(struct km_state *state, const Kml__Command *command, Kml__Result **ret)
 {
     struct km_outcome outcome = {.error.rv = CKR_OK};
 
-    state->index = index;
-    if (may_leave_secrets(command))
-        state->obsolete_index = index;
     set_time(state, command->time_ms);
     if (command->time_ms != 0)
         km_backup_limit_time(state);
     km_client_expire(state);
     if (command->origin && answer_without_executing(state, command->origin, ret))
-        return;
+        return false;
 
     state->command = command;
     if (km_identity_check_actor(state, &outcome))
@@ -289,6 +300,17 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
      * cached, so that the request can be proposed again against the new state. */
     if (command->origin && outcome.error.rv != CKR_FUNCTION_REJECTED)
         cache_result(state, command->origin, *ret);
+    return outcome.error.rv == CKR_OK;
+}
+
+void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
+                      Kml__Result **ret)
+{
+    state->index = index;
+
+    bool has_succeeded = execute(state, command, ret);
+    if (may_leave_secrets(command, has_succeeded))
+        state->obsolete_index = index;
 }
 
 Kml__Command km_command_of(ProtobufCMessage *body)

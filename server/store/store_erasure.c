@@ -85,8 +85,6 @@ static void free_some_objects(struct km_state *state, struct km_token_state *hol
         km_record_drop(state, holder, record);
     }
 
-    /* A snapshot that was taken since the erasure still has these objects, and must be replaced. */
-    state->obsolete_index = state->index;
     if (holder->n_classes > 0)
         return;
 

@@ -209,6 +209,7 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
     km_count_record(state, record, -1);
     state->n_objects--;
     token->token.objects--;
+    state->obsolete_index = state->index; /* the log or the last snapshot still has the record */
     km_record_release(state, record);
 }
 
