@@ -38,12 +38,18 @@ struct job {
     struct km_tls *signer;
     struct custodian custodians[KM_SHARES_MAX];
 
-    struct km_backup_payload payload; /* owns the snapshot */
+    struct km_backup_payload payload;
     struct km_secret master_key;
     struct km_secret master_key_file;
     struct km_secret key;
-    Kmw__Reply *first;  /* the first piece */
+    struct km_secret key_shares;
     Kmw__Reply *status; /* or NULL */
+
+    /* The download of the snapshot. */
+    Kmw__Reply *first;
+    Kmw__Reply *latest;
+    uint64_t offset;
+    enum cli_exit fetch_code;
 
     /* The header and the data that it points to. */
     Kmw__BackupHeader header;
@@ -71,13 +77,14 @@ static void job_fini(struct job *job)
     for (size_t i = 0; i < CHAIN_MAX; i++)
         OPENSSL_free(job->certificates[i].data);
 
-    free(job->payload.snapshot.data);
     km_secret_free(&job->master_key);
     km_secret_free(&job->master_key_file);
     km_secret_free(&job->key);
+    km_secret_free(&job->key_shares);
 
     kmw__backup_header__free_unpacked(job->summary, NULL);
     kmw__reply__free_unpacked(job->first, NULL);
+    kmw__reply__free_unpacked(job->latest, NULL);
     kmw__reply__free_unpacked(job->status, NULL);
     km_tls_unref(job->signer);
     km_client_conf_fini(&job->conf);
@@ -108,32 +115,53 @@ static enum cli_exit read_identities(struct job *job)
     return CLI_OK;
 }
 
-/* Stores one piece of the snapshot and advances `position`. */
-static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position,
-                                ProtobufCBinaryData *snapshot)
+/* Fetches the piece of the snapshot at job->offset, and advances that. */
+static enum cli_exit fetch_piece(struct job *job, Kmw__Backup *body, Kmw__Reply **ret)
 {
-    const Kmw__BackupReply *piece = reply->backup;
+    Kmw__Request request = km_request_of(&body->base);
 
-    if (!snapshot->data) {
-        *snapshot = (ProtobufCBinaryData){piece->len, malloc(piece->len)};
-        position->index = piece->index;
-    }
+    /* The first request visits the whole state, and a retry would only begin that again. */
+    body->offset = job->offset;
+    if (body->offset == 0)
+        request.timeout_ms = UINT32_MAX; /* as long as the client allows */
 
-    if (!snapshot->data)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "not enough memory for a backup of %zu bytes; use a larger machine",
-                              snapshot->len);
-    if (piece->data.len == 0 || piece->data.len > snapshot->len - position->offset)
+    enum cli_exit code = cluster_call(cluster_connect(), &request, ret);
+    if (code != CLI_OK)
+        return code;
+
+    uint64_t total = job->first->backup->len;
+    size_t len = (*ret)->backup->data.len;
+    if (len == 0 || len > total - job->offset)
         return KM_LOG_FAILURE(
             CLI_FAILED,
             "the server sent a piece of the backup with a wrong length; check its version");
 
-    memcpy(snapshot->data + position->offset, piece->data.data, piece->data.len);
-    position->offset += piece->data.len;
+    job->offset += len;
     if (isatty(STDERR_FILENO))
-        fprintf(stderr, "\r%" PRIu64 " of %zu KiB%s", position->offset / 1024, snapshot->len / 1024,
-                position->offset == snapshot->len ? "\n" : "");
+        fprintf(stderr, "\r%" PRIu64 " of %" PRIu64 " KiB%s", job->offset / 1024, total / 1024,
+                job->offset == total ? "\n" : "");
     return CLI_OK;
+}
+
+/* See km_backup_output. */
+static enum km_err fetch_next(void *arg, ProtobufCBinaryData *piece)
+{
+    struct job *job = arg;
+    Kmw__Backup body = KMW__BACKUP__INIT;
+
+    kmw__reply__free_unpacked(job->latest, NULL);
+    job->latest = NULL;
+    *piece = (ProtobufCBinaryData){0};
+    if (job->offset == job->first->backup->len)
+        return KM_OK;
+
+    body.index = job->first->backup->index;
+    job->fetch_code = fetch_piece(job, &body, &job->latest);
+    if (job->fetch_code != CLI_OK)
+        return KM_ERR_IO;
+
+    *piece = job->latest->backup->data;
+    return KM_OK;
 }
 
 /* Tells approvers who will be able to decrypt the file. */
@@ -157,12 +185,11 @@ static void describe_protection(const struct job *job, struct protection *ret)
         ret->lines[i] = ret->text[i];
 }
 
-static enum cli_exit fetch_snapshot(struct job *job)
+static enum cli_exit fetch_first(struct job *job)
 {
     Kmw__Backup position = KMW__BACKUP__INIT;
     struct protection protection = {0};
     ProtobufCBinaryData custodians[KM_SHARES_MAX] = {0};
-    enum cli_exit code;
 
     describe_protection(job, &protection);
     position.protection = protection.lines;
@@ -177,24 +204,7 @@ static enum cli_exit fetch_snapshot(struct job *job)
         custodians[position.n_custodians++].len = (size_t)len;
     }
 
-    do {
-        Kmw__Request request = km_request_of(&position.base);
-        Kmw__Reply *reply = NULL;
-
-        /* The first request copies the whole state, and a retry would only begin that again. */
-        if (position.offset == 0)
-            request.timeout_ms = UINT32_MAX; /* as long as the client allows */
-
-        code = cluster_call(cluster_connect(), &request, &reply);
-        if (code == CLI_OK)
-            code = take_piece(reply, &position, &job->payload.snapshot);
-
-        position.n_custodians = 0;
-        if (job->first)
-            kmw__reply__free_unpacked(reply, NULL);
-        else
-            job->first = reply;
-    } while (code == CLI_OK && position.offset < job->payload.snapshot.len);
+    enum cli_exit code = fetch_piece(job, &position, &job->first);
 
     for (size_t i = 0; i < KM_SHARES_MAX; i++)
         OPENSSL_free(custodians[i].data);
@@ -219,29 +229,42 @@ static void compute_content_id(struct job *job)
     EVP_MD_CTX_free(ctx);
 }
 
-/* Only the server can summarize a snapshot that it has encrypted. */
-static enum km_err read_summary(struct job *job)
+/* An older server summarizes only a snapshot that it has encrypted. Adds all other pieces and the
+ * summary to the first reply. */
+static enum km_err summarize_locally(struct job *job, Kmw__BackupReply *first)
 {
-    const Kmw__BackupReply *first = job->first->backup;
-    ProtobufCBinaryData own = {0};
+    struct km_store *store = NULL;
+    ProtobufCBinaryData piece;
+    enum km_err err;
 
-    if (first->n_inner_shares == 0) {
-        struct km_store *store = NULL;
-
-        enum km_err err = km_contents_load(job->payload.snapshot, &store);
-        if (!err)
-            err = km_contents_summarize(store, &own);
-
-        km_store_free(store);
-        if (err)
-            return err;
-
-        job->summary = kmw__backup_header__unpack(NULL, own.len, own.data);
-        free(own.data);
-    } else if (job->custodian_paths && first->n_inner_shares == job->n_shares) {
-        job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
+    first->data.data = realloc(first->data.data, first->len);
+    cli_check_allocation(first->data.data != NULL);
+    while ((err = fetch_next(job, &piece)) == KM_OK && piece.len > 0) {
+        memcpy(first->data.data + first->data.len, piece.data, piece.len);
+        first->data.len += piece.len;
     }
 
+    if (!err)
+        err = km_contents_load(first->data, &store);
+    if (!err)
+        err = km_contents_summarize(store, &first->summary);
+
+    km_store_free(store);
+    return err;
+}
+
+static enum km_err read_summary(struct job *job)
+{
+    Kmw__BackupReply *first = job->first->backup;
+
+    enum km_err err = first->summary.len > 0 ? KM_OK : summarize_locally(job, first);
+    if (err)
+        return err;
+
+    job->payload.snapshot = first->data;
+    if (first->n_inner_shares == 0 ||
+        (job->custodian_paths && first->n_inner_shares == job->n_shares))
+        job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
     if (!job->summary)
         return KM_LOG_FAILURE(KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
     return KM_OK;
@@ -338,19 +361,15 @@ static bool print_share(unsigned number, const char *text)
     return km_result_write_secret(name, text, strlen(text));
 }
 
-/* Generates the key, and puts its shares into the header or on standard output. */
-static enum km_err distribute_shares(struct job *job)
+/* Generates the key, and puts the custodians' shares into the header. */
+static enum km_err generate_shares(struct job *job)
 {
-    struct km_secret shares = KM_SECRET_EMPTY;
-    char text[KM_SHARE_TEXT_SIZE];
-    bool is_printed = true;
-
     if (!job->custodian_paths && is_output_discarded())
         return KM_LOG_FAILURE(KM_ERR_IO,
                               "standard output is closed or /dev/null, so the shares would be "
                               "lost; send it to a terminal or a file, or use --custodians");
 
-    enum km_err err = km_shares_generate(job->n_shares, job->quorum, &job->key, &shares);
+    enum km_err err = km_shares_generate(job->n_shares, job->quorum, &job->key, &job->key_shares);
 
     for (unsigned i = 0; i < job->n_shares && !err; i++) {
         Kmw__BackupShare *share = &job->shares[i];
@@ -362,31 +381,47 @@ static enum km_err distribute_shares(struct job *job)
         if (i < job->first->backup->n_inner_shares)
             share->inner = job->first->backup->inner_shares[i];
 
-        const uint8_t *value = shares.data + i * KM_SHARE_LEN;
-        if (job->custodian_paths) {
-            err =
-                km_share_seal(job->custodians[i].certificate, share->number, value, &share->sealed);
-        } else {
-            km_share_format(share->number, value, KM_SHARE_LEN, text);
-            is_printed = is_printed && print_share(share->number, text);
-        }
+        if (job->custodian_paths)
+            err = km_share_seal(job->custodians[i].certificate, share->number,
+                                job->key_shares.data + i * KM_SHARE_LEN, &share->sealed);
     }
-
-    km_wipe(text, sizeof(text));
-    km_secret_free(&shares);
 
     job->header.quorum = job->quorum;
     job->header.shares = job->share_list;
     job->header.n_shares = job->n_shares;
+    return err;
+}
 
-    if (err || job->custodian_paths)
-        return err;
+static enum km_err print_shares(const struct job *job)
+{
+    char text[KM_SHARE_TEXT_SIZE];
+    bool is_printed = true;
+
+    for (unsigned i = 0; i < job->n_shares && is_printed; i++) {
+        km_share_format(i + 1, job->key_shares.data + i * KM_SHARE_LEN, KM_SHARE_LEN, text);
+        is_printed = print_share(i + 1, text);
+    }
+
+    km_wipe(text, sizeof(text));
     if (!is_printed ||
         (fsync(fileno(km_result_stream())) != 0 && errno != EINVAL && errno != EROFS))
         return KM_LOG_FAILURE(KM_ERR_IO, "cannot print the shares: %s; no backup was written",
                               strerror(errno));
 
     return KM_OK;
+}
+
+/* The policy may hide the status, which does not prevent the backup. */
+static enum km_err check_history(struct job *job)
+{
+    struct km_error conflict = {0};
+
+    if (cluster_try_status(cluster_connect(), &job->status, NULL) != CLI_OK ||
+        !cluster_find_other_history(job->status->cluster_status, &conflict))
+        return KM_OK;
+
+    return KM_LOG_FAILURE(KM_ERR_DENIED, "no backup was written, because %s; %s", conflict.reason,
+                          CLUSTER_TWO_HISTORIES_ADVICE);
 }
 
 static enum km_err read_own_file(const struct job *job, struct km_backup *ret)
@@ -401,33 +436,50 @@ static enum km_err read_own_file(const struct job *job, struct km_backup *ret)
 static enum km_err write_file(struct job *job, struct km_backup *ret)
 {
     EVP_PKEY *signing_key = SSL_CTX_get0_privatekey(job->signer->ctx);
-    ProtobufCBinaryData file = {0};
-    struct km_backup_payload payload;
+    struct km_file_draft draft;
     struct km_error error = {0};
 
-    enum km_err err = add_signer(job);
+    enum km_err err = km_file_draft_open(&draft, job->out, KM_FILE_CREATE, &error);
+    const struct km_backup_output output = {draft.fd, job->out, fetch_next, job};
 
     if (!err)
-        err = distribute_shares(job);
+        err = add_signer(job);
     if (!err)
-        err = km_backup_encode(&job->header, &job->payload, &job->key, signing_key, &file);
-    if (!err && km_file_write(job->out, 0600, file.data, file.len, KM_FILE_CREATE, &error) != KM_OK)
-        err = KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        err = generate_shares(job);
+    if (!err)
+        err = km_backup_write(&output, &job->header, &job->payload, &job->key, signing_key);
+    if (!err)
+        err = check_history(job);
+    if (!err && !job->custodian_paths)
+        err = print_shares(job);
+    if (!err)
+        err = km_file_draft_commit(&draft, 0600, &error);
 
-    free(file.data);
+    km_file_draft_close(&draft);
+    if (error.reason[0] != '\0')
+        km_log(KM_LOG_ERROR, "%s", error.reason);
     if (err)
         return err;
 
-    if (read_own_file(job, ret) != KM_OK || km_backup_decrypt(ret, &job->key, &payload) != KM_OK)
+    if (read_own_file(job, ret) != KM_OK || km_backup_decrypt(ret, &job->key, NULL) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
                               "%s failed the check after writing; do not rely on it", job->out);
     return KM_OK;
 }
 
 /* Succeeds only if the existing file is as good as the one that would be written now. */
-static enum km_err accept_existing_file(const struct job *job, struct km_backup *ret)
+static enum km_err accept_existing_file(struct job *job, struct km_backup *ret)
 {
     struct km_error error = {0};
+    enum km_err err = KM_OK;
+
+    /* The server keeps its copy until the last piece is fetched. */
+    while (!err && job->payload.snapshot.len > 0)
+        err = fetch_next(job, &job->payload.snapshot);
+    if (!err)
+        err = check_history(job);
+    if (err)
+        return err;
 
     if (read_own_file(job, ret) != KM_OK ||
         ret->header->content_id.len != sizeof(job->content_id) ||
@@ -484,19 +536,6 @@ static void warn_of_missing_master_key(const struct job *job, const Kmw__Cluster
                job->out, status->master_key_warning);
 }
 
-/* The policy may hide the status, which does not prevent the backup. */
-static enum cli_exit check_history(struct job *job)
-{
-    struct km_error conflict = {0};
-
-    if (cluster_try_status(cluster_connect(), &job->status, NULL) != CLI_OK ||
-        !cluster_find_other_history(job->status->cluster_status, &conflict))
-        return CLI_OK;
-
-    return KM_LOG_FAILURE(CLI_FAILED, "no backup was written, because %s; %s", conflict.reason,
-                          CLUSTER_TWO_HISTORIES_ADVICE);
-}
-
 static enum cli_exit save_snapshot(struct job *job)
 {
     struct km_backup backup = {0};
@@ -520,7 +559,7 @@ static enum cli_exit save_snapshot(struct job *job)
     }
 
     km_backup_fini(&backup);
-    return code;
+    return job->fetch_code != CLI_OK ? job->fetch_code : code;
 }
 
 enum cli_exit cli_backup(void)
@@ -558,9 +597,7 @@ enum cli_exit cli_backup(void)
 
     enum cli_exit code = read_identities(&job);
     if (code == CLI_OK)
-        code = fetch_snapshot(&job);
-    if (code == CLI_OK)
-        code = check_history(&job);
+        code = fetch_first(&job);
     if (code == CLI_OK)
         code = save_snapshot(&job);
     if (code == CLI_OK && !job.master_key_path && job.status)

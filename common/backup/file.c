@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encodes and decodes the backup file. No state; any thread. The layout is:
+ * Writes and reads the backup file, a block at a time. No state; any thread. The layout is:
  *
  *     magic | length, header | ciphertext | GCM tag | signature, length
  *
@@ -12,22 +12,27 @@
 
 #include "common/backup/shares.h"
 
+#include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 
 #include <endian.h>
-#include <openssl/evp.h>
+#include <errno.h>
+#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
 #define MAGIC "KMBACKUP"
 #define MAGIC_LEN 8
 #define LENGTH_LEN 4
-#define TAG_LEN 16
+#define TAG_LEN KM_BACKUP_GCM_TAG_LEN
 #define HEADER_MAX (1024 * 1024)
-#define CIPHER_STEP (1 << 30) /* OpenSSL takes lengths as int */
+#define BLOCK_LEN 65536 /* also the limit for a signature */
 #define SIGNED_PREFIX "keymoot backup "
 #define SIGNED_TEXT_SIZE (sizeof(SIGNED_PREFIX) + 2 * SHA256_DIGEST_LENGTH)
 
@@ -47,14 +52,6 @@ static size_t get_length(const uint8_t *at)
     return le32toh(value);
 }
 
-static uint8_t *put_field(uint8_t *at, ProtobufCBinaryData field)
-{
-    at = put_length(at, field.len);
-    if (field.len > 0)
-        memcpy(at, field.data, field.len);
-    return at + field.len;
-}
-
 static bool take_field(ProtobufCBinaryData *rest, ProtobufCBinaryData *ret)
 {
     if (rest->len < LENGTH_LEN || get_length(rest->data) > rest->len - LENGTH_LEN)
@@ -66,64 +63,99 @@ static bool take_field(ProtobufCBinaryData *rest, ProtobufCBinaryData *ret)
     return true;
 }
 
-/* `data` has `len` bytes: the associated data, the text and the tag. */
-static bool run_cipher(uint8_t *data, size_t associated_len, size_t len,
-                       const uint8_t key[KM_SHARE_LEN], bool encrypts)
+static bool read_at(const struct km_backup *backup, size_t offset, uint8_t *ret, size_t len)
 {
-    static const uint8_t nonce[12];
-    uint8_t *tag = data + len - TAG_LEN;
-    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    return fseeko(backup->file, (off_t)offset, SEEK_SET) == 0 &&
+           fread(ret, 1, len, backup->file) == len;
+}
+
+/* --- the cipher --- */
+
+static const uint8_t nonce[12];
+
+EVP_CIPHER_CTX *km_backup_cipher_new(const uint8_t *key, bool encrypts)
+{
+    EVP_CIPHER_CTX *cipher = EVP_CIPHER_CTX_new();
+
+    if (cipher && EVP_CipherInit_ex(cipher, EVP_aes_256_gcm(), NULL, key, nonce, encrypts) == 1)
+        return cipher;
+
+    EVP_CIPHER_CTX_free(cipher);
+    return NULL;
+}
+
+bool km_backup_cipher_rewind(EVP_CIPHER_CTX *cipher)
+{
+    return EVP_CipherInit_ex(cipher, NULL, NULL, NULL, nonce, -1 /* same direction */) == 1;
+}
+
+static bool add_associated(EVP_CIPHER_CTX *cipher, ProtobufCBinaryData data)
+{
+    return cipher && EVP_CipherUpdate(cipher, NULL, &(int){0}, data.data, (int)data.len) == 1;
+}
+
+bool km_backup_cipher_run(EVP_CIPHER_CTX *cipher, uint8_t *data, size_t len)
+{
     int n = 0;
 
-    bool is_ok = ctx &&
-                 EVP_CipherInit_ex(ctx, EVP_aes_256_gcm(), NULL, key, nonce, encrypts) == 1 &&
-                 EVP_CipherUpdate(ctx, NULL, &n, data, (int)associated_len) == 1;
+    for (size_t at = 0; at < len; at += BLOCK_LEN)
+        if (EVP_CipherUpdate(cipher, data + at, &n, data + at, (int)MIN(len - at, BLOCK_LEN)) != 1)
+            return false;
+    return true;
+}
 
-    for (uint8_t *at = data + associated_len; is_ok && at < tag; at += n)
-        is_ok = EVP_CipherUpdate(ctx, at, &n, at,
-                                 tag - at < CIPHER_STEP ? (int)(tag - at) : CIPHER_STEP) == 1;
+bool km_backup_cipher_finish(EVP_CIPHER_CTX *cipher, uint8_t tag[TAG_LEN])
+{
+    int n = 0;
 
-    if (is_ok && !encrypts)
-        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, tag) == 1;
-    is_ok = is_ok && EVP_CipherFinal_ex(ctx, tag, &n) == 1;
-    if (is_ok && encrypts)
-        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, tag) == 1;
+    if (EVP_CIPHER_CTX_is_encrypting(cipher))
+        return EVP_CipherFinal_ex(cipher, tag, &n) == 1 &&
+               EVP_CIPHER_CTX_ctrl(cipher, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, tag) == 1;
 
-    EVP_CIPHER_CTX_free(ctx);
-    return is_ok;
+    return EVP_CIPHER_CTX_ctrl(cipher, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, tag) == 1 &&
+           EVP_CipherFinal_ex(cipher, tag, &n) == 1;
 }
 
 /* --- the signature --- */
 
-/* Sets the fingerprint and returns the text that is signed. Its prefix sets it apart from a TLS
+/* Returns the text that is signed: the fingerprint, after a prefix that sets it apart from a TLS
  * handshake. */
-static bool compute_signed_text(struct km_backup *backup, char ret[SIGNED_TEXT_SIZE])
+static bool finish_signed_text(EVP_MD_CTX *hash, char ret[SIGNED_TEXT_SIZE])
 {
     uint8_t digest[SHA256_DIGEST_LENGTH];
 
-    if (!SHA256(backup->data, backup->signature_offset, digest))
+    if (!EVP_DigestFinal(hash, digest, NULL))
         return false;
 
-    km_hex_encode(digest, sizeof(digest), backup->fingerprint, sizeof(backup->fingerprint));
-    snprintf(ret, SIGNED_TEXT_SIZE, SIGNED_PREFIX "%s", backup->fingerprint);
+    km_hex_encode(digest, sizeof(digest), stpcpy(ret, SIGNED_PREFIX), KM_HEX_SIZE(sizeof(digest)));
     return true;
 }
 
-static bool append_signature(struct km_backup *backup, EVP_PKEY *signer)
+/* Reads the payload and its tag, and returns the signed text. The payload passes through `cipher`
+ * into backup->payload; either may be NULL. */
+static bool scan(struct km_backup *backup, EVP_CIPHER_CTX *cipher, uint8_t ret_tag[TAG_LEN],
+                 char ret_text[SIGNED_TEXT_SIZE])
 {
-    uint8_t *signature = backup->data + backup->signature_offset;
-    size_t len = backup->len - backup->signature_offset - LENGTH_LEN;
-    char text[SIGNED_TEXT_SIZE];
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    uint8_t block[BLOCK_LEN];
+    EVP_MD_CTX *hash = EVP_MD_CTX_new();
 
-    bool is_ok = ctx && compute_signed_text(backup, text) &&
-                 EVP_DigestSignInit(ctx, NULL, NULL, NULL, signer) == 1 &&
-                 EVP_DigestSign(ctx, signature, &len, (const uint8_t *)text, strlen(text)) == 1;
+    bool is_ok = hash && EVP_DigestInit(hash, EVP_sha256()) &&
+                 EVP_DigestUpdate(hash, backup->head.data, backup->head.len);
 
-    if (is_ok)
-        backup->len = (size_t)(put_length(signature + len, len) - backup->data);
+    for (size_t at = 0; is_ok && at < backup->payload_len; at += BLOCK_LEN) {
+        uint8_t *data = backup->payload ? backup->payload + at : block;
+        size_t len = MIN(backup->payload_len - at, BLOCK_LEN);
 
-    EVP_MD_CTX_free(ctx);
+        is_ok = read_at(backup, backup->head.len + at, data, len) &&
+                EVP_DigestUpdate(hash, data, len) &&
+                (!cipher || km_backup_cipher_run(cipher, data, len));
+    }
+
+    is_ok = is_ok && read_at(backup, backup->head.len + backup->payload_len, ret_tag, TAG_LEN) &&
+            EVP_DigestUpdate(hash, ret_tag, TAG_LEN) && finish_signed_text(hash, ret_text);
+
+    km_wipe(block, sizeof(block));
+    EVP_MD_CTX_free(hash);
     return is_ok;
 }
 
@@ -134,19 +166,23 @@ static X509 *decode_certificate(ProtobufCBinaryData der)
     return der.len > 0 ? d2i_X509(NULL, &at, (long)der.len) : NULL;
 }
 
-static bool has_valid_signature(struct km_backup *backup)
+/* Also sets the fingerprint. `len` is the signature's length. */
+static bool has_valid_signature(struct km_backup *backup, size_t len)
 {
-    const uint8_t *signature = backup->data + backup->signature_offset;
-    size_t len = backup->len - backup->signature_offset - LENGTH_LEN;
-    char text[SIGNED_TEXT_SIZE];
+    uint8_t signature[BLOCK_LEN];
+    uint8_t tag[TAG_LEN];
+    char text[SIGNED_TEXT_SIZE] = "";
     X509 *certificate = decode_certificate(backup->header->certificates[0]);
     EVP_PKEY *key = certificate ? X509_get0_pubkey(certificate) : NULL;
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
-    bool is_valid = key && ctx && compute_signed_text(backup, text) &&
-                    EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, key) == 1 &&
-                    EVP_DigestVerify(ctx, signature, len, (const uint8_t *)text, strlen(text)) == 1;
+    bool is_valid =
+        key && ctx && len <= sizeof(signature) && scan(backup, NULL, tag, text) &&
+        read_at(backup, backup->head.len + backup->payload_len + TAG_LEN, signature, len) &&
+        EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, key) == 1 &&
+        EVP_DigestVerify(ctx, signature, len, (const uint8_t *)text, strlen(text)) == 1;
 
+    strcpy(backup->fingerprint, text + strlen(SIGNED_PREFIX));
     EVP_MD_CTX_free(ctx);
     X509_free(certificate);
     return is_valid;
@@ -209,51 +245,124 @@ enum km_err km_backup_check_signer(const struct km_backup *backup, const char *c
     return KM_OK;
 }
 
-/* --- the file --- */
+/* --- writing --- */
 
-enum km_err km_backup_encode(const Kmw__BackupHeader *header,
-                             const struct km_backup_payload *payload, const struct km_secret *key,
-                             EVP_PKEY *signer, ProtobufCBinaryData *ret)
+struct writer {
+    const struct km_backup_output *output;
+    EVP_CIPHER_CTX *cipher;
+    EVP_MD_CTX *hash;
+    enum km_err err; /* set if the failure has been logged */
+    uint8_t block[BLOCK_LEN];
+};
+
+static bool put_unsigned(struct writer *w, const uint8_t *data, size_t len)
 {
-    size_t header_len = kmw__backup_header__get_packed_size(header);
-    size_t payload_len = 2 * LENGTH_LEN + payload->master_key.len + payload->master_key_file.len +
-                         payload->snapshot.len;
-    struct km_backup backup = {.payload_offset = MAGIC_LEN + LENGTH_LEN + header_len};
-
-    backup.signature_offset = backup.payload_offset + payload_len + TAG_LEN;
-    backup.len = backup.signature_offset + (size_t)EVP_PKEY_get_size(signer) + LENGTH_LEN;
-    backup.data = malloc(backup.len);
-    if (!backup.data)
-        return KM_LOG_FAILURE(KM_ERR_NOMEM, "not enough memory for a backup of %zu bytes",
-                              backup.len);
-
-    memcpy(backup.data, MAGIC, MAGIC_LEN);
-    uint8_t *at = put_length(backup.data + MAGIC_LEN, header_len);
-    at += kmw__backup_header__pack(header, at);
-    at = put_field(at, payload->master_key);
-    at = put_field(at, payload->master_key_file);
-    memcpy(at, payload->snapshot.data, payload->snapshot.len);
-
-    if (!run_cipher(backup.data, backup.payload_offset, backup.signature_offset, key->data,
-                    true /* encrypts */) ||
-        !append_signature(&backup, signer)) {
-        km_backup_fini(&backup);
-        return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encrypt and sign the backup");
-    }
-
-    *ret = km_bytes(backup.data, backup.len);
-    return KM_OK;
+    if (!km_file_write_all(w->output->fd, data, len))
+        w->err = KM_LOG_FAILURE(KM_ERR_IO, "cannot write %s: %s", w->output->path, strerror(errno));
+    return !w->err;
 }
 
-static enum km_err decode(struct km_backup *backup)
+static bool put(struct writer *w, const uint8_t *data, size_t len)
 {
-    ProtobufCBinaryData packed;
+    return EVP_DigestUpdate(w->hash, data, len) && put_unsigned(w, data, len);
+}
 
-    if (backup->len < MAGIC_LEN || memcmp(backup->data, MAGIC, MAGIC_LEN) != 0)
+static bool put_encrypted(struct writer *w, ProtobufCBinaryData text)
+{
+    for (size_t at = 0; at < text.len; at += BLOCK_LEN) {
+        size_t len = MIN(text.len - at, BLOCK_LEN);
+
+        memcpy(w->block, text.data + at, len);
+        if (!km_backup_cipher_run(w->cipher, w->block, len) || !put(w, w->block, len))
+            return false;
+    }
+
+    return true;
+}
+
+static bool put_field(struct writer *w, ProtobufCBinaryData field)
+{
+    uint8_t length[LENGTH_LEN];
+
+    put_length(length, field.len);
+    return put_encrypted(w, km_bytes(length, LENGTH_LEN)) && put_encrypted(w, field);
+}
+
+static bool put_head(struct writer *w, const Kmw__BackupHeader *header)
+{
+    size_t header_len = kmw__backup_header__get_packed_size(header);
+    size_t len = MAGIC_LEN + LENGTH_LEN + header_len;
+    uint8_t *head = malloc(len);
+
+    if (!head)
+        return false;
+
+    memcpy(head, MAGIC, MAGIC_LEN);
+    kmw__backup_header__pack(header, put_length(head + MAGIC_LEN, header_len));
+
+    bool is_ok = add_associated(w->cipher, km_bytes(head, len)) && put(w, head, len);
+    free(head);
+    return is_ok;
+}
+
+static bool put_signature(struct writer *w, EVP_PKEY *signer)
+{
+    size_t len = BLOCK_LEN - LENGTH_LEN;
+    char text[SIGNED_TEXT_SIZE];
+
+    if (!finish_signed_text(w->hash, text) ||
+        EVP_DigestSignInit(w->hash, NULL, NULL, NULL, signer) != 1 ||
+        EVP_DigestSign(w->hash, w->block, &len, (const uint8_t *)text, strlen(text)) != 1)
+        return false;
+
+    put_length(w->block + len, len);
+    return put_unsigned(w, w->block, len + LENGTH_LEN);
+}
+
+enum km_err km_backup_write(const struct km_backup_output *output, const Kmw__BackupHeader *header,
+                            const struct km_backup_payload *payload, const struct km_secret *key,
+                            EVP_PKEY *signer)
+{
+    struct writer w = {.output = output,
+                       .cipher = km_backup_cipher_new(key->data, true /* encrypts */),
+                       .hash = EVP_MD_CTX_new()};
+
+    bool is_ok = w.hash && EVP_DigestInit(w.hash, EVP_sha256()) && put_head(&w, header) &&
+                 put_field(&w, payload->master_key) && put_field(&w, payload->master_key_file);
+
+    for (ProtobufCBinaryData piece = payload->snapshot; is_ok && piece.len > 0;)
+        is_ok = put_encrypted(&w, piece) && (w.err = output->next(output->arg, &piece)) == KM_OK;
+
+    is_ok = is_ok && km_backup_cipher_finish(w.cipher, w.block) && put(&w, w.block, TAG_LEN) &&
+            put_signature(&w, signer);
+
+    km_wipe(w.block, sizeof(w.block));
+    EVP_CIPHER_CTX_free(w.cipher);
+    EVP_MD_CTX_free(w.hash);
+    if (!is_ok && !w.err)
+        return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encrypt and sign the backup");
+    return w.err;
+}
+
+/* --- reading --- */
+
+static enum km_err decode(struct km_backup *backup, size_t file_len)
+{
+    ProtobufCBinaryData *head = &backup->head;
+    ProtobufCBinaryData packed;
+    uint8_t length[LENGTH_LEN];
+
+    if (head->len < MAGIC_LEN || !read_at(backup, 0, head->data, head->len) ||
+        memcmp(head->data, MAGIC, MAGIC_LEN) != 0)
         return KM_ERR_CORRUPT;
 
-    ProtobufCBinaryData rest = km_bytes(backup->data + MAGIC_LEN, backup->len - MAGIC_LEN);
-    if (!take_field(&rest, &packed) || packed.len > HEADER_MAX || rest.len < TAG_LEN + LENGTH_LEN)
+    ProtobufCBinaryData rest = km_bytes(head->data + MAGIC_LEN, head->len - MAGIC_LEN);
+    if (!take_field(&rest, &packed))
+        return KM_ERR_CORRUPT;
+
+    head->len -= rest.len;
+    size_t frame_len = head->len + TAG_LEN + LENGTH_LEN;
+    if (file_len < frame_len || !read_at(backup, file_len - LENGTH_LEN, length, LENGTH_LEN))
         return KM_ERR_CORRUPT;
 
     Kmw__BackupHeader *header = kmw__backup_header__unpack(NULL, packed.len, packed.data);
@@ -266,32 +375,39 @@ static enum km_err decode(struct km_backup *backup)
         header->n_shares > KM_SHARES_MAX)
         return KM_ERR_CORRUPT;
 
-    size_t signature_len = get_length(backup->data + backup->len - LENGTH_LEN);
-    if (signature_len > rest.len - TAG_LEN - LENGTH_LEN || header->n_certificates == 0)
+    size_t signature_len = get_length(length);
+    if (signature_len > file_len - frame_len || header->n_certificates == 0)
         return KM_ERR_CORRUPT;
 
-    backup->payload_offset = backup->len - rest.len;
-    backup->signature_offset = backup->len - LENGTH_LEN - signature_len;
-    return has_valid_signature(backup) ? KM_OK : KM_ERR_CORRUPT;
+    backup->payload_len = file_len - frame_len - signature_len;
+    return has_valid_signature(backup, signature_len) ? KM_OK : KM_ERR_CORRUPT;
 }
 
 enum km_err km_backup_read(const char *path, struct km_backup *ret)
 {
     struct km_backup backup = {.path = path};
-    struct km_error error = {0};
+    struct stat st;
 
-    enum km_err err = km_file_read(path, SIZE_MAX / 2, &backup.data, &backup.len, &error);
+    int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
+    if (fd < 0)
+        return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
+    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || !(backup.file = fdopen(fd, "r"))) {
+        close(fd);
+        return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: not a regular file", path);
+    }
 
-    if (err)
-        return KM_LOG_FAILURE(err, "%s", error.reason);
+    backup.head.len = MIN((size_t)st.st_size, MAGIC_LEN + LENGTH_LEN + HEADER_MAX);
+    backup.head.data = malloc(backup.head.len + 1);
 
-    err = decode(&backup);
+    enum km_err err = backup.head.data ? decode(&backup, (size_t)st.st_size) : KM_ERR_NOMEM;
     if (!err) {
         *ret = backup;
         return KM_OK;
     }
 
-    if (err == KM_ERR_VERSION)
+    if (err == KM_ERR_NOMEM || ferror(backup.file))
+        err = KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
+    else if (err == KM_ERR_VERSION)
         km_log(KM_LOG_ERROR,
                "%s has backup format %u, but this release reads format %d; use the release that "
                "wrote it",
@@ -304,40 +420,60 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
     return err;
 }
 
-enum km_err km_backup_encrypt_snapshot(ProtobufCBinaryData *snapshot, const struct km_secret *key)
-{
-    uint8_t *data = realloc(snapshot->data, snapshot->len + TAG_LEN);
-    if (!data)
-        return KM_ERR_NOMEM;
-
-    *snapshot = km_bytes(data, snapshot->len + TAG_LEN);
-    return run_cipher(data, 0, snapshot->len, key->data, true /* encrypts */) ? KM_OK
-                                                                              : KM_ERR_CRYPTO;
-}
-
 unsigned km_backup_key_len(const struct km_backup *backup)
 {
     return backup->header->shares[0]->inner.len > 0 ? KM_SHARE_LEN_MAX : KM_SHARE_LEN;
 }
 
+static enum km_err decrypt_payload(struct km_backup *backup, const uint8_t *key)
+{
+    EVP_CIPHER_CTX *cipher = km_backup_cipher_new(key, false /* encrypts */);
+    uint8_t tag[TAG_LEN];
+    char text[SIGNED_TEXT_SIZE];
+    enum km_err err = KM_OK;
+
+    /* The signature was checked in an earlier pass, so these must be the same bytes. */
+    if (!add_associated(cipher, backup->head) || !scan(backup, cipher, tag, text) ||
+        strcmp(text + strlen(SIGNED_PREFIX), backup->fingerprint) != 0)
+        err =
+            KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                           "%s has changed or become unreadable since it was opened", backup->path);
+    else if (!km_backup_cipher_finish(cipher, tag))
+        err = KM_LOG_FAILURE(KM_ERR_CRYPTO,
+                             "the shares do not open %s; each backup has its own shares",
+                             backup->path);
+
+    EVP_CIPHER_CTX_free(cipher);
+    return err;
+}
+
+static bool decrypt_snapshot(uint8_t *data, size_t len, const uint8_t *key)
+{
+    EVP_CIPHER_CTX *cipher = km_backup_cipher_new(key, false /* encrypts */);
+    bool is_ok = cipher && km_backup_cipher_run(cipher, data, len) &&
+                 km_backup_cipher_finish(cipher, data + len);
+
+    EVP_CIPHER_CTX_free(cipher);
+    return is_ok;
+}
+
 enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *key,
                               struct km_backup_payload *ret)
 {
-    ProtobufCBinaryData rest =
-        km_bytes(backup->data + backup->payload_offset,
-                 backup->signature_offset - TAG_LEN - backup->payload_offset);
+    if (ret && !(backup->payload = malloc(backup->payload_len + 1)))
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "not enough memory to decrypt %s", backup->path);
 
-    if (!run_cipher(backup->data, backup->payload_offset, backup->signature_offset, key->data,
-                    false /* encrypts */))
-        return KM_LOG_FAILURE(KM_ERR_CRYPTO,
-                              "the shares do not open %s; each backup has its own shares",
-                              backup->path);
+    enum km_err err = decrypt_payload(backup, key->data);
+    if (err || !ret)
+        return err;
+
+    ProtobufCBinaryData rest = km_bytes(backup->payload, backup->payload_len);
     if (!take_field(&rest, &ret->master_key) || !take_field(&rest, &ret->master_key_file))
         return KM_LOG_FAILURE(KM_ERR_CORRUPT, "the content of %s is malformed", backup->path);
 
     if (key->len == KM_SHARE_LEN_MAX) {
         if (rest.len < TAG_LEN ||
-            !run_cipher(rest.data, 0, rest.len, key->data + KM_SHARE_LEN, false /* encrypts */))
+            !decrypt_snapshot(rest.data, rest.len - TAG_LEN, key->data + KM_SHARE_LEN))
             return KM_LOG_FAILURE(
                 KM_ERR_CORRUPT, "the snapshot in %s is damaged; use another backup", backup->path);
         rest.len -= TAG_LEN;
@@ -350,8 +486,11 @@ enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *
 void km_backup_fini(struct km_backup *backup)
 {
     kmw__backup_header__free_unpacked(backup->header, NULL);
-    if (backup->data)
-        km_wipe(backup->data, backup->len);
-    free(backup->data);
+    if (backup->file)
+        fclose(backup->file);
+    if (backup->payload)
+        km_wipe(backup->payload, backup->payload_len);
+    free(backup->payload);
+    free(backup->head.data);
     *backup = (struct km_backup){0};
 }

@@ -68,6 +68,9 @@ struct km_charge {
  * restricting a key. */
 struct km_charge km_record_charge(const struct km_record *record);
 
+/* Returns the token instance that the record's metadata names. */
+uint64_t km_record_token_instance(const struct km_record *record);
+
 /* --- store_record.c --- */
 
 /* Validates `object` and creates a record from it. `*ret_instance` is the token instance that
@@ -81,6 +84,12 @@ void km_record_set_created(struct km_record *record, uint64_t index);
 
 /* A copy of the record that counts against the quota of `identity`. The caller frees it. */
 struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBinaryData identity);
+
+/* A copy of the record without `bytes`, which points into `old`. The caller frees it. */
+struct km_record *km_record_borrow(const struct km_record *old);
+
+/* Returns the record whose `bytes` are this part of a snapshot. */
+const struct km_record *km_record_of_part(const struct km_snapshot_part *part);
 
 /* Marks a record that is no longer indexed as removed. Passes the store's reference to the queue
  * of km_store_take_removed, or releases it. */

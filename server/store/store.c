@@ -160,20 +160,6 @@ enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret
     return err ? err : join(parts, n, ret, ret_len);
 }
 
-enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
-                                   uint64_t *ret_index)
-{
-    struct km_snapshot_part *parts;
-    size_t n;
-
-    pthread_rwlock_rdlock(&store->lock);
-    *ret_index = store->state->index;
-
-    enum km_err err = km_snapshot_encode(store->state, &parts, &n);
-    pthread_rwlock_unlock(&store->lock);
-    return err ? err : join(parts, n, ret, ret_len);
-}
-
 void km_store_end_history(struct km_store *store, bool is_recovery)
 {
     pthread_rwlock_wrlock(&store->lock);
@@ -194,10 +180,11 @@ static void release_record(void *arg, struct km_tree_node *node)
     km_record_release(arg, KM_TREE_OF(node, struct km_record, by_id));
 }
 
-enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t len)
+static enum km_err restore_parts(struct km_store *store, const struct km_snapshot_part *parts,
+                                 size_t n)
 {
     struct km_state *state;
-    enum km_err err = km_snapshot_decode(data, len, &state);
+    enum km_err err = km_snapshot_decode(parts, n, &state);
 
     if (err)
         return err;
@@ -219,6 +206,33 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
     notify_removed(store);
     pthread_rwlock_unlock(&store->lock);
     km_state_free(old);
+    return KM_OK;
+}
+
+enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t len)
+{
+    return restore_parts(store, &(struct km_snapshot_part){(void *)data, len}, 1);
+}
+
+enum km_err km_store_snapshot_view(struct km_store *store, struct km_store *view,
+                                   struct km_snapshot_part **ret, size_t *ret_n)
+{
+    struct km_snapshot_part *parts = NULL;
+    size_t n = 0;
+
+    pthread_rwlock_rdlock(&store->lock);
+    enum km_err err = km_snapshot_encode(store->state, &parts, &n);
+    pthread_rwlock_unlock(&store->lock);
+
+    if (!err)
+        err = restore_parts(view, parts, n);
+    if (err) {
+        km_snapshot_parts_free(parts, n);
+        return err;
+    }
+
+    *ret = parts;
+    *ret_n = n;
     return KM_OK;
 }
 

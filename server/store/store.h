@@ -202,9 +202,12 @@ size_t km_store_object_count(const struct km_store *store);
 /* Returns the size of all objects, as counted for quotas. Event loop thread. */
 uint64_t km_store_object_bytes(const struct km_store *store);
 
-/* Like km_store_snapshot, but for any thread. `*ret_index` is the snapshot's log index. */
-enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
-                                   uint64_t *ret_index) KM_CHECKED;
+/* Like km_store_snapshot_parts, but for any thread. Also checks the snapshot's digest, and loads it
+ * into the new store `view` for queries. That store borrows the objects' bytes, so free it before
+ * the parts, and take no snapshot of it. The last part may be enlarged with realloc. Errors: as
+ * km_store_restore. */
+enum km_err km_store_snapshot_view(struct km_store *store, struct km_store *view,
+                                   struct km_snapshot_part **ret, size_t *ret_n) KM_CHECKED;
 
 #define KM_INDEX_JUMP (UINT64_C(1) << 32)
 

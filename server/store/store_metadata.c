@@ -20,6 +20,7 @@
 
 /* Field numbers from object.proto */
 enum {
+    METADATA_TOKEN_INSTANCE = 3,
     METADATA_ATTRS = 8,
     METADATA_OWNER = 9,
     METADATA_SECRET_ID = 16,
@@ -154,6 +155,20 @@ struct km_charge km_record_charge(const struct km_record *record)
     }
 
     return charge;
+}
+
+uint64_t km_record_token_instance(const struct km_record *record)
+{
+    const struct km_object *object = &record->object;
+    struct km_packed metadata = {object->metadata, object->metadata + object->metadata_len};
+    struct km_packed bytes;
+    uint64_t number;
+    uint64_t value;
+
+    while (read_field(&metadata, &number, &bytes, &value))
+        if (number == METADATA_TOKEN_INSTANCE)
+            return value;
+    return 0;
 }
 
 /* --- checks --- */

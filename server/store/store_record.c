@@ -125,6 +125,27 @@ struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBin
     return record;
 }
 
+struct km_record *km_record_borrow(const struct km_record *old)
+{
+    struct km_record *record = km_xcalloc(sizeof(*record));
+
+    /* Copy only the immutable fields, because the event loop may be changing the others. */
+    record->object = old->object;
+    record->has_cka_id = old->has_cka_id;
+    record->has_label = old->has_label;
+    record->cka_id_hash = old->cka_id_hash;
+    record->label_hash = old->label_hash;
+    record->created_index = old->created_index;
+    record->charged_to = old->charged_to;
+    atomic_init(&record->refs, 1);
+    return record;
+}
+
+const struct km_record *km_record_of_part(const struct km_snapshot_part *part)
+{
+    return (struct km_record *)((char *)part->base - offsetof(struct km_record, bytes));
+}
+
 enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
                           struct km_error *error)
 {

@@ -20,6 +20,7 @@ struct reader {
     size_t n_objects;
     size_t objects_max;
     uint64_t session;
+    uint64_t last_field;
     uint8_t digest[KM_DIGEST_LEN];
     bool has_digest;
 };
@@ -184,11 +185,9 @@ static enum km_err restore_record(struct reader *r, uint64_t field, const uint8_
 }
 
 /* Fields must be in ascending order, starting with the version. Only repeated fields may occur
- * more than once, and the digest is required. */
+ * more than once. */
 static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_t *end)
 {
-    uint64_t last = 0;
-
     while (at < end) {
         uint64_t tag;
         uint64_t value;
@@ -201,11 +200,11 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
             return KM_ERR_VERSION;
 
         bool is_list = field >= KM_SNAPSHOT_ENTRIES && field <= KM_SNAPSHOT_CLIENTS;
-        if ((last == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < last ||
-            (field == last && !is_list))
+        if ((r->last_field == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < r->last_field ||
+            (field == r->last_field && !is_list))
             return KM_ERR_CORRUPT;
 
-        last = field;
+        r->last_field = field;
         if ((tag & 7) == KM_WIRE_VARINT) {
             err = restore_scalar(r, field, value);
         } else {
@@ -220,17 +219,37 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
             return err;
     }
 
-    return r->has_digest ? KM_OK : KM_ERR_CORRUPT;
+    return KM_OK;
 }
 
-enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state **ret)
+static enum km_err read_parts(struct reader *r, const struct km_snapshot_part *parts, size_t n)
+{
+    const uint8_t *first = parts[0].base;
+    const uint8_t *last = parts[n - 1].base;
+
+    enum km_err err = read_fields(r, first + sizeof(km_snapshot_magic), first + parts[0].len);
+    for (size_t i = 1; i + 1 < n && !err; i++) {
+        struct km_record *record = km_record_borrow(km_record_of_part(&parts[i]));
+
+        err = take_record(r, record, km_record_token_instance(record));
+    }
+
+    if (!err && n > 1)
+        err = read_fields(r, last, last + parts[n - 1].len);
+    if (!err && !r->has_digest)
+        return KM_ERR_CORRUPT;
+    return err;
+}
+
+enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
+                               struct km_state **ret)
 {
     struct reader r = {.state = NULL};
     uint8_t digest[KM_DIGEST_LEN];
     enum km_err err = KM_ERR_CORRUPT;
 
-    if (len < sizeof(km_snapshot_magic) ||
-        memcmp(data, km_snapshot_magic, sizeof(km_snapshot_magic)) != 0)
+    if (parts[0].len < sizeof(km_snapshot_magic) ||
+        memcmp(parts[0].base, km_snapshot_magic, sizeof(km_snapshot_magic)) != 0)
         return KM_ERR_CORRUPT;
 
     r.state = km_state_new();
@@ -239,7 +258,7 @@ enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state 
 
     r.state->next_slot = 0; /* the protobuf default, if the field is absent */
     r.state->feature_level = 0;
-    err = read_fields(&r, data + sizeof(km_snapshot_magic), data + len);
+    err = read_parts(&r, parts, n);
 
     /* Add the objects last, because counting them needs the record of the last backup. After an
      * error, they are freed with the state. */

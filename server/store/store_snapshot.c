@@ -166,11 +166,8 @@ static void put_table_entry(void *arg, const Kml__TableEntry *entry)
 
 void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n)
 {
-    for (size_t i = 1; i + 1 < n; i++) {
-        struct km_record *record =
-            (struct km_record *)((char *)parts[i].base - offsetof(struct km_record, bytes));
-        km_object_unref(&record->object);
-    }
+    for (size_t i = 1; i + 1 < n; i++)
+        km_object_unref(&km_record_of_part(&parts[i])->object);
 
     if (n > 0) {
         free(parts[0].base);

@@ -215,8 +215,10 @@ void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);
 enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret,
                                size_t *ret_n) KM_CHECKED;
 
-/* Builds a new state, which the caller frees, from a snapshot. Errors: as km_store_restore. */
-enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state **ret) KM_CHECKED;
+/* Builds a new state, which the caller frees, from a whole snapshot in one part, or from the parts
+ * of km_snapshot_encode, whose objects it borrows. Errors: as km_store_restore. */
+enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
+                               struct km_state **ret) KM_CHECKED;
 
 /* --- store.c --- */
 

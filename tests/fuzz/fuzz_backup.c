@@ -34,6 +34,13 @@ static EVP_PKEY *new_signer(ProtobufCBinaryData *ret_certificate)
     return signer;
 }
 
+static enum km_err end_snapshot(void *arg, ProtobufCBinaryData *piece)
+{
+    (void)arg;
+    piece->len = 0;
+    return KM_OK;
+}
+
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     uint8_t snapshot[] = "snapshot";
@@ -59,7 +66,15 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     header.n_certificates = 1;
 
     EVP_PKEY *signer = new_signer(&certificate);
-    assert(km_backup_encode(&header, &payload, &key, signer, &genuine) == KM_OK);
+    const struct km_backup_output output = {
+        .fd = memfd_create("backup", MFD_CLOEXEC), .path = "backup", .next = end_snapshot};
+
+    assert(km_backup_write(&output, &header, &payload, &key, signer) == KM_OK);
+    genuine.len = (size_t)lseek(output.fd, 0, SEEK_CUR);
+    genuine.data = malloc(genuine.len);
+    assert(pread(output.fd, genuine.data, genuine.len, 0) == (ssize_t)genuine.len);
+    close(output.fd);
+
     EVP_PKEY_free(signer);
     OPENSSL_free(certificate.data);
     add(genuine.data, genuine.len);

@@ -286,7 +286,8 @@ void server_start(const Kmf__Script *script)
 
 void server_save(void)
 {
-    assert(km_store_snapshot_copy(server.store, &saved.data, &saved.len, &saved.index) == KM_OK);
+    assert(km_store_snapshot(server.store, &saved.data, &saved.len) == KM_OK);
+    saved.index = km_store_index(server.store);
 }
 
 void server_stop(void)

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Sends a snapshot to `keymoot backup create` in pieces. The first request takes a copy of the
- * state, which the server keeps for that operator until the last piece is fetched. Keys in it are
- * sealed as in the log; the command encrypts the whole.
+ * state, which the server keeps for that operator until the last piece is fetched. The copy shares
+ * the objects' memory with the store. Keys in it are sealed as in the log; the command encrypts the
+ * whole.
  *
  * If the policy pins the request's custodians, the server also encrypts the copy for them. The
  * operator then cannot read it, so it needs no approval. Runs on a thread that may block.
@@ -15,9 +16,11 @@
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 
+#include <malloc.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define PIECE_LEN (1024 * 1024)
 #define COPIES_MAX 4
@@ -122,9 +125,8 @@ static enum km_err seal_share(struct km_call *call, unsigned i, const struct km_
     return err;
 }
 
-/* Encrypts `snapshot` under a new key, and puts that key's shares into `out`. */
-static enum km_err encrypt_for_custodians(struct km_call *call, ProtobufCBinaryData *snapshot,
-                                          Kmw__BackupReply *out)
+/* Returns a cipher with a new key, and puts that key's shares into `out`. */
+static enum km_err new_cipher(struct km_call *call, Kmw__BackupReply *out, EVP_CIPHER_CTX **ret)
 {
     unsigned n = (unsigned)call->in->backup->n_custodians;
     struct km_secret key = KM_SECRET_EMPTY;
@@ -138,8 +140,8 @@ static enum km_err encrypt_for_custodians(struct km_call *call, ProtobufCBinaryD
     enum km_err err = km_shares_generate(n, call->in->backup->quorum, &key, &shares);
     for (unsigned i = 0; i < n && !err; i++)
         err = seal_share(call, i, &shares, &out->inner_shares[i]);
-    if (!err)
-        err = km_backup_encrypt_snapshot(snapshot, &key);
+    if (!err && !(*ret = km_backup_cipher_new(key.data, true /* encrypts */)))
+        err = KM_ERR_CRYPTO;
 
     km_secret_free(&shares);
     km_secret_free(&key);
@@ -152,14 +154,22 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct copy {
     char identity[KM_IDENTITY_MAX];
     int64_t used_ms; /* 0: free */
-    uint8_t *data;
-    size_t len;
     uint64_t index;
+    struct km_snapshot_part *parts;
+    size_t n_parts;
+    size_t len;             /* of all parts */
+    EVP_CIPHER_CTX *cipher; /* NULL unless the copy is encrypted */
+
+    /* The next byte to be read. */
+    size_t offset;
+    size_t part;
+    size_t part_offset;
 } copies[COPIES_MAX];
 
 static void discard(struct copy *copy)
 {
-    free(copy->data);
+    km_snapshot_parts_free(copy->parts, copy->n_parts);
+    EVP_CIPHER_CTX_free(copy->cipher);
     memset(copy, 0, sizeof(*copy));
 }
 
@@ -178,44 +188,48 @@ static struct copy *find_copy(const char *identity)
     return oldest;
 }
 
-/* Adds the objects' tags to `snapshot`, and summarizes it unless `ret_summary` is NULL. */
-static enum km_err complete_snapshot(struct km_call *call, ProtobufCBinaryData *snapshot,
-                                     ProtobufCBinaryData *ret_summary)
+/* Takes a snapshot that ends with the objects' tags, and summarizes it. */
+static enum km_err take_snapshot(struct km_call *call, struct copy *copy,
+                                 ProtobufCBinaryData *ret_summary)
 {
     uint8_t key[KM_BACKUP_TAG_KEY_LEN];
-    struct km_store *store = NULL;
+    enum km_err err = KM_ERR_NOMEM;
 
     if (km_backup_tag_key(call->service->backend, key) != KM_BE_OK)
         return KM_ERR_CLOSED;
 
-    enum km_err err = km_contents_load(*snapshot, &store);
-    if (!err && ret_summary)
-        err = km_contents_summarize(store, ret_summary);
-    if (!err && ret_summary && !km_call_own(call, ret_summary->data, ret_summary->len))
-        err = KM_ERR_NOMEM;
+    struct km_store *view = km_store_new();
+    if (view)
+        err = km_store_snapshot_view(call->service->store, view, &copy->parts, &copy->n_parts);
     if (!err)
-        err = km_backup_add_tags(snapshot, store, key);
+        err = km_contents_summarize(view, ret_summary);
+    if (!err && !km_call_own(call, ret_summary->data, ret_summary->len))
+        err = KM_ERR_NOMEM;
 
-    km_store_free(store);
+    if (!err) {
+        struct km_snapshot_part *last = &copy->parts[copy->n_parts - 1];
+        ProtobufCBinaryData end = {last->len, last->base};
+
+        copy->index = km_store_index(view);
+        err = km_backup_add_tags(&end, view, key);
+        *last = (struct km_snapshot_part){end.data, end.len};
+    }
+
+    km_store_free(view);
+    malloc_trim(0); /* or this thread's heap would keep the view's memory */
     km_wipe(key, sizeof(key));
     return err;
 }
 
 static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__BackupReply *out)
 {
-    ProtobufCBinaryData snapshot = {0};
-
     /* A copy that needed no approval must be encrypted. Go by the effect that was authorized,
      * because the policy may have changed since. */
     bool is_encrypted = call->effects->items[0].is_routine;
 
-    enum km_err err =
-        km_store_snapshot_copy(call->service->store, &snapshot.data, &snapshot.len, &copy->index);
-    if (!err)
-        err = complete_snapshot(call, &snapshot, is_encrypted ? &out->summary : NULL);
-
+    enum km_err err = take_snapshot(call, copy, &out->summary);
     if (!err && is_encrypted) {
-        err = encrypt_for_custodians(call, &snapshot, out);
+        err = new_cipher(call, out, &copy->cipher);
 
         /* Two encrypted copies of one state differ. Name this one at random, so that a client
          * cannot continue with the pieces of another. The summary has the log index. */
@@ -224,14 +238,49 @@ static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__Back
     }
 
     if (err) {
-        free(snapshot.data);
+        discard(copy);
         return km_call_err(call, err, "copying the state");
     }
 
-    copy->data = snapshot.data;
-    copy->len = snapshot.len;
+    for (size_t i = 0; i < copy->n_parts; i++)
+        copy->len += copy->parts[i].len;
     strcpy(copy->identity, call->identity->uri);
     return KM_FLOW_CONTINUE;
+}
+
+static bool read_next(struct copy *copy, uint8_t *ret, size_t len)
+{
+    for (size_t done = 0; done < len;) {
+        const struct km_snapshot_part *part = &copy->parts[copy->part];
+        size_t n = MIN(len - done, part->len - copy->part_offset);
+
+        memcpy(ret + done, (const uint8_t *)part->base + copy->part_offset, n);
+        done += n;
+        copy->part_offset += n;
+        if (copy->part_offset == part->len) {
+            copy->part++;
+            copy->part_offset = 0;
+        }
+    }
+
+    copy->offset += len;
+    return !copy->cipher || km_backup_cipher_run(copy->cipher, ret, len);
+}
+
+/* The cipher cannot seek, so a repeated request reads from the start again. The parts are
+ * immutable, so the nonce is never used for another plaintext. */
+static bool seek(struct copy *copy, size_t offset, uint8_t scratch[PIECE_LEN])
+{
+    bool is_ok = true;
+
+    if (offset < copy->offset) {
+        copy->offset = copy->part = copy->part_offset = 0;
+        is_ok = !copy->cipher || km_backup_cipher_rewind(copy->cipher);
+    }
+
+    while (is_ok && copy->offset < offset)
+        is_ok = read_next(copy, scratch, MIN(offset - copy->offset, PIECE_LEN));
+    return is_ok;
 }
 
 static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
@@ -256,15 +305,22 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
                           "the backup offset is beyond the end of the snapshot");
     }
 
-    size_t left = copy->len - in->offset;
     out->index = copy->index;
-    out->len = copy->len;
-    out->data.len = left < PIECE_LEN ? left : PIECE_LEN;
-    memcpy(out->data.data, copy->data + in->offset, out->data.len);
+    out->len = copy->len + (copy->cipher ? KM_BACKUP_GCM_TAG_LEN : 0);
+    out->data.len = MIN(copy->len - in->offset, PIECE_LEN);
 
-    if (out->data.len == left)
-        discard(copy);
-    return KM_FLOW_CONTINUE;
+    bool is_ok =
+        seek(copy, in->offset, out->data.data) && read_next(copy, out->data.data, out->data.len);
+    if (is_ok && copy->offset < copy->len)
+        return KM_FLOW_CONTINUE;
+
+    if (is_ok && copy->cipher) {
+        is_ok = km_backup_cipher_finish(copy->cipher, out->data.data + out->data.len);
+        out->data.len += KM_BACKUP_GCM_TAG_LEN;
+    }
+
+    discard(copy);
+    return is_ok ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_CRYPTO, "encrypting the state");
 }
 
 static enum km_flow parse_backup(struct km_call *call)
@@ -302,7 +358,7 @@ static void describe_backup(struct km_subject *subject)
 static enum km_flow execute_backup(struct km_call *call)
 {
     Kmw__BackupReply *out = km_call_alloc(call, 1, sizeof(*out));
-    uint8_t *piece = km_call_alloc(call, PIECE_LEN, 1);
+    uint8_t *piece = km_call_alloc(call, PIECE_LEN + KM_BACKUP_GCM_TAG_LEN, 1);
 
     KM_CHECK_MEMORY(call, out && piece);
 
