@@ -200,6 +200,8 @@ keymoot_SOURCES = \
 	cli/keys/key_restore.c \
 	cli/keys/key_rotate.c \
 	cli/keys/key_show.c \
+	cli/keys/key_sorter.c \
+	cli/keys/key_sorter.h \
 	cli/keys/key_state.c \
 	cli/keys/key_transfer.c \
 	cli/keys/key_transfer.h \

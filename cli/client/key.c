@@ -325,7 +325,7 @@ const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_s
     return key_require_version(*ret_versions, *number > 0 ? *number : named->key_version);
 }
 
-static int compare_keys(const void *first, const void *second)
+int key_compare(const void *first, const void *second)
 {
     const Kmw__KeyInfo *a = *(Kmw__KeyInfo *const *)first;
     const Kmw__KeyInfo *b = *(Kmw__KeyInfo *const *)second;
@@ -343,7 +343,7 @@ static int compare_keys(const void *first, const void *second)
 void key_list_sort(struct key_list *list)
 {
     if (list->n > 0)
-        qsort(list->keys, list->n, sizeof(*list->keys), compare_keys);
+        qsort(list->keys, list->n, sizeof(*list->keys), key_compare);
 }
 
 /* --- printing --- */

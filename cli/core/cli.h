@@ -192,6 +192,9 @@ void cli_table_set_optional(struct cli_table *table, const char *headings);
  * and cuts long labels. If that is not enough, it prints each row as a list of its cells. */
 void cli_table_print(const struct cli_table *table);
 
+/* Prints the table as one part of a longer one. Each part has its own column widths. */
+void cli_table_print_part(const struct cli_table *table, bool is_first);
+
 /* Prints each row of a JSON table as one line. */
 void cli_table_print_lines(const struct cli_table *table);
 

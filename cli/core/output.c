@@ -403,6 +403,19 @@ void cli_table_print(const struct cli_table *table)
         puts("(Some columns do not fit. Append `| less -S` to see all.)");
 }
 
+void cli_table_print_part(const struct cli_table *table, bool is_first)
+{
+    if (!table->text) {
+        for (size_t i = 0; i < json_array_size(table->rows); i++)
+            km_result_write_item(table->name, json_array_get(table->rows, i));
+        return;
+    }
+
+    /* Repeat the headings on a terminal, where the parts may omit different columns. */
+    scols_table_enable_noheadings(table->text, !is_first && !isatty(STDOUT_FILENO));
+    cli_table_print(table);
+}
+
 void cli_table_print_lines(const struct cli_table *table)
 {
     for (size_t i = 0; i < json_array_size(table->rows); i++) {

@@ -3,11 +3,13 @@
  * keymoot key list: prints the keys of one token or of all, or those that do not comply with the
  * policy. The servers decide on compliance. Main thread.
  */
-#include "cli/client/key.h"
+#include "cli/keys/key_sorter.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
+
+#define PART_ROWS 4096 /* a longer table is printed in parts */
 
 static const struct cli_column violation_columns[] = {
     {"TOKEN", "token"},
@@ -29,9 +31,11 @@ struct listing {
     bool is_json_lines;
 
     const char *token; /* the label of the one that is being listed */
-    struct cli_table *table;
-    size_t n_matches; /* of the selector */
+    struct key_sorter sorter;
+    struct cli_table *table; /* the rows that have not been printed */
+    size_t n_matches;        /* of the selector */
     size_t n_rows;
+    size_t n_printed;
 };
 
 static bool shows_tokens(void)
@@ -71,49 +75,66 @@ static bool is_pair(const Kmw__KeyInfo *key, const Kmw__KeyInfo *other)
            key->state == other->state && key->erase_ms == other->erase_ms;
 }
 
-static void add_rows(struct listing *listing, struct cli_table *table, Kmw__KeyInfo *const *keys,
-                     size_t n)
+static void print_rows(struct listing *listing)
 {
-    listing->n_matches += n;
+    if (listing->is_json_lines)
+        cli_table_print_lines(listing->table);
+    else if (listing->n_rows > listing->n_printed)
+        cli_table_print_part(listing->table, listing->n_printed == 0);
 
-    for (size_t i = 0; i < n; i++) {
-        /* The sorted list has a public key right after its private key. */
-        if (!cli_options.is_json && !listing->is_noncompliant && i > 0 &&
-            is_pair(keys[i - 1], keys[i]))
-            continue;
-
-        if (!listing->is_noncompliant)
-            key_table_add(table, shows_tokens() ? listing->token : NULL, keys[i],
-                          cli_options.is_json);
-        else if (keys[i]->n_violations > 0)
-            add_violations(table, listing->token, keys[i]);
-        else
-            continue;
-
-        listing->n_rows++;
-    }
+    cli_table_free(listing->table);
+    listing->table = new_table(listing);
+    listing->n_printed = listing->n_rows;
 }
 
-static void print_page(void *listing, Kmw__KeyInfo *const *keys, size_t n)
+static void add_row(struct listing *listing, const Kmw__KeyInfo *key)
 {
-    struct cli_table *table = new_table(listing);
+    if (listing->is_noncompliant)
+        add_violations(listing->table, listing->token, key);
+    else
+        key_table_add(listing->table, shows_tokens() ? listing->token : NULL, key,
+                      cli_options.is_json);
 
-    add_rows(listing, table, keys, n);
-    cli_table_print_lines(table);
-    cli_table_free(table);
+    if (++listing->n_rows % PART_ROWS == 0 || listing->is_json_lines)
+        print_rows(listing);
+}
+
+static void take_page(void *arg, Kmw__KeyInfo *const *keys, size_t n)
+{
+    struct listing *listing = arg;
+
+    listing->n_matches += n;
+    for (size_t i = 0; i < n; i++) {
+        if (listing->is_noncompliant && keys[i]->n_violations == 0)
+            continue;
+
+        if (listing->is_json_lines)
+            add_row(listing, keys[i]);
+        else
+            key_sorter_add(&listing->sorter, keys[i]);
+    }
 }
 
 static struct key_list begin_token(struct listing *listing, const char *token)
 {
     listing->token = token;
-    return (struct key_list){.consume = listing->is_json_lines ? print_page : NULL, .arg = listing};
+    return (struct key_list){.consume = take_page, .arg = listing};
 }
 
-/* Frees `list`. */
-static void end_token(struct listing *listing, struct key_list *list)
+/* Adds the token's rows, unless fetching them has failed with `code`. Frees `list`. */
+static void end_token(struct listing *listing, struct key_list *list, enum cli_exit code)
 {
-    key_list_sort(list);
-    add_rows(listing, listing->table, list->keys, list->n);
+    bool joins_pairs = !cli_options.is_json && !listing->is_noncompliant;
+    Kmw__KeyInfo *previous = NULL;
+
+    for (Kmw__KeyInfo *key; (key = key_sorter_take(&listing->sorter)); previous = key) {
+        /* The sorted list has a public key right after its private key. */
+        if (code == CLI_OK && !(joins_pairs && previous && is_pair(previous, key)))
+            add_row(listing, key);
+        kmw__key_info__free_unpacked(previous, NULL);
+    }
+
+    kmw__key_info__free_unpacked(previous, NULL);
     key_list_free(list);
 }
 
@@ -137,7 +158,7 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
     if (code == CLI_OK && listing->is_noncompliant)
         code = key_find_with_login(login, &secrets, &list);
 
-    end_token(listing, &list);
+    end_token(listing, &list, code);
     login_close(login);
     return code;
 }
@@ -157,7 +178,7 @@ static enum cli_exit list_token(struct listing *listing, struct km_client *clien
     if (code == CLI_OK && listing->is_noncompliant)
         code = key_find_in(client, token->id, &secrets, &list);
 
-    end_token(listing, &list);
+    end_token(listing, &list, code);
     return code;
 }
 
@@ -190,9 +211,11 @@ static enum cli_exit list_all_tokens(struct listing *listing)
     return result;
 }
 
-static void print_table(const struct listing *listing, enum cli_exit code)
+static void print_table(struct listing *listing, enum cli_exit code)
 {
-    if (listing->n_rows > 0 || (code == CLI_OK && cli_options.is_json))
+    if (listing->n_rows > 0)
+        print_rows(listing);
+    else if (code == CLI_OK && cli_options.is_json)
         cli_table_print(listing->table);
     else if (code == CLI_OK && !listing->is_noncompliant && listing->selector.label)
         printf("no keys with the label '%s'\n", listing->selector.label);

@@ -21,6 +21,7 @@ static _Thread_local json_t *result; /* NULL: fields are ignored */
 static _Thread_local bool needs_exit_status;
 static FILE *stream;
 static bool has_secrets;
+static bool has_items;
 static size_t precision = JSON_REAL_PRECISION(15);
 
 static void require(bool has_succeeded)
@@ -133,6 +134,24 @@ bool km_result_write_secret(const char *name, const void *text, size_t len)
     return is_written && km_file_write_all(fd, "\"", 1);
 }
 
+void km_result_write_item(const char *list, const json_t *item)
+{
+    FILE *out = km_result_stream();
+    char *text = json_dumps(item, JSON_INDENT(2));
+
+    assert(!has_secrets);
+    require(text != NULL);
+    if (has_items)
+        fputc(',', out);
+    else
+        fprintf(out, "{\n  \"%s\": [", list);
+    has_items = true;
+
+    for (char *rest = text; rest;)
+        fprintf(out, "\n    %s", strsep(&rest, "\n"));
+    free(text);
+}
+
 void km_result_set_precision(size_t flag)
 {
     precision = flag;
@@ -145,13 +164,16 @@ bool km_result_close(int exit_status)
     if (exit_status != 0 && (needs_exit_status || has_secrets))
         km_result_set("exit_status=%u", (unsigned)exit_status);
 
+    if (has_items)
+        fputs(json_object_size(result) > 0 ? "\n  ]" : "\n  ]\n}\n", out);
     if (json_object_size(result) > 0) {
-        fputc(has_secrets ? ',' : '{', out);
+        fputc(has_secrets || has_items ? ',' : '{', out);
         json_dumpf(result, out, JSON_EMBED | JSON_INDENT(2) | precision);
         fputs("}\n", out);
     }
 
     json_decref(result);
     result = NULL;
+    has_items = false;
     return fflush(out) == 0 && !ferror(out);
 }

@@ -37,6 +37,10 @@ void km_result_merge(json_t *fields);
  * after a write error. */
 bool km_result_write_secret(const char *name, const void *text, size_t len);
 
+/* Writes the next item of the array in the field `list` at once. A result can have one such field,
+ * and then no secrets. */
+void km_result_write_item(const char *list, const json_t *item);
+
 /* Sets the JSON_REAL_PRECISION of the result. The default of 15 digits suits computed figures. */
 void km_result_set_precision(size_t flag);
 
