@@ -12,8 +12,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Snapshots are at least (number of objects / SNAPSHOT_SHARE) entries apart. */
-#define SNAPSHOT_SHARE 4
+/* Snapshots are at least (number of objects / SNAPSHOT_SHARE) entries apart. A restart replays
+ * up to that many, and an entry takes about ten times as long as an object in a snapshot. */
+#define SNAPSHOT_SHARE 16
 
 /* The target size of the commands between two snapshots, and of those kept after one. */
 #define LOG_BYTES_TARGET (32u << 20)
