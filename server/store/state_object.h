@@ -68,9 +68,6 @@ struct km_charge {
  * restricting a key. */
 struct km_charge km_record_charge(const struct km_record *record);
 
-/* Returns the token instance that the record's metadata names. */
-uint64_t km_record_token_instance(const struct km_record *record);
-
 /* --- store_record.c --- */
 
 /* Validates `object` and creates a record from it. `*ret_instance` is the token instance that
@@ -79,13 +76,18 @@ uint64_t km_record_token_instance(const struct km_record *record);
 enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uint64_t *ret_instance,
                           struct km_error *error) KM_CHECKED;
 
+/* The two steps of km_record_new. The second may run on any thread, and does not free `record`. */
+struct km_record *km_record_alloc(const Kml__Object *object);
+enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
+                            struct km_error *error) KM_CHECKED;
+
 /* Sets the log index at which the object was created. The record must not be in the store yet. */
 void km_record_set_created(struct km_record *record, uint64_t index);
 
 /* A copy of the record that counts against the quota of `identity`. The caller frees it. */
 struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBinaryData identity);
 
-/* A copy of the record without `bytes`, which points into `old`. The caller frees it. */
+/* Like km_record_alloc, but the record has no `bytes` and points into `old`. */
 struct km_record *km_record_borrow(const struct km_record *old);
 
 /* Returns the record whose `bytes` are this part of a snapshot. */
@@ -113,10 +115,14 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
 struct km_addition {
     struct km_token_state *token;
     struct km_record *record;
-    uint64_t order; /* internal */
+    uint64_t instance; /* of the token */
+    uint64_t order;    /* internal */
 };
 
-/* Like km_record_add for `n` records, and much faster if they are sorted by id. Reorders `list`. */
+/* Adds the record's hash to state->sum. */
+void km_record_add_hash(struct km_state *state, const struct km_record *record);
+
+/* The rest of km_record_add for `n` records; fast if they are sorted by id. Reorders `list`. */
 void km_records_add(struct km_state *state, struct km_addition *list, size_t n);
 
 /* Removes a record from all indexes and calls km_record_release. */

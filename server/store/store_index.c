@@ -129,13 +129,18 @@ static struct km_sum record_sum(struct km_state *state, const struct km_record *
     return km_hash_end(state);
 }
 
+void km_record_add_hash(struct km_state *state, const struct km_record *record)
+{
+    struct km_sum sum = record_sum(state, record);
+
+    km_sum_add(&state->sum, &sum);
+}
+
 static void add_by_id(struct km_state *state, struct km_token_state *token,
                       struct km_record *record)
 {
     struct km_class_index *class = class_get_or_add(token, record->object.class);
-    struct km_sum sum = record_sum(state, record);
 
-    km_sum_add(&state->sum, &sum);
     km_tree_insert(&state->objects, &record->by_id, km_record_cmp_id);
     km_tree_insert(&class->objects, &record->by_class, cmp_class);
     class->n++;
@@ -185,6 +190,7 @@ void km_records_add(struct km_state *state, struct km_addition *list, size_t n)
 
 void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record)
 {
+    km_record_add_hash(state, record);
     km_records_add(state, &(struct km_addition){.token = token, .record = record}, 1);
 }
 

@@ -20,7 +20,6 @@
 
 /* Field numbers from object.proto */
 enum {
-    METADATA_TOKEN_INSTANCE = 3,
     METADATA_ATTRS = 8,
     METADATA_OWNER = 9,
     METADATA_SECRET_ID = 16,
@@ -157,20 +156,6 @@ struct km_charge km_record_charge(const struct km_record *record)
     return charge;
 }
 
-uint64_t km_record_token_instance(const struct km_record *record)
-{
-    const struct km_object *object = &record->object;
-    struct km_packed metadata = {object->metadata, object->metadata + object->metadata_len};
-    struct km_packed bytes;
-    uint64_t number;
-    uint64_t value;
-
-    while (read_field(&metadata, &number, &bytes, &value))
-        if (number == METADATA_TOKEN_INSTANCE)
-            return value;
-    return 0;
-}
-
 /* --- checks --- */
 
 /* Consumes `tag` and a varint, if that has its shortest encoding and is not 0. */
@@ -278,7 +263,7 @@ static enum km_err check_fields(const Kml__Metadata *metadata, struct km_error *
 enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored_metadata *ret,
                                     struct km_error *error)
 {
-    const uint8_t *start = packed.len > 0 ? packed.data : (const uint8_t *)"";
+    const uint8_t *start = packed.data;
     struct km_packed tail = {start, start + packed.len};
 
     skip_to_attrs(&tail);

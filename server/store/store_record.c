@@ -63,7 +63,9 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
     record->len = at + len;
     memcpy(record->bytes, before, at);
     memcpy(record->bytes + at, inner, metadata_at);
-    record->object.metadata = memcpy(record->bytes + at + metadata_at, metadata, metadata_len);
+    record->object.metadata = record->bytes + at + metadata_at;
+    if (metadata_len)
+        memcpy(record->bytes + at + metadata_at, metadata, metadata_len);
     record->object.metadata_len = metadata_len;
     at += metadata_at + metadata_len;
     record->object.seal = record->bytes + at + seal_at;
@@ -129,12 +131,7 @@ struct km_record *km_record_borrow(const struct km_record *old)
 {
     struct km_record *record = km_xcalloc(sizeof(*record));
 
-    /* Copy only the immutable fields, because the event loop may be changing the others. */
     record->object = old->object;
-    record->has_cka_id = old->has_cka_id;
-    record->has_label = old->has_label;
-    record->cka_id_hash = old->cka_id_hash;
-    record->label_hash = old->label_hash;
     record->created_index = old->created_index;
     record->charged_to = old->charged_to;
     atomic_init(&record->refs, 1);
@@ -146,21 +143,26 @@ const struct km_record *km_record_of_part(const struct km_snapshot_part *part)
     return (struct km_record *)((char *)part->base - offsetof(struct km_record, bytes));
 }
 
-enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
-                          struct km_error *error)
+struct km_record *km_record_alloc(const Kml__Object *from)
 {
-    const ProtobufCBinaryData *packed = &from->metadata;
-    const ProtobufCBinaryData *seal = &from->seal;
-    struct km_stored_metadata stored;
-    struct km_record *record;
+    struct km_record *record = new_record(from->metadata.data, from->metadata.len, from->seal.data,
+                                          from->seal.len, from->charged_to);
 
-    enum km_err err = km_metadata_read_stored(*packed, &stored, error);
+    km_record_set_created(record, from->created_index);
+    return record;
+}
+
+enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
+                            struct km_error *error)
+{
+    struct km_stored_metadata stored;
+
+    enum km_err err =
+        km_metadata_read_stored(km_object_record(&record->object).metadata, &stored, error);
     Kml__Metadata *metadata = stored.fields;
     if (err)
         goto out;
 
-    record = new_record(packed->data, packed->len, seal->data, seal->len, from->charged_to);
-    km_record_set_created(record, from->created_index);
     memcpy(record->object.id, metadata->id.data, KM_ID_LEN);
     memcpy(record->object.token, metadata->token.data, KM_ID_LEN);
     record->object.version = metadata->version;
@@ -174,10 +176,22 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
     for (size_t i = 0; i < stored.n_attrs; i++)
         index_attr(record, &stored.attrs[i]);
     *ret_instance = metadata->token_instance;
-    *ret = record;
 
 out:
     kml__metadata__free_unpacked(metadata, &km_xallocator);
+    return err;
+}
+
+enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
+                          struct km_error *error)
+{
+    struct km_record *record = km_record_alloc(from);
+
+    enum km_err err = km_record_parse(record, ret_instance, error);
+    if (err)
+        free(record);
+    else
+        *ret = record;
     return err;
 }
 

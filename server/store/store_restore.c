@@ -10,9 +10,15 @@
 #include "server/store/state_cluster.h"
 #include "server/store/state_object.h"
 #include "server/store/state_token.h"
+#include "server/util/thread.h"
 
+#include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+
+#define THREADS_MAX 4
+#define OBJECTS_PER_THREAD 4096 /* a smaller snapshot needs no further thread */
 
 struct reader {
     struct km_state *state;
@@ -42,43 +48,106 @@ static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const ui
     return KM_OK;
 }
 
-static enum km_err take_record(struct reader *r, struct km_record *record, uint64_t instance)
+static void take_record(struct reader *r, struct km_record *record)
 {
-    struct km_token_state *token = km_token_find(r->state, record->object.token, KM_ID_LEN);
-    bool is_next =
-        r->n_objects == 0 ||
-        km_record_cmp_id(&record->by_id, &r->objects[r->n_objects - 1].record->by_id) > 0;
-    if ((token && token->token.instance < instance) || !is_next) {
-        km_object_unref(&record->object);
-        return KM_ERR_CORRUPT;
-    }
-
-    if (!token || token->token.instance != instance)
-        token = km_erasure_get_or_add(r->state, record->object.token, instance);
-
     if (r->n_objects == r->objects_max) {
         r->objects_max = 2 * r->objects_max + 1;
         r->objects = km_xrealloc(r->objects, r->objects_max * sizeof(*r->objects));
     }
 
-    r->objects[r->n_objects++] = (struct km_addition){.token = token, .record = record};
-    return KM_OK;
+    r->objects[r->n_objects++] = (struct km_addition){.record = record};
 }
 
 static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
-    struct km_record *record = NULL;
-    uint64_t instance = 0;
     enum km_err err = unpack(&kml__object__descriptor, data, len, &message);
 
     if (err)
         return err;
 
-    const Kml__Object *from = (const Kml__Object *)message;
-    err = km_record_new(from, &record, &instance, NULL);
+    take_record(r, km_record_alloc((const Kml__Object *)message));
     protobuf_c_message_free_unpacked(message, &km_xallocator);
-    return err ? err : take_record(r, record, instance);
+    return KM_OK;
+}
+
+/* The objects that one thread validates and hashes. */
+struct slice {
+    struct km_addition *at;
+    struct km_addition *end;
+    pthread_t thread;
+    bool has_thread;
+    struct km_sum sum;
+    enum km_err err;
+};
+
+static void *parse_slice(void *arg)
+{
+    struct slice *slice = arg;
+    struct km_state *scratch = km_state_new();
+    enum km_err err = scratch ? KM_OK : KM_ERR_NOMEM;
+
+    for (struct km_addition *at = slice->at; at < slice->end && !err; at++) {
+        err = km_record_parse(at->record, &at->instance, NULL);
+        km_record_add_hash(scratch, at->record);
+    }
+
+    slice->err = err;
+    if (!err)
+        slice->sum = scratch->sum;
+    km_state_free(scratch);
+    return NULL;
+}
+
+static enum km_err parse_objects(struct reader *r)
+{
+    struct slice slices[THREADS_MAX] = {0};
+    size_t n = MIN(1 + r->n_objects / OBJECTS_PER_THREAD, THREADS_MAX);
+    enum km_err err = KM_OK;
+
+    for (size_t i = 0; i < n; i++) {
+        slices[i].at = r->objects + r->n_objects * i / n;
+        slices[i].end = r->objects + r->n_objects * (i + 1) / n;
+        slices[i].has_thread = i > 0 && km_thread_start(&slices[i].thread, NULL, "km-restore",
+                                                        parse_slice, &slices[i]);
+    }
+
+    for (size_t i = 0; i < n; i++) {
+        if (slices[i].has_thread)
+            pthread_join(slices[i].thread, NULL);
+        else
+            parse_slice(&slices[i]);
+
+        km_sum_add(&r->state->sum, &slices[i].sum);
+        if (!err)
+            err = slices[i].err;
+    }
+
+    return err;
+}
+
+/* On success, the state owns the records. */
+static enum km_err add_objects(struct reader *r)
+{
+    enum km_err err = parse_objects(r);
+    if (err)
+        return err;
+
+    for (struct km_addition *at = r->objects; at < r->objects + r->n_objects; at++) {
+        const struct km_object *object = &at->record->object;
+
+        at->token = km_token_find(r->state, object->token, KM_ID_LEN);
+        if (at->token && at->token->token.instance < at->instance)
+            return KM_ERR_CORRUPT;
+        if (at > r->objects && memcmp(object->id, at[-1].record->object.id, KM_ID_LEN) <= 0)
+            return KM_ERR_CORRUPT;
+
+        if (!at->token || at->token->token.instance != at->instance)
+            at->token = km_erasure_get_or_add(r->state, object->token, at->instance);
+    }
+
+    km_records_add(r->state, r->objects, r->n_objects);
+    return KM_OK;
 }
 
 static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t len)
@@ -228,11 +297,8 @@ static enum km_err read_parts(struct reader *r, const struct km_snapshot_part *p
     const uint8_t *last = parts[n - 1].base;
 
     enum km_err err = read_fields(r, first + sizeof(km_snapshot_magic), first + parts[0].len);
-    for (size_t i = 1; i + 1 < n && !err; i++) {
-        struct km_record *record = km_record_borrow(km_record_of_part(&parts[i]));
-
-        err = take_record(r, record, km_record_token_instance(record));
-    }
+    for (size_t i = 1; i + 1 < n; i++)
+        take_record(r, km_record_borrow(km_record_of_part(&parts[i])));
 
     if (!err && n > 1)
         err = read_fields(r, last, last + parts[n - 1].len);
@@ -260,11 +326,15 @@ enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
     r.state->feature_level = 0;
     err = read_parts(&r, parts, n);
 
-    /* Add the objects last, because counting them needs the record of the last backup. After an
-     * error, they are freed with the state. */
-    if (r.objects)
-        km_records_add(r.state, r.objects, r.n_objects);
+    /* Add the objects last, because counting them needs the record of the last backup. */
+    if (!err && r.n_objects > 0)
+        err = add_objects(&r);
+    for (size_t i = 0; err && i < r.n_objects; i++)
+        km_object_unref(&r.objects[i].record->object);
+
     free(r.objects);
+    if (r.n_objects >= OBJECTS_PER_THREAD)
+        malloc_trim(0); /* or the heap would keep the memory for sorting */
 
     if (!err && r.state->feature_level < KM_FEATURE_LEVEL_MIN)
         err = KM_ERR_VERSION;

@@ -91,8 +91,9 @@ const void *km_table_get(const struct km_state *state, enum km_table table, cons
     return entry ? entry->value : NULL;
 }
 
-void km_table_put(struct km_state *state, enum km_table table, const void *key, size_t key_len,
-                  const ProtobufCMessage *value)
+/* Returns an entry without `value`. */
+static struct entry *new_entry(enum km_table table, const void *key, size_t key_len,
+                               const ProtobufCMessage *value)
 {
     size_t value_len = protobuf_c_message_get_packed_size(value);
     struct entry *entry = km_xcalloc(sizeof(*entry) + key_len + value_len);
@@ -106,9 +107,11 @@ void km_table_put(struct km_state *state, enum km_table table, const void *key, 
     entry->packed.table = tables[table].number;
     entry->packed.key = km_bytes(entry->bytes, key_len);
     entry->packed.value = km_bytes(entry->bytes + key_len, value_len);
-    entry->value = unpack(table, entry->packed.value);
+    return entry;
+}
 
-    km_table_remove(state, table, entry->bytes, key_len);
+static void insert(struct km_state *state, enum km_table table, struct entry *entry)
+{
     km_tree_insert(&state->tables[table].entries, &entry->node, compare_entries);
     state->tables[table].n++;
     km_count_entry(state, table, entry->packed.key, entry->value, 1);
@@ -116,6 +119,16 @@ void km_table_put(struct km_state *state, enum km_table table, const void *key, 
 
     struct km_sum sum = entry_sum(state, entry);
     km_sum_add(&state->sum, &sum);
+}
+
+void km_table_put(struct km_state *state, enum km_table table, const void *key, size_t key_len,
+                  const ProtobufCMessage *value)
+{
+    struct entry *entry = new_entry(table, key, key_len, value);
+
+    entry->value = unpack(table, entry->packed.value);
+    km_table_remove(state, table, entry->bytes, key_len);
+    insert(state, table, entry);
 }
 
 void km_table_remove(struct km_state *state, enum km_table table, const void *key, size_t key_len)
@@ -233,20 +246,21 @@ enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *ent
     if (!value)
         return KM_ERR_CORRUPT;
 
+    struct entry *stored = new_entry(table, entry->key.data, entry->key.len, value);
+    stored->value = value;
+
+    /* The digest covers the value as it is packed again, in which a damaged boolean is 1 too. */
     enum km_err err = KM_OK;
     if (km_has_unknown_fields(value))
         err = KM_ERR_VERSION;
-    else if (!accept_entry(state, table, entry->key, value))
+    else if (km_bytes_cmp(stored->packed.value, entry->value) != 0 ||
+             !accept_entry(state, table, entry->key, value))
         err = KM_ERR_CORRUPT;
+
+    if (err)
+        free_entry(NULL, &stored->node);
     else
-        km_table_put(state, table, entry->key.data, entry->key.len, value);
-
-    /* The digest covers the value as it is packed again, in which a damaged boolean is 1 too. */
-    const struct entry *stored = find(state, table, entry->key.data, entry->key.len);
-    if (stored && km_bytes_cmp(stored->packed.value, entry->value) != 0)
-        err = KM_ERR_CORRUPT;
-
-    protobuf_c_message_free_unpacked(value, &km_xallocator);
+        insert(state, table, stored);
     return err;
 }
 
