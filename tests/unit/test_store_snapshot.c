@@ -4,6 +4,8 @@
  * snapshots, have equal digests and snapshots, and a corrupted snapshot is refused.
  */
 #include "tests/unit/store_fixture.h"
+
+#include "server/store/state_object.h"
 #include "server/store/store_state.h"
 
 #include <stdio.h>
@@ -536,6 +538,84 @@ static void snapshot_parts_are_unaffected_by_later_commands(void **state)
     log_free(log);
 }
 
+static void only_seals_that_the_state_lacks_need_an_erasure(void **state)
+{
+    struct fixture f;
+    struct test_object key = {
+        .id = 9, .token = 1, .instance = 1, .version = 1, .class = CKO_SECRET_KEY, .seal = "seal"};
+
+    (void)state;
+    fixture_init(&f);
+    assert_int_equal(rv_of(token_init(&f, 1, 1, 0, (struct requester){0})), CKR_OK);
+    const uint64_t before = km_store_obsolete_index(f.store);
+    const struct requester alice = {
+        .session = client_register(&f, ALICE), .number = 1, .hash = 1, .identity = ALICE};
+
+    assert_int_equal(rv_of(object_create(&f, &key, 1, alice)), CKR_OK);
+    assert_int_equal(km_store_obsolete_index(f.store), before);
+
+    /* A retry, a refusal, a replacement and a destruction. */
+    assert_int_equal(rv_of(object_create(&f, &key, 1, alice)), CKR_OK);
+    assert_int_equal(km_store_obsolete_index(f.store), km_store_index(f.store));
+    assert_int_not_equal(rv_of(object_create(&f, &key, 1, (struct requester){0})), CKR_OK);
+    assert_int_equal(km_store_obsolete_index(f.store), km_store_index(f.store));
+    key.version++;
+    assert_int_equal(rv_of(object_replace(&f, &key, 1)), CKR_OK);
+    assert_int_equal(km_store_obsolete_index(f.store), km_store_index(f.store));
+    assert_int_equal(rv_of(object_destroy(&f, key.token, key.id)), CKR_OK);
+    assert_int_equal(km_store_obsolete_index(f.store), km_store_index(f.store));
+    fixture_fini(&f);
+}
+
+static void assert_agrees_with_protobuf(uint8_t *data, size_t len)
+{
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, len, data);
+    struct km_stored_metadata stored;
+    struct km_error error = {0};
+    uint8_t again[1024];
+
+    bool is_canonical = metadata && !km_has_unknown_fields(&metadata->base) &&
+                        kml__metadata__pack(metadata, again) == len && !memcmp(again, data, len);
+
+    if (km_metadata_read_stored((ProtobufCBinaryData){len, data}, &stored, &error) == KM_OK)
+        assert_true(is_canonical && stored.n_attrs == metadata->n_attrs);
+    else if (strstr(error.reason, "object metadata"))
+        assert_false(is_canonical);
+
+    kml__metadata__free_unpacked(stored.fields, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
+}
+
+static void metadata_is_canonical_exactly_if_protobuf_packs_it_so(void **state)
+{
+    const ProtobufCBinaryData good = metadata_of(&(struct test_object){.id = 9,
+                                                                       .token = 1,
+                                                                       .instance = 1,
+                                                                       .version = 1,
+                                                                       .class = CKO_SECRET_KEY,
+                                                                       .label = "",
+                                                                       .cka_id = "id"});
+    uint8_t data[512];
+
+    (void)state;
+    for (size_t at = 0; at < good.len; at++) {
+        assert_agrees_with_protobuf(good.data, at);
+
+        /* Replace one byte, and then also insert a zero, which can pad a varint. */
+        for (unsigned byte = 0; byte <= UINT8_MAX; byte++) {
+            memcpy(data, good.data, good.len);
+            data[at] = (uint8_t)byte;
+            assert_agrees_with_protobuf(data, good.len);
+
+            memmove(data + at + 1, data + at, good.len - at);
+            data[at + 1] = 0;
+            assert_agrees_with_protobuf(data, good.len + 1);
+        }
+    }
+
+    free(good.data);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -545,6 +625,8 @@ int main(void)
         cmocka_unit_test(an_empty_store_survives_a_snapshot),
         cmocka_unit_test(a_snapshot_is_the_message_that_protobuf_would_pack),
         cmocka_unit_test(any_flipped_bit_is_noticed),
+        cmocka_unit_test(only_seals_that_the_state_lacks_need_an_erasure),
+        cmocka_unit_test(metadata_is_canonical_exactly_if_protobuf_packs_it_so),
         cmocka_unit_test(unsupported_and_inconsistent_snapshots_are_refused),
         cmocka_unit_test(clients_keep_their_window_through_a_snapshot),
         cmocka_unit_test(snapshot_parts_are_unaffected_by_later_commands),

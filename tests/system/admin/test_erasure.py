@@ -90,6 +90,25 @@ class Erasure(ClusterTest):
         self.cluster.restart()
         self.assert_ok(self.user.clone().encrypt(kept))
 
+    def test_a_restart_erases_a_replaced_record_from_the_snapshot(self):
+        self.start(1, erase_within_s=3600)
+        server = self.user.server
+        key = self.user.generate_aes()
+        other = self.user.generate_aes()
+        seal, other_seal = self.stored_seal(key), self.stored_seal(other)
+
+        # This erasure drops the key's creation from the log.
+        self.assert_ok(self.user.destroy(other))
+        self.cluster.restart()
+        self.wait_until_erased(other_seal)
+
+        user = self.user.clone()
+        self.assert_ok(user.set(key, DECRYPT=False))
+        user.generate_aes()
+        server.kill()
+        self.cluster.start()
+        self.wait_until_erased(seal)
+
     def test_the_session_half_of_a_pair_leaves_without_an_acknowledgement(self):
         self.start(1, erase_within_s=4)
         body = {

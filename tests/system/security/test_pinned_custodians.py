@@ -85,6 +85,16 @@ class PinnedCustodians(ApprovalTest):
             self.assert_refused(stale, "ARGUMENTS_BAD", "start the backup again")
             self.assert_ok(operator.call(backup={"index": new.index, "offset": len(new.data)}))
 
+    def test_a_piece_can_be_fetched_again(self):
+        self.start(entry("backup"))
+        for _ in range(20):
+            self.assert_ok(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, VALUE=bytes(60000)))
+        self.pin()
+
+        first = self.assert_ok(self.request(2, *PINNED)).backup
+        again = self.cluster.operator().call(backup={"index": first.index, "offset": 1001})
+        self.assertTrue(self.assert_ok(again).backup.data.startswith(first.data[1001:]))
+
     def test_any_other_backup_needs_the_approval(self):
         self.start(entry("backup"))
         self.user.generate_aes(LABEL=LABEL)
