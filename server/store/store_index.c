@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define SORT_BITS 16
 #define FIND_BATCH 64             /* candidates fetched per acquisition of the lock */
 #define LABEL_CANDIDATES_MAX 2048 /* bounds the work on the event loop */
 
@@ -151,12 +152,25 @@ static void add_by_id(struct km_state *state, struct km_token_state *token,
     token->token.objects++;
 }
 
-static int cmp_addition(const void *a, const void *b)
+/* A counting sort by the first bits of `order`, which is a hash. That is close enough for speed. */
+static void sort_roughly(struct km_addition *list, size_t n)
 {
-    const struct km_addition *left = a;
-    const struct km_addition *right = b;
+    if (n < 1 << SORT_BITS)
+        return;
 
-    return (left->order > right->order) - (left->order < right->order);
+    size_t *starts = km_xcalloc(((1 << SORT_BITS) + 1) * sizeof(*starts));
+    struct km_addition *copy =
+        memcpy(km_xrealloc(NULL, n * sizeof(*list)), list, n * sizeof(*list));
+
+    for (size_t i = 0; i < n; i++)
+        starts[(copy[i].order >> (64 - SORT_BITS)) + 1]++;
+    for (size_t i = 0; i < 1 << SORT_BITS; i++)
+        starts[i + 1] += starts[i];
+    for (size_t i = 0; i < n; i++)
+        list[starts[copy[i].order >> (64 - SORT_BITS)]++] = copy[i];
+
+    free(copy);
+    free(starts);
 }
 
 /* An insertion at a random place of a large tree misses the processor's cache at most levels, so
@@ -169,20 +183,20 @@ void km_records_add(struct km_state *state, struct km_addition *list, size_t n)
         at->order = be64toh(at->order);
     }
 
-    qsort(list, n, sizeof(*list), cmp_addition);
+    sort_roughly(list, n);
     for (struct km_addition *at = list; at < list + n; at++) {
         km_fingerprint_index_add(at->token, at->record);
         at->order = at->record->cka_id_hash;
     }
 
-    qsort(list, n, sizeof(*list), cmp_addition);
+    sort_roughly(list, n);
     for (struct km_addition *at = list; at < list + n; at++) {
         if (at->record->has_cka_id)
             km_tree_insert(&at->token->by_cka_id, &at->record->by_cka_id, cmp_cka_id);
         at->order = at->record->label_hash;
     }
 
-    qsort(list, n, sizeof(*list), cmp_addition);
+    sort_roughly(list, n);
     for (struct km_addition *at = list; at < list + n; at++)
         if (at->record->has_label)
             km_tree_insert(&at->token->by_label, &at->record->by_label, cmp_label);

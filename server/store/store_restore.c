@@ -15,10 +15,9 @@
 #include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
-#define THREADS_MAX 4
-#define OBJECTS_PER_THREAD 4096 /* a smaller snapshot needs no further thread */
+#define PARSING_THREADS 4
+#define MANY_OBJECTS 4096 /* a smaller snapshot needs no further thread */
 
 struct reader {
     struct km_state *state;
@@ -71,7 +70,7 @@ static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t 
     return KM_OK;
 }
 
-/* The objects that one thread validates and hashes. */
+/* The objects that one thread validates or hashes. */
 struct slice {
     struct km_addition *at;
     struct km_addition *end;
@@ -84,39 +83,54 @@ struct slice {
 static void *parse_slice(void *arg)
 {
     struct slice *slice = arg;
-    struct km_state *scratch = km_state_new();
-    enum km_err err = scratch ? KM_OK : KM_ERR_NOMEM;
+    enum km_err err = KM_OK;
 
-    for (struct km_addition *at = slice->at; at < slice->end && !err; at++) {
+    for (struct km_addition *at = slice->at; at < slice->end && !err; at++)
         err = km_record_parse(at->record, &at->instance, NULL);
-        km_record_add_hash(scratch, at->record);
-    }
 
     slice->err = err;
-    if (!err)
-        slice->sum = scratch->sum;
+    return NULL;
+}
+
+static void *hash_slice(void *arg)
+{
+    struct slice *slice = arg;
+    struct km_state *scratch = km_state_new();
+
+    if (!scratch) {
+        slice->err = KM_ERR_NOMEM;
+        return NULL;
+    }
+
+    for (struct km_addition *at = slice->at; at < slice->end; at++)
+        km_record_add_hash(scratch, at->record);
+
+    slice->sum = scratch->sum;
     km_state_free(scratch);
     return NULL;
 }
 
-static enum km_err parse_objects(struct reader *r)
+static void start_slices(struct reader *r, struct slice *slices, size_t n, void *(*run)(void *))
 {
-    struct slice slices[THREADS_MAX] = {0};
-    size_t n = MIN(1 + r->n_objects / OBJECTS_PER_THREAD, THREADS_MAX);
-    enum km_err err = KM_OK;
-
     for (size_t i = 0; i < n; i++) {
-        slices[i].at = r->objects + r->n_objects * i / n;
-        slices[i].end = r->objects + r->n_objects * (i + 1) / n;
-        slices[i].has_thread = i > 0 && km_thread_start(&slices[i].thread, NULL, "km-restore",
-                                                        parse_slice, &slices[i]);
+        struct slice *slice = &slices[i];
+
+        *slice = (struct slice){.at = r->objects + r->n_objects * i / n,
+                                .end = r->objects + r->n_objects * (i + 1) / n};
+        if (r->n_objects >= MANY_OBJECTS)
+            slice->has_thread = km_thread_start(&slice->thread, NULL, "km-restore", run, slice);
+        if (!slice->has_thread)
+            run(slice);
     }
+}
+
+static enum km_err finish_slices(struct reader *r, struct slice *slices, size_t n)
+{
+    enum km_err err = KM_OK;
 
     for (size_t i = 0; i < n; i++) {
         if (slices[i].has_thread)
             pthread_join(slices[i].thread, NULL);
-        else
-            parse_slice(&slices[i]);
 
         km_sum_add(&r->state->sum, &slices[i].sum);
         if (!err)
@@ -126,10 +140,13 @@ static enum km_err parse_objects(struct reader *r)
     return err;
 }
 
-/* On success, the state owns the records. */
+/* Moves all records to the state, or none. */
 static enum km_err add_objects(struct reader *r)
 {
-    enum km_err err = parse_objects(r);
+    struct slice slices[PARSING_THREADS];
+
+    start_slices(r, slices, PARSING_THREADS, parse_slice);
+    enum km_err err = finish_slices(r, slices, PARSING_THREADS);
     if (err)
         return err;
 
@@ -146,8 +163,14 @@ static enum km_err add_objects(struct reader *r)
             at->token = km_erasure_get_or_add(r->state, object->token, at->instance);
     }
 
-    km_records_add(r->state, r->objects, r->n_objects);
-    return KM_OK;
+    /* Hashing takes about as long as indexing, which reorders its list. */
+    size_t size = r->n_objects * sizeof(*r->objects);
+    struct km_addition *copy = memcpy(km_xrealloc(NULL, size), r->objects, size);
+
+    start_slices(r, slices, 1, hash_slice);
+    km_records_add(r->state, copy, r->n_objects);
+    free(copy);
+    return finish_slices(r, slices, 1);
 }
 
 static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t len)
@@ -329,11 +352,11 @@ enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
     /* Add the objects last, because counting them needs the record of the last backup. */
     if (!err && r.n_objects > 0)
         err = add_objects(&r);
-    for (size_t i = 0; err && i < r.n_objects; i++)
+    for (size_t i = r.state->n_objects; i < r.n_objects; i++)
         km_object_unref(&r.objects[i].record->object);
 
     free(r.objects);
-    if (r.n_objects >= OBJECTS_PER_THREAD)
+    if (r.n_objects >= MANY_OBJECTS)
         malloc_trim(0); /* or the heap would keep the memory for sorting */
 
     if (!err && r.state->feature_level < KM_FEATURE_LEVEL_MIN)
