@@ -45,6 +45,8 @@ class PinnedCustodians(ApprovalTest):
         self.start(entry("backup"), hsm=True)
         key = self.user.generate_aes(LABEL=LABEL)
         ciphertext = self.assert_ok(self.user.encrypt(key)).use.data
+        for _ in range(20):  # more than one piece
+            self.assert_ok(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, VALUE=bytes(60000)))
         self.assertIn("stops the backup timer", self.cluster.run("cluster", "status"))
         self.pin()
         self.assertNotIn("stops the backup timer", self.cluster.run("cluster", "status"))
