@@ -13,7 +13,7 @@
 #include <stdlib.h>
 
 /* Snapshots are at least (number of objects / SNAPSHOT_SHARE) entries apart. A restart replays
- * up to that many, and an entry takes about ten times as long as an object in a snapshot. */
+ * up to that many, and an entry takes several times as long as an object in a snapshot. */
 #define SNAPSHOT_SHARE 16
 
 /* The target size of the commands between two snapshots, and of those kept after one. */
