@@ -77,11 +77,14 @@ void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal)
         finish(proposal, KM_ERR_BUSY);
 }
 
+/* Besides revocations, this includes what a read under the lease must not miss: a change of the
+ * version that a label names, and of the list of tokens. */
 static bool does_revoke(const Kml__Command *command)
 {
     switch (command->body_case) {
     case KML__COMMAND__BODY_OBJECT_CREATE:
-        return command->object_create->revocation != NULL;
+        return command->object_create->revocation || command->object_create->new_version ||
+               command->object_create->n_restorations > 0;
     case KML__COMMAND__BODY_OBJECT_REPLACE:
         return !command->object_replace->skips_lease_wait;
     case KML__COMMAND__BODY_KEY_STATE:
@@ -102,10 +105,20 @@ static bool does_revoke(const Kml__Command *command)
     case KML__COMMAND__BODY_TOKEN_DELETE:
     case KML__COMMAND__BODY_TOKEN_INIT:
     case KML__COMMAND__BODY_TOKEN_SET:
+    case KML__COMMAND__BODY_TOKEN_UNLOCK:
+    case KML__COMMAND__BODY_VERSION_PROMOTE:
         return true;
     default:
         return false;
     }
+}
+
+/* True if reads under the lease show the command's effect, although it waits for no lease. */
+static bool affects_reads(const Kml__Command *command)
+{
+    return command->body_case == KML__COMMAND__BODY_OBJECT_CREATE ||
+           command->body_case == KML__COMMAND__BODY_PIN_ATTEMPT ||
+           command->body_case == KML__COMMAND__BODY_BACKUP_RECORD;
 }
 
 /* --- at the leader --- */
@@ -122,8 +135,7 @@ static void on_noop_barrier(struct raft_barrier *req, int status)
 }
 
 /* Appends an empty entry so that followers learn the commit index now instead of at the next
- * heartbeat. Used when a request waits for them to apply a command. At most one is pending,
- * which keeps the overhead low on a busy log. */
+ * heartbeat. At most one is pending, which keeps the overhead low on a busy log. */
 static void send_noop_barrier(struct km_replica *replica)
 {
     replica->needs_noop = replica->is_noop_pending;
@@ -153,7 +165,7 @@ static void on_applied(struct raft_apply *req, int status, void *result)
     applied->result = NULL;
 
     bool waits_for_leases = proposal->waits_for_leases || does_revoke(proposal->command);
-    if (waits_for_leases || proposal->requester != 0)
+    if (waits_for_leases || proposal->requester != 0 || affects_reads(proposal->command))
         send_noop_barrier(replica);
     if (!waits_for_leases) {
         finish(proposal, KM_OK);
