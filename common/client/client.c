@@ -78,6 +78,8 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previou
         goto out;
 
     km_hedging_init(&client->hedging);
+    if (previous)
+        client->own_index = previous->own_index;
 
     /* The pool borrows this copy. The caller's is cleared only on success. */
     client->conf = *conf;
@@ -353,6 +355,24 @@ static unsigned kind_of(const Kmw__Request *request, size_t len)
     return kind * 31 + size;
 }
 
+static bool is_read(const Kmw__Request *request)
+{
+    return request->op_case == KMW__REQUEST__OP_TOKEN_LIST ||
+           request->op_case == KMW__REQUEST__OP_OBJECT_GET ||
+           request->op_case == KMW__REQUEST__OP_OBJECT_FIND;
+}
+
+/* A lookup or a login needs only this client's own changes. A leader may report an index just
+ * before it fails, and the other servers then reach that index only after the election. */
+static uint64_t min_index_of(const struct km_client *client, const Kmw__Request *request)
+{
+    if (is_read(request) || request->op_case == KMW__REQUEST__OP_KEY_LIST ||
+        request->op_case == KMW__REQUEST__OP_KEY_SHOW || request->op_case == KMW__REQUEST__OP_LOGIN)
+        return client->own_index;
+
+    return km_client_index(client);
+}
+
 static enum km_err pack(struct km_client *client, struct km_outgoing_request *call,
                         Kmw__Request *request)
 {
@@ -360,7 +380,7 @@ static enum km_err pack(struct km_client *client, struct km_outgoing_request *ca
     uint32_t wanted_ms = request->timeout_ms;
 
     request->version = KM_WIRE_VERSION;
-    request->min_index = km_client_index(client);
+    request->min_index = min_index_of(client, request);
     request->program = client->program;
     request->uid = (uint32_t)getuid();
     request->progress_id = call->progress_id;
@@ -450,13 +470,6 @@ enum km_err km_client_probe(struct km_client *client, Kmw__Request *request, Kmw
     return KM_OK;
 }
 
-static bool is_read(const Kmw__Request *request)
-{
-    return request->op_case == KMW__REQUEST__OP_TOKEN_LIST ||
-           request->op_case == KMW__REQUEST__OP_OBJECT_GET ||
-           request->op_case == KMW__REQUEST__OP_OBJECT_FIND;
-}
-
 static bool carries_pin_or_secret(const Kmw__Request *request)
 {
     switch (request->op_case) {
@@ -472,6 +485,24 @@ static bool carries_pin_or_secret(const Kmw__Request *request)
     default:
         return false;
     }
+}
+
+/* A wrong PIN is a change too, because it is counted. */
+static void update_own_index(struct km_client *client, const Kmw__Request *request,
+                             const Kmw__Reply *reply)
+{
+    uint64_t known = request->min_index;
+
+    /* Only the index that the server has rejected is lowered, not that of a concurrent change. */
+    if (reply->resets_index)
+        atomic_compare_exchange_strong(&client->own_index, &known, reply->index);
+    if (!request->change && (reply->rv == CKR_OK || !carries_pin_or_secret(request)))
+        return;
+
+    known = client->own_index;
+    while (known < reply->index &&
+           !atomic_compare_exchange_weak(&client->own_index, &known, reply->index))
+        continue;
 }
 
 /* --- batching (batch.h) --- */
@@ -669,6 +700,8 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
                 break;
             }
         }
+
+        update_own_index(client, request, reply);
 
         /* Nobody has replied if the reply came in another thread's batch. */
         if (call.replied && !client->conf.is_pinned)

@@ -44,6 +44,7 @@ struct km_client {
     struct km_client_conf conf;
     struct km_pool *pool;
     _Atomic uint64_t index;
+    _Atomic uint64_t own_index; /* like `index`, but only from replies to its own changes */
     struct km_client_history history;
     _Atomic int64_t logged_ms;     /* when a failed call was last logged */
     _Atomic unsigned n_suppressed; /* failures since then that were not logged */

@@ -221,7 +221,6 @@ static enum km_flow catch_up(struct km_call *call)
     /* An index beyond the leader's comes from before a restore, or a hostile server gave it to
      * the client. */
     call->out.resets_index = call->in->min_index > km_store_index(call->service->store);
-    call->is_behind = false;
     return KM_FLOW_CONTINUE;
 }
 
@@ -244,10 +243,16 @@ static enum km_flow synchronize(struct km_call *call)
     if (will_block && call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
-    /* The lease alone makes a key use safe, and there may be no leader to ask. */
-    call->is_behind = call->in->min_index > km_store_index(service->store);
-    if (kind == KM_KIND_READ || (call->is_behind && (kind != KM_KIND_USE || call->must_catch_up)))
+    /* The lease alone makes a key use safe, and there may be no leader to ask. It also covers what
+     * a lookup finds, because a change that removes or renames an object waits for all leases. */
+    bool lacks_index = call->in->min_index > km_store_index(service->store);
+    bool is_administrative =
+        kind == KM_KIND_READ || (kind == KM_KIND_LOOKUP && call->identity->role != KM_ROLE_CLIENT);
+
+    if (is_administrative || call->must_catch_up || (lacks_index && kind != KM_KIND_USE))
         KM_STEP(catch_up(call));
+    else
+        call->is_behind = lacks_index || kind == KM_KIND_LOOKUP;
 
     call->mac_generation = km_store_mac_generation(service->store);
     return check_master_key(call);
@@ -260,10 +265,12 @@ static enum km_flow resolve_token(struct km_call *call)
     if (call->row->flags & KM_ROW_TOKEN)
         KM_STEP(km_resolve_token(call));
 
-    if (call->has_token && call->token.is_strict && call->context < KM_CONTEXT_BLOCKING)
+    if (!call->has_token || !call->token.is_strict)
+        return KM_FLOW_CONTINUE;
+    if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING; /* the recheck will block */
 
-    return KM_FLOW_CONTINUE;
+    return km_call_require_current(call);
 }
 
 /* The cost of a key derivation depends on the lengths of the new keys. */
@@ -394,10 +401,11 @@ static enum km_flow run_stages(struct km_call *call)
 }
 
 /* A refusal may be due to the entries that the store lacks, such as a new master key. */
-static bool was_refused_while_behind(const struct km_call *call)
+static bool needs_newer_store(const struct km_call *call)
 {
-    return call->is_behind && !call->must_catch_up && !call->is_executed &&
-           call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
+    bool is_refused = !call->is_executed && call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
+
+    return call->is_behind && (is_refused || call->must_catch_up);
 }
 
 enum km_flow km_pipeline_run(struct km_call *call)
@@ -411,7 +419,7 @@ enum km_flow km_pipeline_run(struct km_call *call)
         bool may_retry = (call->row->flags & KM_ROW_RERUNS) && attempt < CONFLICT_ATTEMPTS_MAX;
         enum km_flow flow = run_stages(call);
 
-        if (flow == KM_FLOW_REPLY && was_refused_while_behind(call))
+        if (flow == KM_FLOW_REPLY && needs_newer_store(call))
             call->must_catch_up = true;
         else if (flow != KM_FLOW_REPLY || !may_retry || !call->is_conflict)
             return flow;

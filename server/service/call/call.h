@@ -67,7 +67,7 @@ struct km_call {
     LIST_ENTRY(km_call) tracked;
     int64_t polled_ms;
     int64_t retry_until_ms;
-    bool must_catch_up; /* a key use failed while `is_behind` was set */
+    bool must_catch_up; /* the lease alone has not sufficed for an answer */
 
     /* km_call_reset clears everything from here to `out`. */
 
@@ -135,7 +135,7 @@ struct km_call {
     size_t n_limits_charged;    /* the policy's rate limits that km_rate_limit_charge has passed */
     bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
     bool is_authenticated;
-    bool is_behind;    /* the store lacks entries that the client has seen */
+    bool is_behind;    /* the store may lack entries that the answer depends on */
     bool is_pending;   /* refused until its approval has enough votes */
     bool is_executed;  /* the handler was called */
     bool has_used_key; /* a back end has computed with it, even if the result is withheld */

@@ -13,6 +13,7 @@
 enum km_op_kind {
     KM_KIND_LOCAL,    /* uses only this server's own state */
     KM_KIND_READ,     /* reads the store after catching up with the leader */
+    KM_KIND_LOOKUP,   /* like READ, but the lease suffices if a client finds what it asks for */
     KM_KIND_USE,      /* uses a key or a login; needs a lease before and after; rarely blocks */
     KM_KIND_BLOCKING, /* may write to the log, but is not deduplicated */
     KM_KIND_CHANGE,   /* is applied exactly once, by its client session and number */

@@ -44,6 +44,15 @@ enum km_flow km_call_sync(struct km_call *call)
     return sync_result(call, err, "synchronizing with the leader");
 }
 
+enum km_flow km_call_require_current(struct km_call *call)
+{
+    if (call->row->kind != KM_KIND_LOOKUP || !call->is_behind)
+        return KM_FLOW_CONTINUE;
+
+    call->must_catch_up = true;
+    return KM_FLOW_REPLY;
+}
+
 enum km_flow km_call_confirm(struct km_call *call)
 {
     if (!call->has_token || !call->token.is_strict)

@@ -14,6 +14,10 @@
  * missing afterwards does not exist. Errors: RETRY_OTHER, BUSY. */
 enum km_flow km_call_sync(struct km_call *call);
 
+/* For a lookup whose answer must not rely on the lease alone. Unless the call has caught up with
+ * the leader, this returns KM_FLOW_REPLY, and the pipeline catches up and runs the call again. */
+enum km_flow km_call_require_current(struct km_call *call);
+
 /* For a strict token, has a majority confirm that the store is up to date. Does nothing for other
  * tokens. Errors: RETRY_OTHER, BUSY. */
 enum km_flow km_call_confirm(struct km_call *call);

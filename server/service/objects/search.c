@@ -11,6 +11,7 @@
 #include "common/wire/message.h"
 #include "server/service/call/call.h"
 #include "server/service/call/result.h"
+#include "server/service/call/sync.h"
 #include "server/service/objects/resolve.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_certificate.h"
@@ -213,5 +214,8 @@ enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
         build_query(template, &query);
 
     KM_STEP(scan(call, &query, after->len > 0 ? after->data : NULL, ret));
+    if (ret->n_objects == 0) /* applications create a key if they find none */
+        KM_STEP(km_call_require_current(call));
+
     return km_omission_report(call, &ret->omission, ret->n_objects == 0 && after->len == 0);
 }

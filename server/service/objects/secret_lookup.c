@@ -99,7 +99,9 @@ enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, 
 
     if (key->id.len > 0 || key->sealed.len > 0 || key->public_key)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names both a secret and a key");
-    if (call->row->kind != KM_KIND_READ) /* a read has caught up already */
+    if (call->row->kind == KM_KIND_LOOKUP)
+        KM_STEP(km_call_require_current(call));
+    else
         KM_STEP(km_call_sync(call));
 
     KM_STEP(km_named_secret_lookup(call, key->secret, &secret));

@@ -36,12 +36,30 @@ static enum km_flow choose_operation(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* A command settles for a public key, or one that waits to be erased, if it finds nothing else. */
+static bool has_usable_key(const struct km_page *page)
+{
+    for (size_t i = 0; i < page->n_objects; i++) {
+        const struct km_policy_object *object = &page->objects[i].policy_object;
+
+        if (km_metadata_is_secret_or_private_key(object->metadata) && object->erase_ms == 0)
+            return true;
+    }
+
+    return false;
+}
+
 static enum km_flow execute_list(struct km_call *call)
 {
     const Kmw__KeyList *in = call->in->key_list;
     struct km_page page;
 
     KM_STEP(km_search(call, in->template_, &in->after, 0, &page));
+
+    /* The lease suffices to find a key by its name, but an inventory must be complete. */
+    if (!in->template_ || in->template_->n_attrs == 0 || !has_usable_key(&page))
+        KM_STEP(km_call_require_current(call));
+
     return km_reply_keys(call, &page);
 }
 

@@ -261,10 +261,12 @@ static enum km_flow parse_get(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static void make_export(struct km_call *call)
+/* An alert that blocks the caller waits for no lease, and a value cannot be taken back. */
+static enum km_flow make_export(struct km_call *call)
 {
     call->operation = KM_OPERATION_OBJECT_EXPORT;
     call->reads_secret = true;
+    return km_call_require_current(call);
 }
 
 static Kmw__LocalUse local_use_of(const struct km_call *call)
@@ -279,7 +281,7 @@ static enum km_flow prepare_local_use(struct km_call *call)
 
     call->is_audited = lifetime_ms > 0;
     if (lifetime_ms > 0) {
-        make_export(call);
+        KM_STEP(make_export(call));
         km_call_audit_number(call, "local_use_ms", lifetime_ms);
     }
 
@@ -306,7 +308,7 @@ static enum km_flow prepare_get(struct km_call *call)
         return prepare_local_use(call);
 
     if (call->in->object_get->with_secrets && !km_lineage_is_protected(object->metadata))
-        make_export(call);
+        KM_STEP(make_export(call));
     if (km_metadata_is_named_secret(object->metadata))
         km_call_audit_number(call, "key_version", object->version.number);
 

@@ -222,6 +222,8 @@ static enum km_flow execute_list(struct km_call *call)
         out->n_tokens++;
     }
 
+    if (out->n_tokens == 0)
+        KM_STEP(km_call_require_current(call));
     if (may_create_token(call))
         out->free_slot = km_store_free_slot(call->service->store);
 
