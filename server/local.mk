@@ -75,6 +75,7 @@ server_raft_sources = \
 	server/raft/replica.c \
 	server/raft/replica.h \
 	server/raft/replica_clock.c \
+	server/raft/replica_endorse.c \
 	server/raft/replica_erase.c \
 	server/raft/replica_fsm.c \
 	server/raft/replica_keys.c \

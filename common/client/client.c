@@ -414,10 +414,9 @@ static void attach(struct km_client *client, struct km_outgoing_request *call)
     call->connector.deadline = &call->deadline;
 }
 
-Kmw__Reply *km_client_fetch_list(struct km_client *client, uint32_t servers, bool may_wait,
-                                 unsigned *ret_server)
+Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
+                                 bool may_wait, unsigned *ret_server)
 {
-    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
     struct km_outgoing_request call = {.is_retryable = true,

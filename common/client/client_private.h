@@ -59,8 +59,8 @@ struct km_client {
  * With `may_wait` it has the full attempt timeout instead of a short one. Returns NULL if there was
  * no answer. Otherwise `*ret_server` sent the reply, which may carry an error and which the caller
  * frees. */
-Kmw__Reply *km_client_fetch_list(struct km_client *client, uint32_t servers, bool may_wait,
-                                 unsigned *ret_server);
+Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
+                                 bool may_wait, unsigned *ret_server);
 
 /* Fetches servers and revocations from the server that answered `call`, if `version`
  * (Reply.members_version) has changed there. */

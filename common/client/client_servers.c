@@ -11,8 +11,10 @@
 #include "common/util/file.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "common/wire/revocation.h"
 
+#include <openssl/rand.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
@@ -21,6 +23,8 @@
 #define UNLISTED_AVOID_MS (24 * 3600 * 1000)
 #define CHECK_VALID_MS 1000
 #define NOTICES_MAX 1024 /* only the newest notices of a list are read */
+
+static const Kmw__ServerList plain_list = KMW__SERVER_LIST__INIT;
 
 static int find_server(const struct km_client_conf *conf, const char *name, const char *address)
 {
@@ -50,7 +54,8 @@ static uint32_t set_of(int at)
 
 static bool answers(struct km_client *client, unsigned server)
 {
-    Kmw__Reply *reply = km_client_fetch_list(client, 1u << server, false /* may_wait */, &server);
+    Kmw__Reply *reply =
+        km_client_fetch_list(client, plain_list, 1u << server, false /* may_wait */, &server);
     bool has_reply = reply != NULL;
 
     kmw__reply__free_unpacked(reply, NULL);
@@ -242,7 +247,8 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
     if (!begin_update(known))
         return;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, 1u << server, false /* may_wait */, &server);
+    Kmw__Reply *reply =
+        km_client_fetch_list(client, plain_list, 1u << server, false /* may_wait */, &server);
     if (has_list(reply)) {
         apply_notices(client, reply->server_list);
         if (!is_incomplete(reply))
@@ -265,23 +271,71 @@ struct check {
     size_t n_answers;    /* a name counts once, whatever the number of its addresses */
 };
 
-static bool is_complete(const struct km_client *client, const struct check *check)
+static size_t answers_needed(const struct km_client *client)
 {
-    return check->n_answers >= 2 && check->n_answers > client->membership.n_configured / 2;
+    return MAX(client->membership.n_configured / 2 + 1, 2);
+}
+
+/* Counts the answer of the server `name`, unless it is unknown or has been counted. */
+static void count_answer(struct km_client *client, struct check *check, const char *name)
+{
+    uint32_t before = check->unanswered;
+
+    for (unsigned i = 0; i < client->conf.n_servers; i++)
+        if (strcmp(km_pool_server(client->pool, i).name, name) == 0)
+            check->unanswered &= ~(1u << i);
+
+    check->n_answers += check->unanswered != before;
+}
+
+/* Has `server` fetch the answers of other members. It may be hostile, so each answer must be
+ * signed, and must cover a new nonce and the very notices that the client gets. */
+static void check_through(struct km_client *client, struct check *check, unsigned server)
+{
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    uint8_t nonce[KM_ENDORSEMENT_NONCE_LEN];
+    struct km_tls *tls = km_client_tls(client);
+    Kmw__Reply *reply = NULL;
+
+    body.nonce = km_bytes(nonce, sizeof(nonce));
+    body.endorsements = (uint32_t)(answers_needed(client) - check->n_answers);
+    if (tls && RAND_bytes(nonce, sizeof(nonce)) == 1)
+        reply = km_client_fetch_list(client, body, 1u << server, false /* may_wait */, &server);
+
+    if (has_list(reply)) {
+        const Kmw__ServerListReply *list = reply->server_list;
+        struct km_endorsed endorsed = {nonce, client->history.in_use, list->notices,
+                                       list->n_notices};
+        struct km_identity signer;
+
+        if (endorsed.history == 0)
+            endorsed.history = reply->history;
+
+        apply_notices(client, list);
+        for (size_t i = 0; i < list->n_endorsements && i < body.endorsements; i++) {
+            if (!km_endorsement_verify(tls, &endorsed, list->endorsements[i], &signer))
+                continue;
+
+            km_log(KM_LOG_DEBUG, "server %s has endorsed the revocation notices", signer.name);
+            count_answer(client, check, signer.name);
+        }
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_tls_unref(tls);
 }
 
 /* Asks one of `servers` for its revocations. Returns false if none replied. */
 static bool check_one_of(struct km_client *client, struct check *check, uint32_t servers,
                          bool may_wait)
 {
-    const struct km_client_conf *conf = &client->conf;
     unsigned server;
 
     servers &= check->unanswered;
-    if (servers == 0 || is_complete(client, check))
+    if (servers == 0 || check->n_answers >= answers_needed(client))
         return false;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, servers, may_wait, &server);
+    Kmw__Reply *reply = km_client_fetch_list(client, plain_list, servers, may_wait, &server);
     if (!reply)
         return false;
 
@@ -290,12 +344,9 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
         apply_notices(client, reply->server_list);
 
     if (has_list(reply) && !is_incomplete(reply)) {
-        struct km_client_server sender = km_pool_server(client->pool, server);
-
-        check->n_answers++;
-        for (unsigned i = 0; i < conf->n_servers; i++)
-            if (strcmp(km_pool_server(client->pool, i).name, sender.name) == 0)
-                check->unanswered &= ~(1u << i);
+        count_answer(client, check, km_pool_server(client->pool, server).name);
+        if (check->n_answers == 1 && reply->server_list->offers_endorsements)
+            check_through(client, check, server);
     }
 
     kmw__reply__free_unpacked(reply, NULL);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The set of revoked server keys, and the signed notices that carry them to clients.
+ * The set of revoked server keys, the signed notices that carry them to clients, and the
+ * endorsements which show that a list of notices is complete.
  */
 #include "common/wire/revocation.h"
 
@@ -11,11 +12,14 @@
 #include "common/wire/tls.h"
 #include "common/wire/wire.pb-c.h"
 
+#include <endian.h>
+#include <openssl/sha.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define PURPOSE "keymoot revocation"
+#define ENDORSEMENT_PURPOSE "keymoot endorsement"
 #define SIGNED_MAX 4096 /* bytes */
 
 struct revoked_key {
@@ -152,4 +156,77 @@ enum km_err km_revocation_accept(const struct km_tls *tls, ProtobufCBinaryData p
 
     kmw__revocation__free_unpacked(notice, NULL);
     return err;
+}
+
+/* --- endorsements --- */
+
+static bool hash_number(EVP_MD_CTX *md, uint64_t number)
+{
+    number = htole64(number);
+    return EVP_DigestUpdate(md, &number, sizeof(number));
+}
+
+static bool hash_endorsed(const struct km_endorsed *endorsed, uint8_t ret[SHA256_DIGEST_LENGTH])
+{
+    const ProtobufCBinaryData *notices = endorsed->notices;
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+    bool is_done = md && EVP_DigestInit(md, EVP_sha256()) &&
+                   EVP_DigestUpdate(md, endorsed->nonce, KM_ENDORSEMENT_NONCE_LEN) &&
+                   hash_number(md, endorsed->history);
+
+    for (size_t i = 0; is_done && i < endorsed->n_notices; i++)
+        is_done = hash_number(md, notices[i].len) &&
+                  EVP_DigestUpdate(md, notices[i].data, notices[i].len);
+
+    is_done = is_done && EVP_DigestFinal(md, ret, NULL);
+    EVP_MD_CTX_free(md);
+    return is_done;
+}
+
+ProtobufCBinaryData km_endorsement_sign(const struct km_tls *tls,
+                                        const struct km_endorsed *endorsed)
+{
+    uint8_t digest[SHA256_DIGEST_LENGTH];
+    struct km_statement statement = {.purpose = ENDORSEMENT_PURPOSE,
+                                     .data = {sizeof(digest), digest}};
+    Kmw__Endorsement message = KMW__ENDORSEMENT__INIT;
+    ProtobufCBinaryData packed = {0};
+
+    if (hash_endorsed(endorsed, digest) && km_statement_sign(&statement, tls) == KM_OK) {
+        message.signature = statement.signature;
+        message.certificates = statement.certificates;
+        message.n_certificates = statement.n_certificates;
+        packed.data = malloc(kmw__endorsement__get_packed_size(&message));
+    }
+
+    if (packed.data)
+        packed.len = kmw__endorsement__pack(&message, packed.data);
+
+    km_statement_fini(&statement);
+    return packed;
+}
+
+bool km_endorsement_verify(const struct km_tls *tls, const struct km_endorsed *endorsed,
+                           ProtobufCBinaryData packed, struct km_identity *ret_signer)
+{
+    uint8_t digest[SHA256_DIGEST_LENGTH];
+    struct km_statement statement = {.purpose = ENDORSEMENT_PURPOSE,
+                                     .data = {sizeof(digest), digest}};
+
+    Kmw__Endorsement *message = kmw__endorsement__unpack(NULL, packed.len, packed.data);
+    if (!message)
+        return false;
+
+    statement.signature = message->signature;
+    for (size_t i = 0; i < message->n_certificates && i < KM_STATEMENT_CERTIFICATES_MAX; i++)
+        statement.certificates[statement.n_certificates++] = message->certificates[i];
+
+    bool is_signed = hash_endorsed(endorsed, digest) &&
+                     km_statement_verify(&statement, SSL_CTX_get_cert_store(tls->ctx),
+                                         0 /* flags */, ret_signer) == KM_OK;
+
+    kmw__endorsement__free_unpacked(message, NULL);
+    return is_signed && ret_signer->role == KM_ROLE_SERVER &&
+           strcmp(ret_signer->cluster, tls->cluster) == 0 &&
+           !km_is_revoked(ret_signer->name, ret_signer->tls_key);
 }

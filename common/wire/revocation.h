@@ -35,4 +35,25 @@ enum km_err km_revocation_accept(const struct km_tls *tls, ProtobufCBinaryData n
  * KM_ERR_IDENTITY. */
 enum km_err km_revocation_verify(const struct km_tls *tls, ProtobufCBinaryData notice) KM_CHECKED;
 
+#define KM_ENDORSEMENT_NONCE_LEN 16
+
+/* What a server endorses: after the client had chosen `nonce`, the server had a lease in `history`,
+ * and exactly these notices. */
+struct km_endorsed {
+    const uint8_t *nonce; /* KM_ENDORSEMENT_NONCE_LEN bytes */
+    uint64_t history;     /* as in kmw.Reply */
+    const ProtobufCBinaryData *notices;
+    size_t n_notices;
+};
+
+/* Returns a packed kmw.Endorsement signed with the certificate in `tls`, or no bytes after a
+ * failure. The caller frees the data. */
+ProtobufCBinaryData km_endorsement_sign(const struct km_tls *tls,
+                                        const struct km_endorsed *endorsed);
+
+/* True if `packed` is an endorsement of `endorsed` by a server of the cluster and CA in `tls`,
+ * whose certificate is valid and not revoked. `*ret_signer` is then that server. */
+bool km_endorsement_verify(const struct km_tls *tls, const struct km_endorsed *endorsed,
+                           ProtobufCBinaryData packed, struct km_identity *ret_signer);
+
 #endif

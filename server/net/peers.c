@@ -208,8 +208,13 @@ static bool link_get_keys(struct km_link *link, uint64_t id, struct km_link_keys
     return true;
 }
 
-static const struct km_link_ops ops = {link_listen, link_set_members, link_send, link_set_history,
-                                       link_get_keys};
+static const struct km_tls *link_get_tls(struct km_link *link)
+{
+    return ((struct peers *)link)->client_tls;
+}
+
+static const struct km_link_ops ops = {link_listen,      link_set_members, link_send,
+                                       link_set_history, link_get_keys,    link_get_tls};
 
 /* --- opening and closing */
 

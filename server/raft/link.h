@@ -23,6 +23,7 @@
 #define KM_LINK_REASON_MAX 224 /* bytes, including the terminating NUL */
 
 struct km_link;
+struct km_tls;
 struct km_link_member {
     uint64_t id;
     const char *name;    /* spiffe://<cluster>/server/<name> */
@@ -78,13 +79,15 @@ struct km_link_ops {
     /* Sends a message or drops it; never blocks. Takes ownership of `data` (malloc'ed). */
     void (*send)(struct km_link *link, uint64_t id, uint8_t *data, size_t len);
 
-    /* The next two are NULL in the simulator, which has no authentication. */
+    /* The next three are NULL in the simulator, which has no authentication. */
 
     /* Sets this server's history. Servers with a different one are disconnected and refused. */
     void (*set_history)(struct km_link *link, const struct km_link_history *history);
     /* Gets this server's own keys, or those that member `id` has proved. Returns false if that
      * member is not connected. */
     bool (*get_keys)(struct km_link *link, uint64_t id, struct km_link_keys *ret);
+    /* Returns this server's certificate and key, which are valid until the next event. */
+    const struct km_tls *(*get_tls)(struct km_link *link);
 };
 
 struct km_link {

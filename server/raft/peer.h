@@ -62,7 +62,12 @@ enum km_peer_kind {
     KM_PEER_WATERMARK,
     KM_PEER_WATERMARK_REPLY,
 
-    KM_PEER_LAST = KM_PEER_WATERMARK_REPLY,
+    /* Asks for an endorsement (replica_endorse.c). bytes: a client's nonce. Reply: a packed
+     * kmw.Endorsement in bytes. A server that declines does not reply. */
+    KM_PEER_ENDORSE,
+    KM_PEER_ENDORSE_REPLY,
+
+    KM_PEER_LAST = KM_PEER_ENDORSE_REPLY,
 };
 
 /* Timestamps are microseconds of CLOCK_BOOTTIME. stamp_us is by the sender's clock; echoed

@@ -206,6 +206,7 @@ void km_replica_advance(struct km_replica *replica)
     km_settings_run(replica);
     km_proposals_run(replica);
     km_reads_run(replica);
+    km_endorsements_run(replica);
     km_changes_run(replica);
     observe_raft(replica); /* a proposal may have changed the configuration */
     km_settings_adjust_tick(replica);

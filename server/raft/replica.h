@@ -123,6 +123,13 @@ enum km_err km_replica_change(struct km_replica *replica, Kml__Command *command,
 enum km_err km_replica_await_revocations(struct km_replica *replica,
                                          unsigned deadline_ms) KM_CHECKED;
 
+/* [worker] Asks all other members to endorse their revocation notices for a client's `nonce`
+ * (common/wire/revocation.h). Stores the first `n_wanted` endorsements in `ret`, in memory from
+ * `allocator`. Returns their number, which is lower if too few came within `timeout_ms`. */
+size_t km_replica_collect_endorsements(struct km_replica *replica, const uint8_t *nonce,
+                                       size_t n_wanted, unsigned timeout_ms,
+                                       ProtobufCAllocator *allocator, ProtobufCBinaryData *ret);
+
 /* [any] Obtains the leader's commit index and calls `cb` once this server has applied it. The
  * store then reflects every change that was acknowledged before this call. Concurrent reads
  * share one request to the leader. */

@@ -457,6 +457,8 @@ static void on_control(struct km_replica *replica, struct km_replica_peer *peer,
         [KM_PEER_CHUNK_REPLY] = on_chunk_reply,
         [KM_PEER_WATERMARK] = km_watermarks_on_announcement,
         [KM_PEER_WATERMARK_REPLY] = km_watermarks_on_reply,
+        [KM_PEER_ENDORSE] = km_endorsements_on_request,
+        [KM_PEER_ENDORSE_REPLY] = km_endorsements_on_reply,
     };
     struct km_peer_control control;
 

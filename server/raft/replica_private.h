@@ -12,6 +12,7 @@
  *   replica_settings.c   the timers; the expiry of longer leases and of those of removed servers
  *   replica_wait.c       blocking wrappers for worker threads
  *   replica_keys.c       members' keys and the history id
+ *   replica_endorse.c    relaying a client's check for removed servers
  *   replica_status.c     status for operators
  *   replica_clock.c      the cluster's time of day
  *   replica_erase.c      erasure of obsolete records from disk
@@ -316,7 +317,10 @@ struct km_replica {
     void (*stop_cb)(void *arg);
     void *stop_arg;
 
-    pthread_mutex_t lock; /* protects the inbox and the status */
+    uint64_t endorsing_paid_us; /* when the time spent on endorsements will have been made up for */
+
+    pthread_mutex_t lock; /* protects the rest */
+    LIST_HEAD(, km_endorsement_request) endorsement_requests;
     struct km_inbox inbox;
     bool is_inbox_closed;
     struct km_replica_status status;
@@ -402,6 +406,17 @@ void km_replica_send_control(struct km_replica *replica, uint64_t id, enum km_pe
 /* The link's callbacks while the replica runs, and after it has closed. */
 extern const struct km_link_events km_replica_link_events;
 extern const struct km_link_events km_replica_closed_link_events;
+
+/* --- replica_endorse.c --- */
+
+/* Sends the new requests of km_replica_collect_endorsements. */
+void km_endorsements_run(struct km_replica *replica);
+
+/* Handle KM_PEER_ENDORSE and its reply. */
+void km_endorsements_on_request(struct km_replica *replica, uint64_t from,
+                                const struct km_peer_control *control);
+void km_endorsements_on_reply(struct km_replica *replica, uint64_t from,
+                              const struct km_peer_control *control);
 
 /* --- replica_keys.c --- */
 /* Reads the history and the keys from the disk, so that peers can be verified before the log is

@@ -10,6 +10,7 @@
 #include "common/client/client.h"
 #include "common/util/clock.h"
 #include "common/wire/message.h"
+#include "common/wire/revocation.h"
 #include "server/service/ops/cluster/hsm.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/health.h"
@@ -17,6 +18,10 @@
 #include "server/store/store_alerts.h"
 
 #include <raft.h>
+#include <sys/param.h>
+
+#define DISTANT_MS 10 /* the round trip from which a client is better off with endorsements */
+#define ENDORSEMENT_MARGIN_MS 50
 
 const char *km_member_role_text(int role)
 {
@@ -267,6 +272,33 @@ static bool put_own_state(struct km_call *call, Kmw__ServerListReply *out)
     return true;
 }
 
+static enum km_flow put_endorsements(struct km_call *call, const struct km_member *members,
+                                     Kmw__ServerListReply *out)
+{
+    const Kmw__ServerList *in = call->in->server_list;
+    unsigned longest_ms = 0;
+
+    for (size_t i = 0; i < out->n_servers; i++)
+        longest_ms = MAX(longest_ms, members[i].round_trip_us / 1000);
+
+    out->offers_endorsements = longest_ms >= DISTANT_MS;
+    if (in->nonce.len != KM_ENDORSEMENT_NONCE_LEN || in->endorsements == 0 || out->n_servers < 2)
+        return KM_FLOW_CONTINUE;
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
+
+    size_t n_wanted = MIN(in->endorsements, out->n_servers - 1);
+    unsigned timeout_ms = MIN(2 * longest_ms + ENDORSEMENT_MARGIN_MS, km_call_left_ms(call));
+
+    out->endorsements = km_call_alloc(call, n_wanted, sizeof(*out->endorsements));
+    KM_CHECK_MEMORY(call, out->endorsements);
+
+    out->n_endorsements =
+        km_replica_collect_endorsements(call->service->replica, in->nonce.data, n_wanted,
+                                        timeout_ms, &call->arena.allocator, out->endorsements);
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow execute_server_list(struct km_call *call)
 {
     struct km_replica_status status;
@@ -293,6 +325,7 @@ static enum km_flow execute_server_list(struct km_call *call)
             server->peer_address = members[out->n_servers].peer_address;
     }
 
+    KM_STEP(put_endorsements(call, members, out));
     KM_CHECK_MEMORY(call, put_own_state(call, out));
 
     KM_CHECK_MEMORY(call, km_call_list_revocations(call, &out->notices, &out->n_notices));
