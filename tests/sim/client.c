@@ -276,6 +276,7 @@ static void check_change(struct client *client, const struct attempt *a)
              (unsigned long long)a->rv, (unsigned long long)a->incarnation->node->id);
     sim.changes++;
     client->acked = client->number;
+    client->own_index = a->index;
 
     switch (client->kind) {
     case OP_REGISTER:
@@ -288,6 +289,7 @@ static void check_change(struct client *client, const struct attempt *a)
     case OP_CREATE:
         key->state = LIVE;
         key->version = 1;
+        key->creator = client->id;
         key->created_us = sim.now;
         key->created_index = a->index;
         key->is_busy = false;

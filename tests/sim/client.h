@@ -16,6 +16,7 @@ struct key {
     uint64_t version;    /* the latest acknowledged version */
     uint64_t created_us; /* when the change was acknowledged */
     uint64_t destroyed_us;
+    unsigned creator; /* the id of a client */
     uint64_t created_index;
     uint64_t destroyed_index;
 };
@@ -55,6 +56,7 @@ struct client {
     uint64_t session;
     uint64_t number;
     uint64_t acked;
+    uint64_t own_index; /* from the reply to its last change */
     enum op_kind kind;
     unsigned key; /* or the index of a PIN guesser */
     uint64_t began_us;

@@ -253,41 +253,69 @@ static void serve_use(struct attempt *a)
 
 /* --- reads --- */
 
-static void on_read(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+/* Checks the answer that the server's store gives now. */
+static void check_read(struct attempt *a)
 {
-    struct attempt *a = arg;
     const struct key *key = &keys[a->op.key];
 
+    a->is_found = look_up(a);
+    sim.reads++;
+    if (!a->is_found)
+        check_absence(a);
+    if (a->is_found && key->state == DESTROYED && a->op.began_us > key->destroyed_us)
+        fail("server %llu still shows key %u to a read begun at %.3f ms; its destruction was "
+             "acknowledged at %.3f ms",
+             (unsigned long long)a->incarnation->node->id, a->op.key, (double)a->op.began_us / 1000,
+             (double)key->destroyed_us / 1000);
+    if (a->is_found && a->version < a->op.version)
+        fail("server %llu shows key %u in version %llu to a read begun at %.3f ms, after "
+             "version %llu had been acknowledged",
+             (unsigned long long)a->incarnation->node->id, a->op.key,
+             (unsigned long long)a->version, (double)a->op.began_us / 1000,
+             (unsigned long long)a->op.version);
+}
+
+static void on_read(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+{
     (void)index;
     (void)result;
-    if (err == KM_OK) {
-        a->is_found = look_up(a);
-        sim.reads++;
-        if (!a->is_found)
-            check_absence(a);
-        if (a->is_found && key->state == DESTROYED && a->op.began_us > key->destroyed_us)
-            fail("server %llu still shows key %u to a read begun at %.3f ms; its destruction was "
-                 "acknowledged at %.3f ms",
-                 (unsigned long long)a->incarnation->node->id, a->op.key,
-                 (double)a->op.began_us / 1000, (double)key->destroyed_us / 1000);
-        if (a->is_found && a->version < a->op.version)
-            fail("server %llu shows key %u in version %llu to a read begun at %.3f ms, after "
-                 "version %llu had been acknowledged",
-                 (unsigned long long)a->incarnation->node->id, a->op.key,
-                 (unsigned long long)a->version, (double)a->op.began_us / 1000,
-                 (unsigned long long)a->op.version);
-    }
+    if (err == KM_OK)
+        check_read(arg);
+    send_reply(arg, err);
+}
 
-    send_reply(a, err);
+/* Checks what the server would answer without the leader, to a search for the key and to a listing
+ * of all keys. Any other lookup is a read. */
+static void check_lookup(struct attempt *a)
+{
+    if (sim.is_strict || (!may_use(a->incarnation) && !sim.mutant.no_lookup_lease))
+        return;
+
+    /* The search is that of a new process, which names no index. */
+    if (look_up(a) || sim.mutant.unconfirmed_absence)
+        check_read(a);
+
+    /* The client's listing may lack only the keys of others. */
+    if (km_store_index(a->incarnation->store) < a->op.own_index && !sim.mutant.no_lookup_index)
+        return;
+    if (keys[a->op.key].creator == a->op.id && !look_up(a))
+        check_absence(a);
 }
 
 void service_handle(void *arg)
 {
     struct attempt *a = arg;
 
-    if (a->incarnation->is_stopping || a->incarnation->is_fatal)
+    if (a->incarnation->is_stopping || a->incarnation->is_fatal) {
         send_reply(a, KM_ERR_CLOSED);
-    else if (a->op.kind == OP_USE)
+        return;
+    }
+
+    /* A lookup under the lease sends no message, so each use and each read also stands for one. */
+    if (a->op.kind == OP_USE || a->op.kind == OP_READ)
+        check_lookup(a);
+
+    if (a->op.kind == OP_USE)
         serve_use(a);
     else if (a->op.kind == OP_READ)
         read_leader(a->incarnation, on_read, a);

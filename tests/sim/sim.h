@@ -37,6 +37,10 @@ struct mutant {
     bool no_sync;    /* the disk acknowledges before it has written */
     bool no_recheck; /* a key use is not rechecked before its reply */
 
+    bool no_lookup_lease;     /* a server answers lookups without a lease */
+    bool no_lookup_index;     /* a lookup does not wait for the client's own changes */
+    bool unconfirmed_absence; /* a lookup that finds nothing does not ask the leader */
+
     /* A retried revocation is answered from its stored result without waiting for leases. */
     bool no_lease_wait_on_retry;
     /* These apply to the real storage layer. */

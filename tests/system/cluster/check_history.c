@@ -12,6 +12,10 @@
  * Key uses need no quorum and have a weaker guarantee: a use that starts after the key's
  * destruction returned must fail, and a use that ends before the destruction began must not be
  * refused.
+ *
+ * Reads, and searches that find something, need only a lease. Until a write or a destruction has
+ * returned, one server may show its effect while another does not. A read that starts in that time
+ * must only show no state whose replacement has returned. Empty searches are always linearizable.
  */
 #include "tests/system/cluster/history.h"
 
@@ -297,6 +301,66 @@ static const char *check_uses(const struct call *history, size_t n, const struct
     return NULL;
 }
 
+/* --- reads under a lease --- */
+
+static bool is_replacement(const struct call *c)
+{
+    return (c->verb == VERB_write || c->verb == VERB_destroy) && c->outcome != OUTCOME_REFUSED;
+}
+
+/* True if `c` needs only a lease, and started while a replacement had not returned. */
+static bool may_lag(const struct call *history, size_t n, const struct call *c)
+{
+    if (c->outcome != OUTCOME_OK ||
+        (c->verb != VERB_read && (c->verb != VERB_count || c->value != 1)))
+        return false;
+
+    for (size_t i = 0; i < n && history[i].start <= c->start; i++)
+        if (is_replacement(&history[i]) &&
+            (history[i].outcome == OUTCOME_UNKNOWN || history[i].end >= c->start))
+            return true;
+
+    return false;
+}
+
+static const char *check_lagging_read(const struct call *history, size_t n, const struct call *read)
+{
+    bool is_initial = read->verb == VERB_count || read->value == 0;
+    bool has_source = read->value == 0;
+    uint64_t written_by = is_initial ? 0 : read->end;
+
+    for (const struct call *c = history; c < history + n; c++) {
+        bool is_source =
+            c->verb == VERB_create || (c->verb == VERB_write && c->value == read->value);
+
+        has_source |= is_source && c->outcome != OUTCOME_REFUSED && c->start <= read->end;
+        if (c->outcome == OUTCOME_OK && c->value == read->value && c->end < written_by)
+            written_by = c->end;
+    }
+
+    for (const struct call *c = history; c < history + n; c++)
+        if (is_replacement(c) && c->outcome == OUTCOME_OK && c->start > written_by &&
+            c->end < read->start)
+            return "a state was read after its replacement had returned";
+
+    return has_source ? NULL : "a state was read before it was written";
+}
+
+/* Checks the reads that the search omits. Returns NULL or a description of the violation. */
+static const char *check_lagging_reads(const struct call *history, size_t n,
+                                       const struct call **ret_stuck)
+{
+    const char *violation = NULL;
+
+    for (size_t i = 0; i < n && !violation; i++) {
+        *ret_stuck = &history[i];
+        if (may_lag(history, n, &history[i]))
+            violation = check_lagging_read(history, n, &history[i]);
+    }
+
+    return violation;
+}
+
 /* --- input and output --- */
 
 static const char *const verb_names[] = {
@@ -364,8 +428,8 @@ static int by_object(const void *a, const void *b)
 }
 
 /* Copies the calls that matter to the search to `ret` and returns their number. It omits key
- * uses, refused calls other than destructions, reads with an unknown outcome, and writes with an
- * unknown outcome whose value was never read. */
+ * uses, refused calls other than destructions, reads that may lag or have an unknown outcome, and
+ * writes with an unknown outcome whose value was never read. */
 static size_t select_relevant(const struct call *history, size_t n, struct call *ret)
 {
     size_t m = 0;
@@ -378,7 +442,8 @@ static size_t select_relevant(const struct call *history, size_t n, struct call 
         for (size_t j = 0; j < n && !is_seen; j++)
             is_seen = history[j].verb == VERB_read && history[j].outcome == OUTCOME_OK &&
                       history[j].value == history[i].value;
-        if (history[i].verb != VERB_use && !is_unanswered_read && !is_refused && is_seen)
+        if (history[i].verb != VERB_use && !is_unanswered_read && !is_refused && is_seen &&
+            !may_lag(history, n, &history[i]))
             ret[m++] = history[i];
     }
 
@@ -431,7 +496,8 @@ int main(int argc, char **argv)
         if (violation) {
             printf("%s: %s\n", calls[from].object, violation);
             print_around(relevant, n_relevant, stuck);
-        } else if ((violation = check_uses(calls + from, to - from, &stuck))) {
+        } else if ((violation = check_uses(calls + from, to - from, &stuck)) ||
+                   (violation = check_lagging_reads(calls + from, to - from, &stuck))) {
             printf("%s: %s\n", calls[from].object, violation);
             print_around(calls + from, to - from, stuck);
         }

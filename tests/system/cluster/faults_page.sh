@@ -27,7 +27,7 @@ A test passes if all of the following are true:
 - The load was running, and there is evidence that the fault took effect.
 - The history of calls and replies is linearizable (\`tests/system/cluster/check_history.c\`). No
   acknowledged change is lost or applied twice, and no key is used after its destruction
-  returned.
+  returned. Only while a change has not returned may one server show it and another not.
 - All servers have the same store in the end.
 - The expectation is met. **serve**: no call fails, and calls complete during the fault. **heal**:
   calls may fail (their timeout is 3 s), and the cluster recovers without intervention.

@@ -29,17 +29,41 @@ d write 10 20 1 ok
 d write 30 40 2 ok
 d read 50 60 1 ok
 END
-check "d: $violation" "a read goes back in time" <<'END'
+check linearizable "a server may lag until a change has returned" <<'END'
 d write 10 100 1 ok
 d read 20 30 1 ok
 d read 40 50 0 ok
+k create 1 5 0 ok
+k destroy 10 100 0 ok
+k count 20 30 0 ok
+k count 40 50 1 ok
+END
+check "after its replacement" "a write in progress does not excuse missing another" <<'END'
+d write 10 100 1 ok
+d write 20 30 2 ok
+d read 40 50 0 ok
+END
+check "before it was written" "a lagging server shows no value that nobody wrote" <<'END'
+d write 10 100 1 ok
+d read 40 50 2 ok
+END
+check "d: $violation" "servers agree once all writes have returned" <<'END'
+d write 10 50 1 ok
+d write 20 40 2 ok
+d read 60 70 1 ok
+d read 80 90 2 ok
+END
+check "k: $violation" "an empty search never lags" <<'END'
+k create 10 100 0 ok
+k count 20 30 1 ok
+k count 40 50 0 ok
 END
 check linearizable "a write without a reply may be done late" <<'END'
 d write 10 20 1 unknown
 d read 30 40 0 ok
 d read 50 60 1 ok
 END
-check "d: $violation" "a write without a reply is not done twice" <<'END'
+check "after its replacement" "a write without a reply is not done twice" <<'END'
 d write 10 20 1 unknown
 d write 30 40 2 ok
 d read 50 60 1 ok
