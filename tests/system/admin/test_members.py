@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Members are bound to their keys, and a removed server's certificate is worthless."""
 
+import functools
+import hashlib
 import os
+import shutil
 import ssl
 import struct
 import time
@@ -46,7 +49,7 @@ class MembersTest(ClusterTest):
     def stop_c(self):
         self.c.stop()
         wait_until(lambda: self.cluster.leader() is not self.c, "another server leads")
-        self.user.list_tokens()
+        self.cluster.operator().list_tokens()
 
     def assert_not_a_member(self, client):
         self.assert_refused(client.call(token_list={}), "FUNCTION_REJECTED", "no member uses")
@@ -330,6 +333,74 @@ class Applications(MembersTest):
         has_logged_in = application.succeeds("login")
         self.assertNotIn("login", self.operations)
         self.assertTrue(has_logged_in, application.log())
+
+    def relay(self, alter):
+        """Has the removed server answer a nonce with the list that `alter(nonce)` returns."""
+
+        def answer(request):
+            reply = self.answer(request) | {"history": self.genuine.history}
+            if nonce := request.server_list.nonce:
+                self.operations.append("relay")
+                reply["server_list"] = alter(nonce)
+            elif "server_list" in reply:
+                reply["server_list"]["offers_endorsements"] = True
+            return reply
+
+        self.impostor.answer = answer
+
+    def forge(self, signer, nonce, history=None):
+        """A list without notices, and its endorsement by `signer`."""
+        pki = self.cluster.directory / "pki"
+        digest = hashlib.sha256(nonce + struct.pack("<Q", history or self.genuine.history)).digest()
+        endorsement = wire.Endorsement(
+            signature=members.sign(pki / f"{signer}.key", b"keymoot endorsement\0" + digest),
+            certificates=[ssl.PEM_cert_to_DER_cert((pki / f"{signer}.crt").read_text())],
+        )
+        return {"endorsements": [endorsement.SerializeToString()]}
+
+    def gets_pin_by_relaying(self, alter):
+        def has_relayed():
+            self.operations.clear()
+            self.application = Application(self.cluster, zone="c", log_level="debug")
+            self.addCleanup(self.application.close)
+            self.application.succeeds("login")
+            return "relay" in self.operations
+
+        self.relay(alter)
+        wait_until(has_relayed, "an application asks the removed server first")
+        return "login" in self.operations
+
+    def test_a_removed_server_gets_no_pin_despite_forged_endorsements(self):
+        def fetch(nonce):
+            body = {"nonce": nonce, "endorsements": 1}
+            return self.user.clone().call(server_list=body).server_list
+
+        def is_endorsed():
+            self.assertFalse(self.gets_pin_by_relaying(fetch))
+            return "server b has endorsed" in self.application.log()
+
+        wait_until(is_endorsed, "a genuine endorsement is accepted")
+
+        pki = self.cluster.directory / "pki"
+        (pki / "other").mkdir(0o700)
+        for name in ("ca.crt", "ca.key"):
+            shutil.copy(pki / name, pki / "other")
+        options = ["--dir", pki / "other", "--role", "client", "--name", "b"]
+        self.cluster.run_offline("pki", "issue", *options)
+
+        attacks = {
+            "without the notice": lambda nonce: {"endorsements": fetch(nonce).endorsements},
+            "from before the removal": lambda nonce: self.forge("b", bytes(16)),
+            "from another history": lambda nonce: self.forge("b", nonce, history=1),
+            "by itself": lambda nonce: self.forge("c", nonce),
+            "by a client named b": lambda nonce: self.forge("other/b", nonce),
+        }
+        for name, attack in attacks.items():
+            self.assertFalse(self.gets_pin_by_relaying(attack), name)
+
+        # The limit that SECURITY.md states, which also shows that the forgeries are well-formed.
+        with_key_of_b = functools.partial(self.forge, "b")
+        wait_until(lambda: self.gets_pin_by_relaying(with_key_of_b), "two servers' keys suffice")
 
     def test_a_restarted_member_without_a_quorum_reports_the_removal(self):
         self.cluster.stop()
