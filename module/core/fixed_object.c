@@ -128,6 +128,10 @@ CK_RV km_fixed_objects_find(struct km_token_entry *token, struct km_find *find)
     const struct km_mech *mechs;
     size_t n;
 
+    /* No server has such objects, and an empty search would wait for the leader. */
+    if (class == CKO_PROFILE || class == CKO_MECHANISM)
+        find->has_more_remote = false;
+
     /* Programs for version 2.40 that list or delete all objects fail on an unknown class. */
     if (class == CKO_PROFILE ||
         km_attr_find(find->template->attrs, find->template->n_attrs, CKA_PROFILE_ID))

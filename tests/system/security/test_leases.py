@@ -139,4 +139,6 @@ class Lookups(ClusterTest):
         self.assertEqual(tool.returncode, 0, tool.stderr)
 
         wait_until(lambda: reader.succeeds("login"), "the reader logs in again")
+        reader.run("find-profiles")
+        self.assertNotIn("object_find", reader.log())
         self.assertFalse(writer.succeeds("list"))
