@@ -16,6 +16,10 @@ tests_bench_bare_stream_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
 tests_bench_bare_stream_LDADD = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(SODIUM_LIBS)
 
+check_PROGRAMS += tests/bench/crowd
+EXTRA_DIST += tests/bench/overload
+tests_bench_crowd_LDADD = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) -lpthread -lm
+
 tests_bench_disk_SOURCES = tests/bench/disk.c $(disk_fixture)
 tests_bench_disk_LDADD = $(unit_libs)
 
@@ -33,12 +37,13 @@ tests_bench_net_echo_LDADD = $(net_libs)
 phony_targets += bench-programs bench bench-capacity check-keys
 bench-programs: all
 	$(MAKE) $(AM_MAKEFLAGS) tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
-		tests/bench/bare-stream tests/system/cluster/link_emulator
+		tests/bench/bare-stream tests/bench/crowd tests/system/cluster/link_emulator
 
 bench: bench-programs
 	$(run_test)/bench/run
 	$(run_test)/bench/recovery
 	$(run_test)/bench/envelope
+	$(run_test)/bench/overload
 
 # The figures of docs/sizing.md.
 bench-capacity: bench-programs

@@ -75,6 +75,19 @@ def test_recovery(run_suite):
     )
 
 
+@pytest.mark.program("softhsm2-util")
+def test_overload(run_suite):
+    smallest = {"SCALE": 0.01, "HSM_BITS": 2048}
+
+    assert_reports(
+        run_suite("tests/bench/overload", "hsm", "reconnect", env=smallest),
+        "useful signatures per second / peak # # #",
+        "reconnected after # s / all # # #",
+        "quiet p99, ms / alone # # #",
+        "elections #",
+    )
+
+
 def test_envelope(run_suite):
     output = run_suite("tests/bench/envelope", env=SMALLEST)
 

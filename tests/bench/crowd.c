@@ -1,0 +1,249 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Simulates many application processes for tests/bench/overload. Each is an instance of the
+ * module's client library, with its own connections, batches, retries and hedging.
+ *
+ * Usage: crowd CLIENT.CONF REQUEST-FILE ZONES CLIENTS THREADS RATE warm|cold
+ *
+ * The clients are spread over ZONES, which has one letter for each. Warm clients first make one
+ * call each. The program then prints "ready", and starts when it reads a byte. Calls arrive at
+ * random, RATE per second in all; one that finds its thread busy is made next, and further ones
+ * are dropped. With a RATE of 0, each thread calls until it has succeeded once.
+ *
+ * When all threads or the input have ended, it prints each call: the end on the monotonic clock
+ * and the duration, both in microseconds, and 1 for a success or else 0.
+ */
+#define _GNU_SOURCE /* ppoll */
+#include "common/client/client.h"
+#include "common/util/clock.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "common/wire/tls.h"
+
+#include <inttypes.h>
+#include <math.h>
+#include <netinet/in.h>
+#include <poll.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#define CERTS_MAX 16
+#define HOSTS 250
+#define THREADS_MAX 20000
+
+static struct caller {
+    struct km_client *client;
+    unsigned host;
+} callers[THREADS_MAX];
+
+static Kmw__Request *request;
+static double interval_us; /* the mean for one thread */
+static pthread_barrier_t start;
+static atomic_uint n_running;
+static bool is_cold;
+static FILE *results;
+static _Thread_local unsigned host;
+
+static void require(bool is_good, const char *what)
+{
+    if (is_good)
+        return;
+    fprintf(stderr, "crowd: %s\n", what);
+    exit(1);
+}
+
+/* Replaces the C library's function, so that the clients come from many addresses. */
+int connect(int fd, __CONST_SOCKADDR_ARG address, socklen_t len)
+{
+    struct sockaddr_in from = {.sin_family = AF_INET,
+                               .sin_addr.s_addr = htonl(INADDR_LOOPBACK + host)};
+
+    (void)setsockopt(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &(int){1}, sizeof(int));
+    (void)bind(fd, (struct sockaddr *)&from, sizeof(from));
+    return (int)syscall(SYS_connect, fd, address, len);
+}
+
+/* A call that is dialing both remaining servers still wakes every 50 ms to look for another
+ * thread's connection. Cold clients have one thread, and thousands of them would saturate a core
+ * with that. */
+int poll(struct pollfd *fds, nfds_t n, int timeout_ms)
+{
+    struct timespec timeout = {timeout_ms / 1000, timeout_ms % 1000 * 1000000L};
+
+    if (is_cold && n == 2 && timeout.tv_sec == 0)
+        timeout = (struct timespec){.tv_sec = 1};
+    return ppoll(fds, n, timeout_ms < 0 ? NULL : &timeout, NULL);
+}
+
+/* --- Thousands of clients share a core here, so they skip most of their side of a handshake. ---
+ */
+
+#define REPLACES_OPENSSL __attribute__((visibility("default")))
+
+static int trust_any_chain(X509_STORE_CTX *store, void *arg)
+{
+    (void)store;
+    (void)arg;
+    return 1;
+}
+
+/* Decodes each certificate only once. */
+REPLACES_OPENSSL X509 *d2i_X509(X509 **ret, const unsigned char **in, long len)
+{
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+    static X509 *certs[CERTS_MAX];
+    static uint64_t tails[CERTS_MAX]; /* of their signatures */
+    const unsigned char *der = *in;
+    uint64_t tail;
+    size_t i = 0;
+
+    *in += len;
+    memcpy(&tail, *in - sizeof(tail), sizeof(tail));
+
+    pthread_mutex_lock(&lock);
+    while (certs[i] && tails[i] != tail)
+        require(++i < CERTS_MAX, "too many certificates");
+    if (!certs[i])
+        certs[i] = (X509 *)ASN1_item_d2i(NULL, &der, len, ASN1_ITEM_rptr(X509));
+    tails[i] = tail;
+    pthread_mutex_unlock(&lock);
+
+    X509_up_ref(certs[i]);
+    if (ret) {
+        X509_free(*ret);
+        *ret = certs[i];
+    }
+    return certs[i];
+}
+
+/* Generates only one key share. */
+REPLACES_OPENSSL int EVP_PKEY_keygen(EVP_PKEY_CTX *ctx, EVP_PKEY **ret)
+{
+    static _Atomic(EVP_PKEY *) share;
+
+    if (!EVP_PKEY_CTX_is_a(ctx, "X25519"))
+        return EVP_PKEY_generate(ctx, ret);
+    if (!share && EVP_PKEY_generate(ctx, ret) == 1)
+        share = *ret;
+
+    *ret = share;
+    return EVP_PKEY_up_ref(*ret);
+}
+
+/* --- the clients --- */
+
+static bool call(struct km_client *client)
+{
+    Kmw__Request copy = *request;
+    Kmw__Reply *reply = NULL;
+    bool is_ok = km_client_call(client, &copy, true /* retry */, &reply) == KM_OK && reply->rv == 0;
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return is_ok;
+}
+
+static void *run_caller(void *arg)
+{
+    struct caller *caller = arg;
+    unsigned seed = (unsigned)(caller - callers) * 2654435761u + 1;
+    int64_t took_us = 0;
+    bool is_ok;
+
+    host = caller->host;
+    pthread_barrier_wait(&start);
+
+    do {
+        double gap_us = -interval_us * log((rand_r(&seed) + 1.0) / (RAND_MAX + 1.0));
+        if (gap_us > (double)took_us)
+            usleep((useconds_t)(gap_us - (double)took_us));
+
+        int64_t start_us = km_now_us();
+        is_ok = call(caller->client);
+        took_us = km_now_us() - start_us;
+        fprintf(results, "%" PRId64 " %" PRId64 " %d\n", start_us + took_us, took_us, is_ok);
+    } while (interval_us > 0 || !is_ok);
+
+    n_running--;
+    return NULL;
+}
+
+static struct km_client *new_client(const char *path, char zone, unsigned number)
+{
+    struct km_error error = {0};
+    struct km_client_conf conf;
+    struct km_client *client;
+
+    require(km_client_conf_read(path, &conf, &error) == KM_OK, error.reason);
+    conf.zone[0] = zone;
+    conf.is_failure_expected = true;
+
+    /* Real processes are spread over equally distant servers by their ids. */
+    for (size_t i = 1; i < conf.n_servers; i++) {
+        size_t k = (size_t)rand_r(&number) % (i + 1);
+        struct km_client_server server = conf.servers[i];
+
+        conf.servers[i] = conf.servers[k];
+        conf.servers[k] = server;
+    }
+
+    require(km_client_new(&conf, callers[0].client, &client, &error) == KM_OK, error.reason);
+
+    struct km_tls *tls = km_client_tls(client);
+    SSL_CTX_set_cert_verify_callback(tls->ctx, trust_any_chain, NULL);
+    km_tls_unref(tls);
+    return client;
+}
+
+int main(int argc, char **argv)
+{
+    struct km_error error = {0};
+    uint8_t *packed;
+    char *text;
+    size_t len;
+
+    require(argc == 8, "usage: CLIENT.CONF REQUEST-FILE ZONES CLIENTS THREADS RATE warm|cold");
+    require(km_file_read(argv[2], KM_PART_MAX, &packed, &len, &error) == KM_OK, error.reason);
+    require(km_log_open("crowd", "stderr", KM_LOG_WARN) == KM_OK, "cannot open the log");
+    request = kmw__request__unpack(NULL, len, packed);
+    results = open_memstream(&text, &len);
+
+    const char *zones = argv[3];
+    unsigned n_clients = (unsigned)atoi(argv[4]);
+    unsigned n_threads = n_clients * (unsigned)atoi(argv[5]);
+    require(request && results && n_clients > 0 && n_threads <= THREADS_MAX, "invalid arguments");
+    is_cold = strcmp(argv[7], "cold") == 0;
+    if (atof(argv[6]) > 0)
+        interval_us = 1e6 * n_threads / atof(argv[6]);
+
+    for (unsigned i = 0; i < n_clients; i++) {
+        callers[i] = (struct caller){new_client(argv[1], zones[i % strlen(zones)], i), i % HOSTS};
+        require(is_cold || call(callers[i].client), "the first call failed");
+    }
+
+    n_running = n_threads;
+    pthread_barrier_init(&start, NULL, n_threads + 1);
+    for (unsigned i = 0; i < n_threads; i++) {
+        pthread_t thread;
+
+        if (i >= n_clients)
+            callers[i] = callers[i % n_clients];
+        require(pthread_create(&thread, NULL, run_caller, &callers[i]) == 0, "too many threads");
+    }
+
+    puts("ready");
+    fflush(stdout);
+    require(getchar() != EOF, "not started");
+    pthread_barrier_wait(&start);
+    while (n_running > 0 && poll(&(struct pollfd){STDIN_FILENO, POLLIN, 0}, 1, 50) == 0)
+        continue;
+
+    flockfile(results);
+    fflush(results);
+    fwrite(text, 1, len, stdout);
+    fflush(stdout);
+    _exit(0);
+}
