@@ -328,9 +328,15 @@ static enum km_err use_trust(struct km_tls *tls, struct km_error *error)
     /* Each certificate in the file is a trust anchor, even if it is not self-signed. */
     X509_STORE_set_flags(SSL_CTX_get_cert_store(tls->ctx), X509_V_FLAG_PARTIAL_CHAIN);
 
+    /* OpenSSL would look up and verify a missing chain in each handshake, and the peer would decode
+     * it. That is useful only if it adds an intermediate CA. */
+    SSL_CTX_set_mode(tls->ctx, SSL_MODE_NO_AUTO_CHAIN);
+
     for (int i = 0; !err && i < sk_X509_num(certs); i++) {
         X509 *ca = sk_X509_value(certs, i);
 
+        if (!(X509_get_extension_flags(ca) & EXFLAG_SS))
+            SSL_CTX_clear_mode(tls->ctx, SSL_MODE_NO_AUTO_CHAIN);
         if (X509_STORE_add_cert(SSL_CTX_get_cert_store(tls->ctx), ca) != 1 ||
             (tls->is_server && SSL_CTX_add_client_CA(tls->ctx, ca) != 1))
             err = km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s", tls->ca.path,

@@ -125,6 +125,11 @@ static void two_exchanges_authenticate_both_ends(void **state)
     (void)state;
     struct pair pair = good_pair();
     assert_int_equal(pair.frames, 2);
+
+    /* Neither end sends the root CA. Only a client's list includes the peer's own certificate. */
+    assert_int_equal(sk_X509_num(SSL_get_peer_cert_chain(pair.client->ssl)), 1);
+    assert_int_equal(sk_X509_num(SSL_get_peer_cert_chain(pair.server->ssl)), 0);
+
     assert_string_equal(km_channel_peer(pair.client)->uri, "spiffe://c1/server/a");
     assert_string_equal(km_channel_peer(pair.server)->uri, "spiffe://c1/client/app");
 
