@@ -402,7 +402,8 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     size_t len = 0;
     bool is_done = false;
 
-    if (!conn->channel && new_channel(listener, &conn->channel) != KM_OK) {
+    if (!conn->channel &&
+        (km_pipe_is_reset(conn->entry.pipe) || new_channel(listener, &conn->channel) != KM_OK)) {
         close_connection(conn);
         return;
     }
@@ -412,6 +413,9 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         return;
     }
 
+    /* In a storm of connections, the work on a handshake is lost unless it is finished soon. */
+    km_admission_mark_active(&listener->admission, &conn->entry);
+    km_pipe_prioritize(conn->entry.pipe);
     km_channel_accept_enrolled(conn->channel, is_issued, conn);
 
     enum km_err err = km_channel_handshake(conn->channel, body, body_len, &frame, &len, &is_done);
@@ -420,13 +424,12 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         return;
     }
 
-    if (conn->n_handshakes == 1)
-        km_admission_mark_active(&listener->admission, &conn->entry);
     if (is_done) {
         conn->is_authenticated = true;
         conn->identity = *km_channel_peer(conn->channel);
         memcpy(conn->identity.address, &conn->host, KM_ADDRESS_LEN);
         conn->is_revoked = is_revoked(conn);
+        km_pipe_set_group(conn->entry.pipe, conn->is_revoked ? "revoked" : conn->identity.uri);
         if (conn->is_revoked) {
             km_admission_mark_idle(&listener->admission, &conn->entry);
         } else if (!admit(conn)) {
@@ -478,11 +481,6 @@ static void call_handler(struct connection *conn, const struct km_pipe_header *h
     listener->on_request(listener->arg, request, &conn->identity, data, len);
 }
 
-bool km_client_listener_is_backlogged(const struct km_client_request *request)
-{
-    return km_pipe_is_backlogged(request->conn->entry.pipe);
-}
-
 /* Handles one part of a request. The client expects a reply only after its last part, so a
  * refused request is read to its end and discarded. */
 static void on_request_part(struct connection *conn, const struct km_pipe_header *header,
@@ -491,6 +489,9 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
     struct km_client_listener *listener = conn->owner;
     bool is_multipart = has_more || conn->request_data || conn->refusal;
 
+    /* A client that times out closes the connection, and its next handshake adds to the load. */
+    if (km_pipe_is_overdue(conn->entry.pipe))
+        conn->refusal = "this identity's requests wait too long for a thread; send fewer at once";
     if (conn->is_revoked && is_multipart)
         conn->refusal = "this certificate is revoked";
     if (!conn->is_revoked && !admit(conn))
@@ -694,7 +695,8 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
     const struct km_listener_conf port_conf = {
         .address = conf->address,
         .thread_name = "km-client-io",
-        .n_threads = km_listener_threads(),
+        .n_threads = km_listener_threads() / 4, /* for handshakes: half of the cores */
+        .n_group_threads = km_listener_threads(),
         .body_max = KM_FRAME_MAX,
     };
     enum km_err err = KM_ERR_NOMEM;

@@ -53,10 +53,6 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
                                     struct km_client_listener **ret,
                                     struct km_error *error) KM_CHECKED;
 
-/* Whether many other connections are waiting for an I/O thread. Valid only during the call of
- * the handler. */
-bool km_client_listener_is_backlogged(const struct km_client_request *request);
-
 /* Sends the reply and frees `request`. `data` is borrowed for the call. If the client has
  * disconnected, the reply is discarded. A reply that exceeds a limit is replaced by one that
  * names the limit. Any thread. */

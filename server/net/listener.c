@@ -12,12 +12,16 @@
  *   nng receive --> advance() --> ready queue --> I/O thread: on_message --> advance() ...
  *                      |                                 \--> on_end, if the pipe is closed
  *                      \--> parked until the previous reply has been written
+ *
+ * Each group of pipes has its own ready queue, and the groups take turns. More connections
+ * therefore give a group no more processor time.
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/net/listener.h"
 
 #include "common/util/broker.h"
 #include "common/util/clock.h"
+#include "common/util/hash_table.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
 #include "server/util/thread.h"
@@ -36,7 +40,20 @@
 #define THREADS_PER_CORE 2
 #define THREADS_MIN 4
 #define THREADS_MAX 32
-#define BACKLOG_PER_THREAD 32 /* waiting pipes at which the listener counts as backlogged */
+
+#define GROUPS 4096 /* names with the same hash share a group */
+
+/* A message is overdue after this time in a ready queue, if this many others are waiting too. */
+#define OVERDUE_MS 1000
+#define OVERDUE_BACKLOG 64
+
+struct group {
+    struct km_pipe *ready;       /* pipes that wait for an I/O thread, oldest first */
+    struct km_pipe *ready_first; /* the same for prioritized pipes */
+    unsigned n_available;        /* further I/O threads that it may occupy */
+    struct group *prev;          /* in the listener's `waiting` */
+    struct group *next;
+};
 
 struct km_listener {
     struct km_listener_conf conf; /* without its strings */
@@ -47,7 +64,7 @@ struct km_listener {
     unsigned n_untuned; /* waiting connections that need km_nng_tune_stream; acceptor thread */
     pthread_t acceptor;
     bool has_acceptor;
-    pthread_t threads[THREADS_MAX];
+    pthread_t threads[2 * THREADS_MAX];
     unsigned n_threads;
 
     pthread_mutex_t lock; /* protects the fields below */
@@ -55,8 +72,8 @@ struct km_listener {
     bool is_accept_done;
     bool is_stopping; /* ends the acceptor thread */
     pthread_cond_t pipe_ready;
-    struct km_pipe *ready;       /* pipes that wait for an I/O thread, oldest first */
-    struct km_pipe *ready_first; /* the same for prioritized pipes */
+    struct group groups[GROUPS]; /* new pipes are in the first */
+    struct group *waiting;       /* the groups with ready pipes, in the order of their turns */
     unsigned n_ready;
     bool is_closing; /* ends the I/O threads */
 };
@@ -79,7 +96,9 @@ struct km_pipe {
     size_t message_len; /* of the complete message at the start of `in`, with its prefix; or 0 */
     struct km_pipe_header header;
     const char *violation;
-    bool is_backlogged;
+    struct group *group;
+    int64_t ready_ms;
+    bool is_overdue;
     bool is_prioritized;
 
     pthread_mutex_t lock; /* protects the fields below */
@@ -288,12 +307,18 @@ static const char *parse_input(struct km_pipe *pipe)
 static void enqueue_ready(struct km_pipe *pipe)
 {
     struct km_listener *listener = pipe->listener;
-    struct km_pipe **queue = pipe->is_prioritized ? &listener->ready_first : &listener->ready;
+    struct group *group = pipe->group;
+    struct km_pipe **queue = pipe->is_prioritized ? &group->ready_first : &group->ready;
+
+    pipe->ready_ms = km_now_ms();
 
     pthread_mutex_lock(&listener->lock);
+    if (!group->ready_first && !group->ready)
+        DL_APPEND(listener->waiting, group);
     DL_APPEND(*queue, pipe);
     listener->n_ready++;
-    pthread_cond_signal(&listener->pipe_ready);
+    if (group->n_available > 0)
+        pthread_cond_signal(&listener->pipe_ready);
     pthread_mutex_unlock(&listener->lock);
 }
 
@@ -352,23 +377,36 @@ static void on_read(void *arg)
 
 /* --- I/O threads */
 
-/* Waits for a pipe with an event. Returns NULL when the listener closes. */
+/* Takes a pipe from the next group that may use a thread, or returns NULL. Requires the lock. */
 static struct km_pipe *dequeue_ready(struct km_listener *listener)
 {
-    pthread_mutex_lock(&listener->lock);
-    while (listener->n_ready == 0 && !listener->is_closing)
-        pthread_cond_wait(&listener->pipe_ready, &listener->lock);
+    struct group *group = listener->waiting;
 
-    struct km_pipe **queue = listener->ready_first ? &listener->ready_first : &listener->ready;
+    while (group && group->n_available == 0)
+        group = group->next;
+    if (!group)
+        return NULL;
+
+    struct km_pipe **queue = group->ready_first ? &group->ready_first : &group->ready;
     struct km_pipe *pipe = *queue;
-    if (pipe) {
-        DL_DELETE(*queue, pipe);
-        listener->n_ready--;
-        pipe->is_backlogged = listener->n_ready >= BACKLOG_PER_THREAD * listener->conf.n_threads;
-    }
 
-    pthread_mutex_unlock(&listener->lock);
+    DL_DELETE(*queue, pipe);
+    DL_DELETE(listener->waiting, group);
+    if (group->ready_first || group->ready)
+        DL_APPEND(listener->waiting, group);
+
+    listener->n_ready--;
+    pipe->is_overdue =
+        listener->n_ready >= OVERDUE_BACKLOG && km_now_ms() - pipe->ready_ms > OVERDUE_MS;
     return pipe;
+}
+
+void km_pipe_set_group(struct km_pipe *pipe, const char *name)
+{
+    unsigned hash;
+
+    HASH_FNV(name, strlen(name), hash);
+    pipe->group = &pipe->listener->groups[1 + hash % (GROUPS - 1)];
 }
 
 void km_pipe_prioritize(struct km_pipe *pipe)
@@ -376,9 +414,16 @@ void km_pipe_prioritize(struct km_pipe *pipe)
     pipe->is_prioritized = true;
 }
 
-bool km_pipe_is_backlogged(const struct km_pipe *pipe)
+bool km_pipe_is_overdue(const struct km_pipe *pipe)
 {
-    return pipe->is_backlogged;
+    return pipe->is_overdue;
+}
+
+bool km_pipe_is_reset(const struct km_pipe *pipe)
+{
+    nng_sockaddr remote;
+
+    return nng_stream_get_addr(pipe->stream, NNG_OPT_REMADDR, &remote) != 0;
 }
 
 static void deliver_message(struct km_pipe *pipe)
@@ -397,15 +442,30 @@ static void *run_io_thread(void *arg)
 {
     struct km_listener *listener = arg;
 
-    for (struct km_pipe *pipe = dequeue_ready(listener); pipe; pipe = dequeue_ready(listener)) {
+    pthread_mutex_lock(&listener->lock);
+    while (!listener->is_closing) {
+        struct km_pipe *pipe = dequeue_ready(listener);
+        if (!pipe) {
+            pthread_cond_wait(&listener->pipe_ready, &listener->lock);
+            continue;
+        }
+
+        struct group *group = pipe->group; /* the event may change it or free the pipe */
+        group->n_available--;
+        pthread_mutex_unlock(&listener->lock);
+
         if (is_closed(pipe)) {
             listener->events.on_end(pipe->arg, pipe->violation);
             km_pipe_unref(pipe);
         } else {
             deliver_message(pipe);
         }
+
+        pthread_mutex_lock(&listener->lock);
+        group->n_available++;
     }
 
+    pthread_mutex_unlock(&listener->lock);
     return NULL;
 }
 
@@ -432,6 +492,7 @@ static struct km_pipe *pipe_new(struct km_listener *listener, nng_stream *stream
     pthread_mutex_init(&pipe->lock, NULL);
     pipe->stream = stream;
     pipe->listener = listener;
+    pipe->group = &listener->groups[0];
     pipe->in = malloc(SMALL_BUFFER);
     pipe->in_cap = SMALL_BUFFER;
 
@@ -609,13 +670,18 @@ static bool start_listening(struct km_listener *listener, const char *address,
 static bool start_threads(struct km_listener *listener, const struct km_listener_conf *conf,
                           struct km_error *error)
 {
-    while (listener->n_threads < conf->n_threads &&
+    unsigned total = conf->n_threads + conf->n_group_threads;
+
+    for (size_t i = 0; i < GROUPS; i++)
+        listener->groups[i].n_available = i == 0 ? conf->n_threads : conf->n_group_threads;
+
+    while (listener->n_threads < total &&
            km_thread_start(&listener->threads[listener->n_threads], NULL, conf->thread_name,
                            run_io_thread, listener))
         listener->n_threads++;
 
     listener->has_acceptor =
-        listener->n_threads == conf->n_threads &&
+        listener->n_threads == total &&
         km_thread_start(&listener->acceptor, NULL, "km-acceptor", run_acceptor, listener);
 
     if (!listener->has_acceptor)

@@ -35,11 +35,12 @@ struct km_pipe_header {
 };
 
 struct km_listener_conf {
-    const char *address;     /* host:port */
-    const char *thread_name; /* of the I/O threads; at most 15 characters */
-    unsigned n_threads;      /* I/O threads, 1 to 32 */
-    size_t body_max;         /* bytes in the body of a request */
-    bool is_reply_optional;  /* a request is complete when on_message returns */
+    const char *address;      /* host:port */
+    const char *thread_name;  /* of the I/O threads; at most 15 characters */
+    unsigned n_threads;       /* I/O threads, 1 to 32, and the limit for ungrouped pipes */
+    unsigned n_group_threads; /* further I/O threads, 0 to 32, and the limit for each group */
+    size_t body_max;          /* bytes in the body of a request */
+    bool is_reply_optional;   /* a request is complete when on_message returns */
 };
 
 /* The events of one pipe never run concurrently. */
@@ -89,12 +90,20 @@ void km_listener_close(struct km_listener *listener);
 void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, const uint8_t *frame,
                   size_t len);
 
-/* From now on, the pipe's messages are handled before those of ordinary pipes. Call it only during
- * on_message. */
+/* Moves the pipe to the group `name`. The groups take turns on the I/O threads, with the ungrouped
+ * pipes as one more. Requires n_group_threads. Call it only during on_message. */
+void km_pipe_set_group(struct km_pipe *pipe, const char *name);
+
+/* From now on, the pipe's messages are handled before those of its group's ordinary pipes. Call it
+ * only during on_message. */
 void km_pipe_prioritize(struct km_pipe *pipe);
 
-/* Whether many other pipes are waiting for an I/O thread. Valid only during on_message. */
-bool km_pipe_is_backlogged(const struct km_pipe *pipe);
+/* Whether the message has waited for over a second, and many others are still waiting. Valid only
+ * during on_message. */
+bool km_pipe_is_overdue(const struct km_pipe *pipe);
+
+/* Whether the other end has reset the connection. Makes a system call. Any thread. */
+bool km_pipe_is_reset(const struct km_pipe *pipe);
 
 /* Closes the connection. on_end follows, but never inside this call. Any thread. */
 void km_pipe_close(struct km_pipe *pipe);

@@ -141,13 +141,7 @@ void km_service_on_request(void *arg, struct km_client_request *request,
     }
 
     km_progress_track(call);
-
-    /* A network thread serves connections in turn, which favors the identity that has the most.
-     * Once it falls behind, it therefore leaves even quick requests to the executor. */
-    if (km_client_listener_is_backlogged(request))
-        km_call_submit(call, KM_CONTEXT_NETWORK);
-    else
-        run_call(&call->work);
+    run_call(&call->work);
 }
 
 void km_service_call(struct km_service *service, const struct km_identity *identity,

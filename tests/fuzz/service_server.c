@@ -115,13 +115,6 @@ int __wrap_fsync(int fd)
     return 0;
 }
 
-WRAP(km_client_listener_is_backlogged);
-bool __wrap_km_client_listener_is_backlogged(const struct km_client_request *request)
-{
-    (void)request;
-    return server_has_fault(KMF__STEP__FAULT__UNREAD_REPLIES);
-}
-
 WRAP(km_client_listener_reply);
 void __wrap_km_client_listener_reply(struct km_client_request *request, const uint8_t *data,
                                      size_t len)

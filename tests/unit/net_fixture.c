@@ -182,7 +182,11 @@ static void on_request(void *arg, struct km_client_request *request,
     pthread_mutex_lock(&identity_lock);
     strcpy(server->last_identity, identity->uri);
     pthread_mutex_unlock(&identity_lock);
-    atomic_fetch_add(&server->n_calls, 1);
+
+    int n_earlier = atomic_fetch_add(&server->n_calls, 1);
+    while (n_earlier < server->n_blocking)
+        usleep(1000);
+
     if (atomic_load(&server->delay_ms) == 0 && !server->holds_replies) {
         reply_to(server, request, data, len);
         return;

@@ -8,6 +8,7 @@
 #include <stdint.h>
 #include <cmocka.h>
 
+#include "server/net/listener.h"
 #include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
 
@@ -343,6 +344,81 @@ static void clients_are_served_during_a_thousand_silent_connections(void **state
     setrlimit(RLIMIT_NOFILE, &old);
 }
 
+/* Opens `n` connections, and then sends a request on each. */
+static struct net_raw *send_requests(const struct net_server *server, const char *who, int n)
+{
+    struct net_raw *raws = calloc((size_t)n, sizeof(*raws));
+
+    for (int i = 0; i < n; i++)
+        net_raw_open(&raws[i], who, "a", server->port);
+    for (int i = 0; i < n; i++)
+        net_raw_send(&raws[i], "request", 7);
+    return raws;
+}
+
+static void close_all(struct net_raw *raws, int n)
+{
+    for (int i = 0; i < n; i++)
+        net_raw_close(&raws[i]);
+    free(raws);
+}
+
+static void an_identitys_backlog_is_overtaken_and_then_refused(void **state)
+{
+    (void)state;
+    int n_threads = (int)km_listener_threads();
+    int n = n_threads + 100;
+    struct net_server server;
+
+    net_server_start(&server, "a", net_free_port());
+    server.n_blocking = n_threads;
+    struct net_raw *flood = send_requests(&server, "app", n);
+    WAIT_UNTIL(server.n_calls == n_threads);
+
+    struct km_client *other = net_client("b", &server, 1);
+    assert_int_equal(net_random(other, 32), KM_OK);
+    assert_int_equal(server.n_calls, n_threads + 1);
+
+    manual_clock_advance(2000);
+    server.n_blocking = 0;
+    WAIT_UNTIL(server.n_calls + (int)counts_of(&server).refused_limit == n + 1);
+    assert_in_range(counts_of(&server).refused_limit, 1, 100 - 64);
+
+    km_client_free(other);
+    close_all(flood, n);
+    net_server_stop(&server);
+}
+
+static void an_abandoned_handshake_is_skipped(void **state)
+{
+    (void)state;
+    static const char malformed[] = GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\1oops";
+    static const struct linger reset = {.l_onoff = 1};
+    int n = (int)km_listener_threads();
+    struct net_server server;
+
+    /* Two identities occupy all I/O threads. */
+    net_server_start(&server, "a", net_free_port());
+    server.n_blocking = n + n / 4;
+    struct net_raw *first = send_requests(&server, "app", n);
+    struct net_raw *second = send_requests(&server, "b", n);
+    WAIT_UNTIL(server.n_calls == server.n_blocking);
+
+    int fd = net_connect(server.port, false /* is_other_source */);
+    assert_int_equal(write(fd, malformed, sizeof(malformed) - 1), sizeof(malformed) - 1);
+    WAIT_UNTIL(counts_of(&server).unauthenticated_now == 1);
+    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
+    close(fd);
+
+    server.n_blocking = 0;
+    WAIT_UNTIL(counts_of(&server).unauthenticated_now == 0);
+    assert_int_equal(counts_of(&server).malformed, 0);
+
+    close_all(first, n);
+    close_all(second, n);
+    net_server_stop(&server);
+}
+
 static void a_refused_certificate_is_reported_and_counted(void **state)
 {
     (void)state;
@@ -393,6 +469,8 @@ int main(void)
         MANUAL_CLOCK_TEST(garbage_at_the_port_closes_that_connection_only),
         MANUAL_CLOCK_TEST(a_second_message_before_the_answer_closes_the_pipe),
         MANUAL_CLOCK_TEST(clients_are_served_during_a_thousand_silent_connections),
+        MANUAL_CLOCK_TEST(an_identitys_backlog_is_overtaken_and_then_refused),
+        MANUAL_CLOCK_TEST(an_abandoned_handshake_is_skipped),
         MANUAL_CLOCK_TEST(a_refused_certificate_is_reported_and_counted),
         MANUAL_CLOCK_TEST(a_client_reconnects_to_a_restarted_server),
     };
