@@ -370,7 +370,11 @@ static enum km_flow authorize(struct km_call *call)
 
 static enum km_flow check_deadline(struct km_call *call)
 {
-    if (km_call_may_wait(call))
+    /* In a long queue, every key use would otherwise start just before its client gives up. */
+    bool is_too_late = call->use && call->in->timeout_ms > 0 &&
+                       km_now_ms() - call->received_ms > call->in->timeout_ms / 2;
+
+    if (!is_too_late && km_call_may_wait(call))
         return KM_FLOW_CONTINUE;
     return km_call_verdict(
         call, KMW__REPLY__VERDICT__BUSY,

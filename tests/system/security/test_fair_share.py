@@ -4,8 +4,9 @@
 import os
 import resource
 import select
+import time
 
-from fixture import USER_PIN, ClusterTest, ck, is_ok, mechanism, reference, template, wait_until
+from fixture import USER_PIN, ClusterTest, ck, mechanism, reference, template, wait_until
 
 MIB = 1024 * 1024
 
@@ -70,20 +71,36 @@ class FairShare(ClusterTest):
         user = self.start(queue_max=16, workers=2)
         _, key = user.generate_rsa()
 
-        # RSA-2048 normally runs on the I/O threads. Give each of them 80 requests.
+        # Give each I/O thread 80 requests.
         io_threads = min(max(2 * os.cpu_count(), 4), 32)
         flood = [user.clone() for _ in range(80 * io_threads)]
         use = {"key": reference(key), "mechanism": mechanism("SHA256_RSA_PKCS"), "data": b"text"}
 
         def send_flood():
             send_at_once(self.server, flood, lambda client: client.request(use=use))
-            return [reply for client in flood if not is_ok(reply := client.receive())]
+            return [reply for client in flood if "queue_max" in (reply := client.receive()).reason]
 
         # The queue fills only while the I/O threads are ahead of the workers.
         refusals = wait_until(send_flood, "the queue overflows")
         self.assertLess(len(refusals), len(flood))
         for reply in refusals:
             self.assert_refused(reply, "BUSY", "queue_max")
+
+    def test_a_key_use_does_not_start_shortly_before_its_client_gives_up(self):
+        user = self.start(hsm=True, hsm_settings="min_hsms = 1\nsessions = 2")
+        _, key = user.generate_ec()
+        use = {"key": reference(key), "mechanism": mechanism("ECDSA"), "data": bytes(32)}
+        clients = [user.clone() for _ in range(3)]
+        self.assert_ok(user.call(use=use))
+
+        def is_refused_after_half_of_the_timeout():
+            with self.server.hsm_paused():
+                for client in clients:
+                    client.send(client.request(use=use, timeout_ms=1000))
+                time.sleep(0.7)
+            return any(["deadline" in client.receive().reason for client in clients])
+
+        wait_until(is_refused_after_half_of_the_timeout, "a queued signature is refused")
 
     def test_requests_beyond_the_share_of_threads_wait_and_succeed(self):
         user = self.start()
