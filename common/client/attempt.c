@@ -557,6 +557,7 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
     int64_t earliest_reply_ms = started_ms + conn->rtt_us / 1000;
     int64_t until = earlier(started_ms + call->attempt_ms, call->deadline);
     int64_t late_at = call->may_hedge ? earliest_reply_ms + hedging_delay_ms(call) : until;
+    unsigned server = conn->server;
     bool is_sent;
     bool is_late;
     enum km_attempt_result outcome;
@@ -572,11 +573,17 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
         return await_slow_reply(call, conn, until, ret);
 
     outcome = receive_reply(call, conn, late_at, until, ret, &is_late);
-    if (is_late && km_hedging_try_spend(call->hedging))
+    if (is_late && km_hedging_try_spend(call->hedging)) {
         outcome = hedge(call, conn, until, ret);
-    else if (is_late)
+        if (call->replied & (1u << server))
+            km_hedging_note_futile(call->hedging, call->kind, km_now_ms() - earliest_reply_ms);
+    } else if (is_late) {
         outcome = receive_reply(call, conn, until, until, ret, &is_late);
-    if (outcome == KM_ATTEMPT_ANSWERED)
+    }
+
+    if (outcome == KM_ATTEMPT_ANSWERED) {
         km_hedging_record(call->hedging, call->kind, km_now_ms() - earliest_reply_ms);
+        km_pool_note_latency(call->pool, call->server, km_now_ms() - earliest_reply_ms);
+    }
     return outcome;
 }

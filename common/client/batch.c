@@ -36,8 +36,33 @@ static void wake(struct km_batch_entry *entry, enum km_batch_role role)
     sem_post(&entry->wakeup); /* the entry's owner may free it from now on */
 }
 
-/* Removes `entry` from the queue. Returns false if a leader has already taken it. */
-static bool dequeue(struct km_batch_queue *queue, const struct km_batch_entry *entry)
+/* Removes the oldest entry from the queue. The caller holds the lock. */
+static struct km_batch_entry *pop(struct km_batch_queue *queue)
+{
+    struct km_batch_entry *entry = queue->first;
+
+    queue->first = entry->next;
+    entry->next = NULL;
+    if (--queue->n_queued == 0)
+        queue->last = &queue->first;
+    return entry;
+}
+
+/* Moves the oldest entries from the queue to the batch of `leader`. The caller holds the lock. */
+static void begin_message(struct km_batch_queue *queue, struct km_batch_entry *leader)
+{
+    struct km_batch_entry *last = leader;
+
+    for (int n = 1; n < KM_BATCH_MAX && queue->first; n++) {
+        last->next = pop(queue);
+        last = last->next;
+    }
+
+    queue->n_messages++;
+}
+
+/* Makes the queued `entry` a leader. Returns false if another leader has already taken it. */
+static bool dequeue(struct km_batch_queue *queue, struct km_batch_entry *entry)
 {
     pthread_mutex_lock(&queue->lock);
     struct km_batch_entry **at = &queue->first;
@@ -46,11 +71,13 @@ static bool dequeue(struct km_batch_queue *queue, const struct km_batch_entry *e
 
     bool was_queued = *at;
     if (was_queued) {
-        queue->n_requests--;
         queue->n_queued--;
         *at = entry->next;
         if (!*at)
             queue->last = at;
+
+        entry->next = NULL;
+        begin_message(queue, entry);
     }
 
     pthread_mutex_unlock(&queue->lock);
@@ -91,31 +118,6 @@ static bool may_send(const struct km_batch_queue *queue, unsigned n_entries)
     return queue->n_messages < queue->concurrency;
 }
 
-/* Removes the oldest entry from the queue. The caller holds the lock. */
-static struct km_batch_entry *pop(struct km_batch_queue *queue)
-{
-    struct km_batch_entry *entry = queue->first;
-
-    queue->first = entry->next;
-    entry->next = NULL;
-    if (--queue->n_queued == 0)
-        queue->last = &queue->first;
-    return entry;
-}
-
-/* Moves the oldest entries from the queue to the batch of `leader`. The caller holds the lock. */
-static void begin_message(struct km_batch_queue *queue, struct km_batch_entry *leader)
-{
-    struct km_batch_entry *last = leader;
-
-    for (int n = 1; n < KM_BATCH_MAX && queue->first; n++) {
-        last->next = pop(queue);
-        last = last->next;
-    }
-
-    queue->n_messages++;
-}
-
 enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, struct km_batch_entry *entry,
                                        int64_t until)
 {
@@ -140,7 +142,7 @@ enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, struct km_b
         begin_message(queue, entry);
     } else {
         sem_init(&entry->wakeup, 0, 0);
-        entry->role = KM_BATCH_ALONE;
+        entry->role = KM_BATCH_LEADER;
         *queue->last = entry;
         queue->last = &entry->next;
         queue->n_queued++;

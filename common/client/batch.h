@@ -52,8 +52,8 @@ void km_batch_queue_init(struct km_batch_queue *queue);
 /* Records the concurrency that a server reported. 0 disables batching. */
 void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned concurrency);
 
-/* Returns the caller's role, waiting in the queue if too many messages are in flight. Returns
- * KM_BATCH_ALONE if the entry is still queued at `until` (km_now_ms). */
+/* Returns the caller's role, waiting in the queue if too many messages are in flight. An entry
+ * that is still queued at `until` (km_now_ms) becomes the leader of an additional message. */
 enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, struct km_batch_entry *entry,
                                        int64_t until);
 

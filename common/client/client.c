@@ -261,8 +261,10 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
         if (is_pointless && call->foreign == 0 && !km_connector_is_pending(&call->connector))
             return outcome;
 
-        (void)km_connector_wait(&call->connector, MIN(km_now_ms() + pause_ms, call->deadline),
-                                NULL /* watched */);
+        int64_t until = km_now_ms() + pause_ms;
+        if (call->replied == 0)
+            until = MAX(until, call->connector.redial_ms);
+        (void)km_connector_wait(&call->connector, MIN(until, call->deadline), NULL /* watched */);
     }
 }
 
@@ -340,8 +342,8 @@ static void log_failure(struct km_client *client, const struct km_outgoing_reque
     log_attempts(is_logged ? KM_LOG_ERROR : KM_LOG_DEBUG, client, call, request, what);
 }
 
-/* Returns a number shared by requests of similar cost: the same operation and mechanism, and
- * about the same size. */
+/* Returns a number shared by requests of similar cost: the same operation, mechanism and back end,
+ * and about the same size. */
 static unsigned kind_of(const Kmw__Request *request, size_t len)
 {
     unsigned kind = (unsigned)request->op_case;
@@ -352,7 +354,7 @@ static unsigned kind_of(const Kmw__Request *request, size_t len)
     if (request->op_case == KMW__REQUEST__OP_USE && request->use->mechanism)
         kind = kind * 31 + (unsigned)request->use->mechanism->type * 7 +
                (unsigned)request->use->operation;
-    return kind * 31 + size;
+    return kind * 31 + size + request->needs_hsm * KM_HEDGING_KINDS / 2;
 }
 
 static bool is_read(const Kmw__Request *request)
@@ -513,8 +515,10 @@ static bool may_batch(const struct km_outgoing_request *call, const Kmw__Request
            request->use->context_pin.len == 0 && call->without_key == 0;
 }
 
-/* Sends the leader's batch, trying each server once, and distributes the replies. */
-static void send_batch(struct km_outgoing_request *call, struct km_batch_queue *queue,
+/* Sends the leader's batch and distributes the replies. It is retried as a whole, because its
+ * requests would otherwise each need a connection to servers that are already busy. */
+static void send_batch(struct km_client *client, struct km_outgoing_request *call,
+                       const Kmw__Request *request, struct km_batch_queue *queue,
                        struct km_batch_entry *entry)
 {
     Kmw__Reply *reply = NULL;
@@ -522,7 +526,7 @@ static void send_batch(struct km_outgoing_request *call, struct km_batch_queue *
     size_t len = call->len;
 
     if (km_batch_pack(entry, &call->bytes, &call->len) == KM_OK) {
-        (void)try_each_server(call, &reply);
+        (void)send_with_retries(client, call, request, &reply);
         km_wipe(call->bytes, call->len);
         free(call->bytes);
         call->bytes = bytes;
@@ -543,7 +547,7 @@ static enum km_attempt_result send_through_queue(struct km_client *client,
     enum km_batch_role role = km_batch_queue_join(queue, &entry, km_now_ms() + BATCH_WAIT_MS);
 
     if (role == KM_BATCH_LEADER && entry.next) {
-        send_batch(call, queue, &entry);
+        send_batch(client, call, request, queue, &entry);
         role = KM_BATCH_ALONE;
     }
 

@@ -12,7 +12,9 @@
 
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
+#include "common/util/random_id.h"
 
+#include <errno.h>
 #include <limits.h>
 #include <poll.h>
 #include <stdarg.h>
@@ -23,6 +25,11 @@
 
 /* The head start that a greeting adds, apart from the round trips of the TLS handshake. */
 #define HANDSHAKE_MS 250
+
+/* The bound on the random pause after a server has dropped a new connection. It quadruples each
+ * time, up to a third of the call's timeout. */
+#define BACKOFF_FIRST_MS 500
+#define BACKOFF_MAX_MS 5000
 
 #define URGENT_LOOKUP_INTERVAL_MS 1000
 
@@ -37,6 +44,8 @@ struct km_dial {
     int64_t head_start_end; /* of the address that was started last */
     int64_t deadline;
     int64_t next_urgent_lookup_ms;
+    unsigned backoff_ms;
+    int64_t redial_ms; /* no new dial starts before this */
 };
 
 void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
@@ -129,7 +138,12 @@ static bool has_attempts(const struct km_dial *dial)
 
 static void stop_dial(struct km_connector *connector, struct km_dial *dial)
 {
+    static const struct linger reset = {.l_onoff = 1};
+
     for (unsigned i = 0; i < dial->n_started; i++) {
+        /* A server skips the queued handshake of a connection that was reset. */
+        if (dial->conns[i])
+            (void)setsockopt(dial->conns[i]->sp.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset));
         km_pool_drop(connector->pool, dial->conns[i]);
         dial->conns[i] = NULL;
     }
@@ -227,7 +241,7 @@ static struct km_dial *start_dial(struct km_connector *connector, unsigned serve
 {
     struct km_dial *dial = connector->dials[server];
 
-    if (dial && dial->is_active)
+    if (dial && (dial->is_active || km_now_ms() < dial->redial_ms))
         return dial;
     if (!dial)
         dial = connector->dials[server] = calloc(1, sizeof(*dial));
@@ -249,12 +263,28 @@ static struct km_dial *start_dial(struct km_connector *connector, unsigned serve
     return dial;
 }
 
+/* A server with too many handshakes closes new connections. If thousands of clients redialed at
+ * once, it would do nothing else. */
+static void back_off(struct km_connector *connector, struct km_dial *dial)
+{
+    unsigned max_ms = MIN(km_pool_conf(connector->pool)->timeout_ms / 3, BACKOFF_MAX_MS);
+
+    dial->backoff_ms = MIN(MAX(4 * dial->backoff_ms, BACKOFF_FIRST_MS), max_ms);
+    dial->redial_ms =
+        km_now_ms() + dial->backoff_ms - (int64_t)(km_random_id() % (dial->backoff_ms / 2 + 1));
+    connector->redial_ms = dial->redial_ms;
+}
+
 /* Handles an event on the attempt for address `i`. */
 static void on_event(struct km_connector *connector, struct km_dial *dial, unsigned i)
 {
     struct km_conn *conn = dial->conns[i];
     bool was_greeted = conn->sp.state == KM_SP_OPEN;
     enum km_err err = advance(conn, dial->deadline);
+    int cause = conn->sp.sys_errno;
+
+    if (err == KM_ERR_NET && (cause == 0 || cause == ECONNRESET || cause == EPIPE))
+        back_off(connector, dial);
 
     if (err != KM_OK) {
         add_failure(connector, dial->server, conn, err);
@@ -392,6 +422,10 @@ struct km_conn *km_connector_connect(struct km_connector *connector, const unsig
         while (!conn && is_active(dial)) {
             bool is_last_address = dial->n_started == dial->addresses.n;
             int64_t until = is_last_address ? dial->head_start_end + bonus_ms : dial->deadline;
+
+            /* Racing against a server that answers other calls would only multiply handshakes. */
+            int64_t busy_until = km_pool_busy_until(connector->pool, order[k]);
+            until = MAX(until, busy_until);
 
             if (km_now_ms() >= *connector->deadline)
                 return NULL;

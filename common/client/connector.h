@@ -27,7 +27,8 @@ struct km_connector {
     struct km_failures *failures;
     int64_t *deadline; /* of the call; postponed by lookups, unless all servers have failed */
 
-    uint32_t failed; /* a bit for each server to which connecting has failed */
+    uint32_t failed;   /* a bit for each server to which connecting has failed */
+    int64_t redial_ms; /* the end of the latest pause for a server with too many handshakes */
     struct km_dial *dials[KM_SERVERS_MAX];
 };
 

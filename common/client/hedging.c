@@ -29,8 +29,10 @@ static const struct {
 
 void km_hedging_init(struct km_hedging *hedging)
 {
-    for (int i = 0; i < KM_HEDGING_KINDS; i++)
+    for (int i = 0; i < KM_HEDGING_KINDS; i++) {
         atomic_init(&hedging->p99[i], 0);
+        atomic_init(&hedging->slow_ms[i], 0);
+    }
     atomic_init(&hedging->credit, CREDIT_MAX);
 }
 
@@ -51,6 +53,16 @@ void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_m
     atomic_store_explicit(p99, now, memory_order_relaxed);
     if (credit < CREDIT_MAX)
         atomic_fetch_add_explicit(&hedging->credit, 1, memory_order_relaxed);
+
+    atomic_uint *slow = &hedging->slow_ms[kind % KM_HEDGING_KINDS];
+    unsigned slow_ms = *slow;
+    if (slow_ms > 0)
+        *slow = took_ms < slow_ms / 16 ? 0 : slow_ms * 63 / 64;
+}
+
+void km_hedging_note_futile(struct km_hedging *hedging, unsigned kind, int64_t took_ms)
+{
+    hedging->slow_ms[kind % KM_HEDGING_KINDS] = (unsigned)MIN(MAX(took_ms, 0), SAMPLE_MAX_MS);
 }
 
 unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,
@@ -61,7 +73,10 @@ unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,
 
     if (ms == 0)
         return bounds[class].first_ms;
-    return MIN(MAX(ms, bounds[class].min_ms), bounds[class].max_ms);
+
+    unsigned slow_ms = hedging->slow_ms[kind % KM_HEDGING_KINDS];
+    ms = MIN(MAX(ms, bounds[class].min_ms), bounds[class].max_ms);
+    return class == KM_HEDGING_LOCAL ? MAX(ms, 3 * slow_ms) : ms;
 }
 
 bool km_hedging_try_spend(struct km_hedging *hedging)

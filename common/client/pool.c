@@ -35,6 +35,8 @@
 /* km_pool_clear_unused keeps the connections that were used within this time. */
 #define JUST_USED_MS 500
 
+#define BUSY_MAX_MS 1000 /* see km_pool_note_latency */
+
 /* How long a server without a working HSM is tried last for requests that need one. */
 #define NO_HSM_MS 1000
 
@@ -53,6 +55,7 @@
 struct server {
     atomic_llong avoid_until;
     atomic_llong no_hsm_until;
+    atomic_llong busy_until;
     atomic_uint n_failures; /* consecutive */
     atomic_int lateness;
     atomic_bool is_unreachable; /* the last dial failed or was overtaken */
@@ -342,6 +345,16 @@ void km_pool_note_success(struct km_pool *pool, unsigned server)
 void km_pool_note_no_hsm(struct km_pool *pool, unsigned server)
 {
     atomic_store(&pool->servers[server].no_hsm_until, km_now_ms() + NO_HSM_MS);
+}
+
+void km_pool_note_latency(struct km_pool *pool, unsigned server, int64_t took_ms)
+{
+    pool->servers[server].busy_until = km_now_ms() + MIN(3 * took_ms, BUSY_MAX_MS);
+}
+
+int64_t km_pool_busy_until(const struct km_pool *pool, unsigned server)
+{
+    return pool->servers[server].busy_until;
 }
 
 unsigned km_pool_rtt_ms(const struct km_pool *pool, unsigned server)

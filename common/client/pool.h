@@ -72,6 +72,13 @@ unsigned km_pool_rtt_ms(const struct km_pool *pool, unsigned server);
 /* Records that `server` has no working HSM. The record expires after a second. */
 void km_pool_note_no_hsm(struct km_pool *pool, unsigned server);
 
+/* Records that the server has just answered after `took_ms`. It is then presumed to be busy rather
+ * than stopped for three times as long, but at most for a second. */
+void km_pool_note_latency(struct km_pool *pool, unsigned server, int64_t took_ms);
+
+/* Returns the end of that time (km_now_ms). */
+int64_t km_pool_busy_until(const struct km_pool *pool, unsigned server);
+
 /* Tries `server` last for the next `ms`. If `ms` is 0, the time doubles with each consecutive
  * failure. */
 void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms);

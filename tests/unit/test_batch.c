@@ -171,6 +171,18 @@ static unsigned count_queued(struct km_batch_queue *queue)
     return n;
 }
 
+/* Joins without waiting. An entry gets a role only if it was queued, and then leaves again. */
+static bool would_wait(struct km_batch_queue *queue, struct km_batch_entry *entry)
+{
+    entry->role = KM_BATCH_ALONE;
+    assert_int_equal(km_batch_queue_join(queue, entry, 0 /* until */), KM_BATCH_LEADER);
+    if (entry->role == KM_BATCH_ALONE)
+        return false;
+
+    km_batch_queue_leave(queue, entry);
+    return true;
+}
+
 static void after_a_burst_only_a_full_batch_joins_a_message_in_flight(void **state)
 {
     enum { CONCURRENCY = 4, N_UNBATCHED = 10, N_FOLLOWERS = KM_BATCH_MAX - 1 };
@@ -183,19 +195,19 @@ static void after_a_burst_only_a_full_batch_joins_a_message_in_flight(void **sta
     km_batch_queue_init(&queue);
     km_batch_queue_set_concurrency(&queue, CONCURRENCY);
     for (int i = 0; i < N_UNBATCHED; i++)
-        assert_int_equal(km_batch_queue_join(&queue, &entry, 0), KM_BATCH_LEADER);
-    assert_int_equal(km_batch_queue_join(&queue, &entry, 0), KM_BATCH_ALONE);
+        assert_false(would_wait(&queue, &entry));
+    assert_true(would_wait(&queue, &entry));
 
     for (int i = 1; i < N_UNBATCHED; i++)
         km_batch_queue_leave(&queue, &entry);
-    assert_int_equal(km_batch_queue_join(&queue, &entry, 0), KM_BATCH_ALONE);
+    assert_true(would_wait(&queue, &entry));
 
     for (int i = 0; i < N_FOLLOWERS; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, join_and_wait, &queue), 0);
     while (count_queued(&queue) < N_FOLLOWERS)
         usleep(1000);
 
-    assert_int_equal(km_batch_queue_join(&queue, &entry, 0), KM_BATCH_LEADER);
+    assert_false(would_wait(&queue, &entry));
     assert_int_equal(count_queued(&queue), 0);
     km_batch_queue_leave(&queue, &entry);
     km_batch_distribute(&entry, NULL);
@@ -203,7 +215,7 @@ static void after_a_burst_only_a_full_batch_joins_a_message_in_flight(void **sta
         pthread_join(threads[i], NULL);
 
     /* Without another burst, requests soon stop waiting. */
-    for (int i = 0; km_batch_queue_join(&queue, &entry, 0) != KM_BATCH_LEADER; i++)
+    for (int i = 0; would_wait(&queue, &entry); i++)
         assert_true(i < CONCURRENCY * KM_BATCH_MAX);
 }
 
@@ -230,6 +242,28 @@ static void a_child_starts_with_an_empty_batch_queue(void **state)
     km_process_state_free(process);
 }
 
+static void a_request_that_has_waited_too_long_takes_the_others_along(void **state)
+{
+    struct km_batch_entry other = {0};
+    struct km_batch_entry late = {0};
+    struct km_batch_queue queue = {.lock = PTHREAD_MUTEX_INITIALIZER,
+                                   .first = &other,
+                                   .last = &other.next,
+                                   .n_requests = 9,
+                                   .n_queued = 1,
+                                   .n_messages = 1,
+                                   .concurrency = 1};
+
+    (void)state;
+    assert_int_equal(km_batch_queue_join(&queue, &late, 0 /* until */), KM_BATCH_LEADER);
+    assert_ptr_equal(late.next, &other);
+
+    km_batch_queue_leave(&queue, &late);
+    assert_int_equal(queue.n_requests, 8);
+    assert_int_equal(queue.n_messages, 1);
+    assert_ptr_equal(queue.last, &queue.first);
+}
+
 int main(void)
 {
     signal(SIGPIPE, SIG_DFL); /* as in an application, a SIGPIPE would be fatal */
@@ -239,6 +273,7 @@ int main(void)
         cmocka_unit_test(batched_requests_survive_a_server_failure),
         cmocka_unit_test(a_canceled_thread_does_not_block_others),
         cmocka_unit_test(after_a_burst_only_a_full_batch_joins_a_message_in_flight),
+        cmocka_unit_test(a_request_that_has_waited_too_long_takes_the_others_along),
         cmocka_unit_test(a_child_starts_with_an_empty_batch_queue),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);

@@ -336,6 +336,56 @@ static void a_late_reply_is_accepted_while_the_hedge_connects(void **state)
     close(fd);
 }
 
+/* On a slow machine this can miss a connection, but never reports a false one. */
+static void assert_not_dialed(int listener)
+{
+    assert_int_equal(poll(&(struct pollfd){.fd = listener, .events = POLLIN}, 1, 400), 0);
+}
+
+static void a_futile_hedge_is_not_repeated(void **state)
+{
+    (void)state;
+    struct net_server servers[2];
+    net_server_start(&servers[0], "a", net_free_port());
+
+    int listener = start_stopped(&servers[1], "b");
+    struct call call = {.client = net_client("app", servers, 2)};
+
+    for (int i = 1; i <= 2; i++) {
+        servers[0].holds_replies = true;
+        call_start(&call);
+        WAIT_UNTIL(servers[0].n_calls == i);
+        manual_clock_advance(HEDGE_USE_MS);
+        if (i == 1)
+            close(accept(listener, NULL, NULL));
+        else
+            assert_not_dialed(listener);
+
+        servers[0].holds_replies = false;
+        assert_int_equal(call_finish(&call), KM_OK);
+    }
+
+    km_client_free(call.client);
+    net_server_stop(&servers[0]);
+    close(listener);
+}
+
+static void a_server_that_drops_a_handshake_is_not_redialed_at_once(void **state)
+{
+    (void)state;
+    struct net_server server;
+    int listener = start_stopped(&server, "a");
+    struct call call = {.client = net_client_with_timeout("app", &server, 1, CALL_TIMEOUT_MS)};
+
+    call_start(&call);
+    close(accept(listener, NULL, NULL));
+    assert_not_dialed(listener);
+
+    assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
+    km_client_free(call.client);
+    close(listener);
+}
+
 static void a_slow_write_is_hedged(void **state)
 {
     (void)state;
@@ -772,6 +822,8 @@ int main(void)
         MANUAL_CLOCK_TEST(the_tls_handshake_starts_before_the_server_greets),
         MANUAL_CLOCK_TEST(a_slow_server_is_hedged_then_avoided_then_used_again),
         MANUAL_CLOCK_TEST(a_late_reply_is_accepted_while_the_hedge_connects),
+        MANUAL_CLOCK_TEST(a_futile_hedge_is_not_repeated),
+        MANUAL_CLOCK_TEST(a_server_that_drops_a_handshake_is_not_redialed_at_once),
         MANUAL_CLOCK_TEST(a_slow_write_is_hedged),
         MANUAL_CLOCK_TEST(a_server_that_declined_is_retried_while_another_hangs),
         MANUAL_CLOCK_TEST(listing_hsm_mechanisms_fails_fast_without_an_hsm),
