@@ -64,7 +64,7 @@ class RateLimits(ClusterTest):
 
     def test_slow_operations_are_counted_exactly(self):
         self.start("{id: few, action: [sign], rate: 10/d}")
-        _, private = self.user.generate_rsa()
+        _, private = self.user.generate_rsa({"MODULUS_BITS": 3072})
         rsa = mechanism("RSA_PKCS")
         clients = [self.user.clone() for _ in range(16)]
 
