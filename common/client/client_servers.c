@@ -268,6 +268,7 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
 struct check {
     uint32_t unanswered; /* no address of theirs has sent a complete list */
     uint32_t unasked;    /* they have sent no reply at all */
+    uint32_t relays;     /* those that have offered to fetch endorsements */
     size_t n_answers;    /* a name counts once, whatever the number of its addresses */
 };
 
@@ -288,10 +289,11 @@ static void count_answer(struct km_client *client, struct check *check, const ch
     check->n_answers += check->unanswered != before;
 }
 
-/* Has `server` fetch the answers of other members. It may be hostile, so each answer must be
+/* Has a relay fetch the answers of other members. It may be hostile, so each answer must be
  * signed, and must cover a new nonce and the very notices that the client gets. */
-static void check_through(struct km_client *client, struct check *check, unsigned server)
+static void check_through(struct km_client *client, struct check *check)
 {
+    unsigned server;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     uint8_t nonce[KM_ENDORSEMENT_NONCE_LEN];
     struct km_tls *tls = km_client_tls(client);
@@ -300,7 +302,7 @@ static void check_through(struct km_client *client, struct check *check, unsigne
     body.nonce = km_bytes(nonce, sizeof(nonce));
     body.endorsements = (uint32_t)(answers_needed(client) - check->n_answers);
     if (tls && RAND_bytes(nonce, sizeof(nonce)) == 1)
-        reply = km_client_fetch_list(client, body, 1u << server, false /* may_wait */, &server);
+        reply = km_client_fetch_list(client, body, check->relays, false /* may_wait */, &server);
 
     if (has_list(reply)) {
         const Kmw__ServerListReply *list = reply->server_list;
@@ -345,12 +347,29 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
 
     if (has_list(reply) && !is_incomplete(reply)) {
         count_answer(client, check, km_pool_server(client->pool, server).name);
-        if (check->n_answers == 1 && reply->server_list->offers_endorsements)
-            check_through(client, check, server);
+        if (reply->server_list->offers_endorsements)
+            check->relays |= 1u << server;
     }
 
     kmw__reply__free_unpacked(reply, NULL);
     return true;
+}
+
+/* A key that a server no longer uses could sign an endorsement, but could not answer at that
+ * server's address. So the client measures the distances itself, and asks near servers directly. */
+static void check_across_regions(struct km_client *client, struct check *check)
+{
+    struct km_failures failures = {0};
+    struct km_connector connector = {
+        .pool = client->pool, .failures = &failures, .deadline = &(int64_t){0}};
+
+    uint32_t near = km_connector_find_near(&connector, check->unanswered, KM_DISTANT_MS);
+    km_connector_fini(&connector, false /* has_timed_out */);
+    while (check_one_of(client, check, near & check->unasked, false /* may_wait */))
+        ;
+
+    if (!(near & check->unanswered) && check->n_answers < answers_needed(client))
+        check_through(client, check);
 }
 
 void km_client_check_servers(struct km_client *client)
@@ -365,8 +384,11 @@ void km_client_check_servers(struct km_client *client)
     /* The fastest servers are asked first, so that a frozen one does not delay a login. */
     uint32_t all = UINT32_MAX >> (KM_SERVERS_MAX - n);
     struct check check = {.unanswered = all, .unasked = all};
-    while (check_one_of(client, &check, check.unasked, false /* may_wait */))
-        ;
+    bool has_reply = check_one_of(client, &check, all, false /* may_wait */);
+    if (check.relays != 0)
+        check_across_regions(client, &check);
+    while (has_reply)
+        has_reply = check_one_of(client, &check, check.unasked, false /* may_wait */);
 
     /* A hostile server can use up the time of a query that it shares with others. So unless the
      * whole cluster is down, each remaining server gets its own. The first check of a process waits

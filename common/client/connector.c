@@ -283,6 +283,8 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
     enum km_err err = advance(conn, dial->deadline);
     int cause = conn->sp.sys_errno;
 
+    if (err == KM_OK && conn->sp.state != KM_SP_DIALING)
+        connector->reached |= 1u << dial->server;
     if (err == KM_ERR_NET && (cause == 0 || cause == ECONNRESET || cause == EPIPE))
         back_off(connector, dial);
 
@@ -441,6 +443,20 @@ struct km_conn *km_connector_connect(struct km_connector *connector, const unsig
     if (conn)
         note_winner(connector, order, conn->server);
     return conn;
+}
+
+uint32_t km_connector_find_near(struct km_connector *connector, uint32_t servers, unsigned ms)
+{
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++)
+        if (servers & (1u << s))
+            start_dial(connector, s, true /* may_look_up */);
+
+    int64_t until = km_now_ms() + ms;
+    do
+        km_connector_wait(connector, until, NULL /* watched */);
+    while (km_now_ms() < until);
+
+    return connector->reached;
 }
 
 bool km_connector_is_pending(const struct km_connector *connector)

@@ -27,6 +27,7 @@ struct km_connector {
     struct km_failures *failures;
     int64_t *deadline; /* of the call; postponed by lookups, unless all servers have failed */
 
+    uint32_t reached;  /* a bit for each server that has accepted a TCP connection */
     uint32_t failed;   /* a bit for each server to which connecting has failed */
     int64_t redial_ms; /* the end of the latest pause for a server with too many handshakes */
     struct km_dial *dials[KM_SERVERS_MAX];
@@ -49,6 +50,10 @@ struct km_conn *km_connector_connect(struct km_connector *connector, const unsig
 /* Waits for one step of a dial in progress, or until `until`. Returns false if it stopped waiting
  * because `watched`, which may be NULL, is readable. */
 bool km_connector_wait(struct km_connector *connector, int64_t until, const struct km_sp *watched);
+
+/* Dials `servers` (a bit for each), and returns those that accept the TCP connection within `ms`.
+ * Their kernels do that, so it does not depend on their load. */
+uint32_t km_connector_find_near(struct km_connector *connector, uint32_t servers, unsigned ms);
 
 /* True if a dial is in progress to a server that has not failed yet. */
 bool km_connector_is_pending(const struct km_connector *connector);

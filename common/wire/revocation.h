@@ -36,6 +36,7 @@ enum km_err km_revocation_accept(const struct km_tls *tls, ProtobufCBinaryData n
 enum km_err km_revocation_verify(const struct km_tls *tls, ProtobufCBinaryData notice) KM_CHECKED;
 
 #define KM_ENDORSEMENT_NONCE_LEN 16
+#define KM_DISTANT_MS 10 /* the round trip from which a client accepts endorsements */
 
 /* What a server endorses: after the client had chosen `nonce`, the server had a lease in `history`,
  * and exactly these notices. */

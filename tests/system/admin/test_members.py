@@ -9,6 +9,8 @@ import ssl
 import struct
 import time
 
+import pytest
+
 from fixture import ClusterTest, is_ok, log, wait_until, wire
 from fixture import members
 from fixture.application import Application
@@ -16,6 +18,7 @@ from fixture.backup import recover
 from fixture.forwarder import Forwarder
 from fixture.impostor import Impostor
 from fixture.members import Peer, member_key, reissue, tls_key, wait_until_bound
+from fixture.network import Network
 
 REMOVE_C = ("cluster", "remove", "--id", "3")
 REPLACE_C = ("cluster", "replace", "--id", "3", "--by", "4")
@@ -268,7 +271,7 @@ class HsmChecks(ClusterTest):
         self.assert_ok(user.encrypt(user.generate_aes()))
 
 
-class Applications(MembersTest):
+class RemovedServerTest(MembersTest):
     def setUp(self):
         super().setUp()
         self.stop_c()
@@ -298,41 +301,12 @@ class Applications(MembersTest):
         reply = replies.get(operation, {"verdict": "RETRY_OTHER"})
         return reply | {"index": 2**62, "members_version": self.genuine.members_version}
 
-    def start_application(self, **options):
-        application = Application(self.cluster, zone="c", settings="timeout_ms = 2000", **options)
-        self.addCleanup(application.close)
-        return application
 
-    def start_deceived_application(self):
-        application = self.start_application()
-        with self.a.paused(), self.b.paused():
-            wait_until(lambda: application.succeeds("list"), "the removed server answers")
-
-        for server in (self.a, self.b):
-            self.cluster.operator(server=server).list_tokens()
-        wait_until(lambda: application.succeeds("login"), "the application logs in")
-        return application
-
-    def test_a_removed_server_gets_no_pin_despite_forged_lists(self):
-        application = self.start_deceived_application()
-
-        self.assertNotIn("login", self.operations)
-        self.assertNotRegex(application.log(), "named [ab] was removed")
-
-        config = self.cluster.directory / "operator.conf"
-        config.write_text(config.read_text().replace("zone = a", "zone = c"))
-        self.cluster.run("cluster", "status")
-        self.assertNotIn("cluster_status", self.operations)
-
-    def test_a_removed_server_gets_no_pin_if_the_members_are_distant(self):
-        for server in (self.a, self.b):
-            self.enterContext(Forwarder(self.cluster, server, round_trip_ms=300))
-        application = Application(self.cluster, zone="c")
-        self.addCleanup(application.close)
-
-        has_logged_in = application.succeeds("login")
-        self.assertNotIn("login", self.operations)
-        self.assertTrue(has_logged_in, application.log())
+@pytest.mark.namespaces
+class Endorsements(RemovedServerTest):
+    def setUp(self):
+        self.network = Network(self)
+        super().setUp()
 
     def relay(self, alter):
         """Has the removed server answer a nonce with the list that `alter(nonce)` returns."""
@@ -341,6 +315,7 @@ class Applications(MembersTest):
             reply = self.answer(request) | {"history": self.genuine.history}
             if nonce := request.server_list.nonce:
                 self.operations.append("relay")
+                self.network.restore()
                 reply["server_list"] = alter(nonce)
             elif "server_list" in reply:
                 reply["server_list"]["offers_endorsements"] = True
@@ -360,6 +335,9 @@ class Applications(MembersTest):
 
     def gets_pin_by_relaying(self, alter):
         def has_relayed():
+            # The members seem distant until the application asks for their endorsements.
+            ports = f"{self.a.address[1]}, {self.b.address[1]}"
+            self.network.drop(f"tcp dport {{ {ports} }} tcp flags == syn")
             self.operations.clear()
             self.application = Application(self.cluster, zone="c", log_level="debug")
             self.addCleanup(self.application.close)
@@ -401,6 +379,56 @@ class Applications(MembersTest):
         # The limit that SECURITY.md states, which also shows that the forgeries are well-formed.
         with_key_of_b = functools.partial(self.forge, "b")
         wait_until(lambda: self.gets_pin_by_relaying(with_key_of_b), "two servers' keys suffice")
+
+    def test_a_near_server_is_asked_even_if_its_key_could_endorse(self):
+        def is_asked_first():
+            application = Application(self.cluster, zone="c")
+            self.addCleanup(application.close)
+            application.succeeds("login")
+            return "server_list" in self.operations
+
+        self.relay(functools.partial(self.forge, "b"))
+        wait_until(is_asked_first, "an application asks the removed server")
+
+        self.assertFalse({"relay", "login"} & set(self.operations))
+
+
+class Applications(RemovedServerTest):
+    def start_application(self, **options):
+        application = Application(self.cluster, zone="c", settings="timeout_ms = 2000", **options)
+        self.addCleanup(application.close)
+        return application
+
+    def start_deceived_application(self):
+        application = self.start_application()
+        with self.a.paused(), self.b.paused():
+            wait_until(lambda: application.succeeds("list"), "the removed server answers")
+
+        for server in (self.a, self.b):
+            self.cluster.operator(server=server).list_tokens()
+        wait_until(lambda: application.succeeds("login"), "the application logs in")
+        return application
+
+    def test_a_removed_server_gets_no_pin_despite_forged_lists(self):
+        application = self.start_deceived_application()
+
+        self.assertNotIn("login", self.operations)
+        self.assertNotRegex(application.log(), "named [ab] was removed")
+
+        config = self.cluster.directory / "operator.conf"
+        config.write_text(config.read_text().replace("zone = a", "zone = c"))
+        self.cluster.run("cluster", "status")
+        self.assertNotIn("cluster_status", self.operations)
+
+    def test_a_removed_server_gets_no_pin_if_the_members_are_distant(self):
+        for server in (self.a, self.b):
+            self.enterContext(Forwarder(self.cluster, server, round_trip_ms=300))
+        application = Application(self.cluster, zone="c")
+        self.addCleanup(application.close)
+
+        has_logged_in = application.succeeds("login")
+        self.assertNotIn("login", self.operations)
+        self.assertTrue(has_logged_in, application.log())
 
     def test_a_restarted_member_without_a_quorum_reports_the_removal(self):
         self.cluster.stop()

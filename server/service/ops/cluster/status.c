@@ -16,11 +16,12 @@
 #include "server/service/state/health.h"
 #include "server/service/state/warnings.h"
 #include "server/store/store_alerts.h"
+#include "server/util/rate_counters.h"
 
 #include <raft.h>
 #include <sys/param.h>
 
-#define DISTANT_MS 10 /* the round trip from which a client is better off with endorsements */
+#define RELAYS_PER_S 30 /* for each identity */
 #define ENDORSEMENT_MARGIN_MS 50
 
 const char *km_member_role_text(int role)
@@ -281,11 +282,16 @@ static enum km_flow put_endorsements(struct km_call *call, const struct km_membe
     for (size_t i = 0; i < out->n_servers; i++)
         longest_ms = MAX(longest_ms, members[i].round_trip_us / 1000);
 
-    out->offers_endorsements = longest_ms >= DISTANT_MS;
+    out->offers_endorsements = longest_ms >= KM_DISTANT_MS;
     if (in->nonce.len != KM_ENDORSEMENT_NONCE_LEN || in->endorsements == 0 || out->n_servers < 2)
         return KM_FLOW_CONTINUE;
     if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
+
+    /* Members limit their time for endorsements, so one identity must not use it up. */
+    const struct km_rate rate = {call->identity->who, "relayed checks", RELAYS_PER_S, 1000};
+    if (km_rate_count(call->service->rate_counters, &rate, km_now_ms()) != KM_OK)
+        return KM_FLOW_CONTINUE;
 
     size_t n_wanted = MIN(in->endorsements, out->n_servers - 1);
     unsigned timeout_ms = MIN(2 * longest_ms + ENDORSEMENT_MARGIN_MS, km_call_left_ms(call));
