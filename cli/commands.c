@@ -20,6 +20,7 @@ enum {
     HIDDEN = CLI_IS_HIDDEN,
     MACHINE = CLI_IS_FOR_MACHINE,
     LOCKED = CLI_NEEDS_LOCKS,
+    USE = CLI_ONLY_USES_KEYS,
 };
 
 const struct cli_command cli_commands[] = {

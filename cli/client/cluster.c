@@ -144,6 +144,8 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
 {
     struct km_error error = {0};
 
+    /* A lagging server may lack the second key that makes a label ambiguous. */
+    conf->confirms_lookups = !(cli_invocation.command->flags & CLI_ONLY_USES_KEYS);
     if (km_client_new(conf, NULL /* previous */, ret, &error) == KM_OK)
         return CLI_OK;
 

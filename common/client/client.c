@@ -369,7 +369,9 @@ static bool is_read(const Kmw__Request *request)
 static uint64_t min_index_of(const struct km_client *client, const Kmw__Request *request)
 {
     if (is_read(request) || request->op_case == KMW__REQUEST__OP_KEY_LIST ||
-        request->op_case == KMW__REQUEST__OP_KEY_SHOW || request->op_case == KMW__REQUEST__OP_LOGIN)
+        request->op_case == KMW__REQUEST__OP_KEY_SHOW)
+        return client->conf.confirms_lookups ? UINT64_MAX : client->own_index;
+    if (request->op_case == KMW__REQUEST__OP_LOGIN)
         return client->own_index;
 
     return km_client_index(client);

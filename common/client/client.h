@@ -47,6 +47,7 @@ struct km_client_conf {
     char *path;                  /* if set, servers that are added to this file are used too */
     uint64_t stamp;              /* its km_file_stamp when it was last read */
     bool is_failure_expected;    /* log failed calls at debug level; not set by the file */
+    bool confirms_lookups;       /* the lease does not suffice for reads; not set by the file */
     bool is_pinned;              /* discover no servers, and do not redial; not set by the file */
     unsigned timeout_ms;         /* for a whole call */
     unsigned connect_timeout_ms; /* for opening one connection */

@@ -115,6 +115,20 @@ class Lookups(ClusterTest):
         for _ in range(2):
             self.assert_unanswered(self.user, *numbered)
 
+    def test_a_command_destroys_no_key_whose_label_only_seems_unique(self):
+        self.cut_off()
+        self.user.generate_ec(LABEL=b"old", ID=b"\2")
+
+        config, pin = self.cluster.directory / "client.conf", self.cluster.directory / "pin"
+        config.write_text(re.sub("zone = .", f"zone = {self.lagging.name}", config.read_text()))
+        pin.touch(0o600)
+        pin.write_bytes(USER_PIN)
+        options = ["--token", "shared", "--pin-file", pin, "--yes"]
+        result = self.cluster.keymoot("key", "destroy", "old", *options, config=config)
+
+        self.assertIn("more than one key", result.stderr)
+        self.assertEqual(len(self.user.find().objects.objects), 4)
+
     def test_a_new_process_signs_without_a_leader_and_no_process_misses_its_own_key(self):
         writer, reader = (
             Application(self.cluster, zone=self.leader.name, settings="timeout_ms = 2000")

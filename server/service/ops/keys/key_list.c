@@ -54,10 +54,12 @@ static enum km_flow execute_list(struct km_call *call)
     const Kmw__KeyList *in = call->in->key_list;
     struct km_page page;
 
-    KM_STEP(km_search(call, in->template_, &in->after, 0, &page));
-
     /* The lease suffices to find a key by its name, but an inventory must be complete. */
-    if (!in->template_ || in->template_->n_attrs == 0 || !has_usable_key(&page))
+    if (!in->template_ || in->template_->n_attrs == 0)
+        KM_STEP(km_call_require_current(call));
+
+    KM_STEP(km_search(call, in->template_, &in->after, 0, &page));
+    if (!has_usable_key(&page))
         KM_STEP(km_call_require_current(call));
 
     return km_reply_keys(call, &page);
