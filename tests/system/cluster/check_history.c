@@ -308,6 +308,27 @@ static bool is_replacement(const struct call *c)
     return (c->verb == VERB_write || c->verb == VERB_destroy) && c->outcome != OUTCOME_REFUSED;
 }
 
+/* Returns until when servers may differ about `change`. If it never returned, that is one lease
+ * after a read has first shown its effect. A write that nobody has read does not count. */
+static uint64_t end_of_lag(const struct call *history, size_t n, const struct call *change)
+{
+    const uint64_t lease_ns = 7000000000; /* the longest in these tests, with its margin */
+
+    if (change->outcome == OUTCOME_OK)
+        return change->end;
+
+    for (const struct call *c = history; c < history + n; c++) {
+        bool shows_write = c->verb == VERB_read && c->value == change->value;
+        bool shows_absence = c->verb == VERB_count && c->value == 0;
+
+        if (c->outcome == OUTCOME_OK && c->end >= change->start &&
+            (change->verb == VERB_write ? shows_write : shows_absence))
+            return c->end + lease_ns;
+    }
+
+    return change->verb == VERB_write ? 0 : UINT64_MAX;
+}
+
 /* True if `c` needs only a lease, and started while a replacement had not returned. */
 static bool may_lag(const struct call *history, size_t n, const struct call *c)
 {
@@ -316,8 +337,7 @@ static bool may_lag(const struct call *history, size_t n, const struct call *c)
         return false;
 
     for (size_t i = 0; i < n && history[i].start <= c->start; i++)
-        if (is_replacement(&history[i]) &&
-            (history[i].outcome == OUTCOME_UNKNOWN || history[i].end >= c->start))
+        if (is_replacement(&history[i]) && end_of_lag(history, n, &history[i]) >= c->start)
             return true;
 
     return false;

@@ -53,6 +53,20 @@ d write 20 40 2 ok
 d read 60 70 1 ok
 d read 80 90 2 ok
 END
+check "d: $violation" "a write that nobody has read excuses no lag" <<'END'
+d write 1 2 9 unknown
+d write 10 50 1 ok
+d write 20 40 2 ok
+d read 60 70 1 ok
+d read 80 90 2 ok
+d read 100 110 1 ok
+END
+check "k: $violation" "a destruction without a reply excuses lag for only one lease" <<'END'
+k create 1 5 0 ok
+k destroy 10 20 0 unknown
+k count 30 40 0 ok
+k count 900000000000 900000000001 1 ok
+END
 check "k: $violation" "an empty search never lags" <<'END'
 k create 10 100 0 ok
 k count 20 30 1 ok
