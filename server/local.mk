@@ -338,6 +338,7 @@ server_only_sources = \
 	server/service/objects/version_select.c \
 	server/service/objects/version_select.h \
 	server/service/ops/cluster/backup.c \
+	server/service/ops/cluster/backup.h \
 	server/service/ops/cluster/hsm.c \
 	server/service/ops/cluster/hsm.h \
 	server/service/ops/cluster/hsm_adopt.c \

@@ -471,13 +471,8 @@ static enum km_err write_file(struct job *job, struct km_backup *ret)
 static enum km_err accept_existing_file(struct job *job, struct km_backup *ret)
 {
     struct km_error error = {0};
-    enum km_err err = KM_OK;
 
-    /* The server keeps its copy until the last piece is fetched. */
-    while (!err && job->payload.snapshot.len > 0)
-        err = fetch_next(job, &job->payload.snapshot);
-    if (!err)
-        err = check_history(job);
+    enum km_err err = check_history(job);
     if (err)
         return err;
 

@@ -8,17 +8,20 @@
 #include "common/util/clock.h"
 #include "server/disk/old_log.h"
 #include "server/service/objects/hsm_keys.h"
+#include "server/service/ops/cluster/backup.h"
 #include "server/service/state/health.h"
 #include "server/service/state/usage.h"
 #include "server/service/state/warnings.h"
 
 #include <limits.h>
+#include <sys/param.h>
 
 #define SURVEY_PERIOD_MS 2000
 #define PERIOD_MS 1000
 #define PROPOSAL_TIMEOUT_MS 2000
 #define IDLE_TICK_MS 60000 /* without a log entry, before the leader writes a tick */
 #define WIPE_BATCH 64
+#define BACKUP_IDLE_MIN_MS 5000
 
 static bool propose(const struct km_job_env *env, Kml__Command *command)
 {
@@ -156,6 +159,14 @@ unsigned km_job_remove_old_log(void *arg)
     }
 
     return PERIOD_MS;
+}
+
+unsigned km_job_expire_backups(void *arg)
+{
+    const struct km_housekeeping *state = arg;
+
+    km_backup_expire_copies(MAX(2 * state->env->erase_period_ms, BACKUP_IDLE_MIN_MS));
+    return MAX(state->env->erase_period_ms, PERIOD_MS);
 }
 
 unsigned km_job_survey_certificates(void *arg)

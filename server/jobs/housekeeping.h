@@ -47,4 +47,7 @@ unsigned km_job_survey_certificates(void *housekeeping);
 /* Removes the Raft log that a recovery replaced, once this server is in service. */
 unsigned km_job_remove_old_log(void *housekeeping);
 
+/* Frees the copies of abandoned backups, which may hold keys that were destroyed since. */
+unsigned km_job_expire_backups(void *housekeeping);
+
 #endif

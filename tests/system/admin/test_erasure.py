@@ -4,9 +4,10 @@
 import contextlib
 import glob
 import shutil
+import time
 from pathlib import Path
 
-from fixture import ClusterTest, log, made, mechanism, require_ok, template, wait_until
+from fixture import ClusterTest, ck, log, made, mechanism, require_ok, template, wait_until
 from fixture.backup import recover
 from fixture.client import P256_OID
 
@@ -108,6 +109,19 @@ class Erasure(ClusterTest):
         server.kill()
         self.cluster.start()
         self.wait_until_erased(seal)
+
+    def test_the_copy_of_an_abandoned_backup_expires(self):
+        self.start(1, erase_within_s=1)
+        for _ in range(20):  # more than one piece
+            self.assert_ok(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, VALUE=bytes(60000)))
+        operator = self.cluster.operator()
+        index = self.assert_ok(operator.call(backup={})).backup.index
+
+        def has_expired():
+            time.sleep(6)  # each request keeps the copy for another 5 seconds
+            return "has expired" in operator.call(backup={"index": index}).reason
+
+        wait_until(has_expired, "the server has freed the copy")
 
     def test_the_session_half_of_a_pair_leaves_without_an_acknowledgement(self):
         self.start(1, erase_within_s=4)

@@ -13,6 +13,7 @@
 #include "common/util/clock.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
+#include "server/service/ops/cluster/backup.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 
@@ -173,6 +174,15 @@ static void discard(struct copy *copy)
     memset(copy, 0, sizeof(*copy));
 }
 
+void km_backup_expire_copies(unsigned idle_ms)
+{
+    pthread_mutex_lock(&lock);
+    for (size_t i = 0; i < COPIES_MAX; i++)
+        if (copies[i].used_ms != 0 && km_now_ms() - copies[i].used_ms > idle_ms)
+            discard(&copies[i]);
+    pthread_mutex_unlock(&lock);
+}
+
 /* Returns the identity's copy, or else the least recently used one. */
 static struct copy *find_copy(const char *identity)
 {
@@ -293,8 +303,8 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
         KM_STEP(take_copy(call, copy, out));
     } else if (strcmp(copy->identity, call->identity->uri) != 0 || in->index != copy->index) {
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the snapshot was replaced by another backup, or is on another server; "
-                          "start the backup again");
+                          "the snapshot has expired, was replaced by another backup, or is on "
+                          "another server; start the backup again");
     }
 
     copy->used_ms = km_now_ms();
