@@ -575,7 +575,7 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
     outcome = receive_reply(call, conn, late_at, until, ret, &is_late);
     if (is_late && km_hedging_try_spend(call->hedging)) {
         outcome = hedge(call, conn, until, ret);
-        if (call->replied & (1u << server))
+        if (outcome == KM_ATTEMPT_ANSWERED && call->server == server)
             km_hedging_note_futile(call->hedging, call->kind, km_now_ms() - earliest_reply_ms);
     } else if (is_late) {
         outcome = receive_reply(call, conn, until, until, ret, &is_late);

@@ -263,7 +263,7 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
 
         int64_t until = km_now_ms() + pause_ms;
         if (call->replied == 0)
-            until = MAX(until, call->connector.redial_ms);
+            until = MAX(until, km_connector_next_dial_ms(&call->connector));
         (void)km_connector_wait(&call->connector, MIN(until, call->deadline), NULL /* watched */);
     }
 }
@@ -528,7 +528,11 @@ static void send_batch(struct km_client *client, struct km_outgoing_request *cal
     size_t len = call->len;
 
     if (km_batch_pack(entry, &call->bytes, &call->len) == KM_OK) {
+        /* The requests keep half of their time, so that each can report why it fails. */
+        call->deadline -= client->conf.timeout_ms / 2;
         (void)send_with_retries(client, call, request, &reply);
+        call->deadline += client->conf.timeout_ms / 2;
+
         km_wipe(call->bytes, call->len);
         free(call->bytes);
         call->bytes = bytes;

@@ -270,9 +270,11 @@ static void back_off(struct km_connector *connector, struct km_dial *dial)
     unsigned max_ms = MIN(km_pool_conf(connector->pool)->timeout_ms / 3, BACKOFF_MAX_MS);
 
     dial->backoff_ms = MIN(MAX(4 * dial->backoff_ms, BACKOFF_FIRST_MS), max_ms);
-    dial->redial_ms =
-        km_now_ms() + dial->backoff_ms - (int64_t)(km_random_id() % (dial->backoff_ms / 2 + 1));
-    connector->redial_ms = dial->redial_ms;
+
+    /* A proxy also closes connections while its server is down, so keep time for more dials. */
+    int64_t now_ms = km_now_ms();
+    int64_t pause_ms = dial->backoff_ms - (int64_t)(km_random_id() % (dial->backoff_ms / 2 + 1));
+    dial->redial_ms = now_ms + MIN(pause_ms, (*connector->deadline - now_ms) / 2);
 }
 
 /* Handles an event on the attempt for address `i`. */
@@ -457,6 +459,15 @@ uint32_t km_connector_find_near(struct km_connector *connector, uint32_t servers
     while (km_now_ms() < until);
 
     return connector->reached;
+}
+
+int64_t km_connector_next_dial_ms(const struct km_connector *connector)
+{
+    int64_t next_ms = INT64_MAX;
+
+    for (size_t s = 0; s < km_pool_conf(connector->pool)->n_servers; s++)
+        next_ms = MIN(next_ms, connector->dials[s] ? connector->dials[s]->redial_ms : 0);
+    return next_ms;
 }
 
 bool km_connector_is_pending(const struct km_connector *connector)

@@ -27,9 +27,8 @@ struct km_connector {
     struct km_failures *failures;
     int64_t *deadline; /* of the call; postponed by lookups, unless all servers have failed */
 
-    uint32_t reached;  /* a bit for each server that has accepted a TCP connection */
-    uint32_t failed;   /* a bit for each server to which connecting has failed */
-    int64_t redial_ms; /* the end of the latest pause for a server with too many handshakes */
+    uint32_t reached; /* a bit for each server that has accepted a TCP connection */
+    uint32_t failed;  /* a bit for each server to which connecting has failed */
     struct km_dial *dials[KM_SERVERS_MAX];
 };
 
@@ -54,6 +53,10 @@ bool km_connector_wait(struct km_connector *connector, int64_t until, const stru
 /* Dials `servers` (a bit for each), and returns those that accept the TCP connection within `ms`.
  * Their kernels do that, so it does not depend on their load. */
 uint32_t km_connector_find_near(struct km_connector *connector, uint32_t servers, unsigned ms);
+
+/* Returns when some server may be dialed again (km_now_ms). That is in the future only if all have
+ * just closed a new connection. */
+int64_t km_connector_next_dial_ms(const struct km_connector *connector);
 
 /* True if a dial is in progress to a server that has not failed yet. */
 bool km_connector_is_pending(const struct km_connector *connector);

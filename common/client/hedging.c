@@ -6,17 +6,20 @@
  */
 #include "common/client/hedging.h"
 
+#include "common/util/clock.h"
+
 #include <limits.h>
 #include <sys/param.h>
 
 #define UNIT 1024u /* units of p99 per millisecond */
 
 #define SAMPLE_MAX_MS 1000000
+#define SLOW_VALID_MS 250 /* under overload, a call follows the previous reply sooner */
 #define CREDIT_MAX (256 * KM_HEDGING_BUDGET)
 
 /* Bounds on the hedging delay. The minimum allows for scheduling delays on a busy machine. The
- * maximum limits the time lost to a stopped server. Changes wait longer, because the log pauses
- * during an election and a second server would not help. */
+ * maximum limits the time lost to a stopped server, unless all are overloaded. Changes wait longer,
+ * because the log pauses during an election and a second server would not help. */
 static const struct {
     unsigned min_ms;
     unsigned max_ms;
@@ -33,6 +36,7 @@ void km_hedging_init(struct km_hedging *hedging)
         atomic_init(&hedging->p99[i], 0);
         atomic_init(&hedging->slow_ms[i], 0);
     }
+    atomic_init(&hedging->slow_until_ms, 0);
     atomic_init(&hedging->credit, CREDIT_MAX);
 }
 
@@ -56,8 +60,10 @@ void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_m
 
     atomic_uint *slow = &hedging->slow_ms[kind % KM_HEDGING_KINDS];
     unsigned slow_ms = *slow;
-    if (slow_ms > 0)
+    if (slow_ms > 0) {
         *slow = took_ms < slow_ms / 16 ? 0 : slow_ms * 63 / 64;
+        hedging->slow_until_ms = km_now_ms() + SLOW_VALID_MS;
+    }
 }
 
 void km_hedging_note_futile(struct km_hedging *hedging, unsigned kind, int64_t took_ms)
@@ -76,7 +82,9 @@ unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,
 
     unsigned slow_ms = hedging->slow_ms[kind % KM_HEDGING_KINDS];
     ms = MIN(MAX(ms, bounds[class].min_ms), bounds[class].max_ms);
-    return class == KM_HEDGING_LOCAL ? MAX(ms, 3 * slow_ms) : ms;
+    if (class == KM_HEDGING_LOCAL && km_now_ms() < hedging->slow_until_ms)
+        return MAX(ms, 3 * slow_ms);
+    return ms;
 }
 
 bool km_hedging_try_spend(struct km_hedging *hedging)

@@ -351,12 +351,16 @@ static void a_futile_hedge_is_not_repeated(void **state)
     int listener = start_stopped(&servers[1], "b");
     struct call call = {.client = net_client("app", servers, 2)};
 
-    for (int i = 1; i <= 2; i++) {
+    for (int i = 1; i <= 3; i++) {
+        /* After a pause, the servers no longer count as overloaded. */
+        if (i == 3)
+            manual_clock_advance(1000);
+
         servers[0].holds_replies = true;
         call_start(&call);
         WAIT_UNTIL(servers[0].n_calls == i);
         manual_clock_advance(HEDGE_USE_MS);
-        if (i == 1)
+        if (i != 2)
             close(accept(listener, NULL, NULL));
         else
             assert_not_dialed(listener);
