@@ -107,7 +107,7 @@ def idle($what; $side; $goal):
                 | row("the same before"; value("before-3"; "ecdsa"; 16; "deferred_cpu_s"); null))),
         group("The busiest of three idle servers, with its child processes";
             idle("built-in"; "keymoot-3"; "<= 0.5"),
-            idle("on SoftHSMv2"; "keymoot-hsm"; null),
+            idle("on SoftHSMv2"; "keymoot-hsm"; "<= 0.5"),
             idle("before: built-in"; "before-3"; null),
             idle("before: on SoftHSMv2"; "before-hsm"; null))
     ],
