@@ -365,7 +365,10 @@ static void check_across_regions(struct km_client *client, struct check *check)
 
     uint32_t near = km_connector_find_near(&connector, check->unanswered, KM_DISTANT_MS);
     km_connector_fini(&connector, false /* has_timed_out */);
-    while (check_one_of(client, check, near & check->unasked, false /* may_wait */))
+
+    /* The distant servers may answer too, in case a near one is frozen. */
+    while ((near & check->unasked & check->unanswered) &&
+           check_one_of(client, check, check->unasked, false /* may_wait */))
         ;
 
     if (!(near & check->unanswered) && check->n_answers < answers_needed(client))
