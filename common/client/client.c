@@ -529,9 +529,11 @@ static void send_batch(struct km_client *client, struct km_outgoing_request *cal
 
     if (km_batch_pack(entry, &call->bytes, &call->len) == KM_OK) {
         /* The requests keep half of their time, so that each can report why it fails. */
-        call->deadline -= client->conf.timeout_ms / 2;
+        int64_t kept_ms = (call->deadline - km_now_ms()) / 2;
+
+        call->deadline -= kept_ms;
         (void)send_with_retries(client, call, request, &reply);
-        call->deadline += client->conf.timeout_ms / 2;
+        call->deadline += kept_ms;
 
         km_wipe(call->bytes, call->len);
         free(call->bytes);

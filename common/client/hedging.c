@@ -35,8 +35,8 @@ void km_hedging_init(struct km_hedging *hedging)
     for (int i = 0; i < KM_HEDGING_KINDS; i++) {
         atomic_init(&hedging->p99[i], 0);
         atomic_init(&hedging->slow_ms[i], 0);
+        atomic_init(&hedging->slow_until_ms[i], 0);
     }
-    atomic_init(&hedging->slow_until_ms, 0);
     atomic_init(&hedging->credit, CREDIT_MAX);
 }
 
@@ -61,14 +61,18 @@ void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_m
     atomic_uint *slow = &hedging->slow_ms[kind % KM_HEDGING_KINDS];
     unsigned slow_ms = *slow;
     if (slow_ms > 0) {
-        *slow = took_ms < slow_ms / 16 ? 0 : slow_ms * 63 / 64;
-        hedging->slow_until_ms = km_now_ms() + SLOW_VALID_MS;
+        _Atomic int64_t *until_ms = &hedging->slow_until_ms[kind % KM_HEDGING_KINDS];
+        bool has_recovered = took_ms < slow_ms / 16 || km_now_ms() - took_ms > *until_ms;
+
+        *slow = has_recovered ? 0 : slow_ms * 63 / 64;
+        *until_ms = km_now_ms() + SLOW_VALID_MS;
     }
 }
 
 void km_hedging_note_futile(struct km_hedging *hedging, unsigned kind, int64_t took_ms)
 {
     hedging->slow_ms[kind % KM_HEDGING_KINDS] = (unsigned)MIN(MAX(took_ms, 0), SAMPLE_MAX_MS);
+    hedging->slow_until_ms[kind % KM_HEDGING_KINDS] = km_now_ms() + SLOW_VALID_MS;
 }
 
 unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,
@@ -82,7 +86,7 @@ unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,
 
     unsigned slow_ms = hedging->slow_ms[kind % KM_HEDGING_KINDS];
     ms = MIN(MAX(ms, bounds[class].min_ms), bounds[class].max_ms);
-    if (class == KM_HEDGING_LOCAL && km_now_ms() < hedging->slow_until_ms)
+    if (class == KM_HEDGING_LOCAL && km_now_ms() < hedging->slow_until_ms[kind % KM_HEDGING_KINDS])
         return MAX(ms, 3 * slow_ms);
     return ms;
 }

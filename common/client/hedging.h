@@ -26,10 +26,10 @@ enum km_hedging_class {
 };
 
 struct km_hedging {
-    atomic_uint p99[KM_HEDGING_KINDS];     /* in 1/1024 ms; 0 before the first reply */
-    atomic_uint slow_ms[KM_HEDGING_KINDS]; /* see km_hedging_note_futile; or 0 */
-    _Atomic int64_t slow_until_ms;         /* after this, slow_ms does not apply */
-    atomic_int credit;                     /* in 1/KM_HEDGING_BUDGET of a request */
+    atomic_uint p99[KM_HEDGING_KINDS];               /* in 1/1024 ms; 0 before the first reply */
+    atomic_uint slow_ms[KM_HEDGING_KINDS];           /* see km_hedging_note_futile; or 0 */
+    _Atomic int64_t slow_until_ms[KM_HEDGING_KINDS]; /* after this, slow_ms does not apply */
+    atomic_int credit;                               /* in 1/KM_HEDGING_BUDGET of a request */
 };
 
 /* Starts with no estimates and a full budget. */
