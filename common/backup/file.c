@@ -182,7 +182,7 @@ static bool has_valid_signature(struct km_backup *backup, size_t len)
         EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, key) == 1 &&
         EVP_DigestVerify(ctx, signature, len, (const uint8_t *)text, strlen(text)) == 1;
 
-    strcpy(backup->fingerprint, text + strlen(SIGNED_PREFIX));
+    memcpy(backup->fingerprint, text + strlen(SIGNED_PREFIX), sizeof(backup->fingerprint));
     EVP_MD_CTX_free(ctx);
     X509_free(certificate);
     return is_valid;
