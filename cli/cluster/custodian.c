@@ -11,20 +11,22 @@
 
 #include "common/backup/file.h"
 #include "common/util/log.h"
+#include "common/util/sha256.h"
 
 #include <glob.h>
 #include <openssl/cms.h>
 #include <openssl/pem.h>
 #include <string.h>
 
-static bool compute_key_id(const EVP_PKEY *key, uint8_t ret[SHA256_DIGEST_LENGTH])
+static bool compute_key_id(const EVP_PKEY *key, uint8_t ret[KM_SHA256_LEN])
 {
     uint8_t *der = NULL;
     int len = key ? i2d_PUBKEY(key, &der) : 0;
-    bool is_ok = len > 0 && SHA256(der, (size_t)len, ret);
 
+    if (len > 0)
+        km_sha256(der, (size_t)len, ret);
     OPENSSL_free(der);
-    return is_ok;
+    return len > 0;
 }
 
 static enum km_err read_custodian(const char *path, const struct km_client_conf *conf,

@@ -11,6 +11,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/sha256.h"
 #include "common/wire/revocation.h"
 #include "cli/core/diff.h"
 
@@ -131,8 +132,9 @@ static void print_new_request(const struct km_identity *id, X509_REQ *request, c
     int len = 0;
 
     cli_check_allocation(
-        X509_PUBKEY_get0_param(NULL, &bits, &len, NULL, X509_REQ_get_X509_PUBKEY(request)) == 1 &&
-        EVP_Digest(bits, (size_t)len, digest, NULL, EVP_sha256(), NULL) == 1);
+        X509_PUBKEY_get0_param(NULL, &bits, &len, NULL, X509_REQ_get_X509_PUBKEY(request)) == 1);
+    km_sha256(bits, (size_t)len, digest);
+
     printf("Wrote a signing request for %s. Send it to the CA.\n"
            "  request:     %s\n"
            "  private key: %s (keep it secret)\n"

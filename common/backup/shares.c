@@ -8,12 +8,12 @@
 #include "common/crypto/issuer.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 
 #include <libgfshare.h>
 #include <openssl/cms.h>
 #include <openssl/rand.h>
-#include <openssl/sha.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -83,12 +83,12 @@ void km_share_format(unsigned number, const uint8_t *share, unsigned len,
                      char ret[KM_SHARE_TEXT_SIZE])
 {
     uint8_t input[1 + KM_SHARE_LEN_MAX] = {(uint8_t)number};
-    uint8_t digest[SHA256_DIGEST_LENGTH] = {0};
+    uint8_t digest[KM_SHA256_LEN];
     char digits[KM_HEX_SIZE(KM_SHARE_LEN_MAX)];
     char checksum[KM_HEX_SIZE(CHECKSUM_LEN)];
 
     memcpy(input + 1, share, len);
-    SHA256(input, 1 + len, digest);
+    km_sha256(input, 1 + len, digest);
 
     km_hex_encode(share, len, digits, sizeof(digits));
     km_hex_encode(digest, CHECKSUM_LEN, checksum, sizeof(checksum));

@@ -1,19 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * OpenSSL 3 looks the algorithm up in each call of SHA256(), which takes longer than hashing a
- * short input. This file looks it up once. Any thread.
+ * OpenSSL 3's SHA256() and EVP_Digest() look the algorithm up and allocate memory. That can fail,
+ * and takes longer than hashing a short input, so this file uses the older interface. Any thread.
  */
+#define OPENSSL_SUPPRESS_DEPRECATED
 #include "common/util/sha256.h"
 
-#include <openssl/evp.h>
+#include <openssl/crypto.h>
+#include <openssl/sha.h>
 
-bool km_sha256(const void *data, size_t len, uint8_t ret[KM_SHA256_LEN])
+void km_sha256(const void *data, size_t len, uint8_t ret[KM_SHA256_LEN])
 {
-    /* Never freed. Threads that race here get references to the same object. */
-    static _Atomic(EVP_MD *) fetched;
-    EVP_MD *md = fetched;
+    SHA256_CTX ctx;
 
-    if (!md)
-        fetched = md = EVP_MD_fetch(NULL, "SHA256", NULL);
-    return md && EVP_Digest(data, len, ret, NULL, md, NULL) == 1;
+    SHA256_Init(&ctx);
+    SHA256_Update(&ctx, data, len);
+    SHA256_Final(ret, &ctx);
+    OPENSSL_cleanse(&ctx, sizeof(ctx));
 }

@@ -63,9 +63,10 @@ static uint64_t estimate_bytes(struct km_audit *audit, const char *json, size_t 
 
     /* The time and the request's id, which always differ, come before the identity. */
     const char *rest = memmem(json, len, "\"identity\"", strlen("\"identity\""));
-    if (!rest || !km_sha256(rest, (size_t)(json + len - rest), (uint8_t *)hash))
+    if (!rest)
         return len;
 
+    km_sha256(rest, (size_t)(json + len - rest), (uint8_t *)hash);
     if (shares->recent_bytes >= MIN(audit->log->segment_bytes, REPEAT_DISTANCE_BYTES)) {
         memset(shares->recent, 0, sizeof(shares->recent));
         shares->recent_bytes = 0;

@@ -46,8 +46,7 @@ void km_ticket_cache_add(struct km_ticket_cache *cache, uint64_t version, const 
 {
     struct entry entry = {.version = version};
 
-    if (!km_sha256(ticket, len, entry.hash))
-        return;
+    km_sha256(ticket, len, entry.hash);
 
     pthread_mutex_lock(&cache->lock);
     struct entry *set = cache->sets[entry.hash[0]];
@@ -62,8 +61,7 @@ bool km_ticket_cache_has(struct km_ticket_cache *cache, uint64_t version, const 
     uint8_t hash[KM_SHA256_LEN];
     bool is_found = false;
 
-    if (!km_sha256(ticket, len, hash))
-        return false;
+    km_sha256(ticket, len, hash);
 
     pthread_mutex_lock(&cache->lock);
     const struct entry *set = cache->sets[hash[0]];

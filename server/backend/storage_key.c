@@ -9,12 +9,12 @@
 
 #include "common/util/file.h"
 #include "common/util/hex.h"
+#include "common/util/sha256.h"
 #include "common/util/wait.h"
 #include "common/wire/message.h"
 #include "server/backend/seal.h"
 
 #include <openssl/rand.h>
-#include <openssl/sha.h>
 
 #include <errno.h>
 #include <fcntl.h>
@@ -324,10 +324,10 @@ enum km_err km_storage_key_new(enum km_protection protection, struct km_storage_
 
 static void format_handover_path(const struct km_storage_key *key, char ret[PATH_MAX])
 {
-    uint8_t hash[SHA256_DIGEST_LENGTH] = {0};
+    uint8_t hash[KM_SHA256_LEN];
     char name[KM_HEX_SIZE(sizeof(hash))];
 
-    SHA256(key->encrypted, key->len, hash);
+    km_sha256(key->encrypted, key->len, hash);
     snprintf(ret, PATH_MAX, RUNTIME_DIRECTORY "/%s",
              km_hex_encode(hash, sizeof(hash), name, sizeof(name)));
 }

@@ -6,9 +6,9 @@
 #include "server/object/keyset_list.h"
 
 #include "common/util/hex.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 
-#include <openssl/evp.h>
 #include <string.h>
 
 /* Returns "wrap" or "native". */
@@ -55,9 +55,9 @@ bool km_keyset_conflicts(const struct km_keyset_info *a, const struct km_keyset_
 
 char *km_keyset_fingerprint(const struct km_keyset_info *set, char ret[KM_KEYSET_FINGERPRINT_SIZE])
 {
-    uint8_t hash[EVP_MAX_MD_SIZE] = {0};
+    uint8_t hash[KM_SHA256_LEN];
 
-    EVP_Digest(set->checks, sizeof(set->checks), hash, NULL, EVP_sha256(), NULL);
+    km_sha256(set->checks, sizeof(set->checks), hash);
     return km_hex_encode(hash, sizeof(hash), ret, KM_KEYSET_FINGERPRINT_SIZE);
 }
 

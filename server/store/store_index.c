@@ -11,6 +11,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/hex.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 
 #include <assert.h>
@@ -26,7 +27,7 @@ uint64_t km_name_hash(const uint8_t *data, size_t len)
 {
     uint8_t digest[KM_DIGEST_LEN];
 
-    km_xsha256(data, len, digest);
+    km_sha256(data, len, digest);
     return km_attr_get_u64(digest);
 }
 

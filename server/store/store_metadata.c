@@ -7,6 +7,7 @@
 #include "server/store/state_object.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/store/store_bytes.h"
 
@@ -84,7 +85,7 @@ static struct km_fingerprint fingerprint_of(const struct km_packed *bytes)
     if (bytes->at == bytes->end)
         return (struct km_fingerprint){.len = 0};
 
-    km_xsha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
+    km_sha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
     return km_fingerprint_from(km_bytes(digest, KM_FINGERPRINT_LEN));
 }
 

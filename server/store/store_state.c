@@ -113,11 +113,6 @@ static void check_crypto(int ok)
     abort();
 }
 
-void km_xsha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN])
-{
-    check_crypto(km_sha256(data, len, ret));
-}
-
 static void put_u64(uint8_t out[8], uint64_t value)
 {
     for (int i = 0; i < 8; i++)
@@ -193,8 +188,7 @@ void km_state_digest(const struct km_state *state, uint8_t ret[KM_DIGEST_LEN])
     for (int i = 0; i < 8; i++)
         put_u64(bytes + 8 + 8 * i, words[i]);
 
-    /* This may run on any thread, so it cannot use state->hash. */
-    check_crypto(EVP_Digest(bytes, sizeof(bytes), ret, NULL, state->sha256, NULL));
+    km_sha256(bytes, sizeof(bytes), ret);
 }
 
 static bool member_has_unknown(const ProtobufCMessage *message,

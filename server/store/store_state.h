@@ -111,9 +111,6 @@ char *km_xstrdup(const char *text);
  * input. It is compatible with the default allocator. */
 extern ProtobufCAllocator km_xallocator;
 
-/* Computes SHA-256. Aborts on failure. Any thread. */
-void km_xsha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN]);
-
 /* Returns an empty state, or NULL if out of memory. */
 struct km_state *km_state_new(void);
 

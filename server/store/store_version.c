@@ -8,6 +8,7 @@
  * numbers of the deleted one. Names with the same short hash share an entry, which bounds the
  * table.
  */
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/store/store_series.h"
 #include "server/store/state_object.h"
@@ -187,9 +188,9 @@ static struct km_state_name hash_secret_name(const char *token_label, uint64_t l
     uint8_t input[KM_DIGEST_LEN + sizeof(name)];
     uint8_t digest[KM_DIGEST_LEN];
 
-    km_xsha256((const uint8_t *)token_label, km_token_label_len(token_label), input);
+    km_sha256((const uint8_t *)token_label, km_token_label_len(token_label), input);
     memcpy(input + KM_DIGEST_LEN, &name, sizeof(name));
-    km_xsha256(input, sizeof(input), digest);
+    km_sha256(input, sizeof(input), digest);
     return km_series_state_name(digest);
 }
 

@@ -11,10 +11,10 @@
 
 #include "common/util/array.h"
 #include "common/util/sanitize.h"
+#include "common/util/sha256.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "common/util/result.h"
 
-#include <openssl/sha.h>
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
@@ -311,10 +311,10 @@ static bool change_setting(struct check *check, const char *reason)
 static void name_clusters(struct check *check)
 {
     char host[256] = "";
-    uint8_t hash[SHA256_DIGEST_LENGTH] = {0};
+    uint8_t hash[KM_SHA256_LEN] = {0};
 
     if (gethostname(host, sizeof(host) - 1) == 0)
-        SHA256((const uint8_t *)host, strlen(host), hash);
+        km_sha256(host, strlen(host), hash);
     snprintf(check->cluster, sizeof(check->cluster), KM_HSM_SCRATCH "%02x%02x%02x", hash[0],
              hash[1], hash[2]);
     snprintf(check->sponsor, sizeof(check->sponsor), "%.20ss", check->cluster);

@@ -6,6 +6,7 @@
 
 #include "common/pkcs11/secret_object.h"
 #include "common/util/sanitize.h"
+#include "common/util/sha256.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
@@ -13,13 +14,12 @@
 #include "server/service/state/state_private.h"
 #include "server/store/store_series.h"
 
-#include <openssl/evp.h>
 #include <string.h>
 
 static enum km_flow derive_id(struct km_call *call, const char *name, uint8_t ret[KM_ID_LEN])
 {
     uint8_t input[KM_ID_LEN + KM_SECRET_NAME_MAX];
-    uint8_t digest[EVP_MAX_MD_SIZE];
+    uint8_t digest[KM_SHA256_LEN];
     size_t len = strlen(name);
 
     if (len == 0 || len > KM_SECRET_NAME_MAX || !km_is_printable(name))
@@ -28,7 +28,7 @@ static enum km_flow derive_id(struct km_call *call, const char *name, uint8_t re
 
     memcpy(input, call->token.id, KM_ID_LEN);
     memcpy(input + KM_ID_LEN, name, len);
-    KM_CHECK_MEMORY(call, EVP_Digest(input, KM_ID_LEN + len, digest, NULL, EVP_sha256(), NULL));
+    km_sha256(input, KM_ID_LEN + len, digest);
 
     memcpy(ret, digest, KM_ID_LEN);
     return KM_FLOW_CONTINUE;

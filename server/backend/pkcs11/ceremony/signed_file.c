@@ -5,6 +5,7 @@
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
 #include "common/wire/statement.h"
@@ -119,9 +120,9 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
 
 void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGERPRINT_LEN])
 {
-    uint8_t hash[EVP_MAX_MD_SIZE] = {0};
+    uint8_t hash[KM_SHA256_LEN];
 
-    EVP_Digest(key->data, key->len, hash, NULL, EVP_sha256(), NULL);
+    km_sha256(key->data, key->len, hash);
     for (int i = 0; i < 8; i++)
         snprintf(ret + 6 * i, 7, i < 7 ? "%05u-" : "%05u",
                  (unsigned)hash[2 * i] << 8 | hash[2 * i + 1]);

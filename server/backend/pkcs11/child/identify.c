@@ -8,6 +8,7 @@
 #include "server/backend/pkcs11/child/adopt.h"
 
 #include "common/util/array.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -148,9 +149,11 @@ static CK_RV compute_check_value(const struct km_hsm_object *key, const struct m
     else
         rv = operate(key, method->use, mechanism, input, BLOCK_LEN, &output);
 
-    if (rv == CKR_OK && (output.len < BLOCK_LEN ||
-                         !EVP_Digest(output.data, BLOCK_LEN, ret, NULL, EVP_sha256(), NULL)))
+    if (rv == CKR_OK && output.len < BLOCK_LEN)
         rv = CKR_FUNCTION_FAILED;
+    if (rv == CKR_OK)
+        km_sha256(output.data, BLOCK_LEN, ret);
+
     km_wipe(&output, sizeof(output));
     return rv;
 }

@@ -7,9 +7,8 @@
  */
 #include "server/backend/pkcs11/token/keyset.h"
 
+#include "common/util/sha256.h"
 #include "server/backend/builtin/crypto.h"
-
-#include <openssl/evp.h>
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -412,12 +411,10 @@ static CK_RV hash_signature(struct km_library *library, CK_SESSION_HANDLE sessio
     CK_ULONG signature_len = sizeof(signature);
     CK_RV rv;
 
-    if (EVP_Digest(text, len, info + info_len, NULL, EVP_sha256(), NULL) != 1)
-        return CKR_FUNCTION_FAILED;
-
+    km_sha256(text, len, info + info_len);
     rv = sign(library, session, key, info, info_len + KM_TAG_LEN, signature, &signature_len);
-    if (rv == CKR_OK && EVP_Digest(signature, signature_len, ret, NULL, EVP_sha256(), NULL) != 1)
-        rv = CKR_FUNCTION_FAILED;
+    if (rv == CKR_OK)
+        km_sha256(signature, signature_len, ret);
     return rv;
 }
 

@@ -7,6 +7,8 @@
  */
 #include "server/backend/pkcs11/token/keyset.h"
 
+#include "common/util/sha256.h"
+
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
 #include <string.h>
@@ -122,7 +124,7 @@ CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role
 {
     CK_MECHANISM wrap = {library->conf->quirks.wrap_mechanism, NULL, 0};
     uint8_t result[2 * REFERENCE_LEN];
-    uint8_t hash[EVP_MAX_MD_SIZE];
+    uint8_t hash[KM_SHA256_LEN];
     CK_ULONG len = role == KM_KR_MAC ? KM_TAG_LEN : sizeof(result);
     CK_SESSION_HANDLE session;
 
@@ -142,9 +144,10 @@ CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role
     if (rv != CKR_OK)
         return rv;
 
-    if (len > sizeof(result) || EVP_Digest(result, len, hash, NULL, EVP_sha256(), NULL) != 1)
+    if (len > sizeof(result))
         return CKR_FUNCTION_FAILED;
 
+    km_sha256(result, len, hash);
     memcpy(ret, hash, KM_KEYSET_CHECK_LEN);
     return CKR_OK;
 }

@@ -7,6 +7,7 @@
  */
 #include "common/util/duration.h"
 #include "common/util/sanitize.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/auth/enrollment.h"
 #include "server/backend/keyring.h"
@@ -15,7 +16,6 @@
 #include "server/store/store_identity.h"
 
 #include <openssl/rand.h>
-#include <openssl/sha.h>
 #include <raft.h>
 #include <string.h>
 
@@ -197,11 +197,9 @@ static enum km_flow read_invitation(struct km_call *call, struct join *join)
 /* Binds an unused invitation to the request's claim, and refuses any other claim. */
 static enum km_flow claim(struct km_call *call, struct join *join)
 {
-    uint8_t hash[SHA256_DIGEST_LENGTH];
+    uint8_t hash[KM_SHA256_LEN];
 
-    if (!SHA256(call->in->cluster_join->claim.data, CLAIM_LEN, hash))
-        return km_call_err(call, KM_ERR_CRYPTO, "using the invitation");
-
+    km_sha256(call->in->cluster_join->claim.data, CLAIM_LEN, hash);
     if (join->record->invitation->used_by.len == 0) {
         Kml__ServerClaim body = KML__SERVER_CLAIM__INIT;
         Kml__Command command = km_command_of(&body.base);

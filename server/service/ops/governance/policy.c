@@ -6,13 +6,13 @@
 #include "common/util/array.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_policy.h"
 
 #include <inttypes.h>
-#include <openssl/sha.h>
 #include <string.h>
 
 /* Whole weeks, so that the hour of the week stays the same: about 10,000 years. */
@@ -24,17 +24,17 @@
 static enum km_flow describe(struct km_call *call, Kml__Policy *stored, Kmw__PolicyVersion **ret)
 {
     Kmw__PolicyVersion *out = km_call_alloc(call, 1, sizeof(*out));
-    uint8_t *hash = km_call_alloc(call, SHA256_DIGEST_LENGTH, 1);
+    uint8_t *hash = km_call_alloc(call, KM_SHA256_LEN, 1);
 
-    KM_CHECK_MEMORY(call, km_call_own_message(call, &stored->base) && out && hash &&
-                              SHA256(stored->text.data, stored->text.len, hash));
+    KM_CHECK_MEMORY(call, km_call_own_message(call, &stored->base) && out && hash);
+    km_sha256(stored->text.data, stored->text.len, hash);
 
     kmw__policy_version__init(out);
     out->version = stored->version;
     out->author = stored->author;
     out->comment = stored->comment;
     out->time_ms = stored->time_ms;
-    out->sha256 = km_bytes(hash, SHA256_DIGEST_LENGTH);
+    out->sha256 = km_bytes(hash, KM_SHA256_LEN);
     *ret = out;
     return KM_FLOW_CONTINUE;
 }
@@ -104,7 +104,7 @@ KM_DEFINE_OP(km_op_policy_get, km_effects_of_operation, .execute = execute_get);
 static enum km_flow parse_apply(struct km_call *call)
 {
     const Kmw__PolicyApply *in = call->in->policy_apply;
-    uint8_t hash[SHA256_DIGEST_LENGTH];
+    uint8_t hash[KM_SHA256_LEN];
     size_t hex_size = 2 * sizeof(hash) + 1;
     char *hex = km_call_alloc(call, hex_size, 1);
 
@@ -113,7 +113,8 @@ static enum km_flow parse_apply(struct km_call *call)
     if (strlen(in->comment) > KM_POLICY_COMMENT_MAX || !km_is_printable(in->comment))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the comment must be one line of at most 200 bytes");
-    KM_CHECK_MEMORY(call, hex && SHA256(in->text.data, in->text.len, hash));
+    KM_CHECK_MEMORY(call, hex);
+    km_sha256(in->text.data, in->text.len, hash);
 
     if (in->is_report_only)
         call->operation = KM_OPERATION_POLICY_REPORT_ONLY;
@@ -239,11 +240,11 @@ static void effects_of_apply(struct km_call *call, struct km_effects *effects)
 static void describe_apply(struct km_subject *subject)
 {
     const Kmw__PolicyApply *in = subject->call->in->policy_apply;
-    uint8_t hash[SHA256_DIGEST_LENGTH];
+    uint8_t hash[KM_SHA256_LEN];
     char hex[KM_HEX_SIZE(sizeof(hash))];
 
     subject->approval.new_policy = in->text;
-    subject->has_failed |= !SHA256(in->text.data, in->text.len, hash);
+    km_sha256(in->text.data, in->text.len, hash);
 
     if (in->is_report_only) {
         km_subject_say(subject, "try a policy in report-only mode");
