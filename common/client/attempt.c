@@ -178,10 +178,10 @@ out:
 
 /* --- results --- */
 
-static void raise_index(struct km_outgoing_request *call, uint64_t index)
+void km_index_raise(_Atomic uint64_t *index, uint64_t value)
 {
-    uint64_t seen = atomic_load_explicit(call->index, memory_order_relaxed);
-    while (seen < index && !atomic_compare_exchange_weak(call->index, &seen, index))
+    uint64_t seen = atomic_load_explicit(index, memory_order_relaxed);
+    while (seen < value && !atomic_compare_exchange_weak(index, &seen, value))
         ;
 }
 
@@ -214,7 +214,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
 
     if (reply->resets_index)
         atomic_store(call->index, reply->index);
-    raise_index(call, reply->index);
+    km_index_raise(call->index, reply->index);
     call->replied |= 1u << server;
     if (reply->lacks_majority)
         call->without_quorum |= 1u << server;

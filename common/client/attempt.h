@@ -61,4 +61,7 @@ struct km_outgoing_request {
 enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn,
                                       Kmw__Reply **ret);
 
+/* Sets the log index `*index` to `value`, unless it is higher already. Any thread. */
+void km_index_raise(_Atomic uint64_t *index, uint64_t value);
+
 #endif

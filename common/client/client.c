@@ -499,13 +499,8 @@ static void update_own_index(struct km_client *client, const Kmw__Request *reque
     /* Only the index that the server has rejected is lowered, not that of a concurrent change. */
     if (reply->resets_index)
         atomic_compare_exchange_strong(&client->own_index, &known, reply->index);
-    if (!request->change && (reply->rv == CKR_OK || !carries_pin_or_secret(request)))
-        return;
-
-    known = client->own_index;
-    while (known < reply->index &&
-           !atomic_compare_exchange_weak(&client->own_index, &known, reply->index))
-        continue;
+    if (request->change || (reply->rv != CKR_OK && carries_pin_or_secret(request)))
+        km_index_raise(&client->own_index, reply->index);
 }
 
 /* --- batching (batch.h) --- */
