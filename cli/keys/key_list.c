@@ -128,7 +128,7 @@ static void end_token(struct listing *listing, struct key_list *list, enum cli_e
     Kmw__KeyInfo *previous = NULL;
 
     for (Kmw__KeyInfo *key; (key = key_sorter_take(&listing->sorter)); previous = key) {
-        /* The sorted list has a public key right after its private key. */
+        /* Show a pair as one row: skip the public key, which sorts right after the private key. */
         if (code == CLI_OK && !(joins_pairs && previous && is_pair(previous, key)))
             add_row(listing, key);
         kmw__key_info__free_unpacked(previous, NULL);

@@ -33,8 +33,8 @@ enum km_err km_segment_list(const char *dir, uint64_t **ret, size_t *ret_n,
 /* Reads the lines of one segment in their full form. */
 struct km_segment_reader;
 
-/* Opens a segment for reading from the record `from` on. Earlier lines may be left out, or lack
- * their hashes. Errors: KM_ERR_NOT_FOUND, KM_ERR_IO, KM_ERR_NOMEM. */
+/* Opens a segment for reading from the record `from` on. The caller must skip any earlier lines,
+ * which may lack their hashes. Errors: KM_ERR_NOT_FOUND, KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
                             struct km_segment_reader **ret, struct km_error *error) KM_CHECKED;
 

@@ -58,9 +58,9 @@ static bool is_idle(struct km_replica *replica, uint64_t silence_us)
     return true;
 }
 
-/* Heartbeats are sent on ticks, and are most of an idle server's work. A follower notices a silent
- * leader after three idle ticks, which is half an election timeout, so its election starts on time.
- * Its lease is up to two idle ticks old, which is a tenth of its length. */
+/* Heartbeats are sent on ticks and are most of an idle server's work, so it ticks less often. Three
+ * idle ticks, after which a follower notices a silent leader, must fit into half an election
+ * timeout. Two, which is the greatest age of its lease, must fit into a tenth of the lease. */
 void km_settings_adjust_tick(struct km_replica *replica)
 {
     unsigned lease_ms = (unsigned)(atomic_load(&replica->lease.length_us) / 1000);

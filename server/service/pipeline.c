@@ -370,7 +370,8 @@ static enum km_flow authorize(struct km_call *call)
 
 static enum km_flow check_deadline(struct km_call *call)
 {
-    /* In a long queue, every key use would otherwise start just before its client gives up. */
+    /* Refuse a key use that has waited for half of its timeout. In a long queue, each would
+     * otherwise start just before its client gives up. */
     bool is_too_late = call->use && call->in->timeout_ms > 0 &&
                        km_now_ms() - call->received_ms > call->in->timeout_ms / 2;
 
