@@ -22,10 +22,10 @@ struct km_membership {
     } servers[KM_SERVERS_MAX];
 
     /* Only for the updater. The sets have a bit for each server. */
-    uint32_t configured; /* from the configuration with which the client was created */
-    uint32_t in_file;    /* in that file when it was last read */
-    uint32_t listed;     /* in the last list */
-    uint32_t unlisted;   /* known at the time of the last list, but missing from it */
+    uint32_t configured;      /* from the configuration with which the client was created */
+    _Atomic uint32_t in_file; /* in that file when it was last read; any thread may read it */
+    uint32_t listed;          /* in the last list */
+    uint32_t unlisted;        /* known at the time of the last list, but missing from it */
     unsigned next_reused;
 };
 

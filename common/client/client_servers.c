@@ -191,10 +191,11 @@ static void apply_file(struct km_client *client, const struct km_client_conf *fi
     client->history.configured = km_client_conf_history(file);
 
     /* The file takes precedence over a list, which may be hostile and may have filled the array. */
-    known->listed = 0;
-    known->in_file = 0;
+    uint32_t in_file = 0;
     for (size_t i = 0; i < file->n_servers; i++)
-        known->in_file |= set_of(find_server(&client->conf, servers[i].name, servers[i].address));
+        in_file |= set_of(find_server(&client->conf, servers[i].name, servers[i].address));
+    known->in_file = in_file;
+    known->listed = 0;
 
     for (size_t i = 0; i < file->n_servers; i++) {
         int at = add_server(client, servers[i].name, servers[i].zone, servers[i].address);
@@ -266,8 +267,10 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
 
 /* The progress of km_client_check_servers. The sets have a bit for each server. */
 struct check {
-    uint32_t unanswered; /* no address of theirs has sent a complete list */
+    uint32_t unanswered; /* no answer has been counted for their name */
     uint32_t unasked;    /* they have sent no reply at all */
+    uint32_t senders;    /* they have sent a complete list themselves */
+    uint32_t trusted;    /* their answers count; see check_indirectly */
     uint32_t relays;     /* those that have offered to fetch endorsements */
     size_t n_answers;    /* a name counts once, whatever the number of its addresses */
 };
@@ -346,7 +349,9 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
         apply_notices(client, reply->server_list);
 
     if (has_list(reply) && !is_incomplete(reply)) {
-        count_answer(client, check, km_pool_server(client->pool, server).name);
+        check->senders |= 1u << server;
+        if (check->trusted & (1u << server))
+            count_answer(client, check, km_pool_server(client->pool, server).name);
         if (reply->server_list->offers_endorsements)
             check->relays |= 1u << server;
     }
@@ -355,23 +360,32 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
     return true;
 }
 
-/* A key that a server no longer uses could sign an endorsement, but could not answer at that
- * server's address. So the client measures the distances itself, and asks near servers directly. */
-static void check_across_regions(struct km_client *client, struct check *check)
+/* A key that a server no longer uses could sign an endorsement, or answer at an address from a
+ * hostile list. So these count only after all near servers have answered at their addresses in
+ * client.conf. The client measures the distances itself. */
+static void check_indirectly(struct km_client *client, struct check *check)
 {
     struct km_failures failures = {0};
     struct km_connector connector = {
         .pool = client->pool, .failures = &failures, .deadline = &(int64_t){0}};
 
-    uint32_t near = km_connector_find_near(&connector, check->unanswered, KM_DISTANT_MS);
+    uint32_t near =
+        km_connector_find_near(&connector, check->unanswered & check->trusted, KM_DISTANT_MS);
     km_connector_fini(&connector, false /* has_timed_out */);
 
     /* The distant servers may answer too, in case a near one is frozen. */
     while ((near & check->unasked & check->unanswered) &&
-           check_one_of(client, check, check->unasked, false /* may_wait */))
+           check_one_of(client, check, check->unasked & check->trusted, false /* may_wait */))
         ;
+    if (near & check->unanswered)
+        return;
 
-    if (!(near & check->unanswered) && check->n_answers < answers_needed(client))
+    check->trusted = UINT32_MAX;
+    for (unsigned i = 0; i < KM_SERVERS_MAX; i++)
+        if (check->senders & (1u << i))
+            count_answer(client, check, km_pool_server(client->pool, i).name);
+
+    if (check->relays && check->n_answers < answers_needed(client))
         check_through(client, check);
 }
 
@@ -386,12 +400,16 @@ void km_client_check_servers(struct km_client *client)
 
     /* The fastest servers are asked first, so that a frozen one does not delay a login. */
     uint32_t all = UINT32_MAX >> (KM_SERVERS_MAX - n);
-    struct check check = {.unanswered = all, .unasked = all};
-    bool has_reply = check_one_of(client, &check, all, false /* may_wait */);
-    if (check.relays != 0)
-        check_across_regions(client, &check);
-    while (has_reply)
-        has_reply = check_one_of(client, &check, check.unasked, false /* may_wait */);
+    struct check check = {.unanswered = all, .unasked = all, .trusted = known->in_file};
+    bool has_measured = false;
+
+    while (check_one_of(client, &check, check.unasked, false /* may_wait */) &&
+           check.n_answers < answers_needed(client)) {
+        if (!has_measured && (check.relays || (check.senders & ~check.trusted))) {
+            check_indirectly(client, &check);
+            has_measured = true;
+        }
+    }
 
     /* A hostile server can use up the time of a query that it shares with others. So unless the
      * whole cluster is down, each remaining server gets its own. The first check of a process waits

@@ -454,9 +454,13 @@ uint32_t km_connector_find_near(struct km_connector *connector, uint32_t servers
             start_dial(connector, s, true /* may_look_up */);
 
     int64_t until = km_now_ms() + ms;
-    do
+    bool is_over = false;
+
+    /* Poll once more after the time is up, because this thread may have been delayed. */
+    while (!is_over && (servers & ~connector->reached)) {
+        is_over = km_now_ms() >= until;
         km_connector_wait(connector, until, NULL /* watched */);
-    while (km_now_ms() < until);
+    }
 
     return connector->reached;
 }

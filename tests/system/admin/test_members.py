@@ -8,6 +8,7 @@ import shutil
 import ssl
 import struct
 import time
+import types
 
 import pytest
 
@@ -391,6 +392,38 @@ class Endorsements(RemovedServerTest):
         wait_until(is_asked_first, "an application asks the removed server")
 
         self.assertFalse({"relay", "login"} & set(self.operations))
+
+    def test_a_near_server_is_asked_even_if_its_key_answers_at_another_address(self):
+        address = (self.c.address[0], 999)
+        twin = types.SimpleNamespace(name="b", address=address, stop=lambda: None)
+        impostor = Impostor(self.cluster, twin)
+        self.addCleanup(impostor.close)
+
+        def answer(request):
+            reply = self.answer(request) | {"history": self.genuine.history}
+            if "server_list" in reply:
+                entry = {"name": "b", "zone": "c", "address": "%s:%d" % address}
+                reply["server_list"]["servers"].append(entry)
+            return reply
+
+        # The key of b is not revoked here, so only a login at c is recorded.
+        def answer_as_b(request):
+            return {"verdict": "RETRY_OTHER"} if request.HasField("login") else answer(request)
+
+        self.impostor.answer = answer
+        impostor.answer = answer_as_b
+        application = Application(self.cluster, zone="c", log_level="info")
+        self.addCleanup(application.close)
+
+        self.network.drop(f"tcp dport {self.b.address[1]} tcp flags == syn")
+        with self.a.paused():
+            wait_until(
+                lambda: application.succeeds("list") and "discovered server b" in application.log(),
+                "the application has the removed server's list",
+            )
+
+        application.succeeds("login")
+        self.assertNotIn("login", self.operations)
 
 
 class Applications(RemovedServerTest):
