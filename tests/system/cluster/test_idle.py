@@ -3,7 +3,12 @@
 
 import collections
 import os
+import resource
 import signal
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
 
 from fixture import ClusterTest, mechanism, template, wait_until
 from fixture.process import read_threads
@@ -51,3 +56,24 @@ class Idle(ClusterTest):
         self.assert_ok(user.sign(user.generate_ec()[1]))
 
         self.assertLess(count_threads(cluster.servers[0].pid_of("hsm")).total(), HSM_SESSIONS)
+
+    @pytest.mark.no_sanitizer
+    def test_the_hsm_process_serves_a_burst_although_no_thread_can_start(self):
+        cluster = self.start_cluster(hsm=True)
+        user = cluster.new_token()
+        _, key = user.generate_rsa()
+        clients = [user.clone() for _ in range(BURST)]
+        pid = cluster.servers[0].pid_of("hsm")
+
+        # Leave room for the heap to grow, but not for another stack.
+        size = int(Path(f"/proc/{pid}/statm").read_text().split()[0]) * resource.getpagesize()
+        resource.prlimit(pid, resource.RLIMIT_AS, (size + (2 << 20),) * 2)
+
+        def sign(client):
+            for _ in range(10):
+                self.assert_ok(client.sign(key, mechanism("SHA256_RSA_PKCS")))
+
+        with ThreadPoolExecutor(BURST) as pool:
+            list(pool.map(sign, clients))
+
+        self.assertEqual(cluster.servers[0].pid_of("hsm"), pid)

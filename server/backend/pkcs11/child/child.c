@@ -50,21 +50,25 @@ static Kmh__Request *next_request(struct km_ipc_channel *channel)
                : NULL;
 }
 
-static void serve(struct km_p11 *p11, struct km_ipc_channel *channel)
+/* Returns false once the channel is closed. */
+static bool serve_request(struct km_p11 *p11, struct km_ipc_channel *channel)
 {
     struct km_p11_reply reply;
-    bool is_open = true;
+    Kmh__Request *request = next_request(channel);
 
-    while (is_open) {
-        Kmh__Request *request = next_request(channel);
-        if (!request)
-            break;
+    if (!request)
+        return false;
 
-        km_p11_execute(p11, request, &reply);
-        km_child_request_wipe(request);
-        kmh__request__free_unpacked(request, NULL);
-        is_open = send_reply(channel, &reply);
-    }
+    km_p11_execute(p11, request, &reply);
+    km_child_request_wipe(request);
+    kmh__request__free_unpacked(request, NULL);
+    return send_reply(channel, &reply);
+}
+
+static void serve(struct km_p11 *p11, struct km_ipc_channel *channel)
+{
+    while (serve_request(p11, channel))
+        continue;
 }
 
 /* Waits until a channel is used or closed, and returns its descriptor. */
@@ -78,7 +82,8 @@ static int take_channel(struct unused_channels *unused)
         ready++;
 
     int fd = ready->fd;
-    *ready = unused->fds[--unused->n];
+    unused->n--;
+    memmove(ready, ready + 1, (size_t)(unused->fds + unused->n - ready) * sizeof(*ready));
     return fd;
 }
 
@@ -88,14 +93,20 @@ static void *worker_main(void *arg)
     struct unused_channels *unused = arg;
     struct km_ipc_channel channel;
     pthread_t next;
+    bool has_next;
 
-    km_ipc_init(&channel, take_channel(unused));
+    for (;;) {
+        km_ipc_init(&channel, take_channel(unused));
+        has_next = unused->n > 0;
+        if (!has_next || pthread_create(&next, NULL, worker_main, unused) == 0)
+            break;
 
-    bool has_next = unused->n > 0;
-    if (has_next && pthread_create(&next, NULL, worker_main, unused) != 0) {
-        fputs("keymoot-hsm: cannot start a thread; check the limits of memory and processes\n",
-              stderr);
-        _exit(EXIT_FAILURE);
+        /* While no thread can start, this one serves the remaining channels in turn. */
+        if (serve_request(unused->p11, &channel)) {
+            unused->fds[unused->n++] = (struct pollfd){.fd = channel.fd, .events = POLLIN};
+            channel.fd = -1;
+        }
+        km_ipc_fini(&channel);
     }
 
     serve(unused->p11, &channel);
