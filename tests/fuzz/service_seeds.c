@@ -119,8 +119,10 @@ static void add_variants(const Kmf__Step *step)
     copies[1] = *step;
     copies[1].resend = 1;
 
-    for (unsigned fault = 1; fault < kmf__step__fault__descriptor.n_values; fault++) {
-        script.uses_threads = fault == KMF__STEP__FAULT__UNREAD_REPLIES;
+    for (unsigned i = 0; i < kmf__step__fault__descriptor.n_values; i++) {
+        Kmf__Step__Fault fault = kmf__step__fault__descriptor.values[i].value;
+
+        script.uses_threads = fault == KMF__STEP__FAULT__NONE;
         copies[0].fault = fault;
         copies[0].fault_after =
             fault == KMF__STEP__FAULT__LOST_LEASE || fault == KMF__STEP__FAULT__NO_MEMORY;
