@@ -366,15 +366,18 @@ static const char *check_lagging_read(const struct call *history, size_t n, cons
     return has_source ? NULL : "a state was read before it was written";
 }
 
-/* Checks the reads that the search omits. Returns NULL or a description of the violation. */
+/* Checks what holds even for reads that lag. Returns NULL or a description of the violation. */
 static const char *check_lagging_reads(const struct call *history, size_t n,
                                        const struct call **ret_stuck)
 {
     const char *violation = NULL;
 
     for (size_t i = 0; i < n && !violation; i++) {
+        /* The search cannot compare a read with an earlier one that it has omitted. */
+        bool is_read = history[i].verb == VERB_read && history[i].outcome == OUTCOME_OK;
+
         *ret_stuck = &history[i];
-        if (may_lag(history, n, &history[i]))
+        if (is_read || may_lag(history, n, &history[i]))
             violation = check_lagging_read(history, n, &history[i]);
     }
 

@@ -67,7 +67,13 @@ k destroy 10 20 0 unknown
 k count 30 40 0 ok
 k count 900000000000 900000000001 1 ok
 END
-check "k: $violation" "an empty search never lags" <<'END'
+check linearizable "a server may lag after a destruction without a reply" <<'END'
+k create 1 5 0 ok
+k destroy 10 20 0 unknown
+k count 30 40 0 ok
+k count 50 60 1 ok
+END
+check "k: $violation" "a creation in progress excuses no empty search" <<'END'
 k create 10 100 0 ok
 k count 20 30 1 ok
 k count 40 50 0 ok
@@ -83,6 +89,12 @@ d write 30 40 2 ok
 d read 50 60 1 ok
 d write 70 80 3 ok
 d read 90 95 1 ok
+END
+check "after its replacement" "a write without a reply is not done again after a lease" <<'END'
+d write 10 20 1 unknown
+d read 50 60 1 ok
+d write 70 80 3 ok
+d read 900000000000 900000000001 1 ok
 END
 check linearizable "a key is created, used and destroyed" <<'END'
 k count 0 5 0 ok
