@@ -62,7 +62,8 @@ tests_unit_test_audit_LDADD = $(unit_libs)
 tests_unit_test_backend_input_SOURCES = tests/unit/test_backend_input.c $(hsm_fixture)
 tests_unit_test_backend_input_LDADD = $(unit_libs)
 
-tests_unit_test_batch_SOURCES = tests/unit/test_batch.c $(net_fixture)
+tests_unit_test_batch_SOURCES = tests/unit/test_batch.c $(net_fixture) $(manual_clock)
+tests_unit_test_batch_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_batch_LDADD = $(net_libs)
 
 tests_unit_test_builtin_SOURCES = tests/unit/test_builtin.c $(builtin_fixture)

@@ -107,6 +107,9 @@ static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t le
     Kmw__RandomReply random = KMW__RANDOM_REPLY__INIT;
     Kmw__CryptoReply use = KMW__CRYPTO_REPLY__INIT;
     Kmw__Batch batch = KMW__BATCH__INIT;
+    Kmw__ServerListReply list = KMW__SERVER_LIST_REPLY__INIT;
+    Kmw__Server itself = KMW__SERVER__INIT;
+    Kmw__Server *members[] = {&itself};
     uint8_t *bytes = NULL;
 
     out.version = KM_WIRE_VERSION;
@@ -120,6 +123,13 @@ static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t le
         random.data = (ProtobufCBinaryData){in->random->len, bytes};
         out.result_case = KMW__REPLY__RESULT_RANDOM;
         out.random = &random;
+    } else if (in != NULL && in->op_case == KMW__REQUEST__OP_SERVER_LIST) {
+        itself.name = server->name;
+        list.servers = members;
+        list.n_servers = 1;
+        list.offers_endorsements = true;
+        out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
+        out.server_list = &list;
     } else if (in != NULL && lacks_key(server, in)) {
         out.verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
         out.lacks_key = true;
@@ -128,6 +138,9 @@ static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t le
         out.result_case = KMW__REPLY__RESULT_USE;
         out.use = &use;
         out.concurrency = (uint32_t)atomic_load(&server->concurrency);
+    } else if (in != NULL && in->op_case == KMW__REQUEST__OP_BATCH && server->refuses_batches) {
+        out.verdict = KMW__REPLY__VERDICT__BUSY;
+        atomic_fetch_add(&server->n_batched, (int)in->batch->n_messages);
     } else if (in != NULL && in->op_case == KMW__REQUEST__OP_BATCH &&
                !atomic_load(&server->is_old)) {
         answer_all(server, in->batch, &batch);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Client listeners and clients in one process. The server answers a Random request with that many
- * bytes, and a CryptoRequest with the data that it received. All functions assert on failure.
+ * bytes, a CryptoRequest with the data that it received, and a ServerList with its own name and an
+ * offer of endorsements. All functions assert on failure.
  */
 #ifndef KM_TESTS_UNIT_NET_FIXTURE_H
 #define KM_TESTS_UNIT_NET_FIXTURE_H
@@ -42,6 +43,7 @@ struct net_server {
     atomic_int concurrency; /* the value of Reply.concurrency */
     atomic_int n_batched;
     atomic_bool is_old;                /* does not support Batch requests */
+    atomic_bool refuses_batches;       /* replies BUSY to each batch as a whole */
     atomic_bool refuses_last_in_batch; /* replies BUSY to the last request of each batch */
     atomic_int n_late;                 /* threads that have not replied yet */
     uint64_t index;

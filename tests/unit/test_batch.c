@@ -9,8 +9,10 @@
 #include <stdint.h>
 #include <cmocka.h>
 
+#include "common/client/client_private.h"
 #include "common/client/process_state.h"
 #include "common/util/clock.h"
+#include "tests/unit/manual_clock.h"
 #include "tests/unit/net_fixture.h"
 
 #include <signal.h>
@@ -204,8 +206,7 @@ static void after_a_burst_only_a_full_batch_joins_a_message_in_flight(void **sta
 
     for (int i = 0; i < N_FOLLOWERS; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, join_and_wait, &queue), 0);
-    while (count_queued(&queue) < N_FOLLOWERS)
-        usleep(1000);
+    WAIT_UNTIL(count_queued(&queue) == N_FOLLOWERS);
 
     assert_false(would_wait(&queue, &entry));
     assert_int_equal(count_queued(&queue), 0);
@@ -264,6 +265,49 @@ static void a_request_that_has_waited_too_long_takes_the_others_along(void **sta
     assert_ptr_equal(queue.last, &queue.first);
 }
 
+static unsigned count_all_queued(struct km_client *client)
+{
+    unsigned n = 0;
+
+    for (unsigned kind = 0; kind < KM_HEDGING_KINDS; kind++)
+        n += count_queued(km_pool_batch_queue(client->pool, kind));
+    return n;
+}
+
+static void a_refused_batch_is_split_after_half_of_its_time(void **state)
+{
+    enum { N_UNBATCHED = 2, N_BATCHED = 2, N_CALLS = N_UNBATCHED + N_BATCHED, TIMEOUT_MS = 2000 };
+
+    (void)state;
+    struct echoer echoers[N_CALLS];
+    struct net_server server;
+
+    /* A wait in the queue ends when the real clock reaches a time that the manual one has set. */
+    manual_clock_advance(2 * WAIT_TIMEOUT_MS);
+    net_server_start(&server, "a", net_free_port());
+    server.concurrency = 1;
+    server.refuses_batches = true;
+
+    struct km_client *client = net_client_with_timeout("app", &server, 1, TIMEOUT_MS);
+    assert_int_equal(net_echo(client, 100), KM_OK); /* learns the server's concurrency hint */
+
+    server.holds_replies = true;
+    for (int i = 0; i < N_CALLS; i++) {
+        echoers[i] = (struct echoer){.client = client, .len = 100, .n_calls = 1};
+        assert_int_equal(pthread_create(&echoers[i].thread, NULL, echo, &echoers[i]), 0);
+    }
+
+    WAIT_UNTIL(count_all_queued(client) == N_BATCHED);
+    server.holds_replies = false;
+    WAIT_UNTIL(server.n_batched >= 2 * N_BATCHED); /* it is retried as a whole */
+
+    manual_clock_advance(TIMEOUT_MS / 2);
+    wait_for_all(echoers, N_CALLS);
+
+    km_client_free(client);
+    net_server_stop(&server);
+}
+
 int main(void)
 {
     signal(SIGPIPE, SIG_DFL); /* as in an application, a SIGPIPE would be fatal */
@@ -274,6 +318,7 @@ int main(void)
         cmocka_unit_test(a_canceled_thread_does_not_block_others),
         cmocka_unit_test(after_a_burst_only_a_full_batch_joins_a_message_in_flight),
         cmocka_unit_test(a_request_that_has_waited_too_long_takes_the_others_along),
+        MANUAL_CLOCK_TEST(a_refused_batch_is_split_after_half_of_its_time),
         cmocka_unit_test(a_child_starts_with_an_empty_batch_queue),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);

@@ -13,6 +13,7 @@
 #include "common/client/hedging.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/wire/revocation.h"
 #include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
 
@@ -91,11 +92,23 @@ static enum km_err call_expire(struct call *call)
     return call_finish(call);
 }
 
-static void wait_for_connection(int listener)
+static bool is_dialed(int listener, int within_ms)
 {
     struct pollfd pending = {.fd = listener, .events = POLLIN};
 
-    assert_int_equal(poll(&pending, 1, WAIT_TIMEOUT_MS), 1);
+    return poll(&pending, 1, within_ms) == 1;
+}
+
+static void wait_for_connection(int listener)
+{
+    assert_true(is_dialed(listener, WAIT_TIMEOUT_MS));
+}
+
+static void wait_for_client_hello(int fd)
+{
+    uint8_t received[KM_SP_GREETING_LEN + KM_SP_LENGTH_LEN];
+
+    assert_int_equal(recv(fd, received, sizeof(received), MSG_WAITALL), sizeof(received));
 }
 
 static void start_three(struct net_server servers[3])
@@ -267,13 +280,12 @@ static void the_tls_handshake_starts_before_the_server_greets(void **state)
 {
     (void)state;
     struct net_server server;
-    uint8_t received[KM_SP_GREETING_LEN + KM_SP_LENGTH_LEN];
     int listener = start_stopped(&server, "a");
     struct call call = {.client = net_client_with_timeout("app", &server, 1, CALL_TIMEOUT_MS)};
 
     call_start(&call);
     int fd = accept(listener, NULL, NULL);
-    assert_int_equal(recv(fd, received, sizeof(received), MSG_WAITALL), sizeof(received));
+    wait_for_client_hello(fd);
 
     assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
     km_client_free(call.client);
@@ -339,7 +351,7 @@ static void a_late_reply_is_accepted_while_the_hedge_connects(void **state)
 /* On a slow machine this can miss a connection, but never reports a false one. */
 static void assert_not_dialed(int listener)
 {
-    assert_int_equal(poll(&(struct pollfd){.fd = listener, .events = POLLIN}, 1, 400), 0);
+    assert_false(is_dialed(listener, 400 /* within_ms */));
 }
 
 static void a_futile_hedge_is_not_repeated(void **state)
@@ -374,6 +386,26 @@ static void a_futile_hedge_is_not_repeated(void **state)
     close(listener);
 }
 
+static void a_slow_reply_after_a_pause_does_not_restore_the_long_hedging_delay(void **state)
+{
+    enum { KIND = 0, SLOW_MS = 1000, PAUSE_MS = 1000 };
+
+    (void)state;
+    struct km_hedging hedging;
+
+    km_hedging_init(&hedging);
+    km_hedging_note_futile(&hedging, KIND, SLOW_MS);
+
+    /* The time that a call waits for its reply is no pause. */
+    manual_clock_advance(SLOW_MS);
+    km_hedging_record(&hedging, KIND, SLOW_MS);
+    assert_true(km_hedging_delay_ms(&hedging, KIND, KM_HEDGING_LOCAL) > SLOW_MS);
+
+    manual_clock_advance(PAUSE_MS + SLOW_MS);
+    km_hedging_record(&hedging, KIND, SLOW_MS);
+    assert_int_equal(km_hedging_delay_ms(&hedging, KIND, KM_HEDGING_LOCAL), HEDGE_USE_MS);
+}
+
 static void a_server_that_drops_a_handshake_is_not_redialed_at_once(void **state)
 {
     (void)state;
@@ -388,6 +420,115 @@ static void a_server_that_drops_a_handshake_is_not_redialed_at_once(void **state
     assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
     km_client_free(call.client);
     close(listener);
+}
+
+/* Ends the next connection, and waits until the client has noticed and closed its end. */
+static void drop_handshake(int listener)
+{
+    uint8_t ignored[1024];
+    int fd = accept(listener, NULL, NULL);
+
+    assert_int_equal(shutdown(fd, SHUT_WR), 0);
+    while (recv(fd, ignored, sizeof(ignored), 0) > 0)
+        continue;
+    close(fd);
+}
+
+static void a_dropped_handshake_is_repeated_after_half_of_the_remaining_time(void **state)
+{
+    enum { LEFT_MS = 200 }; /* less than the shortest back-off (common/client/connector.c) */
+
+    (void)state;
+    struct net_server server;
+    int listener = start_stopped(&server, "a");
+    struct call call = {.client = net_client_with_timeout("app", &server, 1, CALL_TIMEOUT_MS)};
+
+    /* The first dial times out, which causes no back-off. */
+    call_start(&call);
+    int fd = accept(listener, NULL, NULL);
+    wait_for_client_hello(fd);
+    manual_clock_advance(CALL_TIMEOUT_MS - LEFT_MS);
+
+    drop_handshake(listener);
+    manual_clock_advance(LEFT_MS / 2);
+    wait_for_connection(listener);
+
+    assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
+    km_client_free(call.client);
+    close(fd);
+    close(listener);
+}
+
+/* A check for removed servers, in which a offers endorsements, b is near but frozen, and c is
+ * distant. */
+struct frozen_check {
+    struct net_server servers[3];
+    struct call call;
+    int listener; /* of b */
+    int probe;    /* the connection with which the client has measured the distance to b */
+};
+
+static void *check_servers(void *arg)
+{
+    struct call *call = arg;
+
+    km_client_check_servers(call->client);
+    call->is_done = true;
+    return NULL;
+}
+
+/* Returns while the client measures the distances. Server c seems distant because it is down. */
+static void frozen_check_start(struct frozen_check *check)
+{
+    net_server_start(&check->servers[0], "a", net_free_port());
+    check->listener = start_stopped(&check->servers[1], "b");
+    strcpy(check->servers[2].name, "c");
+    check->servers[2].port = net_free_port();
+
+    check->call.client = net_client_with_timeout("app", check->servers, 3, CALL_TIMEOUT_MS);
+    assert_int_equal(pthread_create(&check->call.thread, NULL, check_servers, &check->call), 0);
+
+    check->probe = accept(check->listener, NULL, NULL);
+    wait_for_client_hello(check->probe);
+}
+
+static void frozen_check_finish(struct frozen_check *check)
+{
+    (void)call_expire(&check->call);
+    km_client_free(check->call.client);
+    net_server_stop(&check->servers[0]);
+    close(check->probe);
+    close(check->listener);
+}
+
+static void a_distant_server_is_asked_before_a_frozen_near_one_times_out(void **state)
+{
+    (void)state;
+    struct frozen_check check = {0};
+    struct net_server *distant = &check.servers[2];
+
+    frozen_check_start(&check);
+    net_server_start(distant, "c", distant->port);
+    manual_clock_advance(KM_DISTANT_MS);
+
+    /* If the client tries the frozen server first, end its head start but not its attempt. */
+    WAIT_UNTIL(is_dialed(check.listener, 0 /* within_ms */) || check.call.is_done);
+    manual_clock_advance(CALL_TIMEOUT_MS / 4);
+    WAIT_UNTIL(check.call.is_done);
+    assert_int_equal(distant->n_calls, 1);
+
+    frozen_check_finish(&check);
+    net_server_stop(distant);
+}
+
+static void no_endorsement_is_requested_for_a_frozen_near_server(void **state)
+{
+    (void)state;
+    struct frozen_check check = {0};
+
+    frozen_check_start(&check);
+    frozen_check_finish(&check);
+    assert_int_equal(check.servers[0].n_calls, 1);
 }
 
 static void a_slow_write_is_hedged(void **state)
@@ -827,7 +968,11 @@ int main(void)
         MANUAL_CLOCK_TEST(a_slow_server_is_hedged_then_avoided_then_used_again),
         MANUAL_CLOCK_TEST(a_late_reply_is_accepted_while_the_hedge_connects),
         MANUAL_CLOCK_TEST(a_futile_hedge_is_not_repeated),
+        MANUAL_CLOCK_TEST(a_slow_reply_after_a_pause_does_not_restore_the_long_hedging_delay),
         MANUAL_CLOCK_TEST(a_server_that_drops_a_handshake_is_not_redialed_at_once),
+        MANUAL_CLOCK_TEST(a_dropped_handshake_is_repeated_after_half_of_the_remaining_time),
+        MANUAL_CLOCK_TEST(a_distant_server_is_asked_before_a_frozen_near_one_times_out),
+        MANUAL_CLOCK_TEST(no_endorsement_is_requested_for_a_frozen_near_server),
         MANUAL_CLOCK_TEST(a_slow_write_is_hedged),
         MANUAL_CLOCK_TEST(a_server_that_declined_is_retried_while_another_hangs),
         MANUAL_CLOCK_TEST(listing_hsm_mechanisms_fails_fast_without_an_hsm),
