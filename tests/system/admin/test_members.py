@@ -23,6 +23,7 @@ from fixture.network import Network
 
 REMOVE_C = ("cluster", "remove", "--id", "3")
 REPLACE_C = ("cluster", "replace", "--id", "3", "--by", "4")
+RELAYS_PER_S = 30  # server/service/ops/cluster/status.c
 
 
 def configuration(*ids):
@@ -342,7 +343,7 @@ class Endorsements(RemovedServerTest):
             self.operations.clear()
             self.application = Application(self.cluster, zone="c", log_level="debug")
             self.addCleanup(self.application.close)
-            self.application.succeeds("login")
+            self.has_logged_in = self.application.succeeds("login")
             return "relay" in self.operations
 
         self.relay(alter)
@@ -380,6 +381,24 @@ class Endorsements(RemovedServerTest):
         # The limit that SECURITY.md states, which also shows that the forgeries are well-formed.
         with_key_of_b = functools.partial(self.forge, "b")
         wait_until(lambda: self.gets_pin_by_relaying(with_key_of_b), "two servers' keys suffice")
+
+    def test_relaying_is_rate_limited_and_a_login_does_not_depend_on_it(self):
+        def count_endorsements():
+            reply = self.user.call(server_list={"nonce": bytes(16), "endorsements": 1})
+            return len(self.assert_ok(reply).server_list.endorsements)
+
+        def logs_in_without_endorsements():
+            self.assertFalse(self.gets_pin_by_relaying(lambda nonce: {}))
+            return self.has_logged_in
+
+        # The limit allows a burst of one second. A slow machine only makes this bound looser.
+        wait_until(count_endorsements, "the server relays an endorsement")
+        start = time.monotonic()
+        count = sum(count_endorsements() for _ in range(4 * RELAYS_PER_S))
+        self.assertLessEqual(count, RELAYS_PER_S * (1 + time.monotonic() - start) + 1)
+
+        # The impostor replies like a server at its limit, however long the application takes.
+        wait_until(logs_in_without_endorsements, "an application asks the members itself")
 
     def test_a_near_server_is_asked_even_if_its_key_could_endorse(self):
         def is_asked_first():
