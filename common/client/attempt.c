@@ -308,9 +308,11 @@ static enum km_attempt_result receive_reply(struct km_outgoing_request *call, st
     if (err != KM_OK)
         return fail_connection(call, conn, err, true /* is_sent */);
 
+    const struct km_identity *peer = km_channel_peer(conn->channel);
     unsigned server = conn->server;
     call->server = server;
-    memcpy(&call->server_key, km_channel_peer(conn->channel)->tls_key, sizeof(call->server_key));
+    memcpy(&call->server_key, peer->tls_key, sizeof(call->server_key));
+    strcpy(call->server_name, peer->name);
     call->concurrency = reply->concurrency * (1 + conn->rtt_us / BATCH_US);
     km_pool_put(call->pool, conn);
 

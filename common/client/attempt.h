@@ -50,8 +50,9 @@ struct km_outgoing_request {
     uint32_t excluded;       /* the caller does not want their answer */
     unsigned concurrency;    /* Reply.concurrency, scaled by the round-trip time */
 
-    unsigned server;     /* the server that sent the last reply */
-    uint64_t server_key; /* the first bytes of the fingerprint of its TLS key */
+    unsigned server;                   /* the server that sent the last reply */
+    uint64_t server_key;               /* the first bytes of the fingerprint of its TLS key */
+    char server_name[KM_NAME_MAX + 1]; /* in its certificate */
     struct km_failures failures;
     struct km_connector connector;
 };

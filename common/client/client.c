@@ -419,7 +419,7 @@ static void attach(struct km_client *client, struct km_outgoing_request *call)
 }
 
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
-                                 bool may_wait, unsigned *ret_server)
+                                 bool may_wait, struct km_list_sender *ret_sender)
 {
     Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
@@ -439,7 +439,11 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body,
     (void)send_with_retries(client, &call, &request, &reply);
     km_connector_fini(&call.connector, !reply /* has_timed_out */);
     free(call.bytes);
-    *ret_server = call.server;
+    if (ret_sender) {
+        ret_sender->server = call.server;
+        strcpy(ret_sender->name, call.server_name);
+    }
+
     return reply;
 }
 

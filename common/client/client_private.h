@@ -55,12 +55,18 @@ struct km_client {
     _Atomic int64_t reload_ms; /* when to check for renewed certificates again (km_boot_ms) */
 };
 
+/* Another thread can reuse a server's position at any time, so the name is from its certificate. */
+struct km_list_sender {
+    unsigned server;
+    char name[KM_NAME_MAX + 1];
+};
+
 /* Fetches a ServerListReply from one of the servers in the bit set `servers`, trying each once.
  * With `may_wait` it has the full attempt timeout instead of a short one. Returns NULL if there was
- * no answer. Otherwise `*ret_server` sent the reply, which may carry an error and which the caller
- * frees. */
+ * no answer. Otherwise `*ret_sender` sent the reply, which may carry an error and which the caller
+ * frees. `ret_sender` may be NULL. */
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
-                                 bool may_wait, unsigned *ret_server);
+                                 bool may_wait, struct km_list_sender *ret_sender);
 
 /* Fetches servers and revocations from the server that answered `call`, if `version`
  * (Reply.members_version) has changed there. */

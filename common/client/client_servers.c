@@ -55,7 +55,7 @@ static uint32_t set_of(int at)
 static bool answers(struct km_client *client, unsigned server)
 {
     Kmw__Reply *reply =
-        km_client_fetch_list(client, plain_list, 1u << server, false /* may_wait */, &server);
+        km_client_fetch_list(client, plain_list, 1u << server, false /* may_wait */, NULL);
     bool has_reply = reply != NULL;
 
     kmw__reply__free_unpacked(reply, NULL);
@@ -249,7 +249,7 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
         return;
 
     Kmw__Reply *reply =
-        km_client_fetch_list(client, plain_list, 1u << server, false /* may_wait */, &server);
+        km_client_fetch_list(client, plain_list, 1u << server, false /* may_wait */, NULL);
     if (has_list(reply)) {
         apply_notices(client, reply->server_list);
         if (!is_incomplete(reply))
@@ -269,10 +269,13 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
 struct check {
     uint32_t unanswered; /* no answer has been counted for their name */
     uint32_t unasked;    /* they have sent no reply at all */
-    uint32_t senders;    /* they have sent a complete list themselves */
     uint32_t trusted;    /* their answers count; see check_indirectly */
+    uint32_t uncounted;  /* the others that have answered */
     uint32_t relays;     /* those that have offered to fetch endorsements */
-    size_t n_answers;    /* a name counts once, whatever the number of its addresses */
+
+    /* A name counts once, whatever the number of its addresses. */
+    char names[KM_SERVERS_MAX][KM_NAME_MAX + 1];
+    size_t n_answers;
 };
 
 static size_t answers_needed(const struct km_client *client)
@@ -289,14 +292,18 @@ static void count_answer(struct km_client *client, struct check *check, const ch
         if (strcmp(km_pool_server(client->pool, i).name, name) == 0)
             check->unanswered &= ~(1u << i);
 
-    check->n_answers += check->unanswered != before;
+    for (size_t i = 0; i < check->n_answers; i++)
+        if (strcmp(check->names[i], name) == 0)
+            return;
+
+    if (check->unanswered != before)
+        strcpy(check->names[check->n_answers++], name);
 }
 
 /* Has a relay fetch the answers of other members. It may be hostile, so each answer must be
  * signed, and must cover a new nonce and the very notices that the client gets. */
 static void check_through(struct km_client *client, struct check *check)
 {
-    unsigned server;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     uint8_t nonce[KM_ENDORSEMENT_NONCE_LEN];
     struct km_tls *tls = km_client_tls(client);
@@ -305,7 +312,7 @@ static void check_through(struct km_client *client, struct check *check)
     body.nonce = km_bytes(nonce, sizeof(nonce));
     body.endorsements = (uint32_t)(answers_needed(client) - check->n_answers);
     if (tls && RAND_bytes(nonce, sizeof(nonce)) == 1)
-        reply = km_client_fetch_list(client, body, check->relays, false /* may_wait */, &server);
+        reply = km_client_fetch_list(client, body, check->relays, false /* may_wait */, NULL);
 
     if (has_list(reply)) {
         const Kmw__ServerListReply *list = reply->server_list;
@@ -334,26 +341,28 @@ static void check_through(struct km_client *client, struct check *check)
 static bool check_one_of(struct km_client *client, struct check *check, uint32_t servers,
                          bool may_wait)
 {
-    unsigned server;
+    struct km_list_sender sender;
 
     servers &= check->unanswered;
     if (servers == 0 || check->n_answers >= answers_needed(client))
         return false;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, plain_list, servers, may_wait, &server);
+    Kmw__Reply *reply = km_client_fetch_list(client, plain_list, servers, may_wait, &sender);
     if (!reply)
         return false;
 
-    check->unasked &= ~(1u << server);
+    uint32_t bit = 1u << sender.server;
+    check->unasked &= ~bit;
     if (has_list(reply))
         apply_notices(client, reply->server_list);
 
     if (has_list(reply) && !is_incomplete(reply)) {
-        check->senders |= 1u << server;
-        if (check->trusted & (1u << server))
-            count_answer(client, check, km_pool_server(client->pool, server).name);
+        if (check->trusted & bit)
+            count_answer(client, check, sender.name);
+        else
+            check->uncounted |= bit;
         if (reply->server_list->offers_endorsements)
-            check->relays |= 1u << server;
+            check->relays |= bit;
     }
 
     kmw__reply__free_unpacked(reply, NULL);
@@ -361,8 +370,8 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
 }
 
 /* A key that a server no longer uses could sign an endorsement, or answer at an address from a
- * hostile list. So these count only after all near servers have answered at their addresses in
- * client.conf. The client measures the distances itself. */
+ * hostile list. So these count only after the near servers have been asked at their addresses
+ * in client.conf. The client measures the distances itself. */
 static void check_indirectly(struct km_client *client, struct check *check)
 {
     struct km_failures failures = {0};
@@ -377,14 +386,19 @@ static void check_indirectly(struct km_client *client, struct check *check)
     while ((near & check->unasked & check->unanswered) &&
            check_one_of(client, check, check->unasked & check->trusted, false /* may_wait */))
         ;
+
+    /* Give up on a server only if it had a query of its own, whose time no other could use up. */
+    uint32_t silent = check->unasked & check->unanswered & check->trusted;
+    if ((silent & near) && __builtin_popcount(silent) == 1) {
+        check->unasked &= ~silent;
+        near &= ~silent;
+    }
+
     if (near & check->unanswered)
         return;
 
     check->trusted = UINT32_MAX;
-    for (unsigned i = 0; i < KM_SERVERS_MAX; i++)
-        if (check->senders & (1u << i))
-            count_answer(client, check, km_pool_server(client->pool, i).name);
-
+    check->unasked |= check->uncounted;
     if (check->relays && check->n_answers < answers_needed(client))
         check_through(client, check);
 }
@@ -398,14 +412,14 @@ void km_client_check_servers(struct km_client *client)
     if (n < 2 || (checked_ms != 0 && km_boot_ms() - checked_ms < CHECK_VALID_MS))
         return;
 
-    /* The fastest servers are asked first, so that a frozen one does not delay a login. */
     uint32_t all = UINT32_MAX >> (KM_SERVERS_MAX - n);
     struct check check = {.unanswered = all, .unasked = all, .trusted = known->in_file};
     bool has_measured = false;
 
+    /* The fastest servers are asked first, so that a frozen one does not delay a login. */
     while (check_one_of(client, &check, check.unasked, false /* may_wait */) &&
            check.n_answers < answers_needed(client)) {
-        if (!has_measured && (check.relays || (check.senders & ~check.trusted))) {
+        if (!has_measured && (check.relays || check.uncounted)) {
             check_indirectly(client, &check);
             has_measured = true;
         }

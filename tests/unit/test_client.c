@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "common/client/connector.h"
+#include "common/client/client_private.h"
 #include "common/client/hedging.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
@@ -531,6 +532,68 @@ static void no_endorsement_is_requested_for_a_frozen_near_server(void **state)
     assert_int_equal(check.servers[0].n_calls, 1);
 }
 
+static void a_discovered_server_counts_after_one_timeout_of_a_frozen_near_one(void **state)
+{
+    (void)state;
+    struct net_server servers[3];
+    int listener = start_stopped(&servers[1], "b");
+    int fds[2]; /* for measuring the distance, and for the query */
+
+    net_server_start(&servers[0], "a", net_free_port());
+    net_server_start(&servers[2], "c", net_free_port());
+    struct call call = {.client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS)};
+    call.client->membership.in_file &= ~(1u << 2);
+
+    assert_int_equal(pthread_create(&call.thread, NULL, check_servers, &call), 0);
+    for (int i = 0; i < 2; i++) {
+        wait_for_connection(listener);
+        fds[i] = accept(listener, NULL, NULL);
+    }
+
+    manual_clock_advance(CALL_TIMEOUT_MS);
+    WAIT_UNTIL(is_dialed(listener, 0 /* within_ms */) || call.is_done);
+    (void)call_expire(&call);
+    assert_false(is_dialed(listener, 0 /* within_ms */));
+    assert_int_equal(servers[2].n_calls, 1);
+
+    km_client_free(call.client);
+    net_server_stop(&servers[0]);
+    net_server_stop(&servers[2]);
+    close(fds[0]);
+    close(fds[1]);
+    close(listener);
+}
+
+static void a_server_counts_once_although_its_entry_is_renamed_meanwhile(void **state)
+{
+    (void)state;
+    struct net_server servers[3];
+
+    for (int i = 0; i < 3; i++)
+        net_server_start(&servers[i], i < 2 ? "a" : "b", net_free_port());
+    struct call call = {.client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS)};
+    struct km_pool *pool = call.client->pool;
+
+    km_pool_avoid(pool, 2, CALL_TIMEOUT_MS);
+    servers[0].holds_replies = servers[1].holds_replies = true;
+    assert_int_equal(pthread_create(&call.thread, NULL, check_servers, &call), 0);
+    WAIT_UNTIL(servers[0].n_calls + servers[1].n_calls == 1);
+
+    /* A hostile list can make another thread do this. */
+    unsigned asked = servers[0].n_calls == 1 ? 0 : 1;
+    struct km_client_server entry = km_pool_server(pool, asked);
+    strcpy(entry.name, "invented");
+    assert_int_equal(km_pool_set_server(pool, asked, &entry, -1 /* configured */), KM_OK);
+
+    servers[0].holds_replies = servers[1].holds_replies = false;
+    (void)call_finish(&call);
+    assert_int_equal(servers[2].n_calls, 1);
+
+    km_client_free(call.client);
+    for (int i = 0; i < 3; i++)
+        net_server_stop(&servers[i]);
+}
+
 static void a_slow_write_is_hedged(void **state)
 {
     (void)state;
@@ -973,6 +1036,8 @@ int main(void)
         MANUAL_CLOCK_TEST(a_dropped_handshake_is_repeated_after_half_of_the_remaining_time),
         MANUAL_CLOCK_TEST(a_distant_server_is_asked_before_a_frozen_near_one_times_out),
         MANUAL_CLOCK_TEST(no_endorsement_is_requested_for_a_frozen_near_server),
+        MANUAL_CLOCK_TEST(a_discovered_server_counts_after_one_timeout_of_a_frozen_near_one),
+        MANUAL_CLOCK_TEST(a_server_counts_once_although_its_entry_is_renamed_meanwhile),
         MANUAL_CLOCK_TEST(a_slow_write_is_hedged),
         MANUAL_CLOCK_TEST(a_server_that_declined_is_retried_while_another_hangs),
         MANUAL_CLOCK_TEST(listing_hsm_mechanisms_fails_fast_without_an_hsm),
