@@ -13,7 +13,7 @@
  * When all threads or the input have ended, it prints each call: the end on the monotonic clock
  * and the duration, both in microseconds, and 1 for a success or else 0.
  */
-#define _GNU_SOURCE /* ppoll */
+#define _GNU_SOURCE /* __CONST_SOCKADDR_ARG */
 #include "common/client/client.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
@@ -44,7 +44,6 @@ static Kmw__Request *request;
 static double interval_us; /* the mean for one thread */
 static pthread_barrier_t start;
 static atomic_uint n_running;
-static bool is_cold;
 static FILE *results;
 static _Thread_local unsigned host;
 
@@ -65,18 +64,6 @@ int connect(int fd, __CONST_SOCKADDR_ARG address, socklen_t len)
     (void)setsockopt(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &(int){1}, sizeof(int));
     (void)bind(fd, (struct sockaddr *)&from, sizeof(from));
     return (int)syscall(SYS_connect, fd, address, len);
-}
-
-/* A call that is dialing both remaining servers still wakes every 50 ms to look for another
- * thread's connection. Cold clients have one thread, and thousands of them would saturate a core
- * with that. */
-int poll(struct pollfd *fds, nfds_t n, int timeout_ms)
-{
-    struct timespec timeout = {timeout_ms / 1000, timeout_ms % 1000 * 1000000L};
-
-    if (is_cold && n == 2 && timeout.tv_sec == 0)
-        timeout = (struct timespec){.tv_sec = 1};
-    return ppoll(fds, n, timeout_ms < 0 ? NULL : &timeout, NULL);
 }
 
 /* --- Thousands of clients share a core here, so they skip most of their side of a handshake. ---
@@ -215,7 +202,7 @@ int main(int argc, char **argv)
     unsigned n_clients = (unsigned)atoi(argv[4]);
     unsigned n_threads = n_clients * (unsigned)atoi(argv[5]);
     require(request && results && n_clients > 0 && n_threads <= THREADS_MAX, "invalid arguments");
-    is_cold = strcmp(argv[7], "cold") == 0;
+    bool is_cold = strcmp(argv[7], "cold") == 0;
     if (atof(argv[6]) > 0)
         interval_us = 1e6 * n_threads / atof(argv[6]);
 
