@@ -87,11 +87,10 @@ void km_endorsements_on_request(struct km_replica *replica, uint64_t from,
 /* The caller holds the lock. */
 static struct km_endorsement_request *find_request(struct km_replica *replica, uint64_t id)
 {
-    struct km_endorsement_request *request;
+    struct km_endorsement_request *request = LIST_FIRST(&replica->endorsement_requests);
 
-    LIST_FOREACH(request, &replica->endorsement_requests, link)
-    if (request->id == id)
-        break;
+    while (request && request->id != id)
+        request = LIST_NEXT(request, link);
     return request;
 }
 
