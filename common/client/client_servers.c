@@ -382,23 +382,17 @@ static void check_indirectly(struct km_client *client, struct check *check)
         km_connector_find_near(&connector, check->unanswered & check->trusted, KM_DISTANT_MS);
     km_connector_fini(&connector, false /* has_timed_out */);
 
-    /* The distant servers may answer too, in case a near one is frozen. */
-    while ((near & check->unasked & check->unanswered) &&
-           check_one_of(client, check, check->unasked & check->trusted, false /* may_wait */))
+    while (check_one_of(client, check, near & check->unasked, false /* may_wait */))
         ;
 
-    /* Give up on a server only if it had a query of its own, whose time no other could use up. */
-    uint32_t silent = check->unasked & check->unanswered & check->trusted;
-    if ((silent & near) && __builtin_popcount(silent) == 1) {
-        check->unasked &= ~silent;
-        near &= ~silent;
-    }
-
-    if (near & check->unanswered)
-        return;
+    /* A hostile server may have used up the time of a shared query, so give each its own. */
+    uint32_t silent = near & check->unasked & check->unanswered;
+    if (__builtin_popcount(silent) > 1)
+        for (unsigned i = 0; i < KM_SERVERS_MAX; i++)
+            (void)check_one_of(client, check, silent & (1u << i), false /* may_wait */);
 
     check->trusted = UINT32_MAX;
-    check->unasked |= check->uncounted;
+    check->unasked = (check->unasked & ~silent) | check->uncounted;
     if (check->relays && check->n_answers < answers_needed(client))
         check_through(client, check);
 }

@@ -317,6 +317,8 @@ void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms)
 
         ms = MIN(AVOID_FIRST_MS << MIN(n_failures, AVOID_DOUBLINGS_MAX),
                  is_replaced ? AVOID_REPLACED_MAX_MS : AVOID_MAX_MS);
+        if (km_now_ms() + ms < s->avoid_until)
+            return;
     }
 
     atomic_store(&s->avoid_until, km_now_ms() + ms);

@@ -80,7 +80,7 @@ void km_pool_note_latency(struct km_pool *pool, unsigned server, int64_t took_ms
 int64_t km_pool_busy_until(const struct km_pool *pool, unsigned server);
 
 /* Tries `server` last for the next `ms`. If `ms` is 0, the time doubles with each consecutive
- * failure. */
+ * failure, and a longer one that is still running is kept. */
 void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms);
 
 /* Records that connecting to `server` failed or was slow, and avoids it. */

@@ -460,14 +460,21 @@ static void a_dropped_handshake_is_repeated_after_half_of_the_remaining_time(voi
     close(listener);
 }
 
-/* A check for removed servers, in which a offers endorsements, b is near but frozen, and c is
- * distant. */
-struct frozen_check {
-    struct net_server servers[3];
-    struct call call;
-    int listener; /* of b */
-    int probe;    /* the connection with which the client has measured the distance to b */
-};
+static void a_failure_does_not_shorten_the_avoidance_of_a_server(void **state)
+{
+    (void)state;
+    struct net_server servers[] = {{.name = "a", .port = 1}, {.name = "b", .port = 2}};
+    struct km_client *client = net_client_with_timeout("app", servers, 2, CALL_TIMEOUT_MS);
+    unsigned order[KM_SERVERS_MAX];
+
+    km_pool_avoid(client->pool, 0, 3600 * 1000);
+    km_pool_note_unreachable(client->pool, 0);
+    manual_clock_advance(60 * 1000);
+
+    assert_int_equal(km_pool_order(client->pool, false /* needs_hsm */, 0, 0, order), 2);
+    assert_int_equal(order[1], 0);
+    km_client_free(client);
+}
 
 static void *check_servers(void *arg)
 {
@@ -478,58 +485,56 @@ static void *check_servers(void *arg)
     return NULL;
 }
 
-/* Returns while the client measures the distances. Server c seems distant because it is down. */
-static void frozen_check_start(struct frozen_check *check)
+/* Fills the queue of `listener`, so that the kernel ignores further connections. Returns the queued
+ * connection. */
+static int fill_queue(int listener)
 {
-    net_server_start(&check->servers[0], "a", net_free_port());
-    check->listener = start_stopped(&check->servers[1], "b");
-    strcpy(check->servers[2].name, "c");
-    check->servers[2].port = net_free_port();
+    struct sockaddr_storage address;
+    socklen_t len = sizeof(address);
+    int fd = socket(AF_INET, SOCK_STREAM, 0);
 
-    check->call.client = net_client_with_timeout("app", check->servers, 3, CALL_TIMEOUT_MS);
-    assert_int_equal(pthread_create(&check->call.thread, NULL, check_servers, &check->call), 0);
-
-    check->probe = accept(check->listener, NULL, NULL);
-    wait_for_client_hello(check->probe);
+    assert_int_equal(listen(listener, 0), 0);
+    assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &len), 0);
+    assert_int_equal(connect(fd, (struct sockaddr *)&address, len), 0);
+    wait_for_connection(listener);
+    return fd;
 }
 
-static void frozen_check_finish(struct frozen_check *check)
-{
-    (void)call_expire(&check->call);
-    km_client_free(check->call.client);
-    net_server_stop(&check->servers[0]);
-    close(check->probe);
-    close(check->listener);
-}
-
-static void a_distant_server_is_asked_before_a_frozen_near_one_times_out(void **state)
+static void the_addresses_of_replaced_servers_cost_a_check_no_timeout(void **state)
 {
     (void)state;
-    struct frozen_check check = {0};
-    struct net_server *distant = &check.servers[2];
+    struct net_server servers[4];
+    int reused = start_stopped(&servers[1], "b");
+    int unreachable = start_stopped(&servers[2], "d");
+    int filler = fill_queue(unreachable);
 
-    frozen_check_start(&check);
-    net_server_start(distant, "c", distant->port);
+    net_server_start(&servers[0], "a", net_free_port());
+    net_server_start(&servers[3], "c", net_free_port());
+    struct call call = {.client = net_client_with_timeout("app", servers, 4, CALL_TIMEOUT_MS)};
+
+    /* The client has discovered c from a list that lacks b and d. */
+    call.client->membership.n_configured = 3;
+    call.client->membership.in_file &= ~(1u << 3);
+    km_pool_avoid(call.client->pool, 1, 100 * CALL_TIMEOUT_MS);
+    km_pool_avoid(call.client->pool, 2, 100 * CALL_TIMEOUT_MS);
+
+    assert_int_equal(pthread_create(&call.thread, NULL, check_servers, &call), 0);
+    int probe = accept(reused, NULL, NULL);
+    wait_for_client_hello(probe);
     manual_clock_advance(KM_DISTANT_MS);
+    drop_handshake(reused);
 
-    /* If the client tries the frozen server first, end its head start but not its attempt. */
-    WAIT_UNTIL(is_dialed(check.listener, 0 /* within_ms */) || check.call.is_done);
-    manual_clock_advance(CALL_TIMEOUT_MS / 4);
-    WAIT_UNTIL(check.call.is_done);
-    assert_int_equal(distant->n_calls, 1);
+    WAIT_UNTIL(call.is_done);
+    (void)call_finish(&call);
+    assert_int_equal(servers[3].n_calls, 1);
 
-    frozen_check_finish(&check);
-    net_server_stop(distant);
-}
-
-static void no_endorsement_is_requested_for_a_frozen_near_server(void **state)
-{
-    (void)state;
-    struct frozen_check check = {0};
-
-    frozen_check_start(&check);
-    frozen_check_finish(&check);
-    assert_int_equal(check.servers[0].n_calls, 1);
+    km_client_free(call.client);
+    net_server_stop(&servers[0]);
+    net_server_stop(&servers[3]);
+    close(probe);
+    close(filler);
+    close(unreachable);
+    close(reused);
 }
 
 static void a_discovered_server_counts_after_one_timeout_of_a_frozen_near_one(void **state)
@@ -1034,8 +1039,8 @@ int main(void)
         MANUAL_CLOCK_TEST(a_slow_reply_after_a_pause_does_not_restore_the_long_hedging_delay),
         MANUAL_CLOCK_TEST(a_server_that_drops_a_handshake_is_not_redialed_at_once),
         MANUAL_CLOCK_TEST(a_dropped_handshake_is_repeated_after_half_of_the_remaining_time),
-        MANUAL_CLOCK_TEST(a_distant_server_is_asked_before_a_frozen_near_one_times_out),
-        MANUAL_CLOCK_TEST(no_endorsement_is_requested_for_a_frozen_near_server),
+        MANUAL_CLOCK_TEST(a_failure_does_not_shorten_the_avoidance_of_a_server),
+        MANUAL_CLOCK_TEST(the_addresses_of_replaced_servers_cost_a_check_no_timeout),
         MANUAL_CLOCK_TEST(a_discovered_server_counts_after_one_timeout_of_a_frozen_near_one),
         MANUAL_CLOCK_TEST(a_server_counts_once_although_its_entry_is_renamed_meanwhile),
         MANUAL_CLOCK_TEST(a_slow_write_is_hedged),
