@@ -20,8 +20,8 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_master_key tests/unit/test_mech tests/unit/test_mech_param \
 	tests/unit/test_named_counters tests/unit/test_nng_sockets tests/unit/test_operation \
 	tests/unit/test_p11 tests/unit/test_peers tests/unit/test_platform_uv \
-	tests/unit/test_raft_io tests/unit/test_remote \
-	tests/unit/test_scheduler tests/unit/test_secret tests/unit/test_server_conf \
+	tests/unit/test_raft_io tests/unit/test_remote tests/unit/test_scheduler \
+	tests/unit/test_secret tests/unit/test_server_check tests/unit/test_server_conf \
 	tests/unit/test_service_deny tests/unit/test_service_log tests/unit/test_service_object \
 	tests/unit/test_service_state tests/unit/test_service_token tests/unit/test_service_work \
 	tests/unit/test_sp tests/unit/test_store tests/unit/test_store_client \
@@ -194,6 +194,10 @@ tests_unit_test_remote_LDADD = $(module_libs)
 tests_unit_test_scheduler_LDADD = $(net_libs)
 
 tests_unit_test_secret_LDADD = $(common_libs)
+
+tests_unit_test_server_check_SOURCES = tests/unit/test_server_check.c $(net_fixture) $(manual_clock)
+tests_unit_test_server_check_LDFLAGS = $(manual_clock_ldflags)
+tests_unit_test_server_check_LDADD = $(net_libs)
 
 tests_unit_test_server_conf_LDADD = $(unit_libs)
 

@@ -281,6 +281,64 @@ void net_assert_identity(struct net_server *server, const char *uri)
     assert(is_same);
 }
 
+int net_start_stopped(struct net_server *server, const char *name)
+{
+    struct sockaddr_in addr = loopback(0);
+    socklen_t len = sizeof(addr);
+    int fd = socket(AF_INET, SOCK_STREAM, 0);
+
+    assert(bind(fd, (struct sockaddr *)&addr, sizeof(addr)) == 0);
+    assert(listen(fd, 10) == 0);
+    assert(getsockname(fd, (struct sockaddr *)&addr, &len) == 0);
+    memset(server, 0, sizeof(*server));
+    strcpy(server->name, name);
+    server->port = ntohs(addr.sin_port);
+    return fd;
+}
+
+bool net_is_dialed(int listener, int within_ms)
+{
+    struct pollfd pending = {.fd = listener, .events = POLLIN};
+
+    return poll(&pending, 1, within_ms) == 1;
+}
+
+void net_wait_for_connection(int listener)
+{
+    assert(net_is_dialed(listener, WAIT_TIMEOUT_MS));
+}
+
+void net_wait_for_client_hello(int fd)
+{
+    uint8_t received[KM_SP_GREETING_LEN + KM_SP_LENGTH_LEN];
+
+    assert(recv(fd, received, sizeof(received), MSG_WAITALL) == sizeof(received));
+}
+
+void net_drop_handshake(int listener)
+{
+    uint8_t ignored[1024];
+    int fd = accept(listener, NULL, NULL);
+
+    assert(shutdown(fd, SHUT_WR) == 0);
+    while (recv(fd, ignored, sizeof(ignored), 0) > 0)
+        continue;
+    close(fd);
+}
+
+void net_start_three(struct net_server servers[3])
+{
+    static const char *const names[] = {"a", "b", "c"};
+    for (int i = 0; i < 3; i++)
+        net_server_start(&servers[i], names[i], net_free_port());
+}
+
+void net_stop_three(struct net_server servers[3])
+{
+    for (int i = 0; i < 3; i++)
+        net_server_stop(&servers[i]);
+}
+
 /* --- client */
 
 struct km_client *net_client(const char *who, struct net_server *servers, size_t n)

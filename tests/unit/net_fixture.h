@@ -66,6 +66,26 @@ void net_server_start_limited(struct net_server *server, const char *name, int p
 /* Closes the listener and waits for delayed replies. */
 void net_server_stop(struct net_server *server);
 
+/* These start and stop the servers a, b and c. */
+void net_start_three(struct net_server servers[3]);
+void net_stop_three(struct net_server servers[3]);
+
+/* Simulates a stopped server: the kernel accepts connections, but no handshake follows. Returns
+ * the listening socket, which the caller closes. */
+int net_start_stopped(struct net_server *server, const char *name);
+
+/* Returns whether a connection is waiting at `listener`, or arrives in time. */
+bool net_is_dialed(int listener, int within_ms);
+
+/* Waits for a connection at `listener`, without accepting it. */
+void net_wait_for_connection(int listener);
+
+/* Reads from an accepted connection until the TLS handshake starts. */
+void net_wait_for_client_hello(int fd);
+
+/* Ends the next connection, and waits until the client has noticed and closed its end. */
+void net_drop_handshake(int listener);
+
 /* Asserts the identity of the last request. */
 void net_assert_identity(struct net_server *server, const char *uri);
 

@@ -282,7 +282,8 @@ static void a_refused_batch_is_split_after_half_of_its_time(void **state)
     struct echoer echoers[N_CALLS];
     struct net_server server;
 
-    /* A wait in the queue ends when the real clock reaches a time that the manual one has set. */
+    /* The queue computes its deadline from the manual clock, but waits on the real one. Move the
+     * manual clock far ahead, so that no call leaves the queue on a slow machine. */
     manual_clock_advance(2 * WAIT_TIMEOUT_MS);
     net_server_start(&server, "a", net_free_port());
     server.concurrency = 1;

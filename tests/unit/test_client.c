@@ -14,14 +14,11 @@
 #include "common/client/hedging.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "common/wire/revocation.h"
 #include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
 
 #include <dirent.h>
 #include <errno.h>
-#include <netinet/in.h>
-#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -93,48 +90,16 @@ static enum km_err call_expire(struct call *call)
     return call_finish(call);
 }
 
-static bool is_dialed(int listener, int within_ms)
-{
-    struct pollfd pending = {.fd = listener, .events = POLLIN};
-
-    return poll(&pending, 1, within_ms) == 1;
-}
-
-static void wait_for_connection(int listener)
-{
-    assert_true(is_dialed(listener, WAIT_TIMEOUT_MS));
-}
-
-static void wait_for_client_hello(int fd)
-{
-    uint8_t received[KM_SP_GREETING_LEN + KM_SP_LENGTH_LEN];
-
-    assert_int_equal(recv(fd, received, sizeof(received), MSG_WAITALL), sizeof(received));
-}
-
-static void start_three(struct net_server servers[3])
-{
-    static const char *const names[] = {"a", "b", "c"};
-    for (int i = 0; i < 3; i++)
-        net_server_start(&servers[i], names[i], net_free_port());
-}
-
 static int total_calls(struct net_server servers[3])
 {
     return servers[0].n_calls + servers[1].n_calls + servers[2].n_calls;
-}
-
-static void stop_three(struct net_server servers[3])
-{
-    for (int i = 0; i < 3; i++)
-        net_server_stop(&servers[i]);
 }
 
 static void the_local_zone_is_preferred_and_others_are_the_fallback(void **state)
 {
     (void)state;
     struct net_server servers[3];
-    start_three(servers);
+    net_start_three(servers);
 
     struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
@@ -173,14 +138,14 @@ static void the_local_zone_is_preferred_and_others_are_the_fallback(void **state
     assert_int_equal(call_finish(&call), KM_ERR_UNDECIDED);
 
     km_client_free(client);
-    stop_three(servers);
+    net_stop_three(servers);
 }
 
 static void calls_fail_over_and_time_out_only_if_all_servers_are_down(void **state)
 {
     (void)state;
     struct net_server servers[3];
-    start_three(servers);
+    net_start_three(servers);
 
     struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
@@ -240,34 +205,17 @@ static void error_logging_is_rate_limited(void **state)
     net_server_stop(&server);
 }
 
-/* Simulates a stopped server: the kernel accepts connections, but no handshake follows. Returns
- * the listening socket. */
-static int start_stopped(struct net_server *server, const char *name)
-{
-    struct sockaddr_in addr = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    socklen_t len = sizeof(addr);
-    int fd = socket(AF_INET, SOCK_STREAM, 0);
-
-    assert_int_equal(bind(fd, (struct sockaddr *)&addr, sizeof(addr)), 0);
-    assert_int_equal(listen(fd, 10), 0);
-    assert_int_equal(getsockname(fd, (struct sockaddr *)&addr, &len), 0);
-    memset(server, 0, sizeof(*server));
-    strcpy(server->name, name);
-    server->port = ntohs(addr.sin_port);
-    return fd;
-}
-
 static void a_stalled_handshake_starts_a_parallel_connection(void **state)
 {
     (void)state;
     struct net_server servers[2];
-    int fd = start_stopped(&servers[0], "a");
+    int fd = net_start_stopped(&servers[0], "a");
     net_server_start(&servers[1], "b", net_free_port());
 
     struct call call = {.client = net_client("app", servers, 2)};
 
     call_start(&call);
-    wait_for_connection(fd);
+    net_wait_for_connection(fd);
     manual_clock_advance(KM_CONNECT_RACE_MS);
     assert_int_equal(call_finish(&call), KM_OK);
 
@@ -281,12 +229,12 @@ static void the_tls_handshake_starts_before_the_server_greets(void **state)
 {
     (void)state;
     struct net_server server;
-    int listener = start_stopped(&server, "a");
+    int listener = net_start_stopped(&server, "a");
     struct call call = {.client = net_client_with_timeout("app", &server, 1, CALL_TIMEOUT_MS)};
 
     call_start(&call);
     int fd = accept(listener, NULL, NULL);
-    wait_for_client_hello(fd);
+    net_wait_for_client_hello(fd);
 
     assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
     km_client_free(call.client);
@@ -298,7 +246,7 @@ static void a_slow_server_is_hedged_then_avoided_then_used_again(void **state)
 {
     (void)state;
     struct net_server servers[3];
-    start_three(servers);
+    net_start_three(servers);
 
     struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
@@ -321,7 +269,7 @@ static void a_slow_server_is_hedged_then_avoided_then_used_again(void **state)
     assert_int_equal(servers[0].n_calls, 5);
 
     km_client_free(client);
-    stop_three(servers);
+    net_stop_three(servers);
 }
 
 /* The first server's reply arrives while the client is still connecting to the second server. */
@@ -331,7 +279,7 @@ static void a_late_reply_is_accepted_while_the_hedge_connects(void **state)
     struct net_server servers[2];
     net_server_start(&servers[0], "a", net_free_port());
 
-    int fd = start_stopped(&servers[1], "b");
+    int fd = net_start_stopped(&servers[1], "b");
     struct km_client *client = net_client("app", servers, 2);
     struct call call = {.client = client};
 
@@ -339,7 +287,7 @@ static void a_late_reply_is_accepted_while_the_hedge_connects(void **state)
     call_start(&call);
     WAIT_UNTIL(servers[0].n_late == 1);
     manual_clock_advance(HEDGE_USE_MS);
-    wait_for_connection(fd);
+    net_wait_for_connection(fd);
 
     servers[0].holds_replies = false;
     assert_int_equal(call_finish(&call), KM_OK);
@@ -352,7 +300,7 @@ static void a_late_reply_is_accepted_while_the_hedge_connects(void **state)
 /* On a slow machine this can miss a connection, but never reports a false one. */
 static void assert_not_dialed(int listener)
 {
-    assert_false(is_dialed(listener, 400 /* within_ms */));
+    assert_false(net_is_dialed(listener, 400 /* within_ms */));
 }
 
 static void a_futile_hedge_is_not_repeated(void **state)
@@ -361,7 +309,7 @@ static void a_futile_hedge_is_not_repeated(void **state)
     struct net_server servers[2];
     net_server_start(&servers[0], "a", net_free_port());
 
-    int listener = start_stopped(&servers[1], "b");
+    int listener = net_start_stopped(&servers[1], "b");
     struct call call = {.client = net_client("app", servers, 2)};
 
     for (int i = 1; i <= 3; i++) {
@@ -397,7 +345,7 @@ static void a_slow_reply_after_a_pause_does_not_restore_the_long_hedging_delay(v
     km_hedging_init(&hedging);
     km_hedging_note_futile(&hedging, KIND, SLOW_MS);
 
-    /* The time that a call waits for its reply is no pause. */
+    /* The client was waiting for this reply, not idle, so the long delay stays. */
     manual_clock_advance(SLOW_MS);
     km_hedging_record(&hedging, KIND, SLOW_MS);
     assert_true(km_hedging_delay_ms(&hedging, KIND, KM_HEDGING_LOCAL) > SLOW_MS);
@@ -411,7 +359,7 @@ static void a_server_that_drops_a_handshake_is_not_redialed_at_once(void **state
 {
     (void)state;
     struct net_server server;
-    int listener = start_stopped(&server, "a");
+    int listener = net_start_stopped(&server, "a");
     struct call call = {.client = net_client_with_timeout("app", &server, 1, CALL_TIMEOUT_MS)};
 
     call_start(&call);
@@ -423,36 +371,24 @@ static void a_server_that_drops_a_handshake_is_not_redialed_at_once(void **state
     close(listener);
 }
 
-/* Ends the next connection, and waits until the client has noticed and closed its end. */
-static void drop_handshake(int listener)
-{
-    uint8_t ignored[1024];
-    int fd = accept(listener, NULL, NULL);
-
-    assert_int_equal(shutdown(fd, SHUT_WR), 0);
-    while (recv(fd, ignored, sizeof(ignored), 0) > 0)
-        continue;
-    close(fd);
-}
-
 static void a_dropped_handshake_is_repeated_after_half_of_the_remaining_time(void **state)
 {
     enum { LEFT_MS = 200 }; /* less than the shortest back-off (common/client/connector.c) */
 
     (void)state;
     struct net_server server;
-    int listener = start_stopped(&server, "a");
+    int listener = net_start_stopped(&server, "a");
     struct call call = {.client = net_client_with_timeout("app", &server, 1, CALL_TIMEOUT_MS)};
 
     /* The first dial times out, which causes no back-off. */
     call_start(&call);
     int fd = accept(listener, NULL, NULL);
-    wait_for_client_hello(fd);
+    net_wait_for_client_hello(fd);
     manual_clock_advance(CALL_TIMEOUT_MS - LEFT_MS);
 
-    drop_handshake(listener);
+    net_drop_handshake(listener);
     manual_clock_advance(LEFT_MS / 2);
-    wait_for_connection(listener);
+    net_wait_for_connection(listener);
 
     assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
     km_client_free(call.client);
@@ -476,134 +412,11 @@ static void a_failure_does_not_shorten_the_avoidance_of_a_server(void **state)
     km_client_free(client);
 }
 
-static void *check_servers(void *arg)
-{
-    struct call *call = arg;
-
-    km_client_check_servers(call->client);
-    call->is_done = true;
-    return NULL;
-}
-
-/* Fills the queue of `listener`, so that the kernel ignores further connections. Returns the queued
- * connection. */
-static int fill_queue(int listener)
-{
-    struct sockaddr_storage address;
-    socklen_t len = sizeof(address);
-    int fd = socket(AF_INET, SOCK_STREAM, 0);
-
-    assert_int_equal(listen(listener, 0), 0);
-    assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &len), 0);
-    assert_int_equal(connect(fd, (struct sockaddr *)&address, len), 0);
-    wait_for_connection(listener);
-    return fd;
-}
-
-static void the_addresses_of_replaced_servers_cost_a_check_no_timeout(void **state)
-{
-    (void)state;
-    struct net_server servers[4];
-    int reused = start_stopped(&servers[1], "b");
-    int unreachable = start_stopped(&servers[2], "d");
-    int filler = fill_queue(unreachable);
-
-    net_server_start(&servers[0], "a", net_free_port());
-    net_server_start(&servers[3], "c", net_free_port());
-    struct call call = {.client = net_client_with_timeout("app", servers, 4, CALL_TIMEOUT_MS)};
-
-    /* The client has discovered c from a list that lacks b and d. */
-    call.client->membership.n_configured = 3;
-    call.client->membership.in_file &= ~(1u << 3);
-    km_pool_avoid(call.client->pool, 1, 100 * CALL_TIMEOUT_MS);
-    km_pool_avoid(call.client->pool, 2, 100 * CALL_TIMEOUT_MS);
-
-    assert_int_equal(pthread_create(&call.thread, NULL, check_servers, &call), 0);
-    int probe = accept(reused, NULL, NULL);
-    wait_for_client_hello(probe);
-    manual_clock_advance(KM_DISTANT_MS);
-    drop_handshake(reused);
-
-    WAIT_UNTIL(call.is_done);
-    (void)call_finish(&call);
-    assert_int_equal(servers[3].n_calls, 1);
-
-    km_client_free(call.client);
-    net_server_stop(&servers[0]);
-    net_server_stop(&servers[3]);
-    close(probe);
-    close(filler);
-    close(unreachable);
-    close(reused);
-}
-
-static void a_discovered_server_counts_after_one_timeout_of_a_frozen_near_one(void **state)
-{
-    (void)state;
-    struct net_server servers[3];
-    int listener = start_stopped(&servers[1], "b");
-    int fds[2]; /* for measuring the distance, and for the query */
-
-    net_server_start(&servers[0], "a", net_free_port());
-    net_server_start(&servers[2], "c", net_free_port());
-    struct call call = {.client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS)};
-    call.client->membership.in_file &= ~(1u << 2);
-
-    assert_int_equal(pthread_create(&call.thread, NULL, check_servers, &call), 0);
-    for (int i = 0; i < 2; i++) {
-        wait_for_connection(listener);
-        fds[i] = accept(listener, NULL, NULL);
-    }
-
-    manual_clock_advance(CALL_TIMEOUT_MS);
-    WAIT_UNTIL(is_dialed(listener, 0 /* within_ms */) || call.is_done);
-    (void)call_expire(&call);
-    assert_false(is_dialed(listener, 0 /* within_ms */));
-    assert_int_equal(servers[2].n_calls, 1);
-
-    km_client_free(call.client);
-    net_server_stop(&servers[0]);
-    net_server_stop(&servers[2]);
-    close(fds[0]);
-    close(fds[1]);
-    close(listener);
-}
-
-static void a_server_counts_once_although_its_entry_is_renamed_meanwhile(void **state)
-{
-    (void)state;
-    struct net_server servers[3];
-
-    for (int i = 0; i < 3; i++)
-        net_server_start(&servers[i], i < 2 ? "a" : "b", net_free_port());
-    struct call call = {.client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS)};
-    struct km_pool *pool = call.client->pool;
-
-    km_pool_avoid(pool, 2, CALL_TIMEOUT_MS);
-    servers[0].holds_replies = servers[1].holds_replies = true;
-    assert_int_equal(pthread_create(&call.thread, NULL, check_servers, &call), 0);
-    WAIT_UNTIL(servers[0].n_calls + servers[1].n_calls == 1);
-
-    /* A hostile list can make another thread do this. */
-    unsigned asked = servers[0].n_calls == 1 ? 0 : 1;
-    struct km_client_server entry = km_pool_server(pool, asked);
-    strcpy(entry.name, "invented");
-    assert_int_equal(km_pool_set_server(pool, asked, &entry, -1 /* configured */), KM_OK);
-
-    servers[0].holds_replies = servers[1].holds_replies = false;
-    (void)call_finish(&call);
-    assert_int_equal(servers[2].n_calls, 1);
-
-    km_client_free(call.client);
-    for (int i = 0; i < 3; i++)
-        net_server_stop(&servers[i]);
-}
-
 static void a_slow_write_is_hedged(void **state)
 {
     (void)state;
     struct net_server servers[3];
-    start_three(servers);
+    net_start_three(servers);
 
     struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
@@ -618,7 +431,7 @@ static void a_slow_write_is_hedged(void **state)
     assert_int_equal(call_finish(&call), KM_OK);
 
     km_client_free(client);
-    stop_three(servers);
+    net_stop_three(servers);
 }
 
 /* Simulates a stopped leader: the other server has no lease at first, and later obtains one. */
@@ -626,7 +439,7 @@ static void a_server_that_declined_is_retried_while_another_hangs(void **state)
 {
     (void)state;
     struct net_server servers[3];
-    start_three(servers);
+    net_start_three(servers);
 
     struct km_client *client = net_client("app", servers, 2);
     struct call call = {.client = client};
@@ -642,7 +455,7 @@ static void a_server_that_declined_is_retried_while_another_hangs(void **state)
     assert_int_equal(servers[0].n_calls, 2);
 
     km_client_free(client);
-    stop_three(servers);
+    net_stop_three(servers);
 }
 
 static void listing_hsm_mechanisms_fails_fast_without_an_hsm(void **state)
@@ -653,7 +466,7 @@ static void listing_hsm_mechanisms_fails_fast_without_an_hsm(void **state)
     Kmw__Reply *reply = NULL;
     struct net_server servers[3];
 
-    start_three(servers);
+    net_start_three(servers);
     struct km_client *client = net_client("app", servers, 3);
     net_server_stop(&servers[2]);
 
@@ -695,7 +508,7 @@ static void a_server_that_lacks_one_key_is_skipped_for_that_key_only(void **stat
 
     (void)state;
 
-    start_three(servers);
+    net_start_three(servers);
     struct km_client *client = net_client("app", servers, 3);
     servers[0].missing_key = 1;
 
@@ -714,7 +527,7 @@ static void a_server_that_lacks_one_key_is_skipped_for_that_key_only(void **stat
     assert_int_equal(servers[0].n_calls, 12);
 
     km_client_free(client);
-    stop_three(servers);
+    net_stop_three(servers);
 }
 
 static void hedging_stays_within_its_budget(void **state)
@@ -723,7 +536,7 @@ static void hedging_stays_within_its_budget(void **state)
     (void)state;
 
     struct net_server servers[3];
-    start_three(servers);
+    net_start_three(servers);
 
     struct km_client *client = net_client("app", servers, 3);
     for (int i = 0; i < CALLS; i++)
@@ -733,7 +546,7 @@ static void hedging_stays_within_its_budget(void **state)
     print_message("   %d requests for %d calls\n", n, CALLS);
     assert_in_range(n, CALLS, CALLS + CALLS / KM_HEDGING_BUDGET + 256);
     km_client_free(client);
-    stop_three(servers);
+    net_stop_three(servers);
 }
 
 /* A request with its own long timeout is expected to be slow and must not be duplicated. */
@@ -741,7 +554,7 @@ static void a_request_with_a_long_timeout_is_not_hedged(void **state)
 {
     (void)state;
     struct net_server servers[3];
-    start_three(servers);
+    net_start_three(servers);
 
     struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
@@ -755,7 +568,7 @@ static void a_request_with_a_long_timeout_is_not_hedged(void **state)
     assert_int_equal(servers[1].n_calls + servers[2].n_calls, 0);
 
     km_client_free(client);
-    stop_three(servers);
+    net_stop_three(servers);
 }
 
 static int n_sockets(void)
@@ -890,7 +703,7 @@ static void many_threads_share_a_client(void **state)
     struct net_server servers[3];
     struct km_client_listener_counts counts;
 
-    start_three(servers);
+    net_start_three(servers);
     struct km_client *client = net_client("app", servers, 3);
     atomic_store(&should_stop, false);
 
@@ -913,7 +726,7 @@ static void many_threads_share_a_client(void **state)
     km_client_listener_counts(servers[0].listener, &counts);
     assert_true(counts.accepted <= N_THREADS * 15); /* at most one per clock step and disconnect */
     km_client_free(client);
-    stop_three(servers);
+    net_stop_three(servers);
 }
 
 static void a_renewed_certificate_is_loaded_and_a_broken_one_is_ignored(void **state)
@@ -1040,9 +853,6 @@ int main(void)
         MANUAL_CLOCK_TEST(a_server_that_drops_a_handshake_is_not_redialed_at_once),
         MANUAL_CLOCK_TEST(a_dropped_handshake_is_repeated_after_half_of_the_remaining_time),
         MANUAL_CLOCK_TEST(a_failure_does_not_shorten_the_avoidance_of_a_server),
-        MANUAL_CLOCK_TEST(the_addresses_of_replaced_servers_cost_a_check_no_timeout),
-        MANUAL_CLOCK_TEST(a_discovered_server_counts_after_one_timeout_of_a_frozen_near_one),
-        MANUAL_CLOCK_TEST(a_server_counts_once_although_its_entry_is_renamed_meanwhile),
         MANUAL_CLOCK_TEST(a_slow_write_is_hedged),
         MANUAL_CLOCK_TEST(a_server_that_declined_is_retried_while_another_hangs),
         MANUAL_CLOCK_TEST(listing_hsm_mechanisms_fails_fast_without_an_hsm),
