@@ -268,10 +268,11 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
 /* The progress of km_client_check_servers. The sets have a bit for each server. */
 struct check {
     uint32_t unanswered; /* no answer has been counted for their name */
-    uint32_t unasked;    /* they have sent no reply at all */
+    uint32_t unasked;    /* the candidates for the next shared query */
     uint32_t trusted;    /* their answers count; see check_indirectly */
     uint32_t uncounted;  /* the others that have answered */
     uint32_t relays;     /* those that have offered to fetch endorsements */
+    bool has_reply;      /* from any server, so the cluster is not down */
 
     /* A name counts once, whatever the number of its addresses. */
     char names[KM_SERVERS_MAX][KM_NAME_MAX + 1];
@@ -353,6 +354,7 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
 
     uint32_t bit = 1u << sender.server;
     check->unasked &= ~bit;
+    check->has_reply = true;
     if (has_list(reply))
         apply_notices(client, reply->server_list);
 
@@ -410,7 +412,7 @@ void km_client_check_servers(struct km_client *client)
     struct check check = {.unanswered = all, .unasked = all, .trusted = known->in_file};
     bool has_measured = false;
 
-    /* The fastest servers are asked first, so that a frozen one does not delay a login. */
+    /* Ask the fastest servers first, and stop as soon as enough have answered. */
     while (check_one_of(client, &check, check.unasked, false /* may_wait */) &&
            check.n_answers < answers_needed(client)) {
         if (!has_measured && (check.relays || check.uncounted)) {
@@ -422,7 +424,7 @@ void km_client_check_servers(struct km_client *client)
     /* A hostile server can use up the time of a query that it shares with others. So unless the
      * whole cluster is down, each remaining server gets its own. The first check of a process waits
      * longer, because it knows of no revocations yet. */
-    if (check.unasked != all || known->has_contact)
+    if (check.has_reply || known->has_contact)
         for (unsigned i = 0; i < n; i++)
             (void)check_one_of(client, &check, 1u << i, checked_ms == 0 && i < known->n_configured);
 

@@ -200,7 +200,8 @@ static void on_request(void *arg, struct km_client_request *request,
     while (n_earlier < server->n_blocking)
         usleep(1000);
 
-    if (atomic_load(&server->delay_ms) == 0 && !server->holds_replies) {
+    bool is_held = server->holds_replies && n_earlier >= server->n_before_hold;
+    if (atomic_load(&server->delay_ms) == 0 && !is_held) {
         reply_to(server, request, data, len);
         return;
     }

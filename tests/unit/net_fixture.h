@@ -36,6 +36,7 @@ struct net_server {
     atomic_int delay_ms;       /* if positive, replies that much later on another thread */
     atomic_int verdict;        /* Kmw__Reply__Verdict of the following replies */
     atomic_bool holds_replies; /* replies are withheld until this is cleared */
+    atomic_int n_before_hold;  /* but not those to the first this many calls */
     atomic_int n_blocking; /* the first this many calls occupy their I/O threads until it is 0 */
     atomic_bool lacks_hsm;
     atomic_int missing_key; /* keys whose id starts with this byte are missing; 0 for none */

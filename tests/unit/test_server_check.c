@@ -159,12 +159,67 @@ static void a_server_counts_once_although_its_entry_is_renamed_meanwhile(void **
     net_stop_three(servers);
 }
 
+/* Lets the query time out that is call number `n` of `server`, unless the check ends before it. */
+static void expire_query(struct check *check, struct net_server *server, int n)
+{
+    WAIT_UNTIL(server->n_calls == n || check->is_done);
+    manual_clock_advance(CALL_TIMEOUT_MS);
+}
+
+static void a_near_server_is_asked_although_another_delays_their_shared_query(void **state)
+{
+    (void)state;
+    struct net_server servers[3];
+
+    net_start_three(servers);
+    struct check check = {.client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS)};
+    km_pool_avoid(check.client->pool, 2, CALL_TIMEOUT_MS);
+    servers[1].holds_replies = true;
+
+    check_start(&check);
+    expire_query(&check, &servers[1], 1); /* shared with c */
+    expire_query(&check, &servers[1], 2);
+    check_finish(&check);
+
+    /* The answer of c made it unnecessary to ask a for endorsements. */
+    assert_int_equal(servers[2].n_calls, 1);
+    assert_int_equal(servers[0].n_calls, 1);
+
+    km_client_free(check.client);
+    net_stop_three(servers);
+}
+
+static void a_discovered_server_cannot_end_the_check_by_falling_silent(void **state)
+{
+    (void)state;
+    struct net_server servers[3];
+
+    net_start_three(servers);
+    struct check check = {.client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS)};
+    check.client->membership.in_file = 0;
+    servers[0].holds_replies = true;
+    servers[0].n_before_hold = 2; /* its list, and the request for endorsements */
+
+    check_start(&check);
+    expire_query(&check, &servers[0], 3); /* shared with b and c */
+    expire_query(&check, &servers[0], 4);
+    check_finish(&check);
+
+    assert_int_equal(servers[1].n_calls, 1);
+    assert_int_equal(servers[2].n_calls, 1);
+
+    km_client_free(check.client);
+    net_stop_three(servers);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         MANUAL_CLOCK_TEST(the_addresses_of_replaced_servers_cost_a_check_no_timeout),
         MANUAL_CLOCK_TEST(a_discovered_server_counts_after_one_timeout_of_a_frozen_near_one),
         MANUAL_CLOCK_TEST(a_server_counts_once_although_its_entry_is_renamed_meanwhile),
+        MANUAL_CLOCK_TEST(a_near_server_is_asked_although_another_delays_their_shared_query),
+        MANUAL_CLOCK_TEST(a_discovered_server_cannot_end_the_check_by_falling_silent),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }
