@@ -77,3 +77,4 @@ class Idle(ClusterTest):
             list(pool.map(sign, clients))
 
         self.assertEqual(cluster.servers[0].pid_of("hsm"), pid)
+        self.assertEqual(cluster.servers[0].log().count("HSM process cannot start a thread"), 1)

@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/child.h"
 
+#include "common/util/log.h"
 #include "server/backend/pkcs11/child/p11.h"
 #include "server/backend/process/messages.h"
 #include "server/backend/process/sandbox.h"
@@ -29,6 +30,7 @@ struct unused_channels {
     struct km_p11 *p11;
     struct pollfd fds[CHANNELS_MAX];
     unsigned n;
+    bool has_warned; /* that a thread cannot start */
 };
 
 /* --- serving requests --- */
@@ -81,6 +83,7 @@ static int take_channel(struct unused_channels *unused)
     while (ready->revents == 0)
         ready++;
 
+    /* Keep the order, so that a channel that is put back goes last and cannot starve the others. */
     int fd = ready->fd;
     unused->n--;
     memmove(ready, ready + 1, (size_t)(unused->fds + unused->n - ready) * sizeof(*ready));
@@ -100,6 +103,11 @@ static void *worker_main(void *arg)
         has_next = unused->n > 0;
         if (!has_next || pthread_create(&next, NULL, worker_main, unused) == 0)
             break;
+
+        if (!unused->has_warned)
+            km_log(KM_LOG_WARN, "the HSM process cannot start a thread, so some requests wait for "
+                                "others; raise the limits on processes and memory");
+        unused->has_warned = true;
 
         /* While no thread can start, this one serves the remaining channels in turn. */
         if (serve_request(unused->p11, &channel)) {
