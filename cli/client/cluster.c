@@ -167,7 +167,7 @@ enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_cli
 
     code = open_conf(config, &conf, ret);
     if (code == CLI_OK)
-        km_client_check_servers(*ret);
+        km_client_check_servers(*ret, true /* may_give_up */);
     return code;
 }
 

@@ -419,7 +419,7 @@ static void attach(struct km_client *client, struct km_outgoing_request *call)
 }
 
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
-                                 bool may_wait, struct km_list_sender *ret_sender)
+                                 bool may_wait, struct km_list_outcome *ret_outcome)
 {
     Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
@@ -439,9 +439,10 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body,
     (void)send_with_retries(client, &call, &request, &reply);
     km_connector_fini(&call.connector, !reply /* has_timed_out */);
     free(call.bytes);
-    if (ret_sender) {
-        ret_sender->server = call.server;
-        strcpy(ret_sender->name, call.server_name);
+    if (ret_outcome) {
+        ret_outcome->reached = call.connector.reached;
+        ret_outcome->server = call.server;
+        strcpy(ret_outcome->name, call.server_name);
     }
 
     return reply;
@@ -481,7 +482,9 @@ static bool carries_pin_or_secret(const Kmw__Request *request)
 {
     switch (request->op_case) {
     case KMW__REQUEST__OP_TOKEN_INIT:
+    case KMW__REQUEST__OP_TOKEN_CREATE:
     case KMW__REQUEST__OP_PIN_INIT:
+    case KMW__REQUEST__OP_PIN_RESET:
     case KMW__REQUEST__OP_PIN_SET:
     case KMW__REQUEST__OP_LOGIN:
         return true;
@@ -657,7 +660,7 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
         km_client_reload_servers(client);
     }
     if (carries_pin_or_secret(request))
-        km_client_check_servers(client);
+        km_client_check_servers(client, false /* may_give_up */);
 
     bool is_in_log = request->change || request->op_case == KMW__REQUEST__OP_CLIENT_REGISTER ||
                      request->op_case == KMW__REQUEST__OP_LOGIN;

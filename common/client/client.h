@@ -122,8 +122,9 @@ bool km_request_may_be_slow(const Kmw__Request *request);
 /* Fetches revocations from a majority of the configured servers, and from at least two, unless
  * that was done within the last second. If too few answer, it uses those that did.
  * km_client_call calls this before it sends a PIN; the time does not count against the call's
- * timeout. */
-void km_client_check_servers(struct km_client *client);
+ * timeout. `may_give_up` is for a client without connections: if no server accepts one, the check
+ * ends after one short timeout and does not count as done. */
+void km_client_check_servers(struct km_client *client, bool may_give_up);
 
 /* Returns a new reference to the client's certificates (km_tls_unref), or NULL if out of memory. */
 struct km_tls *km_client_tls(struct km_client *client);

@@ -13,8 +13,7 @@
 /* What the client has learned about the cluster's members. */
 struct km_membership {
     size_t n_configured;
-    atomic_bool has_contact;    /* some server has answered a call */
-    _Atomic int64_t checked_ms; /* end of the last km_client_check_servers; 0: never */
+    _Atomic int64_t checked_ms; /* end of the last complete km_client_check_servers; 0: never */
     _Atomic pid_t updater_pid;  /* the process that is updating the list of servers, or 0 */
     struct {
         _Atomic uint64_t version; /* Reply.members_version when its list was fetched */
@@ -55,18 +54,19 @@ struct km_client {
     _Atomic int64_t reload_ms; /* when to check for renewed certificates again (km_boot_ms) */
 };
 
-/* Another thread can reuse a server's position at any time, so the name is from its certificate. */
-struct km_list_sender {
+struct km_list_outcome {
+    uint32_t reached; /* as in struct km_connector; also set if there was no answer */
+
+    /* The sender. Another thread can reuse its position, so the name is from its certificate. */
     unsigned server;
     char name[KM_NAME_MAX + 1];
 };
 
 /* Fetches a ServerListReply from one of the servers in the bit set `servers`, trying each once.
  * With `may_wait` it has the full attempt timeout instead of a short one. Returns NULL if there was
- * no answer. Otherwise `*ret_sender` sent the reply, which may carry an error and which the caller
- * frees. `ret_sender` may be NULL. */
+ * no answer. The caller frees the reply, which may carry an error. `ret_outcome` may be NULL. */
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
-                                 bool may_wait, struct km_list_sender *ret_sender);
+                                 bool may_wait, struct km_list_outcome *ret_outcome);
 
 /* Fetches servers and revocations from the server that answered `call`, if `version`
  * (Reply.members_version) has changed there. */

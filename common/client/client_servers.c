@@ -239,8 +239,6 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
     struct km_membership *known = &client->membership;
     unsigned server = call->server;
 
-    if (!known->has_contact)
-        known->has_contact = true;
     if (version == 0 || (known->servers[server].version == version &&
                          known->servers[server].key == call->server_key))
         return;
@@ -272,7 +270,7 @@ struct check {
     uint32_t trusted;    /* their answers count; see check_indirectly */
     uint32_t uncounted;  /* the others that have answered */
     uint32_t relays;     /* those that have offered to fetch endorsements */
-    bool has_reply;      /* from any server, so the cluster is not down */
+    uint32_t reached;    /* they have accepted a new TCP connection */
 
     /* A name counts once, whatever the number of its addresses. */
     char names[KM_SERVERS_MAX][KM_NAME_MAX + 1];
@@ -342,25 +340,25 @@ static void check_through(struct km_client *client, struct check *check)
 static bool check_one_of(struct km_client *client, struct check *check, uint32_t servers,
                          bool may_wait)
 {
-    struct km_list_sender sender;
+    struct km_list_outcome outcome = {0};
 
     servers &= check->unanswered;
     if (servers == 0 || check->n_answers >= answers_needed(client))
         return false;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, plain_list, servers, may_wait, &sender);
+    Kmw__Reply *reply = km_client_fetch_list(client, plain_list, servers, may_wait, &outcome);
+    check->reached |= outcome.reached;
     if (!reply)
         return false;
 
-    uint32_t bit = 1u << sender.server;
+    uint32_t bit = 1u << outcome.server;
     check->unasked &= ~bit;
-    check->has_reply = true;
     if (has_list(reply))
         apply_notices(client, reply->server_list);
 
     if (has_list(reply) && !is_incomplete(reply)) {
         if (check->trusted & bit)
-            count_answer(client, check, sender.name);
+            count_answer(client, check, outcome.name);
         else
             check->uncounted |= bit;
         if (reply->server_list->offers_endorsements)
@@ -399,7 +397,7 @@ static void check_indirectly(struct km_client *client, struct check *check)
         check_through(client, check);
 }
 
-void km_client_check_servers(struct km_client *client)
+void km_client_check_servers(struct km_client *client, bool may_give_up)
 {
     struct km_membership *known = &client->membership;
     int64_t checked_ms = known->checked_ms;
@@ -421,12 +419,14 @@ void km_client_check_servers(struct km_client *client)
         }
     }
 
-    /* A hostile server can use up the time of a query that it shares with others. So unless the
-     * whole cluster is down, each remaining server gets its own. The first check of a process waits
-     * longer, because it knows of no revocations yet. */
-    if (check.has_reply || known->has_contact)
-        for (unsigned i = 0; i < n; i++)
-            (void)check_one_of(client, &check, 1u << i, checked_ms == 0 && i < known->n_configured);
+    if (may_give_up && check.reached == 0)
+        return;
+
+    /* A hostile server can use up the time of a query that it shares with others, so each remaining
+     * server gets its own. The first check of a process waits longer, because it knows of no
+     * revocations yet. */
+    for (unsigned i = 0; i < n; i++)
+        (void)check_one_of(client, &check, 1u << i, checked_ms == 0 && i < known->n_configured);
 
     known->checked_ms = km_boot_ms();
 }

@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "common/client/client_private.h"
+#include "common/wire/message.h"
 #include "common/wire/revocation.h"
 #include "tests/unit/manual_clock.h"
 #include "tests/unit/net_fixture.h"
@@ -31,7 +32,7 @@ static void *check_run(void *arg)
 {
     struct check *check = arg;
 
-    km_client_check_servers(check->client);
+    km_client_check_servers(check->client, true /* may_give_up */);
     check->is_done = true;
     return NULL;
 }
@@ -212,6 +213,56 @@ static void a_discovered_server_cannot_end_the_check_by_falling_silent(void **st
     net_stop_three(servers);
 }
 
+static void a_server_cannot_end_the_check_by_delaying_the_first_query(void **state)
+{
+    (void)state;
+    struct net_server servers[3];
+
+    net_start_three(servers);
+    struct check check = {.client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS)};
+    servers[0].holds_replies = true;
+
+    check_start(&check);
+    expire_query(&check, &servers[0], 1); /* shared with b and c */
+    expire_query(&check, &servers[0], 2);
+    check_finish(&check);
+
+    assert_int_equal(servers[1].n_calls, 1);
+    assert_int_equal(servers[2].n_calls, 1);
+
+    km_client_free(check.client);
+    net_stop_three(servers);
+}
+
+static void a_check_that_reached_nobody_is_repeated_before_a_pin(void **state)
+{
+    (void)state;
+    Kmw__Login login = KMW__LOGIN__INIT;
+    Kmw__TokenCreate create = KMW__TOKEN_CREATE__INIT;
+    Kmw__PinReset reset = KMW__PIN_RESET__INIT;
+    ProtobufCMessage *bodies[] = {&login.base, &create.base, &reset.base, NULL};
+
+    for (ProtobufCMessage **body = bodies; *body; body++) {
+        struct net_server servers[2] = {{.name = "a", .port = net_free_port()},
+                                        {.name = "b", .port = net_free_port()}};
+        struct km_client *client = net_client_with_timeout("app", servers, 2, CALL_TIMEOUT_MS);
+        Kmw__Request request = km_request_of(*body);
+        Kmw__Reply *reply = NULL;
+
+        km_client_check_servers(client, true /* may_give_up */);
+        net_server_start(&servers[0], "a", servers[0].port);
+        net_server_start(&servers[1], "b", servers[1].port);
+
+        assert_int_equal(km_client_call(client, &request, true /* retryable */, &reply), KM_OK);
+        assert_int_equal(servers[0].n_calls + servers[1].n_calls, 2 /* lists */ + 1);
+
+        kmw__reply__free_unpacked(reply, NULL);
+        km_client_free(client);
+        net_server_stop(&servers[0]);
+        net_server_stop(&servers[1]);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -220,6 +271,8 @@ int main(void)
         MANUAL_CLOCK_TEST(a_server_counts_once_although_its_entry_is_renamed_meanwhile),
         MANUAL_CLOCK_TEST(a_near_server_is_asked_although_another_delays_their_shared_query),
         MANUAL_CLOCK_TEST(a_discovered_server_cannot_end_the_check_by_falling_silent),
+        MANUAL_CLOCK_TEST(a_server_cannot_end_the_check_by_delaying_the_first_query),
+        MANUAL_CLOCK_TEST(a_check_that_reached_nobody_is_repeated_before_a_pin),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }
