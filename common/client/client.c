@@ -433,8 +433,10 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body,
         return NULL;
 
     call.kind = kind_of(&request, call.len);
-    call.deadline =
-        km_now_ms() + (may_wait ? call.attempt_ms : MIN(call.attempt_ms, SERVER_LIST_TIMEOUT_MS));
+
+    /* Short timeouts in client.conf do not lower this. The client would otherwise miss the
+     * revocations of distant members, which take four round trips on a new connection. */
+    call.deadline = km_now_ms() + MAX(may_wait ? call.attempt_ms : 0, SERVER_LIST_TIMEOUT_MS);
 
     (void)send_with_retries(client, &call, &request, &reply);
     km_connector_fini(&call.connector, !reply /* has_timed_out */);

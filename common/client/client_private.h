@@ -63,7 +63,7 @@ struct km_list_outcome {
 };
 
 /* Fetches a ServerListReply from one of the servers in the bit set `servers`, trying each once.
- * With `may_wait` it has the full attempt timeout instead of a short one. Returns NULL if there was
+ * With `may_wait` it has the attempt timeout, if that exceeds its own. Returns NULL if there was
  * no answer. The caller frees the reply, which may carry an error. `ret_outcome` may be NULL. */
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
                                  bool may_wait, struct km_list_outcome *ret_outcome);

@@ -263,6 +263,36 @@ static void a_check_that_reached_nobody_is_repeated_before_a_pin(void **state)
     }
 }
 
+static void a_short_attempt_timeout_does_not_cut_off_a_slow_handshake(void **state)
+{
+    enum { ATTEMPT_MS = 20 };
+
+    (void)state;
+    struct net_server servers[2];
+    int listener = net_start_stopped(&servers[1], "b");
+
+    net_server_start(&servers[0], "a", net_free_port());
+    struct check check = {.client = net_client_with_timeout("app", servers, 2, CALL_TIMEOUT_MS)};
+    check.client->conf.attempt_timeout_ms = ATTEMPT_MS;
+
+    check_start(&check);
+    int probe = accept(listener, NULL, NULL);
+    int query = accept(listener, NULL, NULL);
+
+    /* A client that gave up on this connection would start the next query. */
+    manual_clock_advance(10 * ATTEMPT_MS);
+    bool has_given_up = net_is_dialed(listener, 10 * ATTEMPT_MS);
+
+    close(listener);
+    close(query);
+    close(probe);
+    check_finish(&check);
+    assert_false(has_given_up);
+
+    km_client_free(check.client);
+    net_server_stop(&servers[0]);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -273,6 +303,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_discovered_server_cannot_end_the_check_by_falling_silent),
         MANUAL_CLOCK_TEST(a_server_cannot_end_the_check_by_delaying_the_first_query),
         MANUAL_CLOCK_TEST(a_check_that_reached_nobody_is_repeated_before_a_pin),
+        MANUAL_CLOCK_TEST(a_short_attempt_timeout_does_not_cut_off_a_slow_handshake),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }
