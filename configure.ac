@@ -53,6 +53,8 @@ AM_COND_IF([TOOLS], [
   PKG_CHECK_MODULES([GFSHARE], [libgfshare])
   PKG_CHECK_MODULES([SODIUM], [libsodium >= 1.0.18])
   PKG_CHECK_MODULES([JANSSON], [jansson >= 2.14])
+  PKG_CHECK_MODULES([JOSE], [jose >= 11])
+  PKG_CHECK_MODULES([NGHTTP2], [libnghttp2 >= 1.43])
   PKG_CHECK_MODULES([YAML], [yaml-0.1 >= 0.2.5])
   PKG_CHECK_MODULES([ZSTD], [libzstd >= 1.5])])
 

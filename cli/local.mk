@@ -5,7 +5,7 @@ keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFL
 	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"' -DKM_CHART_JS='"$(CHART_JS)"'
 keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SMARTCOLS_LIBS) \
-	$(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SODIUM_LIBS) $(SYSTEMD_LIBS) -lpthread -ldl
+	$(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(NGHTTP2_LIBS) $(SODIUM_LIBS) $(SYSTEMD_LIBS) -lpthread -ldl
 EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/identities.md \
 	docs/master-key.md docs/upgrade.md
 
