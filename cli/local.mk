@@ -46,6 +46,8 @@ keymoot_SOURCES = \
 	cli/agent/agent.c \
 	cli/agent/agent.h \
 	cli/agent/answer.c \
+	cli/agent/cipher.c \
+	cli/agent/cipher.h \
 	cli/agent/http.c \
 	cli/agent/kv.c \
 	cli/agent/mariadb.c \
