@@ -15,6 +15,7 @@
 #include <openssl/x509v3.h>
 #include <stdbool.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
@@ -89,6 +90,61 @@ enum km_err km_identity_parse_who(const char *cluster, const char *who, struct k
     if (snprintf(uri, sizeof(uri), SCHEME "%s/%s", cluster, who) >= (int)sizeof(uri))
         return KM_ERR_IDENTITY;
     return km_identity_parse(uri, ret);
+}
+
+struct km_identity km_identity_anonymous(const char *cluster)
+{
+    struct km_identity id = {
+        .role = KM_ROLE_CLIENT, .uri = KM_ANONYMOUS, .who = KM_ANONYMOUS, .is_anonymous = true};
+
+    snprintf(id.cluster, sizeof(id.cluster), "%s", cluster);
+    return id;
+}
+
+bool km_is_issuer(const char *who)
+{
+    size_t len = strlen(KM_ISSUER_PREFIX);
+
+    return strncmp(who, KM_ISSUER_PREFIX, len) == 0 && km_is_name(who + len);
+}
+
+void km_workload_origin_format(const struct km_workload_origin *origin,
+                               char ret[KM_ORIGIN_TEXT_MAX])
+{
+    char binding[KM_HEX_SIZE(sizeof(origin->binding))];
+
+    km_hex_encode(origin->binding, sizeof(origin->binding), binding, sizeof(binding));
+    snprintf(ret, KM_ORIGIN_TEXT_MAX, "%u %s %s %s", origin->generation, binding, origin->issuer,
+             origin->description);
+}
+
+/* Returns false if `cert` has no comment in the format of km_workload_origin_format. */
+static bool read_origin(const X509 *cert, struct km_workload_origin *ret)
+{
+    ASN1_IA5STRING *comment = X509_get_ext_d2i(cert, NID_netscape_comment, NULL, NULL);
+    struct km_workload_origin origin = {0};
+    char text[KM_ORIGIN_TEXT_MAX] = "";
+    char *rest = text;
+
+    if (comment)
+        snprintf(text, sizeof(text), "%.*s", ASN1_STRING_length(comment),
+                 (const char *)ASN1_STRING_get0_data(comment));
+    ASN1_IA5STRING_free(comment);
+
+    const char *generation = strsep(&rest, " ");
+    const char *binding = strsep(&rest, " ");
+    const char *issuer = strsep(&rest, " ");
+
+    if (!rest || !km_is_issuer(issuer) || strlen(binding) != 2 * sizeof(origin.binding) ||
+        !km_hex_decode(binding, origin.binding, sizeof(origin.binding)))
+        return false;
+
+    origin.generation = (uint32_t)strtoul(generation, NULL, 10);
+    snprintf(origin.issuer, sizeof(origin.issuer), "%s", issuer);
+    snprintf(origin.description, sizeof(origin.description), "%s", rest);
+    km_sanitize_text(origin.description);
+    *ret = origin;
+    return true;
 }
 
 static bool seconds_of(const ASN1_TIME *time, long long *ret)
@@ -169,6 +225,7 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
 
     format_serial(cert, id.serial);
     id.is_enrolled = names_enrollment_issuer(cert);
+    id.is_workload = id.is_enrolled && read_origin(cert, &id.workload);
     *ret = id;
     err = KM_OK;
 

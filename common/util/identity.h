@@ -26,6 +26,14 @@
 /* The common name of the issuer of the certificates that the cluster itself issues. */
 #define KM_ENROLLMENT_ISSUER "keymoot enrollment"
 
+/* The `who` and `uri` of a caller without a certificate. No certificate can have it. */
+#define KM_ANONYMOUS "anonymous"
+
+/* What precedes the name of a token issuer in the table of identities. It is not a role. */
+#define KM_ISSUER_PREFIX "issuer/"
+
+#define KM_ORIGIN_TEXT_MAX 384 /* bytes of a formatted km_workload_origin, including the NUL */
+
 /* The roles of callers: the enum's suffix and the word in the URI. */
 #define KM_ROLES(X)     \
     X(SERVER, "server") \
@@ -37,18 +45,29 @@ enum km_role {
 #undef KM_ROLE_ROW
 };
 
+/* What a workload's certificate says about the token for which it was issued. */
+struct km_workload_origin {
+    uint32_t generation;     /* of the master key, from which the issuing key is derived */
+    uint8_t binding[32];     /* identifies the policy's rule and the key that signed the token */
+    char issuer[KM_WHO_MAX]; /* issuer/NAME */
+    char description[192];   /* of the pod or job */
+};
+
 struct km_identity {
     char cluster[KM_NAME_MAX + 1];
     enum km_role role;
     char name[KM_NAME_MAX + 1];
-    char uri[KM_IDENTITY_MAX];       /* the complete URI */
-    char who[KM_WHO_MAX];            /* the URI's path, such as "client/app" */
-    char serial[KM_SERIAL_MAX];      /* the certificate's serial number in hex, or empty */
-    uint8_t address[KM_ADDRESS_LEN]; /* the connection's source; zeros except on a server */
-    long long not_before;            /* seconds since 1970; 0 if not from a certificate */
-    long long not_after;             /* likewise */
-    uint8_t tls_key[KM_TLS_KEY_LEN]; /* SHA-256 of the subjectPublicKey, or zeros */
-    bool is_enrolled;                /* the certificate names KM_ENROLLMENT_ISSUER */
+    char uri[KM_IDENTITY_MAX];          /* the complete URI */
+    char who[KM_WHO_MAX];               /* the URI's path, such as "client/app" */
+    char serial[KM_SERIAL_MAX];         /* the certificate's serial number in hex, or empty */
+    uint8_t address[KM_ADDRESS_LEN];    /* the connection's source; zeros except on a server */
+    long long not_before;               /* seconds since 1970; 0 if not from a certificate */
+    long long not_after;                /* likewise */
+    uint8_t tls_key[KM_TLS_KEY_LEN];    /* SHA-256 of the subjectPublicKey, or zeros */
+    bool is_enrolled;                   /* the certificate names KM_ENROLLMENT_ISSUER */
+    bool is_anonymous;                  /* there is no certificate; the role is that of a client */
+    bool is_workload;                   /* it was issued for a token; implies is_enrolled */
+    struct km_workload_origin workload; /* zeros unless is_workload */
 };
 
 /* Parses `uri`. Each name must satisfy km_is_name. Errors: KM_ERR_IDENTITY. */
@@ -61,6 +80,16 @@ enum km_err km_identity_parse_who(const char *cluster, const char *who,
 /* Reads the identity in `cert`. Errors: KM_ERR_IDENTITY unless it has exactly one URI, of the
  * right form. */
 enum km_err km_identity_of(X509 *cert, struct km_identity *ret) KM_CHECKED;
+
+/* Returns the identity of a caller of `cluster` who has no certificate. */
+struct km_identity km_identity_anonymous(const char *cluster);
+
+/* True if `who` has the form issuer/NAME. */
+bool km_is_issuer(const char *who);
+
+/* Formats `origin` as the comment of a certificate, from which km_identity_of reads it. */
+void km_workload_origin_format(const struct km_workload_origin *origin,
+                               char ret[KM_ORIGIN_TEXT_MAX]);
 
 /* Returns the role's word, such as "client", as a static string. */
 const char *km_role_text(enum km_role role);
