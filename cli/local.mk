@@ -53,6 +53,7 @@ keymoot_SOURCES = \
 	cli/agent/mariadb.c \
 	cli/agent/request.c \
 	cli/agent/request.h \
+	cli/agent/sys.c \
 	cli/agent/transit.c \
 	cli/audit/checkpoint.c \
 	cli/audit/cluster.c \

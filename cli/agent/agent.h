@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The parts of `keymoot agent`. http.c receives and authenticates a request, request.c
- * parses it, and answer.c passes it to a handler in kv.c, mariadb.c or
+ * parses it, and answer.c passes it to a handler in sys.c, kv.c or
  * transit.c. Each connection has a thread, on which these functions block.
  */
 #ifndef KM_CLI_AGENT_AGENT_H
@@ -41,8 +41,8 @@ struct agent_response {
     json_t *body; /* may be NULL; the caller releases it */
 };
 
-/* Executes an authenticated request that arrived on the socket `fd` (borrowed). Logs failures. */
-struct agent_response agent_answer(struct agent *agent, const struct agent_input *input, int fd);
+/* Executes an authenticated request. Logs failures. */
+struct agent_response agent_answer(struct agent *agent, const struct agent_input *input);
 
 /* Logs a request that failed with `err`, and returns the response to it. */
 struct agent_response agent_refuse(const struct agent_input *input, enum km_err err,
@@ -52,44 +52,19 @@ struct agent_response agent_refuse(const struct agent_input *input, enum km_err 
  * Errors: KM_ERR_NET. */
 enum km_err agent_check_cluster(struct agent *agent, struct km_error *error) KM_CHECKED;
 
-/* --- handlers ---
- *
- * Each stores the response's body in `*ret`, which is NULL if memory runs out. The errors are those
- * of cli/client/secret.h. */
+/* --- endpoints --- */
 
-/* GET MOUNT/data/NAME. KM_ERR_NOT_FOUND also has a body if the secret was deleted. */
-enum km_err agent_kv_read(struct login *login, const struct agent_request *request, json_t **ret,
-                          struct km_error *error) KM_CHECKED;
+extern const struct agent_route agent_sys_routes[];
+extern const struct agent_route agent_kv_routes[];
+extern const struct agent_route agent_transit_routes[];
 
-/* POST MOUNT/data/NAME stores the next version. */
-enum km_err agent_kv_write(struct login *login, const struct agent_request *request, json_t **ret,
-                           struct km_error *error) KM_CHECKED;
-
-/* DELETE MOUNT/data/NAME marks the secret as deleted. There is no body. */
-enum km_err agent_kv_delete(struct login *login, const struct agent_request *request,
-                            struct km_error *error) KM_CHECKED;
-
-/* GET MOUNT/metadata/NAME returns the current and the oldest version number. */
-enum km_err agent_kv_metadata(struct login *login, const struct agent_request *request,
-                              json_t **ret, struct km_error *error) KM_CHECKED;
-
-/* LIST MOUNT/metadata/DIR returns the names in a directory. */
-enum km_err agent_kv_list(struct login *login, const struct agent_request *request, json_t **ret,
-                          struct km_error *error) KM_CHECKED;
+/* kv.c. Reads a secret. KM_ERR_NOT_FOUND also has data if the version was deleted. */
+agent_handler_fn agent_kv_read;
 
 /* mariadb.c. As agent_kv_read, but fails with KM_ERR_ARG unless MariaDB can use the value as
  * a key, and with KM_ERR_CLOSED while the cluster is unavailable. A request for a specific version
- * is retried until the socket `fd` is closed by the caller or shut down. */
-enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *request, int fd,
-                               json_t **ret, struct km_error *error) KM_CHECKED;
-
-/* POST MOUNT/encrypt/KEY encrypts with the key's current version. */
-enum km_err agent_transit_encrypt(struct login *login, const struct agent_request *request,
-                                  json_t **ret, struct km_error *error) KM_CHECKED;
-
-/* POST MOUNT/decrypt/KEY decrypts with the version that the ciphertext names. */
-enum km_err agent_transit_decrypt(const struct agent *agent, const struct agent_request *request,
-                                  json_t **ret, struct km_error *error) KM_CHECKED;
+ * is retried until its socket is closed by the caller or shut down. */
+agent_handler_fn agent_mariadb_read;
 
 /* Clients refuse to write beyond `max_versions`, because Vault then drops the oldest version. The
  * cluster never does. */

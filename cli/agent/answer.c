@@ -10,6 +10,7 @@
 #include "common/util/log_limiter.h"
 
 #include <microhttpd.h>
+#include <string.h>
 
 static unsigned status_of(const struct agent_input *input, enum km_err err)
 {
@@ -61,70 +62,39 @@ enum km_err agent_check_cluster(struct agent *agent, struct km_error *error)
     return is_unavailable ? KM_ERR_NET : KM_OK;
 }
 
-/* MariaDB asks for this when it starts. Failing here stops it before it opens its files. */
-static enum km_err describe_mount(struct agent *agent, json_t **ret, struct km_error *error)
+/* Returns Vault's response envelope around `data`, or NULL if memory runs out. */
+static json_t *envelope_of(const struct agent_route *route, json_t *data)
 {
-    enum km_err err = agent_check_cluster(agent, error);
-    if (err)
-        return err;
+    json_t *body = json_pack("{s:s, s:s, s:b, s:i, s:O, s:n, s:n, s:n}", "request_id", "",
+                             "lease_id", "", "renewable", false, "lease_duration", 0, "data", data,
+                             "wrap_info", "warnings", "auth");
 
-    *ret = json_pack("{s:{s:s}, s:{s:s, s:{s:s}}}", "options", "version", "2", "data", "type", "kv",
-                     "options", "version", "2");
-    return KM_OK;
-}
-
-/* This must not depend on the cluster: Percona takes a failure to mean version 1 of the API. */
-static enum km_err describe_config(json_t **ret)
-{
-    *ret = json_pack("{s:{s:i, s:b, s:s}}", "data", "max_versions", AGENT_MAX_VERSIONS,
-                     "cas_required", false, "delete_version_after", "0s");
-    return KM_OK;
-}
-
-static enum km_err execute(struct agent *agent, const struct agent_input *input, int fd,
-                           const struct agent_request *request, json_t **ret,
-                           struct km_error *error)
-{
-    switch (request->operation) {
-    case AGENT_MOUNT:
-        return describe_mount(agent, ret, error);
-    case AGENT_CONFIG:
-        return describe_config(ret);
-    case AGENT_READ:
-        if (agent_is_mariadb_read(input))
-            return agent_mariadb_read(agent, request, fd, ret, error);
-        return agent_kv_read(agent->login, request, ret, error);
-    case AGENT_WRITE:
-        return agent_kv_write(agent->login, request, ret, error);
-    case AGENT_DELETE:
-        return agent_kv_delete(agent->login, request, error);
-    case AGENT_METADATA:
-        return agent_kv_metadata(agent->login, request, ret, error);
-    case AGENT_LIST:
-        return agent_kv_list(agent->login, request, ret, error);
-    case AGENT_ENCRYPT:
-        return agent_transit_encrypt(agent->login, request, ret, error);
-    case AGENT_DECRYPT:
-        return agent_transit_decrypt(agent, request, ret, error);
+    /* Below sys/, Vault has some members at the top, some in `data`, and some in both places. */
+    if (strncmp(route->path, "sys/", 4) == 0 && json_object_update(body, data) != 0) {
+        json_decref(body);
+        return NULL;
     }
 
-    return km_fail(error, KM_ERR_UNSUPPORTED, "unknown operation");
+    return body;
 }
 
-struct agent_response agent_answer(struct agent *agent, const struct agent_input *input, int fd)
+struct agent_response agent_answer(struct agent *agent, const struct agent_input *input)
 {
+    static const struct agent_route *const tables[] = {agent_sys_routes, agent_kv_routes,
+                                                       agent_transit_routes, NULL};
     struct agent_request request;
     struct km_error error = {0};
+    json_auto_t *data = NULL;
     json_t *body = NULL;
 
-    enum km_err err = agent_request_parse(input, agent->mount, &request, &error);
+    enum km_err err = agent_request_parse(input, agent->mount, tables, &request, &error);
     if (!err)
-        err = execute(agent, input, fd, &request, &body, &error);
-
-    bool has_content = request.operation != AGENT_DELETE;
+        err = request.route->handle(agent, &request, &data, &error);
+    if (json_is_object(data))
+        body = envelope_of(request.route, data);
     agent_request_fini(&request);
 
-    if (!err && !has_content)
+    if (!err && json_is_null(data))
         return (struct agent_response){MHD_HTTP_NO_CONTENT, NULL};
     if (!err && !body)
         return agent_refuse(input, KM_ERR_NOMEM, "out of memory");

@@ -119,7 +119,8 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     input.list = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "list");
     input.body = upload->data;
     input.body_len = upload->len;
-    return respond(connection, agent_answer(agent, &input, local_http_socket(connection)));
+    input.fd = local_http_socket(connection);
+    return respond(connection, agent_answer(agent, &input));
 }
 
 static void on_request_end(void *arg, struct MHD_Connection *connection, void **state,

@@ -22,7 +22,7 @@ static json_t *fields_of(const struct secret_value *value)
     const char *text = (const char *)value->bytes.data;
 
     if (value->has_fields)
-        return json_loadb(text, value->bytes.len, 0, NULL);
+        return json_loadb(text, value->bytes.len, JSON_ALLOW_NUL, NULL);
     return json_pack("{s:s%}", PLAIN_FIELD, text, value->bytes.len);
 }
 
@@ -32,18 +32,19 @@ static json_t *describe_version(const struct secret_value *value, json_t *fields
     char created[KM_UTC_TEXT_MAX];
 
     km_utc_format(value->created_ms, created);
-    return json_pack("{s:{s:o?, s:{s:I, s:s, s:s, s:b}}}", "data", "data", fields, "metadata",
-                     "version", (json_int_t)value->version, "created_time", created,
-                     "deletion_time", fields ? "" : created, "destroyed", false);
+    return json_pack("{s:o?, s:{s:I, s:s, s:s, s:b}}", "data", fields, "metadata", "version",
+                     (json_int_t)value->version, "created_time", created, "deletion_time",
+                     fields ? "" : created, "destroyed", false);
 }
 
-enum km_err agent_kv_read(struct login *login, const struct agent_request *request, json_t **ret,
+enum km_err agent_kv_read(struct agent *agent, const struct agent_request *request, json_t **ret,
                           struct km_error *error)
 {
     struct secret_value value = {0};
     json_t *fields = NULL;
 
-    enum km_err err = secret_get(login, request->name, request->version, &value, error);
+    enum km_err err = secret_get(agent->login, request->name,
+                                 agent_number(request->parameters, "version"), &value, error);
     if (value.is_deleted)
         *ret = describe_version(&value, NULL);
     if (err)
@@ -58,16 +59,26 @@ enum km_err agent_kv_read(struct login *login, const struct agent_request *reque
     return err;
 }
 
-enum km_err agent_kv_write(struct login *login, const struct agent_request *request, json_t **ret,
-                           struct km_error *error)
+static enum km_err handle_write(struct agent *agent, const struct agent_request *request,
+                                json_t **ret, struct km_error *error)
 {
-    const char *plain = json_string_value(json_object_get(request->fields, PLAIN_FIELD));
-    bool is_plain = plain && plain[0] != '\0' && json_object_size(request->fields) == 1;
+    static const struct agent_parameter known_options[] = {{"cas", AGENT_NUMBER}, {0}};
+    json_t *fields = json_object_get(request->parameters, "data");
+    json_t *options = json_object_get(request->parameters, "options");
+    const char *plain = json_string_value(json_object_get(fields, PLAIN_FIELD));
+    bool is_plain = plain && plain[0] != '\0' &&
+                    strlen(plain) == agent_bytes(fields, PLAIN_FIELD).len &&
+                    json_object_size(fields) == 1;
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     const Kmw__Object *stored = NULL;
 
-    size_t flags = JSON_COMPACT | cli_json_precision(request->fields);
-    char *text = is_plain ? strdup(plain) : json_dumps(request->fields, flags);
+    if (json_object_size(fields) == 0)
+        return km_fail(error, KM_ERR_ARG, "expected `data` with at least one field");
+    if (options && agent_convert(options, known_options, error) != KM_OK)
+        return KM_ERR_ARG;
+
+    size_t flags = JSON_COMPACT | cli_json_precision(fields);
+    char *text = is_plain ? strdup(plain) : json_dumps(fields, flags);
     if (!text)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
@@ -75,10 +86,10 @@ enum km_err agent_kv_write(struct login *login, const struct agent_request *requ
         .data = (const uint8_t *)text,
         .len = strlen(text),
         .has_fields = !is_plain,
-        .checks_version = request->checks_version,
-        .expected_version = request->version,
+        .checks_version = json_object_get(options, "cas") != NULL,
+        .expected_version = agent_number(options, "cas"),
     };
-    enum km_err err = secret_put(login, request->name, &update, &reply, &stored, error);
+    enum km_err err = secret_put(agent->login, request->name, &update, &reply, &stored, error);
 
     km_wipe(text, update.len);
     free(text);
@@ -89,12 +100,12 @@ enum km_err agent_kv_write(struct login *login, const struct agent_request *requ
     if (err)
         return err;
 
-    *ret = json_pack("{s:{s:I}}", "data", "version", (json_int_t)stored->key_version);
+    *ret = json_pack("{s:I}", "version", (json_int_t)stored->key_version);
     return KM_OK;
 }
 
-enum km_err agent_kv_delete(struct login *login, const struct agent_request *request,
-                            struct km_error *error)
+static enum km_err handle_delete(struct agent *agent, const struct agent_request *request,
+                                 json_t **ret, struct km_error *error)
 {
     const struct secret_update update = {
         .data = (const uint8_t *)KM_SECRET_NO_FIELDS,
@@ -105,21 +116,23 @@ enum km_err agent_kv_delete(struct login *login, const struct agent_request *req
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     const Kmw__Object *stored = NULL;
 
-    enum km_err err = secret_get(login, request->name, SECRET_CURRENT, &value, error);
+    *ret = json_null();
+
+    enum km_err err = secret_get(agent->login, request->name, SECRET_CURRENT, &value, error);
     if (err)
         return err == KM_ERR_NOT_FOUND ? KM_OK : err;
 
     km_secret_free(&value.bytes);
 
-    return secret_put(login, request->name, &update, &reply, &stored, error);
+    return secret_put(agent->login, request->name, &update, &reply, &stored, error);
 }
 
-enum km_err agent_kv_metadata(struct login *login, const struct agent_request *request,
-                              json_t **ret, struct km_error *error)
+static enum km_err handle_metadata(struct agent *agent, const struct agent_request *request,
+                                   json_t **ret, struct km_error *error)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum km_err err = secret_show(login, request->name, &reply, error);
+    enum km_err err = secret_show(agent->login, request->name, &reply, error);
     if (err)
         return err;
 
@@ -131,7 +144,7 @@ enum km_err agent_kv_metadata(struct login *login, const struct agent_request *r
             current = show->versions[i]->key_version;
 
     *ret =
-        json_pack("{s:{s:I, s:I, s:i}}", "data", "current_version", current, "oldest_version",
+        json_pack("{s:I, s:I, s:i}", "current_version", current, "oldest_version",
                   (json_int_t)show->versions[0]->key_version, "max_versions", AGENT_MAX_VERSIONS);
     return KM_OK;
 }
@@ -175,8 +188,8 @@ static void omit_destroyed(struct secret_list *list)
     list->n = n;
 }
 
-enum km_err agent_kv_list(struct login *login, const struct agent_request *request, json_t **ret,
-                          struct km_error *error)
+static enum km_err handle_list(struct agent *agent, const struct agent_request *request,
+                               json_t **ret, struct km_error *error)
 {
     struct secret_list list = {0};
     size_t len = strlen(request->name);
@@ -186,14 +199,53 @@ enum km_err agent_kv_list(struct login *login, const struct agent_request *reque
     if (asprintf(&directory, "%s%s", request->name, needs_slash ? "/" : "") < 0)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    enum km_err err = secret_list(login, directory, &list, error);
+    enum km_err err = secret_list(agent->login, directory, &list, error);
     omit_destroyed(&list);
     if (!err && list.n == 0)
         err = km_fail(error, KM_ERR_NOT_FOUND, "there are no secrets in this directory");
     if (!err)
-        *ret = json_pack("{s:{s:o}}", "data", "keys", children_of(&list, strlen(directory)));
+        *ret = json_pack("{s:o}", "keys", children_of(&list, strlen(directory)));
 
     secret_list_fini(&list);
     free(directory);
     return err;
 }
+
+static enum km_err handle_read(struct agent *agent, const struct agent_request *request,
+                               json_t **ret, struct km_error *error)
+{
+    if (agent_is_mariadb_read(request->input))
+        return agent_mariadb_read(agent, request, ret, error);
+    return agent_kv_read(agent, request, ret, error);
+}
+
+/* This must not depend on the cluster: Percona takes a failure to mean version 1 of the API. */
+static enum km_err handle_config(struct agent *agent, const struct agent_request *request,
+                                 json_t **ret, struct km_error *error)
+{
+    (void)agent;
+    (void)request;
+    (void)error;
+
+    *ret = json_pack("{s:i, s:b, s:s}", "max_versions", AGENT_MAX_VERSIONS, "cas_required", false,
+                     "delete_version_after", "0s");
+    return KM_OK;
+}
+
+static const struct agent_parameter read_parameters[] = {{"version", AGENT_NUMBER}, {0}};
+static const struct agent_parameter write_parameters[] = {
+    {"data", AGENT_OBJECT},
+    {"options", AGENT_OBJECT},
+    {0},
+};
+
+const struct agent_route agent_kv_routes[] = {
+    {"GET", "@/config", handle_config, NULL},
+    {"GET", "@/data/*", handle_read, read_parameters},
+    {"POST", "@/data/*", handle_write, write_parameters},
+    {"DELETE", "@/data/*", handle_delete, NULL},
+    {"GET", "@/metadata/*", handle_metadata, NULL},
+    {"LIST", "@/metadata", handle_list, NULL},
+    {"LIST", "@/metadata/*", handle_list, NULL},
+    {0},
+};

@@ -24,7 +24,7 @@
 static enum km_err check_key(const struct agent_request *request, json_t *body,
                              struct km_error *error)
 {
-    json_t *fields = json_object_get(json_object_get(body, "data"), "data");
+    json_t *fields = json_object_get(body, "data");
     json_t *key = json_object_get(fields, "data");
     const char *text = json_is_string(key) ? json_string_value(key) : "";
     size_t len = json_string_length(key);
@@ -52,7 +52,7 @@ static enum km_err read_once(struct agent *agent, const struct agent_request *re
     if (agent->is_cluster_unavailable)
         return km_fail(error, KM_ERR_CLOSED, "the token is unavailable");
 
-    enum km_err err = agent_kv_read(agent->login, request, &body, error);
+    enum km_err err = agent_kv_read(agent, request, &body, error);
     if (err == KM_ERR_NET)
         agent->is_cluster_unavailable = true;
     if (!err && body)
@@ -79,18 +79,20 @@ static bool wait_to_retry(int fd)
     return poll(&connection, 1, RETRY_INTERVAL_MS) == 0;
 }
 
-enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *request, int fd,
+enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *request,
                                json_t **ret, struct km_error *error)
 {
+    uint32_t version = agent_number(request->parameters, "version");
+
     enum km_err err = read_once(agent, request, ret, error);
-    if (request->version == 0 || !is_temporary(err))
+    if (version == 0 || !is_temporary(err))
         return err;
 
     if (++agent->n_waiting <= WAITING_MAX) {
-        KM_LOG_LIMITED(KM_LOG_WARN, "MariaDB is waiting for version %u of key %s: %s",
-                       request->version, request->name, error->reason);
+        KM_LOG_LIMITED(KM_LOG_WARN, "MariaDB is waiting for version %u of key %s: %s", version,
+                       request->name, error->reason);
 
-        while (is_temporary(err) && wait_to_retry(fd)) {
+        while (is_temporary(err) && wait_to_retry(request->input->fd)) {
             *error = (struct km_error){0};
             err = read_once(agent, request, ret, error);
         }

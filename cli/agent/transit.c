@@ -19,6 +19,14 @@
 /* Keeps the agent from unwrapping the data key of a file, or another application's data. */
 #define ASSOCIATED_DATA "KMTRANSIT"
 
+/* A plaintext or a ciphertext, and its key. */
+struct text {
+    const char *name;
+    uint32_t version;
+    uint8_t *data;
+    size_t len;
+};
+
 /* The resources of one request. */
 struct transit {
     Kmw__Reply *found; /* the storage for `wrapping` */
@@ -29,7 +37,7 @@ struct transit {
 
 /* Finds the request's key and allocates the buffers. Call transit_fini also on failure. */
 static enum km_err transit_init(struct transit *transit, struct login *login,
-                                const struct agent_request *request, size_t output_len,
+                                const struct text *request, size_t output_len,
                                 struct km_error *error)
 {
     Kmw__Object *object = NULL;
@@ -79,7 +87,7 @@ static bool convert(bool encrypts, const struct km_secret *data_key, uint8_t *in
     return is_ok;
 }
 
-/* Returns {"data": {FIELD: TEXT}}, or NULL if memory runs out. TEXT is `prefix` and the base64 of
+/* Returns {FIELD: TEXT}, or NULL if memory runs out. TEXT is `prefix` and the base64 of
  * `data`. */
 static json_t *describe(const char *field, const char *prefix, ProtobufCBinaryData data)
 {
@@ -90,13 +98,13 @@ static json_t *describe(const char *field, const char *prefix, ProtobufCBinaryDa
 
     (void)EVP_EncodeBlock(base64, data.data, (int)data.len);
 
-    json_t *body = json_pack("{s:{s:s+}}", "data", field, prefix, (const char *)base64);
+    json_t *body = json_pack("{s:s+}", field, prefix, (const char *)base64);
     OPENSSL_clear_free(base64, size);
     return body;
 }
 
-enum km_err agent_transit_encrypt(struct login *login, const struct agent_request *request,
-                                  json_t **ret, struct km_error *error)
+static enum km_err encrypt_text(struct login *login, const struct text *request, json_t **ret,
+                                struct km_error *error)
 {
     struct transit transit;
     char prefix[32];
@@ -126,8 +134,8 @@ out:
     return err;
 }
 
-static enum km_err decrypt_own_format(struct login *login, const struct agent_request *request,
-                                      json_t **ret, struct km_error *error)
+static enum km_err decrypt_own_format(struct login *login, const struct text *request, json_t **ret,
+                                      struct km_error *error)
 {
     const struct wrapped_key *wrapped = (const struct wrapped_key *)request->data;
     struct transit transit;
@@ -154,7 +162,7 @@ out:
 }
 
 /* Vault encrypts a text directly with the key, and without associated data. */
-static enum km_err decrypt_vault_format(struct login *login, const struct agent_request *request,
+static enum km_err decrypt_vault_format(struct login *login, const struct text *request,
                                         json_t **ret, struct km_error *error)
 {
     assert(request->len >= AGENT_VAULT_OVERHEAD);
@@ -182,8 +190,8 @@ out:
     return err;
 }
 
-enum km_err agent_transit_decrypt(const struct agent *agent, const struct agent_request *request,
-                                  json_t **ret, struct km_error *error)
+static enum km_err decrypt_text(const struct agent *agent, const struct text *request, json_t **ret,
+                                struct km_error *error)
 {
     enum km_err err = decrypt_own_format(agent->login, request, ret, error);
 
@@ -192,3 +200,38 @@ enum km_err agent_transit_decrypt(const struct agent *agent, const struct agent_
         return decrypt_vault_format(agent->login, request, ret, error);
     return err;
 }
+
+static enum km_err handle_encrypt(struct agent *agent, const struct agent_request *request,
+                                  json_t **ret, struct km_error *error)
+{
+    ProtobufCBinaryData bytes = agent_bytes(request->parameters, "plaintext");
+    const struct text text = {request->name, 0, bytes.data, bytes.len};
+
+    if (!json_object_get(request->parameters, "plaintext"))
+        return km_fail(error, KM_ERR_ARG, "expected `plaintext`");
+    return encrypt_text(agent->login, &text, ret, error);
+}
+
+static enum km_err handle_decrypt(struct agent *agent, const struct agent_request *request,
+                                  json_t **ret, struct km_error *error)
+{
+    struct text text = {.name = request->name};
+    json_auto_t *bytes =
+        agent_decode_versioned(agent_text(request->parameters, "ciphertext"), &text.version);
+
+    text.data = (uint8_t *)json_string_value(bytes);
+    text.len = json_string_length(bytes);
+    if (text.version == 0 || text.len < AGENT_VAULT_OVERHEAD)
+        return km_fail(error, KM_ERR_ARG,
+                       "`ciphertext` is too short, or not vault:vVERSION:BASE64");
+    return decrypt_text(agent, &text, ret, error);
+}
+
+static const struct agent_parameter encrypt_parameters[] = {{"plaintext", AGENT_BYTES}, {0}};
+static const struct agent_parameter decrypt_parameters[] = {{"ciphertext", AGENT_TEXT}, {0}};
+
+const struct agent_route agent_transit_routes[] = {
+    {"POST", "@/encrypt/*", handle_encrypt, encrypt_parameters},
+    {"POST", "@/decrypt/*", handle_decrypt, decrypt_parameters},
+    {0},
+};

@@ -13,6 +13,19 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* The real tables would link the handlers. These have each type and each form of path. */
+static const struct agent_parameter parameters[] = {
+    {"ciphertext", AGENT_TEXT},   {"plaintext", AGENT_BYTES},  {"prehashed", AGENT_FLAG},
+    {"version", AGENT_NUMBER},    {"versions", AGENT_NUMBERS}, {"data", AGENT_OBJECT},
+    {"batch_input", AGENT_ARRAY}, {"options", AGENT_ANY},      {0},
+};
+static const struct agent_route routes[] = {
+    {"GET", "sys/mounts/@/tune", NULL, NULL}, {"LIST", "@/metadata", NULL, NULL},
+    {"POST", "@/keys/*/rotate", NULL, NULL},  {"GET", "@/*", NULL, parameters},
+    {"POST", "@/*", NULL, parameters},        {0},
+};
+static const struct agent_route *const tables[] = {routes, NULL};
+
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     static const char *const texts[] = {
@@ -21,6 +34,9 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         "GET\n/v1/db/data/1\n4294967295\n\n",
         "GET\n/v1/db/metadata/a/b\n\ntrue\n",
         "LIST\n/v1/db/metadata\n\n\n",
+        "POST\n/v1/db/keys/k/rotate\n\n\n{\"a\":\"0s\",\"b\":null,\"c\":[],\"d\":1}",
+        "POST\n/v1/db/a\n\n\n{\"versions\":\"1,2\",\"prehashed\":\"true\",\"version\":true}",
+        "POST\n/v1/db/a\n\n\n{\"versions\":[1,\"2\"],\"batch_input\":[{}]}",
         "DELETE\n/v1/db/data/a\n\n\n",
         "POST\n/v1/db/data/a\n\n\n{\"options\":{\"cas\":1},\"data\":{\"a\":[1,\"b\"]}}",
         "PUT\n/v1/db/encrypt/k\n\n\n{\"plaintext\":\"YQ==\"}",
@@ -50,14 +66,19 @@ static char *take_line(const uint8_t **data, size_t *len)
 
 static void check(const struct agent_request *request, size_t body_len)
 {
-    assert(km_is_printable(request->name));
-    assert(request->len <= body_len);
-    assert((request->operation == AGENT_WRITE) == (json_object_size(request->fields) > 0));
+    const char *text = agent_text(request->parameters, "ciphertext");
+    const json_t *versions = json_object_get(request->parameters, "versions");
+    uint32_t version = 0;
 
-    if (request->operation == AGENT_ENCRYPT)
-        assert(request->data && request->version == 0);
-    if (request->operation == AGENT_DECRYPT)
-        assert(request->len >= AGENT_VAULT_OVERHEAD && request->version > 0);
+    assert(km_is_printable(request->name));
+    assert((request->name[0] != '\0') == (strchr(request->route->path, '*') != NULL));
+    assert(agent_bytes(request->parameters, "plaintext").len <= body_len);
+    assert(agent_bytes(request->parameters, "ciphertext").len == strlen(text));
+
+    for (size_t i = 0; i < json_array_size(versions); i++)
+        assert(json_is_integer(json_array_get(versions, i)));
+
+    json_decref(agent_decode_versioned(text, &version));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
@@ -79,7 +100,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     };
 
     (void)agent_is_mariadb_read(&input);
-    if (agent_request_parse(&input, "db", &request, &error) == KM_OK)
+    if (agent_request_parse(&input, "db", tables, &request, &error) == KM_OK)
         check(&request, len);
     else
         assert(error.reason[0] != '\0');

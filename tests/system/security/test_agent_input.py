@@ -66,13 +66,13 @@ class AgentInput(ClusterTest):
             (400, "POST", "db/data/" + "n" * 1000, fields),
             (413, "POST", "db/data/name", b" " * 4000000),
         ]
-        for version in ("", "-1", "1x", "1%00", "4294967297", "9" * 30):
+        for version in ("-1", "1x", "1%00", "4294967297", "9" * 30):
             cases.append((400, "GET", f"db/data/name?version={version}", None))
         for body in (
             *(None, b"[]", b"[" * 100000, b'{"data": {"a": "%s' % VALUE.encode()),
-            *(b'{"data": {"a": 1}, "data": {"a": 2}}', b'{"data": {"data": "a\\u0000b"}}'),
+            *(b'{"data": {"a": 1}, "data": {"a": 2}}', fields | {VALUE: 1}),
             *({}, {"data": {}}, {"data": VALUE}, {"data": {"a": "x" * 100000}}),
-            *(fields | {"options": {"cas": cas}} for cas in (-1, 2**32 + 1, "1", 1.0, None)),
+            *(fields | {"options": {"cas": cas}} for cas in (-1, 2**32 + 1, "x", 1.5, [1])),
         ):
             cases.append((400, "POST", "db/data/name", body))
         for text in ("YQ", "Y===", "====", "YQ==YQ==", "Y Q=", 1):
