@@ -12,7 +12,6 @@
 #include <openssl/x509v3.h>
 #include <stdio.h>
 
-#define BACKDATE_S 300 /* allows for clock skew between machines */
 #define SERIAL_BITS 127
 
 const char *km_openssl_reason(void)
@@ -70,7 +69,7 @@ static bool set_validity(X509 *cert, const X509 *signer, int days)
 {
     int first_day = days < 0 ? days : 0;
 
-    if (!X509_time_adj_ex(X509_getm_notBefore(cert), first_day, -BACKDATE_S, NULL))
+    if (!X509_time_adj_ex(X509_getm_notBefore(cert), first_day, -KM_BACKDATE_S, NULL))
         return false;
     if (days == KM_UNTIL_CA_EXPIRES)
         return X509_set1_notAfter(cert, X509_get0_notAfter(signer)) == 1;

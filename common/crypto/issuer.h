@@ -36,6 +36,7 @@ struct km_cert_extension {
 bool km_key_has_tls_curve(const EVP_PKEY *key);
 
 #define KM_UNTIL_CA_EXPIRES INT_MAX /* in place of a number of days */
+#define KM_BACKDATE_S 300           /* of each notBefore; allows for clock skew between machines */
 
 /* Creates a CA for `cluster` with a new key, valid for `days`. A name constraint makes its
  * certificates invalid for any other cluster. One level of intermediate CAs is allowed below it.
