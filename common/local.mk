@@ -66,12 +66,14 @@ common_libkmtools_la_SOURCES = \
 	common/policy/algorithm_table.h \
 	common/policy/check.c \
 	common/policy/check.h \
+	common/policy/check_issuers.c \
 	common/policy/lockout.c \
 	common/policy/operations.def \
 	common/policy/overlap.c \
 	common/policy/overlap.h \
 	common/policy/parser.c \
 	common/policy/parser.h \
+	common/policy/parser_issuers.c \
 	common/policy/parser_sections.c \
 	common/policy/parser_selector.c \
 	common/policy/parser_tests.c \
@@ -85,6 +87,8 @@ common_libkmtools_la_SOURCES = \
 	common/policy/separation_mode.h \
 	common/policy/syntax.c \
 	common/policy/syntax.h \
+	common/policy/workload.c \
+	common/policy/workload.h \
 	common/policy/yaml_tree.c \
 	common/policy/yaml_tree.h \
 	common/util/arena.c \

@@ -7,6 +7,7 @@
 #include "common/policy/overlap.h"
 #include "common/policy/action.h"
 #include "common/policy/syntax.h"
+#include "common/policy/workload.h"
 #include "common/policy/yaml_tree.h"
 #include "common/util/array.h"
 
@@ -214,6 +215,11 @@ size_t km_policy_report_errors(const struct km_policy *policy, uint64_t now_ms,
     struct km_error error = {0};
     size_t n = km_policy_report_shadowed(policy, report, context);
 
+    if (km_policy_check_issuers(policy, &error) != KM_OK) {
+        report(context, error.reason);
+        n++;
+    }
+
     if (km_policy_check_lockout(policy, now_ms, &error) != KM_OK) {
         report(context, error.reason);
         n++;
@@ -237,7 +243,8 @@ static void keep_finding(void *error, const char *message)
 
 enum km_err km_policy_check(const struct km_policy *policy, uint64_t now_ms, struct km_error *error)
 {
-    if (km_policy_report_shadowed(policy, keep_finding, error) > 0)
+    if (km_policy_report_shadowed(policy, keep_finding, error) > 0 ||
+        km_policy_check_issuers(policy, error) != KM_OK)
         return KM_ERR_CONF;
 
     enum km_err err = km_policy_check_lockout(policy, now_ms, error);
@@ -537,6 +544,15 @@ static enum km_err check_alert(const struct km_alert_rule *alert, uint64_t now_m
     return check_selector(alert->id, &alert->selector, alert->position, now_ms, error);
 }
 
+static enum km_err check_has_keys(const struct km_jwt_issuer *issuer, struct km_error *error)
+{
+    if (issuer->n_keys > 0)
+        return KM_OK;
+    return km_fail_at(error, issuer->position,
+                      "warning: issuer %s has no keys, so it admits no workload; add them",
+                      issuer->name);
+}
+
 struct findings {
     km_finding_fn *report;
     void *context;
@@ -565,6 +581,8 @@ size_t km_policy_report_warnings(const struct km_policy *policy, uint64_t now_ms
             &all, check_selector(limit->id, &limit->selector, limit->position, now_ms, &all.last));
     }
 
+    for (size_t i = 0; i < policy->n_issuers; i++)
+        report_if_failed(&all, check_has_keys(&policy->issuers[i], &all.last));
     for (size_t i = 0; i < policy->n_alerts; i++)
         report_if_failed(&all, check_alert(&policy->alerts[i], now_ms, &all.last));
     for (size_t i = 0; i < policy->n_rules; i++)

@@ -5,6 +5,7 @@
  *   parser.c            mappings, lists and plain values
  *   parser_selector.c   groups, and the keys of a selector
  *   parser_sections.c   the sections, and km_policy_parse
+ *   parser_issuers.c    the section `issuers`
  *   parser_tests.c      the section `tests`
  *
  * Every function that returns bool returns false after it has recorded an error in the parser.
@@ -116,6 +117,10 @@ km_read_fn km_read_class;    /* const char *: a pattern that matches a class of 
 km_read_fn km_read_classes;  /* struct km_patterns */
 km_read_fn km_read_networks; /* struct km_selector */
 km_read_fn km_read_hours;    /* struct km_hours */
+
+/* --- parser_issuers.c --- */
+
+km_read_fn km_read_issuers; /* struct km_policy */
 
 /* --- parser_tests.c --- */
 

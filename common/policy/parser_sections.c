@@ -638,6 +638,7 @@ static const struct km_field sections[] = {
     {.key = "format", .read = read_format, .is_required = true},
     KM_OPTIONAL("cluster", km_read_name, struct km_policy, cluster),
     {.key = "groups", .read = km_read_groups},
+    {.key = "issuers", .read = km_read_issuers},
     {.key = "tokens", .read = read_token_entries},
     {.key = "algorithms", .read = read_algorithms},
     {.key = "classes", .read = read_classes},

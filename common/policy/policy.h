@@ -241,6 +241,8 @@ struct km_policy {
     struct km_pinned_custodians custodians;
     struct km_alert_rule *alerts;
     size_t n_alerts;
+    struct km_jwt_issuer *issuers; /* see workload.h */
+    size_t n_issuers;
     struct km_audit_settings audit;
     struct km_policy_private *private;
 };
@@ -283,9 +285,9 @@ enum km_err km_policy_parse(const char *text, size_t len, struct km_policy **ret
 /* Frees a policy. Accepts NULL. */
 void km_policy_free(struct km_policy *policy);
 
-/* Checks that a policy may be applied at `now_ms`: its tests pass, objects can get each class,
- * and the officers can still change the policy. Errors: KM_ERR_CONF, with a reason as for
- * km_policy_parse. */
+/* Checks that a policy may be applied at `now_ms`: its tests pass, objects can get each class, no
+ * workload admits strangers, and the officers can still change the policy. Errors: KM_ERR_CONF,
+ * with a reason as for km_policy_parse. */
 enum km_err km_policy_check(const struct km_policy *policy, uint64_t now_ms,
                             struct km_error *error) KM_CHECKED;
 

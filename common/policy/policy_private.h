@@ -44,4 +44,9 @@ bool km_class_covers_token(const struct km_key_class *class, const char *token);
 enum km_err km_policy_check_lockout(const struct km_policy *policy, uint64_t now_ms,
                                     struct km_error *error) KM_CHECKED;
 
+/* Checks that a JWT selects at most one key, and that no workload matches all JWTs of its issuer or
+ * those of other customers. Errors: KM_ERR_CONF, with a position. */
+enum km_err km_policy_check_issuers(const struct km_policy *policy,
+                                    struct km_error *error) KM_CHECKED;
+
 #endif

@@ -10,7 +10,7 @@
 #include "common/policy/policy.h"
 #include "common/util/arena.h"
 
-#define KM_YAML_DEPTH_MAX 8    /* nested lists and mappings */
+#define KM_YAML_DEPTH_MAX 9    /* nested lists and mappings */
 #define KM_YAML_KEYS_MAX 512   /* keys of a mapping */
 #define KM_YAML_ITEMS_MAX 4096 /* items of a list */
 

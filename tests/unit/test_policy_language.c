@@ -152,7 +152,7 @@ static void a_bad_file_gets_line_column_and_cause(void **state)
         {HEAD "cluster: *a", "4:10: YAML anchors"},
         {HEAD "cluster: !!str x", "4:10: YAML anchors"},
         {"%YAML 1.1\n---\n" HEAD, "1:1: YAML directives"},
-        {HEAD "cluster: [[[[[[[[[x]]]]]]]]]", "4:17: nested more than 8"},
+        {HEAD "cluster: [[[[[[[[[x]]]]]]]]]", "4:18: nested more than 9"},
         {HEAD "cluster: [a\n", "5:1: invalid YAML"},
         {HEAD "# \xc3\xa9\x1b[2K", "4:4: control character"},
         {HEAD "# \xe2\x80\xae\xe2\x80\xac", "4:3: control character"},

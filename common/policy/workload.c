@@ -1,0 +1,252 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Verifies the JWTs of workloads. Anyone on the network can send one. Until its signature has been
+ * verified, a JWT only selects one of the policy's keys, by `iss` and `kid`. That key decides the
+ * algorithm, and keys or URLs in the header are never read. libjose sees only a JWS that this file
+ * has assembled, so its code for JWE, compression and HMAC is out of reach. Any thread.
+ */
+#include "common/policy/workload.h"
+
+#include <jose/b64.h>
+#include <jose/jws.h>
+#include <openssl/err.h>
+#include <stdio.h>
+#include <string.h>
+
+#define CLOCK_SKEW_S 60 /* how far an issuer's clock may be ahead */
+#define BRACKETS_MAX 64 /* in the header or the claims; bounds Jansson's recursion */
+#define BASE64URL "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+
+/* --- decoding --- */
+
+/* Returns the compact form as a flattened JWS (RFC 7515 7.2.2), or NULL if it is malformed. */
+static json_t *split(const char *jwt, size_t len)
+{
+    size_t dots[2];
+    size_t n_dots = 0;
+
+    if (len > KM_JWT_MAX)
+        return NULL;
+
+    for (size_t i = 0; i < len; i++) {
+        if (jwt[i] == '.' && n_dots < 2)
+            dots[n_dots++] = i;
+        else if (!memchr(BASE64URL, jwt[i], strlen(BASE64URL)))
+            return NULL;
+    }
+
+    if (n_dots < 2)
+        return NULL;
+
+    return json_pack("{ss% ss% ss%}", "protected", jwt, dots[0], "payload", jwt + dots[0] + 1,
+                     dots[1] - dots[0] - 1, "signature", jwt + dots[1] + 1, len - dots[1] - 1);
+}
+
+/* Returns the JSON in a part of `jws`, or NULL. Its strings have no NULs. Duplicate names, which
+ * libjose would accept, are refused: the issuer may have meant the other one. */
+static json_t *decode(const json_t *jws, const char *part)
+{
+    char text[KM_JWT_MAX];
+    size_t n_brackets = 0;
+
+    size_t len = jose_b64_dec(json_object_get(jws, part), text, sizeof(text));
+    if (len > sizeof(text) || memchr(text, '\0', len))
+        return NULL;
+
+    for (size_t i = 0; i < len; i++)
+        n_brackets += text[i] == '{' || text[i] == '[';
+    if (n_brackets > BRACKETS_MAX)
+        return NULL;
+
+    return json_loadb(text, len, JSON_REJECT_DUPLICATES, NULL);
+}
+
+/* Returns a member that is a string, or "", which equals no text of a policy. */
+static const char *text_of(const json_t *object, const char *name)
+{
+    const char *text = json_string_value(json_object_get(object, name));
+
+    return text ? text : "";
+}
+
+/* --- the signature --- */
+
+const struct km_jwt_key *km_jwt_find_key(const struct km_policy *policy, const char *url,
+                                         const char *id, const struct km_jwt_issuer **ret_issuer)
+{
+    for (size_t i = 0; i < policy->n_issuers; i++) {
+        const struct km_jwt_issuer *issuer = &policy->issuers[i];
+
+        for (size_t j = 0; j < issuer->n_keys; j++) {
+            if (strcmp(issuer->keys[j].id, id) == 0 && strcmp(issuer->url, url) == 0) {
+                *ret_issuer = issuer;
+                return &issuer->keys[j];
+            }
+        }
+    }
+
+    return NULL;
+}
+
+static bool is_signed_by(const json_t *jws, const json_t *header, const struct km_jwt_key *key)
+{
+    if (strcmp(text_of(header, "alg"), key->algorithm) != 0)
+        return false;
+
+    /* These change the meaning of the payload (RFC 7515 4.1.11, RFC 7797); libjose ignores them. */
+    if (json_object_get(header, "crit") || json_object_get(header, "b64") ||
+        json_object_get(header, "zip"))
+        return false;
+
+    json_auto_t *jwk = json_loads(key->jwk, 0, NULL);
+    bool is_signed = jwk && jose_jws_ver(NULL, jws, NULL, jwk, false /* all */);
+
+    /* A stale error would make this thread's next TLS call appear to fail. */
+    ERR_clear_error();
+    return is_signed;
+}
+
+/* --- claims --- */
+
+static bool is_text(const json_t *value, const char *text)
+{
+    return json_is_string(value) && strcmp(json_string_value(value), text) == 0;
+}
+
+static bool has_audience(const json_t *claims, const char *audience)
+{
+    const json_t *value = json_object_get(claims, "aud");
+
+    for (size_t i = 0; i < json_array_size(value); i++)
+        if (is_text(json_array_get(value, i), audience))
+            return true;
+
+    return is_text(value, audience);
+}
+
+/* Returns why the registered claims (RFC 7519 4.1) rule the JWT out, or NULL. */
+static const char *find_refusal(const json_t *claims, const char *audience, uint64_t now_ms)
+{
+    const json_t *expiry = json_object_get(claims, "exp");
+    const json_t *start = json_object_get(claims, "nbf");
+    double now_s = (double)now_ms / 1000;
+
+    if (!has_audience(claims, audience))
+        return "is for another audience; request one for the issuer's audience in the policy";
+    if (!json_is_number(expiry) || (start && !json_is_number(start)) || !*text_of(claims, "sub"))
+        return "has a missing or malformed exp, nbf or sub; correct the issuer's settings";
+    if (now_s >= json_number_value(expiry))
+        return "has expired; get a new one from its issuer";
+    if (now_s + CLOCK_SKEW_S < json_number_value(start))
+        return "is not valid yet; check the clocks of its issuer and of the servers";
+
+    return NULL;
+}
+
+static bool matches(const struct km_claim *claim, const json_t *value)
+{
+    if (claim->n_members == 0)
+        return json_is_string(value) &&
+               km_patterns_match(&claim->patterns, json_string_value(value));
+
+    for (size_t i = 0; i < claim->n_members; i++)
+        if (!matches(&claim->members[i], json_object_get(value, claim->members[i].name)))
+            return false;
+
+    return true;
+}
+
+/* A job's description is the path of its page at GitHub or GitLab. */
+static void describe(const json_t *claims, char ret[KM_WORKLOAD_DESCRIPTION_MAX])
+{
+    const size_t size = KM_WORKLOAD_DESCRIPTION_MAX;
+    const json_t *kubernetes = json_object_get(claims, "kubernetes.io");
+    const char *pod = text_of(json_object_get(kubernetes, "pod"), "name");
+    const char *repository = text_of(claims, "repository");
+    const char *project = text_of(claims, "project_path");
+
+    if (*pod)
+        snprintf(ret, size, "%.63s/%s", text_of(kubernetes, "namespace"), pod);
+    else if (*repository)
+        snprintf(ret, size, "%.150s/actions/runs/%s", repository, text_of(claims, "run_id"));
+    else if (*project)
+        snprintf(ret, size, "%.150s/-/jobs/%s", project, text_of(claims, "job_id"));
+    else
+        snprintf(ret, size, "%s", text_of(claims, "sub"));
+
+    for (char *at = ret; *at; at++)
+        if (*at < ' ' || *at > '~')
+            *at = '?';
+}
+
+/* --- workloads --- */
+
+enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, size_t len,
+                               uint64_t now_ms, struct km_workload *ret, struct km_error *error)
+{
+    json_auto_t *jws = split(jwt, len);
+    json_auto_t *header = decode(jws, "protected");
+    json_auto_t *claims = decode(jws, "payload");
+    const struct km_jwt_issuer *issuer = NULL;
+    struct km_workload workload = {0};
+
+    if (!json_is_object(header) || !json_is_object(claims))
+        return km_fail(error, KM_ERR_IDENTITY,
+                       "the JWT is malformed; expected HEADER.CLAIMS.SIGNATURE in base64url, of at "
+                       "most %d bytes",
+                       KM_JWT_MAX);
+
+    /* All causes have one reason, so that it does not tell a stranger which issuers exist. */
+    const struct km_jwt_key *key =
+        km_jwt_find_key(policy, text_of(claims, "iss"), text_of(header, "kid"), &issuer);
+    if (!key || !is_signed_by(jws, header, key))
+        return km_fail(error, KM_ERR_IDENTITY,
+                       "the JWT is not signed by an issuer in the policy; ask an officer to check "
+                       "the issuer's url and to refresh its keys");
+
+    describe(claims, workload.description);
+
+    const char *refusal = find_refusal(claims, issuer->audience, now_ms);
+    if (refusal)
+        return km_fail(error, KM_ERR_DENIED, "the JWT of '%s' %s", workload.description, refusal);
+
+    for (size_t i = 0; i < issuer->n_rules && !workload.rule; i++)
+        if (matches(&issuer->rules[i].claims, claims))
+            workload.rule = &issuer->rules[i];
+    if (!workload.rule)
+        return km_fail(error, KM_ERR_DENIED,
+                       "the JWT of '%s' matches none of its issuer's workloads in the policy; ask "
+                       "an officer to compare the claims",
+                       workload.description);
+
+    memcpy(workload.binding, workload.rule->digest, KM_WORKLOAD_DIGEST_LEN);
+    memcpy(workload.binding + KM_WORKLOAD_DIGEST_LEN, key->digest, KM_WORKLOAD_DIGEST_LEN);
+    *ret = workload;
+    return KM_OK;
+}
+
+static bool has_key(const struct km_jwt_issuer *issuer, const uint8_t *digest)
+{
+    for (size_t i = 0; i < issuer->n_keys; i++)
+        if (memcmp(issuer->keys[i].digest, digest, KM_WORKLOAD_DIGEST_LEN) == 0)
+            return true;
+
+    return false;
+}
+
+const struct km_workload_rule *km_workload_find_rule(const struct km_policy *policy,
+                                                     const uint8_t binding[KM_WORKLOAD_BINDING_LEN])
+{
+    for (size_t i = 0; i < policy->n_issuers; i++) {
+        const struct km_jwt_issuer *issuer = &policy->issuers[i];
+
+        if (!has_key(issuer, binding + KM_WORKLOAD_DIGEST_LEN))
+            continue;
+
+        for (size_t j = 0; j < issuer->n_rules; j++)
+            if (memcmp(issuer->rules[j].digest, binding, KM_WORKLOAD_DIGEST_LEN) == 0)
+                return &issuer->rules[j];
+    }
+
+    return NULL;
+}
