@@ -209,4 +209,5 @@ common_libkmcommon_la_SOURCES = \
 	common/wire/statement.h \
 	common/wire/timers.h \
 	common/wire/tls.c \
-	common/wire/tls.h
+	common/wire/tls.h \
+	common/wire/waiver.h

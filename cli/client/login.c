@@ -13,6 +13,7 @@
 #include "common/util/log.h"
 #include "common/util/secret.h"
 #include "common/wire/message.h"
+#include "common/wire/waiver.h"
 
 #include <assert.h>
 #include <openssl/rand.h>
@@ -35,8 +36,9 @@ struct access {
 struct login {
     struct km_client *client;
     const char *label;
-    const char *pin_file; /* NULL: the PIN came from the terminal */
+    const char *pin_file; /* NULL: the PIN came from the terminal, or there is none */
     bool is_client;
+    bool has_pin;
     _Atomic uint64_t n_attempts; /* completed attempts to log in */
 
     pthread_mutex_t lock; /* protects the rest */
@@ -91,6 +93,15 @@ static enum km_err read_pin(struct login *login, struct km_error *error)
     return KM_OK;
 }
 
+static bool is_workload(struct km_client *client)
+{
+    struct km_tls *tls = km_client_tls(client);
+    bool has_workload_certificate = tls && km_tls_self(tls)->is_workload;
+
+    km_tls_unref(tls);
+    return has_workload_certificate;
+}
+
 enum cli_exit login_open(const char *token, const char *pin_file, struct login **ret)
 {
     struct km_error error = {0};
@@ -108,7 +119,10 @@ enum cli_exit login_open(const char *token, const char *pin_file, struct login *
     enum cli_exit code = cluster_open(cli_options.config, cli_options.timeout_s, &login->client);
     login->is_client = code == CLI_OK && cluster_has_role(login->client, KM_ROLE_CLIENT);
 
-    if (login->is_client && read_pin(login, &error) != KM_OK)
+    /* Nobody would answer a workload's prompt, and the policy may waive its PIN. */
+    login->has_pin = login->is_client && (login->pin_file || !is_workload(login->client));
+
+    if (login->has_pin && read_pin(login, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     if (code != CLI_OK) {
         login_close(login);
@@ -191,6 +205,26 @@ static enum cli_exit send_pin(struct login *login, struct access *access, struct
     return CLI_OK;
 }
 
+static enum cli_exit get_ticket(struct login *login, const Kmw__TokenInfo *token,
+                                struct access *access, struct km_error *error)
+{
+    if (km_is_pin_waived(token)) {
+        access->ticket_len = KM_WAIVER_TICKET_LEN;
+        memcpy(access->ticket, KM_WAIVER_TICKET, KM_WAIVER_TICKET_LEN);
+        return CLI_OK;
+    }
+
+    if (!login->has_pin) {
+        km_error_set(error,
+                     "the policy does not waive the PIN of token '%s' for this workload; ask an "
+                     "officer to add the token to its without_pin, or use --pin-file",
+                     login->label);
+        return CLI_REFUSED;
+    }
+
+    return send_pin(login, access, error);
+}
+
 static enum cli_exit log_in(struct login *login, struct access *ret, struct km_error *error)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *list = NULL;
@@ -210,7 +244,7 @@ static enum cli_exit log_in(struct login *login, struct access *ret, struct km_e
         return code;
 
     memcpy(ret->token, token->id.data, sizeof(ret->token));
-    return login->is_client ? send_pin(login, ret, error) : CLI_OK;
+    return login->is_client ? get_ticket(login, token, ret, error) : CLI_OK;
 }
 
 /* Replaces `access`, which is zeroed or no longer valid. Threads that waited for an attempt share

@@ -17,6 +17,7 @@ const char *login_pin_file(const char *pin_file);
 
 /* Prepares requests in the token with the label `token`. A client's PIN is read now, from the
  * login_pin_file of `pin_file` or from the terminal; the first request finds the token and logs in.
+ * A workload is never prompted, and sends no PIN where the policy waives it.
  * Borrows the strings. Logs errors. Returns CLI_OK or the exit status. */
 enum cli_exit login_open(const char *token, const char *pin_file, struct login **ret);
 

@@ -53,7 +53,7 @@ static CK_RV add_session_objects(struct km_session *session, bool are_aliases)
     size_t first = find->n_handles;
 
     km_module_lock();
-    c.is_user = session->token->login.user == CKU_USER;
+    c.is_user = km_token_entry_user(session->token) == CKU_USER;
     km_object_entry_each_session_object(session->token, collect, &c);
     km_module_unlock();
     if (find->n_handles > first + 1)

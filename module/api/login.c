@@ -20,7 +20,7 @@ CK_USER_TYPE km_login_user(const struct km_token_entry *token)
     CK_USER_TYPE user;
 
     km_module_lock();
-    user = token->login.user;
+    user = km_token_entry_user(token);
     km_module_unlock();
     return user;
 }
@@ -146,12 +146,29 @@ static CK_RV log_in_context_specific(struct km_session *session, const CK_UTF8CH
     return CKR_OK;
 }
 
+static bool uses_waiver(const struct km_token_entry *token)
+{
+    km_module_lock();
+    bool is_waived = km_token_entry_uses_waiver(token);
+    km_module_unlock();
+    return is_waived;
+}
+
 CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR pPin,
               CK_ULONG ulPinLen)
 {
     KM_SESSION(session, hSession);
     KM_REQUIRE(userType <= CKU_CONTEXT_SPECIFIC, CKR_USER_TYPE_INVALID);
-    KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD); /* there is no protected authentication path */
+
+    /* Some applications insist on a PIN. It is not sent, so a placeholder locks nobody out. Fetch
+     * the list first: the application may be logging in because the waiver was withdrawn. */
+    if (userType == CKU_USER && uses_waiver(session->token)) {
+        KM_TRY(km_tokens_refresh(0));
+        if (uses_waiver(session->token))
+            return CKR_OK;
+    }
+
+    KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(ulPinLen <= KM_PIN_SENT_MAX, CKR_PIN_INCORRECT);
     if (userType == CKU_CONTEXT_SPECIFIC)
         return log_in_context_specific(session, pPin, ulPinLen);
@@ -185,7 +202,7 @@ CK_RV C_Logout(CK_SESSION_HANDLE hSession)
     bool was_logged_in;
 
     km_module_lock();
-    was_logged_in = token->login.user != KM_USER_NONE;
+    was_logged_in = km_token_entry_user(token) != KM_USER_NONE;
     if (was_logged_in) {
         km_login_drop(token);
         km_object_entry_drop_if(is_private_object_of, token);

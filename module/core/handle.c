@@ -384,7 +384,7 @@ CK_STATE km_session_state(const struct km_session *session)
 {
     bool is_read_write = session->flags & CKF_RW_SESSION;
 
-    switch (session->token->login.user) {
+    switch (km_token_entry_user(session->token)) {
     case CKU_SO:
         return CKS_RW_SO_FUNCTIONS;
     case CKU_USER:

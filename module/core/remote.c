@@ -15,6 +15,7 @@
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
+#include "common/wire/waiver.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
 #include "module/core/token_list.h"
@@ -212,7 +213,10 @@ static CK_RV send_with_ticket(struct km_token_entry *token, Kmw__Request *reques
     assert(token);
     km_module_lock();
     CK_USER_TYPE user = token->login.user;
-    rv = km_buffer_add(&ticket, token->login.ticket, token->login.ticket_len, SIZE_MAX);
+    if (km_token_entry_uses_waiver(token))
+        rv = km_buffer_add(&ticket, KM_WAIVER_TICKET, KM_WAIVER_TICKET_LEN, SIZE_MAX);
+    else
+        rv = km_buffer_add(&ticket, token->login.ticket, token->login.ticket_len, SIZE_MAX);
     km_module_unlock();
 
     request->ticket = km_bytes(ticket.data, ticket.len);
@@ -583,7 +587,7 @@ static CK_RV get_object(struct km_session *session, CK_OBJECT_HANDLE handle, enu
         return CKR_OBJECT_HANDLE_INVALID;
     }
 
-    is_hidden = object->is_private && token->login.user != CKU_USER;
+    is_hidden = object->is_private && km_token_entry_user(token) != CKU_USER;
     if (!is_hidden && object->cached &&
         (object->session != 0 || is_current(token, object->cached, age))) {
         *ret = km_cached_object_ref(object->cached);

@@ -7,11 +7,22 @@
 
 #include "common/util/clock.h"
 #include "common/util/secret.h"
+#include "common/wire/waiver.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 struct km_token_table km_token_table = {.listed_ms = INT64_MIN};
+
+bool km_token_entry_uses_waiver(const struct km_token_entry *token)
+{
+    return token->login.user == KM_USER_NONE && km_is_pin_waived(token->info);
+}
+
+CK_USER_TYPE km_token_entry_user(const struct km_token_entry *token)
+{
+    return km_token_entry_uses_waiver(token) ? CKU_USER : token->login.user;
+}
 
 void km_login_drop(struct km_token_entry *token)
 {

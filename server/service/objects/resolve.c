@@ -12,8 +12,10 @@
  */
 #include "server/service/objects/resolve.h"
 
+#include "common/policy/workload.h"
 #include "common/util/duration.h"
 #include "common/wire/message.h"
+#include "common/wire/waiver.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
@@ -72,6 +74,37 @@ enum km_flow km_resolve_token(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+bool km_resolve_is_pin_waived(const struct km_call *call, const struct km_token *token)
+{
+    if (!call->identity->is_workload || !token->has_user_pin)
+        return false;
+
+    const struct km_workload_rule *rule =
+        km_workload_find_rule(call->policy, call->identity->workload.binding);
+    return rule && km_patterns_match(&rule->without_pin, token->label);
+}
+
+static bool claims_waiver(const struct km_call *call)
+{
+    return call->in->ticket.len == KM_WAIVER_TICKET_LEN &&
+           memcmp(call->in->ticket.data, KM_WAIVER_TICKET, KM_WAIVER_TICKET_LEN) == 0;
+}
+
+static enum km_flow resolve_waiver(struct km_call *call, struct km_error *error)
+{
+    call->has_ticket = km_resolve_is_pin_waived(call, &call->token);
+    if (!call->has_ticket) {
+        km_error_set(error, "the policy does not waive this token's PIN for this certificate; log "
+                            "in with the PIN, or ask an officer to check without_pin");
+        return KM_FLOW_CONTINUE;
+    }
+
+    /* Replicas share a name, so the certificate's key keeps their private session objects apart. */
+    call->ticket = (struct km_ticket){.user_type = CKU_USER, .instance = call->token.instance};
+    memcpy(&call->ticket.epoch, call->identity->tls_key, sizeof(call->ticket.epoch));
+    return KM_FLOW_CONTINUE;
+}
+
 static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, struct km_error *error)
 {
     return km_ticket_is_valid(&call->ticket, &call->token, call->identity->uri, ret_is_ahead,
@@ -123,6 +156,8 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
 
     if (data->len == 0)
         return KM_FLOW_CONTINUE;
+    if (claims_waiver(call))
+        return resolve_waiver(call, error);
 
     if (!km_ticket_decode(data->data, data->len, &call->ticket)) {
         km_error_set(error, "%s", forged);
@@ -148,13 +183,21 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_recheck_login(struct km_call *call)
+/* A waiver outlasts a change of the PIN. */
+static bool is_still_logged_in(const struct km_call *call)
 {
     bool is_ahead;
 
+    if (claims_waiver(call))
+        return call->ticket.instance == call->token.instance;
+    return is_ticket_valid(call, &is_ahead, NULL);
+}
+
+enum km_flow km_recheck_login(struct km_call *call)
+{
     if (!km_store_token(call->service->store, call->token.id, &call->token))
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
-    if (call->has_ticket && !is_ticket_valid(call, &is_ahead, NULL))
+    if (call->has_ticket && !is_still_logged_in(call))
         return km_call_login_ended(call, "the login ended during the request");
 
     return KM_FLOW_CONTINUE;

@@ -13,6 +13,9 @@
  * the identity may not see. */
 enum km_flow km_resolve_token(struct km_call *call);
 
+/* True if the policy waives the user PIN of `token` for the caller's certificate. */
+bool km_resolve_is_pin_waived(const struct km_call *call, const struct km_token *token);
+
 /* Verifies the request's ticket, if any, into call->ticket. An invalid one leaves the call without
  * a login and sets the reason in `error`, which is otherwise untouched. */
 enum km_flow km_resolve_login(struct km_call *call, struct km_error *error);

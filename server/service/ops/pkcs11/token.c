@@ -33,14 +33,19 @@ static uint64_t flags_of(struct km_call *call, const struct km_token *token)
 {
     uint8_t last[KM_ATTEMPT_LEN];
     struct km_store *store = call->service->store;
-    uint64_t flags = CKF_RNG | CKF_LOGIN_REQUIRED | CKF_TOKEN_INITIALIZED |
-                     (token->has_user_pin ? CKF_USER_PIN_INITIALIZED : 0);
+    uint64_t flags =
+        CKF_RNG | CKF_TOKEN_INITIALIZED | (token->has_user_pin ? CKF_USER_PIN_INITIALIZED : 0);
+
+    flags |= pin_flags(km_store_pin_failed(store, token->id, CKU_SO, call->identity->uri, last),
+                       CKF_SO_PIN_COUNT_LOW, CKF_SO_PIN_FINAL_TRY, CKF_SO_PIN_LOCKED);
+
+    /* With these flags, applications either do not log in or do so without asking for a PIN. */
+    if (km_resolve_is_pin_waived(call, token))
+        return flags | CKF_PROTECTED_AUTHENTICATION_PATH;
 
     flags |= pin_flags(km_store_pin_failed(store, token->id, CKU_USER, call->identity->uri, last),
                        CKF_USER_PIN_COUNT_LOW, CKF_USER_PIN_FINAL_TRY, CKF_USER_PIN_LOCKED);
-    flags |= pin_flags(km_store_pin_failed(store, token->id, CKU_SO, call->identity->uri, last),
-                       CKF_SO_PIN_COUNT_LOW, CKF_SO_PIN_FINAL_TRY, CKF_SO_PIN_LOCKED);
-    return flags;
+    return flags | CKF_LOGIN_REQUIRED;
 }
 
 /* `token` must live as long as the call. */
