@@ -183,6 +183,7 @@ keymoot_SOURCES = \
 	cli/governance/policy_explain.c \
 	cli/governance/policy_fetch.h \
 	cli/governance/policy_file.h \
+	cli/governance/policy_set_keys.c \
 	cli/governance/policy_show.c \
 	cli/keys/certificate_import.c \
 	cli/keys/certificate_show.c \

@@ -16,7 +16,7 @@ p11kit_DATA = contrib/keymoot.module
 pkgdata_DATA = contrib/openssl.cnf
 dist_examples_DATA = conf/backup.conf conf/client.conf conf/server.conf
 dist_policyexamples_DATA = conf/policy/migration.yaml conf/policy/production.yaml \
-	conf/policy/starter.yaml
+	conf/policy/starter.yaml conf/policy/workloads.yaml
 dist_grafanaexamples_DATA = contrib/grafana/keymoot.json
 dist_prometheusexamples_DATA = contrib/prometheus/keymoot.rules.test.yml \
 	contrib/prometheus/keymoot.rules.yml contrib/prometheus/prometheus.yml

@@ -38,7 +38,8 @@ class Offline(ClusterTest):
         return process.stdout
 
     def test_the_examples_are_valid(self):
-        texts = [path.read_text() for path in EXAMPLES.glob("*.yaml")]
+        # test_policy_set_keys.py completes and checks workloads.yaml.
+        texts = [path.read_text() for path in EXAMPLES.glob("*.yaml") if path.stem != "workloads"]
         self.assertGreaterEqual(len(texts), 3)
 
         starter = (EXAMPLES / "starter.yaml").read_text()

@@ -22,6 +22,7 @@ from fixture.approval import POLICY, entry, id_in
 from fixture.bootstrap import CALLER, place
 from fixture.cluster import SANITIZER_REPORT, Server
 from fixture.environment import TIMEOUT_S
+from fixture.issuer import Issuer
 from fixture.remedy import COMMANDS
 
 ALL = COMMANDS - {"keymootd"}
@@ -288,6 +289,10 @@ class Walk:
         self.step(f"master-key retire --yes {OPERATOR}", "retired_keys=1")
 
     def governance(self):
+        Path("pods.yaml").write_text("format: 1\nrules: []" + Issuer().section())
+        Path("jwks.json").write_text(json.dumps(Issuer().jwks()))
+        self.step("policy set-keys pods.yaml --issuer k8s --jwks jwks.json", "differs=true")
+
         approver = re.search(r"approver( .*)", run(["pki", "show", "pki/ana.crt"]).stdout)[1]
         policy = POLICY.format(approvers=approver, approvals=entry("destroy", need=1))
         Path("new.yaml").write_text(policy + "alerts:\n  - {id: any, when: denials, rate: 1/m}\n")

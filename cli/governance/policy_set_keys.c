@@ -1,0 +1,219 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot policy set-keys. It replaces only the lines of one issuer's `keys`, so that the file
+ * keeps its comments and approvers see a short diff. The policy's parser judges the keys. Main
+ * thread.
+ */
+#include "cli/governance/policy_file.h"
+
+#include "cli/core/diff.h"
+#include "common/policy/yaml_tree.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+
+#include <jansson.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* The lines of a key and its value in a text. */
+struct lines {
+    const char *start;
+    const char *end;
+    size_t indent;
+};
+
+/* Returns the signing keys of a JWK set (RFC 7517 5), or exits. `path` may be NULL. */
+static json_t *require_keys(const char *path)
+{
+    json_auto_t *set = NULL;
+
+    if (path)
+        set = json_load_file(path, JSON_REJECT_DUPLICATES, NULL);
+    else
+        set = json_loadf(stdin, JSON_REJECT_DUPLICATES, NULL);
+
+    json_t *keys = json_object_get(set, "keys");
+    for (size_t i = json_array_size(keys); i-- > 0;) {
+        json_t *key = json_array_get(keys, i);
+        const char *use = json_string_value(json_object_get(key, "use"));
+
+        json_object_del(key, "x5c"); /* certificates are long, and no server reads them */
+        if (use && strcmp(use, "enc") == 0)
+            json_array_remove(keys, i);
+    }
+
+    /* A failed download must not remove all keys. */
+    if (json_array_size(keys) == 0)
+        cli_exit(KM_LOG_FAILURE(CLI_CONF,
+                                "cannot read signing keys from %s; expected the issuer's key set, "
+                                "of the form {\"keys\": [...]}",
+                                path ? path : "standard input"));
+    return json_incref(keys);
+}
+
+static enum cli_exit find_keys(const char *path, ProtobufCBinaryData text, const char *issuer,
+                               struct km_position *ret)
+{
+    const char *const names[] = {"issuers", issuer, "keys", NULL};
+    const struct km_node *node = NULL;
+    struct km_error error = {0};
+    struct km_arena arena;
+
+    km_arena_init(&arena);
+    enum km_err err = km_yaml_parse((const char *)text.data, text.len, &arena, &node, &error);
+
+    for (size_t i = 0; node && names[i]; i++)
+        node = node->kind == KM_NODE_MAPPING ? km_node_get(node, names[i]) : NULL;
+    if (node)
+        *ret = node->key->position;
+    km_arena_fini(&arena);
+
+    if (err)
+        return KM_LOG_FAILURE(CLI_CONF, "%s:%s", path, error.reason);
+    if (!node)
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s has no issuer %s with \"keys\"; check the name, or add the "
+                              "issuer with \"keys: []\"",
+                              path, issuer);
+    return CLI_OK;
+}
+
+static const char *next_line(const char *line)
+{
+    const char *end = line + strcspn(line, "\n");
+
+    return *end ? end + 1 : end;
+}
+
+/* The value continues on deeper lines. A list's dashes and last bracket may be level with its key.
+ * Comments after the value belong to what follows. */
+static struct lines find_lines(const char *text, unsigned line_number)
+{
+    for (unsigned i = 1; i < line_number; i++)
+        text = next_line(text);
+
+    struct lines lines = {text, next_line(text), strspn(text, " ")};
+
+    for (const char *line = lines.end; *line; line = next_line(line)) {
+        size_t indent = strspn(line, " ");
+        char first = line[indent];
+
+        if (first == '#' || first == '\n')
+            continue;
+        if (indent <= lines.indent && first != '-' && first != ']')
+            break;
+
+        lines.end = next_line(line);
+    }
+
+    return lines;
+}
+
+/* The caller frees ret->data, also after a failure. */
+static bool replace_lines(const char *text, struct lines lines, const json_t *keys,
+                          ProtobufCBinaryData *ret)
+{
+    FILE *out = open_memstream((char **)&ret->data, &ret->len);
+    if (!out)
+        return false;
+
+    fprintf(out, "%.*skeys:\n", (int)(lines.start + lines.indent - text), text);
+    for (size_t i = 0; i < json_array_size(keys); i++) {
+        fprintf(out, "%*s  - ", (int)lines.indent, "");
+        json_dumpf(json_array_get(keys, i), out, JSON_SORT_KEYS);
+        fputc('\n', out);
+    }
+
+    fputs(lines.end, out);
+
+    bool is_complete = !ferror(out);
+    return fclose(out) == 0 && is_complete;
+}
+
+static enum cli_exit save(const struct km_file_edit *edit, ProtobufCBinaryData old,
+                          ProtobufCBinaryData new)
+{
+    bool differs = strcmp((const char *)old.data, (const char *)new.data) != 0;
+    struct km_policy *policy = NULL;
+    struct km_error error = {0};
+
+    /* Parse before the diff is printed, which would show a private key. */
+    if (policy_parse("the new text", new.data, new.len, &policy) != CLI_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s was not changed", edit->path);
+    km_policy_free(policy);
+
+    if (cli_print_diff((struct cli_text){edit->path, old}, (struct cli_text){edit->path, new}))
+        return CLI_FAILED;
+    if (differs && km_file_edit_commit(edit, new.data, new.len, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    km_result_set("file=%s differs=%d", edit->path, differs);
+    if (differs)
+        km_print(stdout, "Changed %s. The keys take effect when it is applied.\n", edit->path);
+    else
+        km_print(stdout, "%s already has these keys.\n", edit->path);
+    return CLI_OK;
+}
+
+static enum cli_exit set_keys(const struct km_file_edit *edit, ProtobufCBinaryData old,
+                              const char *issuer, const json_t *keys)
+{
+    struct km_position position = {0};
+    ProtobufCBinaryData new = {0};
+
+    enum cli_exit code = find_keys(edit->path, old, issuer, &position);
+    if (code != CLI_OK)
+        return code;
+
+    struct lines lines = find_lines((const char *)old.data, position.line);
+    if (lines.indent + 1 != position.column)
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s:%u: \"keys\" does not begin its line; write the issuer without "
+                              "braces, with one setting on each line",
+                              edit->path, position.line);
+
+    if (replace_lines((const char *)old.data, lines, keys, &new))
+        code = save(edit, old, new);
+    else
+        code = KM_LOG_FAILURE(CLI_FAILED, "out of memory");
+
+    free(new.data);
+    return code;
+}
+
+enum cli_exit cli_policy_set_keys(void)
+{
+    const char *path = NULL;
+    const char *issuer = NULL;
+    const char *jwks = NULL;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &path, "FILE", .help = "policy file", .is_required = true},
+        {"issuer", KM_OPT_TEXT, &issuer, "NAME", .help = "name of the issuer in the policy",
+         .is_required = true},
+        {"jwks", KM_OPT_TEXT, &jwks, "FILE",
+         .help = "the key set that the issuer publishes (default: standard input)"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The command changes only the file, and needs no cluster. Once the file is applied, "
+        "workloads whose JWT was signed by a removed key need a new one.",
+        "policy.yaml --issuer k8s --jwks jwks.json",
+    };
+    struct km_file_edit edit;
+    struct km_error error = {0};
+    ProtobufCBinaryData old = {0};
+    enum cli_exit code;
+
+    cli_parse(&usage);
+
+    json_auto_t *keys = require_keys(jwks);
+    if (km_file_edit_begin(&edit, path, KM_POLICY_TEXT_MAX, &old.data, &old.len, &error) == KM_OK)
+        code = set_keys(&edit, old, issuer, keys);
+    else
+        code = KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+
+    km_file_edit_end(&edit);
+    free(old.data);
+    return code;
+}
