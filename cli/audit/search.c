@@ -130,6 +130,8 @@ enum cli_exit cli_audit_search(void)
     const struct km_option options[] = {
         {"key", KM_OPT_TEXT, &key, "KEY", .help = "a key's label, object id or fingerprint"},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME", .help = "the caller"},
+        {"workload", KM_OPT_TEXT, &filter.workload, "NAME",
+         .help = "a pod or job, such as shop/web-1, or issuer/NAME"},
         {"token", KM_OPT_TEXT, &filter.token, "TOKEN", .help = "a token's label or id"},
         {"request", KM_OPT_TEXT, &filter.request, "ID",
          .help = "a request id from an error or a log"},
@@ -158,7 +160,8 @@ enum cli_exit cli_audit_search(void)
     if (!audit_parse_time("since", since, &filter.since_ms) ||
         !audit_parse_time("until", until, &filter.until_ms))
         return CLI_USAGE;
-    if (identity && strcmp(identity, "system") != 0 && !km_parse_who(identity, &role))
+    if (identity && strcmp(identity, "system") != 0 && strcmp(identity, KM_ANONYMOUS) != 0 &&
+        !km_parse_who(identity, &role))
         return KM_LOG_FAILURE(CLI_USAGE, "--identity must be ROLE/NAME, such as client/app");
     if (filter.request[0] != '\0' && !is_request_id(filter.request))
         return KM_LOG_FAILURE(CLI_USAGE, "--request must be 16 lowercase hexadecimal digits, as in "

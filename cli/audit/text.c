@@ -146,6 +146,7 @@ void audit_print(const struct audit_record *record, bool is_json)
     print_member(out, "", members, "op", NULL);
     print_outcome(out, members);
     print_member(out, "from", members, "address", NULL);
+    print_member(out, "workload", members, "workload", NULL);
     print_member(out, "token", members, "token_label", "token");
     print_objects(out, json_object_get(members, "objects"));
     print_args(out, json_object_get(members, "args"));

@@ -42,6 +42,8 @@ static void print_caller(const struct km_identity *self, json_t *servers)
         const char *value;
     } fields[] = {
         {"Identity:", "identity", self->who},
+        {"Workload:", "workload", self->is_workload ? self->workload.description : NULL},
+        {"Issuer:", "issuer", self->is_workload ? self->workload.issuer : NULL},
         {"Cluster:", "cluster", self->cluster},
         {"Expires:", "expires", cli_format_time((uint64_t)self->not_after * 1000, expiry)},
         {"Context:", "context", cli_options.context},

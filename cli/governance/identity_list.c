@@ -99,7 +99,7 @@ static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool
 
     cli_table_cell(table, "%s", info->who);
     cli_table_cell(table, "%s", info->state);
-    cli_table_cell(table, "%s", info->is_enrolled ? "cluster" : "ca");
+    cli_table_cell(table, "%s", info->is_enrolled || km_is_issuer(info->who) ? "cluster" : "ca");
     cli_table_cell(table, "%s", is_name ? "all" : key);
     cli_table_time(table, info->expires_s * 1000);
     cli_table_cell(table, "%s", info->invited_by);
@@ -168,7 +168,8 @@ enum cli_exit cli_identity_list(void)
         "Each line is a certificate key, an invitation or a revoked name. A certificate of the "
         "offline CA appears about a second after its first use. KEY is the start of the key's "
         "fingerprint; --json has all of it, and the serial number. `keymoot cluster status` lists "
-        "the servers.",
+        "the servers. Workloads and their issuers appear only if they are revoked or given as "
+        "ROLE/NAME.",
         "--context prod-officer",
     };
     struct km_identity identity;
@@ -176,7 +177,7 @@ enum cli_exit cli_identity_list(void)
 
     cli_parse(&usage);
 
-    enum cli_exit code = only ? identity_parse(only, &identity) : CLI_OK;
+    enum cli_exit code = only && !km_is_issuer(only) ? identity_parse(only, &identity) : CLI_OK;
     if (code != CLI_OK)
         return code;
 

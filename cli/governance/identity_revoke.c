@@ -52,6 +52,8 @@ static bool show_and_confirm(const struct revoke_options *opt)
     if (opt->key)
         km_print(stdout, "This permanently revokes the certificates of %s for the key %s.\n",
                  opt->who, opt->key);
+    else if (km_is_issuer(opt->who))
+        km_print(stdout, "This permanently revokes all workloads of %s.\n", opt->who);
     else
         km_print(
             stdout,
@@ -98,7 +100,8 @@ enum cli_exit cli_identity_revoke(void)
 {
     struct revoke_options opt = {.reason = ""};
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &opt.who, "ROLE/NAME", .help = "the identity", .is_required = true},
+        {NULL, KM_OPT_TEXT, &opt.who, "ROLE/NAME", .help = "the identity, or issuer/NAME",
+         .is_required = true},
         {"fingerprint", KM_OPT_TEXT, &opt.key, "HEX", .alias = "key",
          .help = "revoke only the certificates for this key, which the cluster has seen or the "
                  "policy pins"},
@@ -112,6 +115,8 @@ enum cli_exit cli_identity_revoke(void)
         "When the command returns, no server serves the identity any more. Its tokens and keys are "
         "kept. A revocation cannot be undone, but `keymoot identity invite` gives an application a "
         "new key under the same name. The command requires an officer certificate.\n"
+        "issuer/NAME revokes all workloads of one of the policy's issuers. A revoked workload or "
+        "issuer needs a new name in the policy.\n"
         "For server/NAME it does what `keymoot cluster remove` does, and requires an operator "
         "certificate.",
         "client/web-1 --reason 'host compromised' --context prod-officer",
@@ -119,6 +124,8 @@ enum cli_exit cli_identity_revoke(void)
     struct km_identity identity;
 
     cli_parse(&usage);
+    if (km_is_issuer(opt.who))
+        return revoke_identity(&opt);
 
     enum cli_exit code = identity_parse(opt.who, &identity);
     if (code != CLI_OK)

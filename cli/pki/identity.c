@@ -9,6 +9,7 @@
 #include "common/wire/message.h"
 
 #include <openssl/pem.h>
+#include <stdlib.h>
 #include <string.h>
 
 enum cli_exit identity_parse(const char *who, struct km_identity *ret)
@@ -31,21 +32,32 @@ ProtobufCBinaryData identity_public_key(EVP_PKEY *key)
     return km_bytes(der, (size_t)len);
 }
 
+/* Returns NULL unless `reply` has the certificate of an identity for `key`. */
+static X509 *decode_certificate(const Kmw__Reply *reply, EVP_PKEY *key,
+                                struct km_identity *ret_identity)
+{
+    if (reply->result_case != KMW__REPLY__RESULT_CERTIFICATE || !reply->certificate ||
+        reply->certificate->certificate.len == 0)
+        return NULL;
+
+    const uint8_t *der = reply->certificate->certificate.data;
+    X509 *cert = d2i_X509(NULL, &der, (long)reply->certificate->certificate.len);
+
+    if (cert && km_identity_of(cert, ret_identity) == KM_OK && X509_get0_pubkey(cert) &&
+        EVP_PKEY_eq(X509_get0_pubkey(cert), key) == 1)
+        return cert;
+
+    X509_free(cert);
+    return NULL;
+}
+
 enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who, EVP_PKEY *key,
                                         X509 **ret)
 {
     struct km_identity identity;
-    X509 *cert = NULL;
+    X509 *cert = decode_certificate(reply, key, &identity);
 
-    if (reply->result_case == KMW__REPLY__RESULT_CERTIFICATE && reply->certificate &&
-        reply->certificate->certificate.len > 0) {
-        const uint8_t *der = reply->certificate->certificate.data;
-
-        cert = d2i_X509(NULL, &der, (long)reply->certificate->certificate.len);
-    }
-
-    if (cert && km_identity_of(cert, &identity) == KM_OK && strcmp(identity.who, who) == 0 &&
-        X509_get0_pubkey(cert) && EVP_PKEY_eq(X509_get0_pubkey(cert), key) == 1) {
+    if (cert && strcmp(identity.who, who) == 0) {
         *ret = cert;
         return CLI_OK;
     }
@@ -55,6 +67,45 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
                           "the server's reply is not a certificate of %s for this key; check its "
                           "version",
                           who);
+}
+
+enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
+                                X509 **ret, uint64_t *ret_history, struct km_error *error)
+{
+    Kmw__IdentityExchange body = KMW__IDENTITY_EXCHANGE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct km_client *client = NULL;
+    struct km_identity identity;
+
+    /* Connect anonymously, because an existing certificate may have ended. */
+    free(conf->certificate);
+    conf->certificate = NULL;
+    if (km_client_new(conf, NULL /* previous */, &client, error) != KM_OK) {
+        km_client_conf_fini(conf);
+        return CLI_CONF;
+    }
+
+    body.public_key = identity_public_key(key);
+    body.jwt = jwt;
+
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
+    OPENSSL_free(body.public_key.data);
+    km_client_free(client);
+    if (code != CLI_OK)
+        return code;
+
+    X509 *cert = decode_certificate(reply, key, &identity);
+    if (!cert || !identity.is_workload) {
+        X509_free(cert);
+        km_error_set(error, CLUSTER_MALFORMED_REPLY);
+        return CLI_FAILED;
+    }
+
+    if (ret_history)
+        *ret_history = reply->history;
+    *ret = cert;
+    return CLI_OK;
 }
 
 BIO *identity_certificate_pem(X509 *cert)

@@ -21,6 +21,12 @@ ProtobufCBinaryData identity_public_key(EVP_PKEY *key);
 enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who, EVP_PKEY *key,
                                         X509 **ret);
 
+/* Exchanges `jwt` for a workload's certificate of `key`, which the caller frees with X509_free.
+ * Always takes the content of `conf`, whose certificate and key it does not read. `ret_history` may
+ * be NULL. Logs nothing. Errors: CLI_CONF, and those of cluster_try_call. */
+enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
+                                X509 **ret, uint64_t *ret_history, struct km_error *error);
+
 /* Does what `keymoot renew` does, but leaves a certificate from the offline CA alone. */
 enum cli_exit identity_renew_if_due(void);
 

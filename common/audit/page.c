@@ -73,6 +73,9 @@ static bool has_members(const json_t *record, const Kmw__AuditFilter *filter)
         return false;
     if (filter->request[0] != '\0' && !has_value(record, "request", &filter->request, 1))
         return false;
+    if (filter->workload[0] != '\0' && !has_value(record, "workload", &filter->workload, 1) &&
+        !has_value(record, "issuer", &filter->workload, 1))
+        return false;
     if (filter->would_deny && !json_object_get(record, "would_deny"))
         return false;
 
@@ -85,7 +88,8 @@ static bool is_selected(const struct km_audit_record *record, uint64_t time_ms,
     if (time_ms < filter->since_ms || (filter->until_ms != 0 && time_ms >= filter->until_ms))
         return false;
     if (filter->n_identities == 0 && filter->n_keys == 0 && filter->token[0] == '\0' &&
-        filter->request[0] == '\0' && !filter->is_denied && !filter->would_deny)
+        filter->request[0] == '\0' && filter->workload[0] == '\0' && !filter->is_denied &&
+        !filter->would_deny)
         return true;
 
     /* A record that cannot be parsed is not hidden. */

@@ -489,6 +489,7 @@ static bool carries_pin_or_secret(const Kmw__Request *request)
     case KMW__REQUEST__OP_PIN_RESET:
     case KMW__REQUEST__OP_PIN_SET:
     case KMW__REQUEST__OP_LOGIN:
+    case KMW__REQUEST__OP_IDENTITY_EXCHANGE:
         return true;
     case KMW__REQUEST__OP_USE:
         return request->use->context_pin.len > 0;

@@ -44,6 +44,8 @@ static const char *remedy_for(unsigned long code)
     if (reason == SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED ||
         reason == SSL_R_SSLV3_ALERT_BAD_CERTIFICATE)
         return "; check the certificate at this end and the clock at the other";
+    if (reason == SSL_R_TLSV13_ALERT_CERTIFICATE_REQUIRED)
+        return "; a JWT is accepted only if the policy has `issuers`";
     return "";
 }
 
@@ -66,6 +68,11 @@ static enum km_err refuse_tls(struct km_channel *channel, const char *what)
 enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
 {
     struct km_identity id;
+
+    if (!cert && channel->is_issued && channel->is_issued(channel->is_issued_arg, NULL)) {
+        channel->peer = km_identity_anonymous(channel->tls->cluster);
+        return KM_OK;
+    }
 
     if (!cert)
         return refuse(channel, KM_ERR_IDENTITY, "no certificate");
@@ -169,6 +176,11 @@ void km_channel_accept_enrolled(struct km_channel *channel, km_issuer_check is_i
 {
     channel->is_issued = is_issued;
     channel->is_issued_arg = arg;
+}
+
+void km_channel_accept_anonymous(struct km_channel *channel)
+{
+    SSL_set_verify(channel->ssl, SSL_VERIFY_PEER, SSL_get_verify_callback(channel->ssl));
 }
 
 void km_channel_keep_buffers(struct km_channel *channel)

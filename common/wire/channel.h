@@ -38,9 +38,9 @@ struct km_tls;
 
 /* Reads the certificate chain, the private key and the trusted CA from PEM files. The key file
  * must not be accessible to other users. Only identities of `cluster` are accepted, and
- * `is_server` selects this endpoint's side of the handshake. Both sides must present
- * certificates; X25519MLKEM768 is preferred if OpenSSL has it. The caller frees `*ret` with
- * km_tls_unref. Errors: KM_ERR_IO, KM_ERR_TLS, KM_ERR_IDENTITY, KM_ERR_NOMEM. */
+ * `is_server` selects this endpoint's side of the handshake. A client with a NULL `cert_path` is
+ * anonymous, and reads no key. X25519MLKEM768 is preferred if OpenSSL has it. The caller frees
+ * `*ret` with km_tls_unref. Errors: KM_ERR_IO, KM_ERR_TLS, KM_ERR_IDENTITY, KM_ERR_NOMEM. */
 enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *key_path,
                        const char *ca_path, bool is_server, struct km_tls **ret,
                        struct km_error *error) KM_CHECKED;
@@ -114,6 +114,10 @@ typedef bool (*km_issuer_check)(void *arg, X509 *cert);
 /* Makes a server's channel accept the certificates of enrolled clients that pass `is_issued`, which
  * runs during the handshake. No channel accepts such a certificate with another role. */
 void km_channel_accept_enrolled(struct km_channel *channel, km_issuer_check is_issued, void *arg);
+
+/* Makes the certificate optional in a server's handshake. A client without one is accepted as
+ * km_identity_anonymous if the km_issuer_check returns true for NULL. */
+void km_channel_accept_anonymous(struct km_channel *channel);
 
 /* By default a server's channel releases its record buffers (34 KB) after each message. This
  * makes it keep them, which is faster for a busy connection. */

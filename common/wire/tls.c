@@ -522,6 +522,23 @@ static enum km_err check_self(struct km_tls *tls, struct km_error *error)
     return KM_OK;
 }
 
+/* `previous` is as in use_key. */
+static enum km_err use_identity(struct km_tls *tls, const struct km_tls *previous,
+                                struct km_error *error)
+{
+    if (!tls->cert.path) {
+        tls->self = km_identity_anonymous(tls->cluster);
+        return KM_OK;
+    }
+
+    enum km_err err = use_certificates(tls, error);
+    if (!err)
+        err = check_self(tls, error);
+    if (!err)
+        err = use_key(tls, previous, error);
+    return err;
+}
+
 /* Returns a km_tls that lacks its certificate files and context, or NULL if out of memory. */
 static struct km_tls *allocate(const char *cluster, const char *key_path, bool is_server)
 {
@@ -552,11 +569,7 @@ static enum km_err set_up(struct km_tls *tls, const struct km_tls *previous, str
         err = km_fail(error, KM_ERR_TLS, "cannot set up TLS 1.3: %s", last_reason());
 
     if (!err)
-        err = use_certificates(tls, error);
-    if (!err)
-        err = check_self(tls, error);
-    if (!err)
-        err = use_key(tls, previous, error);
+        err = use_identity(tls, previous, error);
     if (!err)
         err = use_trust(tls, error);
 
@@ -603,17 +616,17 @@ enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *k
     if (strlen(cluster) > KM_NAME_MAX)
         return km_fail(error, KM_ERR_IDENTITY, "cluster name is longer than %d bytes", KM_NAME_MAX);
 
-    struct km_tls *tls = allocate(cluster, key_path, is_server);
+    struct km_tls *tls = allocate(cluster, cert_path ? key_path : "", is_server);
     if (!tls)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    enum km_err err = read_pem(cert_path, &tls->cert, error);
+    enum km_err err = cert_path ? read_pem(cert_path, &tls->cert, error) : KM_OK;
     if (!err)
         err = read_pem(ca_path, &tls->ca, error);
     if (!err)
         err = set_up(tls, NULL /* previous */, error);
 
-    if (!err)
+    if (!err && cert_path)
         warn_of_expiry(tls);
     return finish(tls, err, ret);
 }
@@ -789,6 +802,9 @@ static void warn_of_access(struct km_tls *tls, const char *path)
 
 struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity)
 {
+    if (tls->self.is_anonymous) /* it lasts for one exchange */
+        return NULL;
+
     struct km_tls *successor = find_successor(tls, may_change_identity);
     if (successor)
         return successor;

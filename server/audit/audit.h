@@ -76,6 +76,8 @@ struct km_audit_event {
     uint64_t utc_ms;
     const char *identity;                  /* from the certificate */
     const char *serial;                    /* of the certificate, in hex */
+    const char *issuer;                    /* of a workload's JWT, as issuer/NAME */
+    const char *workload;                  /* the pod or job */
     const uint8_t *address;                /* the connection's source; KM_ADDRESS_LEN bytes */
     uint64_t request_id;                   /* as claimed by the client, or 0 */
     const char *program;                   /* as claimed by the client; not verified */

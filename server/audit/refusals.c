@@ -45,6 +45,8 @@ static void describe(const struct km_audit_event *event, struct km_audit_refusal
     memset(ret, 0, sizeof(*ret));
     COPY_TEXT(ret->identity, event->identity);
     COPY_TEXT(ret->serial, event->serial);
+    COPY_TEXT(ret->workload.issuer, event->issuer);
+    COPY_TEXT(ret->workload.description, event->workload);
     COPY_TEXT(ret->operation, event->operation);
     COPY_TEXT(ret->token_label, event->token_label);
     COPY_TEXT(ret->outcome, event->outcome);
@@ -118,6 +120,8 @@ general_kind_of(struct km_audit_kinds *kinds, const struct km_audit_event *event
     struct km_audit_event general = {
         .identity = event->identity,
         .serial = event->serial,
+        .issuer = event->issuer,
+        .workload = event->workload,
         .address = event->address,
         .operation = "*",
         .outcome = "*",
@@ -130,6 +134,12 @@ general_kind_of(struct km_audit_kinds *kinds, const struct km_audit_event *event
         find_or_add(kinds, &general, n_max, KM_AUDIT_KINDS / 4 * 3);
     if (kind)
         return kind;
+
+    /* A workload's name has any number of certificates, which would fill the table. */
+    if (event->workload && event->workload[0] != '\0') {
+        general.serial = NULL;
+        general.workload = "*";
+    }
 
     general.address = NULL;
     kind = find_or_add(kinds, &general, SIZE_MAX, KM_AUDIT_KINDS - 1);
@@ -203,6 +213,8 @@ bool km_audit_refusals_next(struct km_audit_kinds *kinds, size_t *i, struct km_a
     *ret = (struct km_audit_event){
         .identity = refusal->identity,
         .serial = refusal->serial,
+        .issuer = refusal->workload.issuer,
+        .workload = refusal->workload.description,
         .address = refusal->address,
         .operation = refusal->operation,
         .token = refusal->has_token ? refusal->token : NULL,

@@ -17,6 +17,7 @@
 struct km_audit_refusal {
     char identity[KM_IDENTITY_MAX];
     char serial[KM_SERIAL_MAX];
+    struct km_workload_origin workload; /* only the issuer and the description */
     uint8_t address[KM_ADDRESS_LEN];
     char operation[32];
     bool has_token;

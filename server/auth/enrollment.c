@@ -8,6 +8,7 @@
 #include "common/crypto/issuer.h"
 
 #include <openssl/err.h>
+#include <openssl/x509v3.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -19,13 +20,14 @@ static const uint8_t p256_prefix[] = {
 };
 #define P256_COORDINATES_LEN 64
 
-/* Returns NULL on failure. */
-static EVP_PKEY *derive_key(struct km_backend *backend)
+/* Returns the key that signs the certificate of `identity`, or NULL on failure. */
+static EVP_PKEY *derive_key(struct km_backend *backend, const struct km_identity *identity)
 {
+    uint32_t generation = identity->is_workload ? identity->workload.generation : KM_MAC_FIRST;
     uint8_t seed[32];
     EVP_PKEY *key = NULL;
 
-    if (backend->ops->mac(backend, "enrollment", KM_MAC_FIRST, NULL, 0, seed) == KM_BE_OK)
+    if (backend->ops->mac(backend, "enrollment", generation, NULL, 0, seed) == KM_BE_OK)
         key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, seed, sizeof(seed));
 
     km_wipe(seed, sizeof(seed));
@@ -44,7 +46,7 @@ static EVP_PKEY *decode_key(ProtobufCBinaryData der)
 }
 
 /* The issuer's certificate only supplies its name and key identifier. */
-static enum km_err init_issuer(struct km_backend *backend, const char *cluster,
+static enum km_err init_issuer(struct km_backend *backend, const struct km_identity *identity,
                                struct km_issuer *ret, struct km_error *error)
 {
     static const struct km_cert_extension extensions[] = {
@@ -52,8 +54,8 @@ static enum km_err init_issuer(struct km_backend *backend, const char *cluster,
         {0},
     };
 
-    snprintf(ret->cluster, sizeof(ret->cluster), "%s", cluster);
-    ret->key = derive_key(backend);
+    snprintf(ret->cluster, sizeof(ret->cluster), "%s", identity->cluster);
+    ret->key = derive_key(backend, identity);
     if (!ret->key)
         return km_fail(error, KM_ERR_CLOSED, "cannot derive the issuing key");
 
@@ -61,11 +63,30 @@ static enum km_err init_issuer(struct km_backend *backend, const char *cluster,
                           error);
 }
 
+/* Gives a client's certificate the origin and the exact end of a workload, and signs it again. */
+static bool amend_for_workload(X509 *cert, const struct km_identity *identity, EVP_PKEY *key)
+{
+    char origin[KM_ORIGIN_TEXT_MAX];
+
+    km_workload_origin_format(&identity->workload, origin);
+
+    ASN1_IA5STRING *comment = s2i_ASN1_IA5STRING(NULL, NULL, origin);
+    bool is_signed = comment &&
+                     X509_add1_ext_i2d(cert, NID_netscape_comment, comment, 0 /* critical */,
+                                       X509V3_ADD_DEFAULT) == 1 &&
+                     ASN1_TIME_set(X509_getm_notAfter(cert), (time_t)identity->not_after) &&
+                     X509_sign(cert, key, NULL /* the default digest */) > 0;
+
+    ASN1_IA5STRING_free(comment);
+    return is_signed;
+}
+
 enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_identity *identity,
                                   ProtobufCBinaryData public_key, unsigned days, X509 **ret,
                                   struct km_error *error)
 {
     struct km_issuer issuer = {0};
+    X509 *cert = NULL;
 
     if (identity->role != KM_ROLE_CLIENT)
         return km_fail(error, KM_ERR_ARG,
@@ -77,21 +98,30 @@ enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_id
     if (!key)
         return km_fail(error, KM_ERR_ARG, "the public key is not an uncompressed P-256 key");
 
-    enum km_err err = init_issuer(backend, identity->cluster, &issuer, error);
+    enum km_err err = init_issuer(backend, identity, &issuer, error);
     if (!err)
-        err = km_issuer_certify(&issuer, identity, key, (int)days, ret, error);
+        err = km_issuer_certify(&issuer, identity, key, (int)days, &cert, error);
+    if (!err && identity->is_workload && !amend_for_workload(cert, identity, issuer.key))
+        err =
+            km_fail(error, KM_ERR_CRYPTO, "cannot create the certificate: %s", km_openssl_reason());
+
+    if (err)
+        X509_free(cert);
+    else
+        *ret = cert;
 
     km_issuer_fini(&issuer);
     EVP_PKEY_free(key);
     return err;
 }
 
-enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert)
+enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert,
+                                 const struct km_identity *claimed)
 {
     enum km_err err = KM_ERR_CLOSED;
 
     ERR_set_mark();
-    EVP_PKEY *key = derive_key(backend);
+    EVP_PKEY *key = derive_key(backend, claimed);
     if (key)
         err = X509_verify(cert, key) == 1 ? KM_OK : KM_ERR_IDENTITY;
     ERR_pop_to_mark();

@@ -82,7 +82,7 @@ struct connection {
     bool should_retry; /* the handshake failed only because this server is not ready */
     bool is_authenticated;
     struct km_identity identity; /* valid once is_authenticated is set */
-    bool is_revoked;             /* at the time of the handshake */
+    bool gets_no_share;          /* anonymous, or revoked at the time of the handshake */
     atomic_bool is_admitted;     /* charged to the identity's share of the connections */
     const char *refusal;         /* why the current request is being discarded, or NULL */
 
@@ -351,6 +351,11 @@ static enum km_err new_channel(struct km_client_listener *listener, struct km_ch
 
     enum km_err err = km_channel_new(tls, NULL, NULL, ret);
     km_tls_unref(tls);
+
+    /* An alert makes the client give up, so a server that cannot tell yet refuses in is_issued. */
+    if (!err && listener->conf.check_issuer &&
+        listener->conf.check_issuer(listener->arg, NULL) != KM_ERR_IDENTITY)
+        km_channel_accept_anonymous(*ret);
     return err;
 }
 
@@ -428,9 +433,11 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         conn->is_authenticated = true;
         conn->identity = *km_channel_peer(conn->channel);
         memcpy(conn->identity.address, &conn->host, KM_ADDRESS_LEN);
-        conn->is_revoked = is_revoked(conn);
-        km_pipe_set_group(conn->entry.pipe, conn->is_revoked ? "revoked" : conn->identity.uri);
-        if (conn->is_revoked) {
+
+        bool was_revoked = is_revoked(conn);
+        conn->gets_no_share = was_revoked || conn->identity.is_anonymous;
+        km_pipe_set_group(conn->entry.pipe, was_revoked ? "revoked" : conn->identity.uri);
+        if (conn->gets_no_share) {
             km_admission_mark_idle(&listener->admission, &conn->entry);
         } else if (!admit(conn)) {
             count_refusal(conn, connections_full);
@@ -492,9 +499,9 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
     /* A client that times out closes the connection, and its next handshake adds to the load. */
     if (km_pipe_is_overdue(conn->entry.pipe))
         conn->refusal = "this identity's requests wait too long for a thread; send fewer at once";
-    if (conn->is_revoked && is_multipart)
-        conn->refusal = "this certificate is revoked";
-    if (!conn->is_revoked && !admit(conn))
+    if (conn->gets_no_share && is_multipart)
+        conn->refusal = "this certificate is revoked or missing";
+    if (!conn->gets_no_share && !admit(conn))
         conn->refusal = connections_full;
     if (is_multipart && !conn->refusal && !append_part(conn, data, len)) {
         conn->refusal = buffers_full;
@@ -527,7 +534,7 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
 
     /* The client reconnects, and its certificate is then verified again. */
     if (km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
-        peer->not_after < km_certificate_time_s() ||
+        (!peer->is_anonymous && peer->not_after < km_certificate_time_s()) ||
         km_channel_trust_epoch(conn->channel) < conn->owner->trust_epoch) {
         close_connection(conn);
         return;

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The request pipeline. Any certificate holder can send any bytes, so every request takes this
- * route:
+ * The request pipeline. Any caller can send any bytes, so every request takes this route:
  *
  *   decode        bounded and strict
  *   authenticate  the certificate is not revoked, and its role may ask for the operation at all
@@ -53,6 +52,7 @@
 #define HAS_MEMBERS KM_ROW_HAS_MEMBERS
 #define INVITED KM_ROW_INVITED
 #define JOINING KM_ROW_JOINING
+#define ANONYMOUS KM_ROW_ANONYMOUS
 #define RENEWS_TICKET KM_ROW_RENEWS_TICKET
 #define URGENT KM_ROW_URGENT
 #define NO_LEASE KM_ROW_NO_LEASE
@@ -146,7 +146,7 @@ static enum km_flow authenticate(struct km_call *call)
 
     /* A revoked key must not raise alerts, which could block its successor. */
     KM_STEP(km_caller_authenticate(call));
-    call->has_valid_certificate = true;
+    call->has_valid_certificate = !identity->is_anonymous;
 
     KM_STEP(check_role(call, call->row->name));
     call->is_authenticated = true;
@@ -487,7 +487,10 @@ static void log_failure(const struct km_call *call)
     if (!call->row || call->out.rv == CKR_OK || call->error.reason[0] == '\0')
         return;
 
-    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER)
+    if (call->identity->is_anonymous) /* with its own limit, so that it displaces nothing */
+        KM_LOG_LIMITED(KM_LOG_INFO, "anonymous %s refused: %.300s (request %016" PRIx64 ")",
+                       call->row->name, call->error.reason, call->in->id);
+    else if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER)
         KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s refused with 0x%lx: %.300s (request %016" PRIx64 ")",
                        call->row->name, call->identity->who, (CK_RV)call->out.rv,
                        call->error.reason, call->in->id);

@@ -2,7 +2,8 @@
  *
  * The table of identities. A certificate of the offline CA is valid unless the table revokes
  * it. One that the cluster issued is valid only if the table lists its key, so a copy of the
- * issuing key admits nobody. See store_state.h for the locking rules.
+ * issuing key admits nobody. Workloads are not listed; the table only revokes their names and their
+ * token issuers. See store_state.h for the locking rules.
  */
 #include "server/store/store_identity.h"
 
@@ -21,6 +22,7 @@ Kml__Credential km_credential_of(const struct km_identity *identity)
     credential.who = (char *)identity->who;
     credential.key = km_bytes(identity->tls_key, KM_TLS_KEY_LEN);
     credential.is_enrolled = identity->is_enrolled;
+    credential.issuer = (char *)identity->workload.issuer;
     return credential;
 }
 
@@ -87,9 +89,22 @@ const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *st
     return search.found;
 }
 
+/* A later enrollment under a revoked name does not readmit its workloads. */
+static enum km_standing workload_standing(const struct km_state *state,
+                                          const Kml__Credential *credential)
+{
+    const ProtobufCBinaryData no_key = {0};
+
+    if (is_revoked(state, credential->issuer, no_key) || is_revoked(state, credential->who, no_key))
+        return KM_STANDING_REVOKED;
+    return KM_STANDING_ACTIVE;
+}
+
 enum km_standing km_identity_standing(const struct km_state *state,
                                       const Kml__Credential *credential)
 {
+    if (credential->issuer[0] != '\0')
+        return workload_standing(state, credential);
     if (!credential->is_enrolled)
         return is_revoked(state, credential->who, credential->key) ? KM_STANDING_REVOKED
                                                                    : KM_STANDING_ACTIVE;
@@ -135,7 +150,8 @@ static bool is_sighting_new(const struct km_state *state, const Kml__Sighting *s
 {
     const Kml__Credential *credential = sighting->credential;
 
-    if (km_identity_standing(state, credential) != KM_STANDING_ACTIVE)
+    if (credential->issuer[0] != '\0' ||
+        km_identity_standing(state, credential) != KM_STANDING_ACTIVE)
         return false;
 
     const Kml__Identity *record = find_identity(state, credential->who);
@@ -538,6 +554,23 @@ bool km_store_is_revoked(struct km_store *store, const char *who, const uint8_t 
     bool result = is_revoked(store->state, who, bytes);
     pthread_rwlock_unlock(&store->lock);
     return result;
+}
+
+bool km_store_is_generation_recent(struct km_store *store, uint32_t generation, uint64_t since_ms)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    const Kml__MasterKeyState *keys = km_cluster_master_key(store->state->cluster);
+    int64_t age = (int64_t)keys->mac_generation - generation;
+    bool is_recent = age == 0;
+
+    if (age > 0 && (size_t)age <= keys->n_old_keys) {
+        const Kml__OldMasterKey *old = keys->old_keys[age - 1];
+
+        is_recent = old->sealed.len > 0 && old->replaced_ms > since_ms;
+    }
+
+    pthread_rwlock_unlock(&store->lock);
+    return is_recent;
 }
 
 bool km_store_is_sighting_new(struct km_store *store, const Kml__Sighting *sighting)

@@ -52,7 +52,11 @@ struct km_validity km_identity_validity(const Kml__Identity *record, const uint8
 bool km_store_is_revoked(struct km_store *store, const char *who,
                          const uint8_t key[KM_TLS_KEY_LEN]);
 
-/* True if an IdentitySeen command with `sighting` would change the table. */
+/* True if the master key of `generation` is the current one, or if it was replaced after `since_ms`
+ * and is not retired. */
+bool km_store_is_generation_recent(struct km_store *store, uint32_t generation, uint64_t since_ms);
+
+/* True if an IdentitySeen command with `sighting` would change the table. Never for a workload. */
 bool km_store_is_sighting_new(struct km_store *store, const Kml__Sighting *sighting);
 
 /* Returns a copy of the server's invitation that `credential` holds, or NULL if there is none, it

@@ -188,6 +188,8 @@ static void describe(const struct km_call *call, struct record *ret)
         .utc_ms = km_utc_ms(),
         .identity = call->identity->uri,
         .serial = call->identity->serial,
+        .issuer = call->identity->workload.issuer,
+        .workload = call->identity->workload.description,
         .address = call->identity->address,
         .operation = "malformed",
         .objects = ret->objects,
@@ -400,6 +402,10 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     struct km_audit_event *event = &record.event;
 
     if (!call->is_audited && !call->rule && !call->would_deny && call->is_authenticated)
+        return KM_OK;
+
+    /* Anyone on the network could fill the log otherwise. */
+    if (call->identity->is_anonymous && !call->rule)
         return KM_OK;
 
     describe(call, &record);

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Refuses revoked certificates, and limits invitations to enrolling. A revocation returns once each
- * server has applied it or lost its lease, so the pipeline checks the lease and then the caller,
- * both before it executes a request and before it replies. Any thread.
+ * Refuses revoked certificates, and limits invitations and anonymous callers to obtaining one. A
+ * revocation returns once each server has applied it or lost its lease, so the pipeline checks the
+ * lease and then the caller, both before it executes a request and before it replies. Any thread.
  */
 #include "server/service/call/caller.h"
 
+#include "common/policy/workload.h"
 #include "server/auth/enrollment.h"
 #include "server/service/call/call.h"
 #include "server/service/call/result.h"
@@ -15,11 +16,39 @@
 #include "server/service/state/usage.h"
 #include "server/store/store_alerts.h"
 
+#include <string.h>
+
+/* True if the policy would still issue a workload's certificate. Whoever has an old master key can
+ * forge its certificates, so they end when the last genuine one has expired. */
+static bool is_workload_admitted(struct km_service *service, const struct km_identity *identity)
+{
+    const struct km_workload_origin *origin = &identity->workload;
+    const struct km_policies *policies = km_policy_cache_get(service->policy_cache, NULL);
+
+    if (!policies)
+        return false;
+
+    const struct km_workload_rule *rule =
+        km_workload_find_rule(policies->enforced, origin->binding);
+    uint64_t now_ms = km_replica_time_ms(service->replica);
+    bool is_admitted = rule && strcmp(rule->client, identity->name) == 0 &&
+                       strcmp(rule->issuer->name, origin->issuer + strlen(KM_ISSUER_PREFIX)) == 0 &&
+                       km_store_is_generation_recent(service->store, origin->generation,
+                                                     now_ms - rule->lifetime_ms);
+
+    km_policies_unref(policies);
+    return is_admitted;
+}
+
 static enum km_standing standing_of(struct km_service *service, const struct km_identity *identity)
 {
     Kml__Credential credential = km_credential_of(identity);
+    enum km_standing standing = km_store_standing(service->store, &credential);
 
-    return km_store_standing(service->store, &credential);
+    if (standing == KM_STANDING_ACTIVE && identity->is_workload &&
+        !is_workload_admitted(service, identity))
+        return KM_STANDING_UNKNOWN;
+    return standing;
 }
 
 static enum km_flow deny(struct km_call *call, const char *rule, const char *reason)
@@ -37,6 +66,9 @@ enum km_flow km_caller_check_standing(struct km_call *call)
 {
     bool has_lease = km_replica_has_lease(call->service->replica);
 
+    if (call->identity->is_anonymous && !(call->row->flags & KM_ROW_ANONYMOUS))
+        return km_call_rv(call, CKR_FUNCTION_REJECTED, "this operation requires a certificate");
+
     switch (standing_of(call->service, call->identity)) {
     case KM_STANDING_ACTIVE:
         return KM_FLOW_CONTINUE;
@@ -53,12 +85,20 @@ enum km_flow km_caller_check_standing(struct km_call *call)
                     "a server's invitation can only be used with `keymoot cluster join`");
 
     case KM_STANDING_REVOKED:
+        if (call->identity->is_workload)
+            return deny(call, "revoked",
+                        "this workload's name or issuer is revoked; an officer sees why in "
+                        "`keymoot identity list`");
         return deny(call, "revoked",
                     "this certificate is revoked; an officer sees why in `keymoot identity list`");
 
     default:
         if (!has_lease) /* the store may lack the enrollment */
             return km_call_no_lease(call);
+        if (call->identity->is_workload)
+            return deny(call, "not-enrolled",
+                        "this certificate has ended with its rule, its issuer's key or its master "
+                        "key; exchange a new JWT");
         return deny(call, "not-enrolled",
                     "this key is not enrolled, or its invitation has expired or was withdrawn; ask "
                     "for a new invitation");
@@ -87,14 +127,35 @@ bool km_call_is_changeable(const struct km_call *call, const struct km_policy *p
 
 /* --- for the client listener --- */
 
+static enum km_err check_anonymous(struct km_service *service)
+{
+    bool has_lease = km_replica_has_lease(service->replica);
+    const struct km_policies *policies = km_policy_cache_get(service->policy_cache, NULL);
+    bool has_issuers = policies && policies->enforced->n_issuers > 0;
+
+    km_policies_unref(policies);
+    if (has_issuers)
+        return KM_OK;
+    return has_lease ? KM_ERR_IDENTITY : KM_ERR_CLOSED;
+}
+
 /* After a master key rotation, a new process has the issuing key only once it has read the log. */
 enum km_err km_service_check_issuer(void *arg, X509 *cert)
 {
     struct km_service *service = arg;
-    bool has_lease = km_replica_has_lease(service->replica);
-    bool has_master_key = km_master_keys_update(service->master_keys, NULL);
+    struct km_identity claimed;
 
-    enum km_err err = km_enrollment_verify(service->backend, cert);
+    if (!cert)
+        return check_anonymous(service);
+
+    bool has_lease = km_replica_has_lease(service->replica);
+    uint32_t generation = km_store_mac_generation(service->store);
+    bool has_master_key = km_master_keys_update(service->master_keys, NULL);
+    enum km_err err = KM_ERR_IDENTITY;
+
+    /* A restore can take the cluster back to before a workload's generation. */
+    if (km_identity_of(cert, &claimed) == KM_OK && claimed.workload.generation <= generation)
+        err = km_enrollment_verify(service->backend, cert, &claimed);
     return !err || (has_lease && has_master_key) ? err : KM_ERR_CLOSED;
 }
 

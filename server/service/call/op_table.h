@@ -34,6 +34,8 @@ enum km_row_flag {
     /* Is served without a lease, and so possibly to an identity that has been revoked. Only for
      * what is needed to diagnose and end an outage; SECURITY.md lists these operations. */
     KM_ROW_NO_LEASE = 1 << 10,
+
+    KM_ROW_ANONYMOUS = 1 << 11, /* is open to a caller without a certificate */
 };
 
 /* The index of each operation in dispatch.def. */

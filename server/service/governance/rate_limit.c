@@ -160,10 +160,11 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
 {
     const struct km_rate rate = {call->identity->who, "audit share", REQUESTS_BEYOND_SHARE_PER_DAY,
                                  DAY_MS};
-    bool is_plain_use = call->use && call->use->context_pin.len == 0; /* it proposes nothing */
+    bool proposes_nothing = (call->use && call->use->context_pin.len == 0) ||
+                            call->operation == KM_OPERATION_IDENTITY_EXCHANGE;
 
     if (!call->is_audited || call->identity->role == KM_ROLE_SERVER ||
-        !km_audit_is_over_share(call->service->audit, call->identity->uri, is_plain_use))
+        !km_audit_is_over_share(call->service->audit, call->identity->uri, proposes_nothing))
         return KM_FLOW_CONTINUE;
 
     /* An officer must still be able to vote, to revoke an identity and to raise the quota. An

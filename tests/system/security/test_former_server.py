@@ -2,28 +2,18 @@
 """What a server that left before a master key rotation can do with later data. Each attack also
 runs with the current key, where it must succeed."""
 
-import hmac
 import re
 import struct
 
 from fixture import SO_PIN, USER_PIN, ClusterTest, backup, ck, log, master_key, require_ok
 from fixture.approval import ApprovalTest, entry
+from fixture.master_key import mac
 
 IDENTITY_MAX = 223
 NEW_PIN = b"a later PIN"
 PINS = {ck.CKU_SO: SO_PIN, ck.CKU_USER: USER_PIN}
 TICKET_GENERATION = slice(57, 65)
 TICKET_PROOF = slice(81, 113)
-
-
-def derive(key, info):
-    """HKDF-SHA-256, as in the keyring."""
-    return hmac.digest(hmac.digest(b"keymoot", key, "sha256"), info + b"\1", "sha256")
-
-
-def mac(key, purpose, data):
-    root = derive(bytes.fromhex(key), b"keymoot mac root v1")
-    return hmac.digest(derive(root, b"keymoot mac v1 " + purpose), data, "sha256")
 
 
 def toggle_mask(key, nonce, value):

@@ -331,8 +331,11 @@ static enum km_flow execute_server_list(struct km_call *call)
             server->peer_address = members[out->n_servers].peer_address;
     }
 
-    KM_STEP(put_endorsements(call, members, out));
-    KM_CHECK_MEMORY(call, put_own_state(call, out));
+    /* An anonymous caller gets only what it needs to keep its JWT from a removed server. */
+    if (!call->identity->is_anonymous) {
+        KM_STEP(put_endorsements(call, members, out));
+        KM_CHECK_MEMORY(call, put_own_state(call, out));
+    }
 
     KM_CHECK_MEMORY(call, km_call_list_revocations(call, &out->notices, &out->n_notices));
 

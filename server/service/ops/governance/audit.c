@@ -290,6 +290,7 @@ static enum km_flow parse_read(struct km_call *call)
     km_call_audit_text(call, "for_key", filter->n_keys ? filter->keys[0] : "");
     km_call_audit_text(call, "for_token", filter->token);
     km_call_audit_text(call, "for_request", filter->request);
+    km_call_audit_text(call, "for_workload", filter->workload);
     return KM_FLOW_CONTINUE;
 }
 

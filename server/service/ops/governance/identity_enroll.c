@@ -1,15 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Invitation, enrollment and renewal. Each certifies a public key; no server sees a private one.
- * A certificate is of use only once the log lists its key. Runs on a thread that may block.
+ * Invitation, enrollment, renewal and the exchange of a workload's JWT. Each certifies a public
+ * key; no server sees a private one. Except for a workload's, a certificate is of use only once the
+ * log lists its key. The handlers run on a thread that may block.
  */
+#include "common/policy/workload.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/auth/enrollment.h"
+#include "server/service/call/caller.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
 
+#include <assert.h>
+#include <stdio.h>
 #include <string.h>
 
 #define DAY_S (24 * 3600)
@@ -151,7 +156,8 @@ static struct lifetimes lifetimes_of(const struct km_call *call)
     struct lifetimes lifetimes = {.caller = km_credential_of(call->identity)};
     const char *who = call->identity->who;
 
-    if (call->identity->is_enrolled)
+    /* A workload must not use the invitation or the enrolled key of a machine with its name. */
+    if (call->identity->is_enrolled && !call->identity->is_workload)
         km_store_table_peek(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who),
                             read_lifetimes, &lifetimes);
     return lifetimes;
@@ -213,3 +219,79 @@ static enum km_flow execute_renew(struct km_call *call)
 }
 
 KM_DEFINE_OP(km_op_identity_renew, km_effects_of_operation, .execute = execute_renew);
+
+/* --- the exchange of a workload's JWT --- */
+
+/* Makes `workload` the caller, so that the revocations, limits and shares of its name apply. */
+static enum km_flow assume_identity(struct km_call *call, const struct km_workload *workload)
+{
+    struct km_identity *identity = km_call_alloc(call, 1, sizeof(*identity));
+    char who[KM_WHO_MAX];
+
+    KM_CHECK_MEMORY(call, identity);
+    snprintf(who, sizeof(who), "client/%s", workload->rule->client);
+
+    enum km_err err = km_identity_parse_who(call->service->conf.cluster, who, identity);
+    if (err)
+        return km_call_err(call, err, "issuing the certificate");
+
+    struct km_workload_origin *origin = &identity->workload;
+    static_assert(sizeof(origin->binding) == sizeof(workload->binding), "bindings differ");
+
+    origin->generation = km_store_mac_generation(call->service->store);
+    memcpy(origin->binding, workload->binding, sizeof(origin->binding));
+    snprintf(origin->issuer, sizeof(origin->issuer), KM_ISSUER_PREFIX "%s",
+             workload->rule->issuer->name);
+    snprintf(origin->description, sizeof(origin->description), "%s", workload->description);
+
+    memcpy(identity->address, call->identity->address, KM_ADDRESS_LEN);
+    identity->is_enrolled = true;
+    identity->is_workload = true;
+    call->identity = identity;
+    return KM_FLOW_CONTINUE;
+}
+
+/* The JWT is verified this early so that a caller without a valid one never enters a thread pool.
+ */
+static enum km_flow parse_exchange(struct km_call *call)
+{
+    ProtobufCBinaryData jwt = call->in->identity_exchange->jwt;
+    struct km_workload workload;
+    struct km_error error = {0};
+
+    /* A refusal is final, so it needs the policy that the lease covers. */
+    KM_STEP(km_caller_check(call));
+    KM_STEP(km_call_load_policy(call));
+
+    enum km_err err =
+        km_workload_verify(call->policy, (const char *)jwt.data, jwt.len,
+                           km_replica_time_ms(call->service->replica), &workload, &error);
+    if (err == KM_ERR_DENIED) /* an issuer has signed it, so the refusal is audited */
+        call->rule = "issuers";
+    if (err)
+        return km_call_rv(call, CKR_FUNCTION_REJECTED, error.reason);
+
+    return assume_identity(call, &workload);
+}
+
+static enum km_flow execute_exchange(struct km_call *call)
+{
+    struct km_identity subject = *call->identity;
+    const struct km_workload_rule *rule =
+        km_workload_find_rule(call->policy, subject.workload.binding);
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    struct issued *issued = NULL;
+
+    if (!rule)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the policy changed during the request");
+
+    subject.not_after = (long long)((now_ms + rule->lifetime_ms) / 1000);
+    KM_STEP(issue(call, &subject, call->in->identity_exchange->public_key, 0 /* days */, &issued));
+
+    audit_certificate(call, issued);
+    return km_call_reply(call, &issued->reply.base);
+}
+
+KM_DEFINE_OP(km_op_identity_exchange, km_effects_of_operation, .parse = parse_exchange,
+             .execute = execute_exchange);

@@ -18,9 +18,10 @@
 static enum km_flow parse_revoke(struct km_call *call)
 {
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
-    struct km_identity target;
+    struct km_identity target = {.role = KM_ROLE_CLIENT}; /* an issuer stands for its clients */
 
-    if (km_identity_parse_who(call->service->conf.cluster, in->who, &target) != KM_OK)
+    if (!km_is_issuer(in->who) &&
+        km_identity_parse_who(call->service->conf.cluster, in->who, &target) != KM_OK)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
     if (target.role == KM_ROLE_SERVER)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,

@@ -1,0 +1,294 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The certificates of workloads, and what a caller without any certificate can do."""
+
+import contextlib
+import json
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ed25519
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from fixture import TEST_POLICY, ClusterTest, backup, is_ok, master_key, wait_until, wire
+from fixture.enrollment import connect_enrolled, enroll, entries, invite, revoke, succeeded
+from fixture.issuer import Issuer, pod, workload
+from fixture.production_case import SOURCES, ProductionCase
+from fixture.workload import connect_as, exchange, new_key, public_key, try_exchange
+
+OPERATIONS = {field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields}
+REJECTED = "FUNCTION_REJECTED"
+
+
+class WorkloadCase(ClusterTest):
+    def start(self, size=1, **settings):
+        # The servers close refused connections after handshake_ms, but the tests read the refusals.
+        self.cluster = self.start_cluster(size, **({"handshake_ms": 60000} | settings))
+        self.issuer = Issuer()
+        self.apply()
+
+    def apply(self, *more, **settings):
+        rules = [workload("app") | settings, workload("other"), *more]
+        self.cluster.apply_policy(TEST_POLICY + self.issuer.section(*rules))
+
+    def jwt(self, account="app", name="app-1", **claims):
+        return self.issuer.token(**pod(account, name), **claims)
+
+    def pod(self, account="app", name="app-1", **options):
+        return exchange(self.cluster, self.jwt(account, name), **options)
+
+    def assert_ended(self, client, reason):
+        """Asserts that the open connection and a new one are refused."""
+        with contextlib.suppress(ConnectionError):
+            self.assert_refused(client.call(token_list={}), REJECTED, reason)
+        self.assert_refused(client.clone().call(token_list={}), REJECTED, reason)
+
+    def search(self, *options):
+        config = self.cluster.config("auditor/auditor")
+        return self.cluster.run("audit", "search", *options, config=config)
+
+
+class Certificates(WorkloadCase):
+    def test_replicas_add_no_state_and_are_named_in_the_audit_log(self):
+        self.start()
+        user = self.cluster.new_token(identity="client/rival")
+        self.apply(workload("rival"))
+        key = user.generate_aes()
+
+        for n in range(40):
+            client = self.pod("rival", f"rival-{n}", token=user.token).login()
+            self.assert_ok(client.encrypt(key))
+
+        # Certificates are noted in order, so the replicas' would be listed before this one.
+        self.cluster.connect("client/last").list_tokens()
+        wait_until(lambda: entries(self.cluster, "client/last"), "a later client is listed")
+        states = [row["state"] for row in entries(self.cluster, "client/rival")]
+        self.assertEqual(states, ["active", "workload"])
+
+        lines = self.search("--workload", "shop/rival-7", "--json").splitlines()
+        operations = [json.loads(line)["op"] for line in lines]
+        self.assertEqual(operations, ["identity.exchange", "login.user", "use.encrypt"])
+        self.assertIn("workload=shop/rival-8", self.search("--workload", "issuer/k8s"))
+
+        shown = self.cluster.run("whoami", config=self.cluster.config(client.identity))
+        self.assertRegex(shown, r"client/rival\nWorkload: shop/rival-39\nIssuer: +issuer/k8s\n")
+
+    def test_denials_of_many_replicas_do_not_hide_those_of_others(self):
+        self.start()
+        for n in range(280):
+            client = self.pod(name=f"app-{n}")
+            for _ in range(500 if n == 0 else 1):
+                client.call(policy_get={})
+            client.channel.close()
+
+        succeeded(revoke(self.cluster, "client/thief"))
+        thief = self.cluster.connect("client/thief")
+        for _ in range(20):
+            self.assert_refused(thief.call(token_list={}), REJECTED)
+
+        self.cluster.stop()
+        records = self.cluster.servers[0].audit_records()
+        self.assertNotIn("*", [record.get("identity") for record in records])
+        self.assertTrue(any("count" in record and "workload" in record for record in records))
+
+    def test_a_workload_cannot_prolong_itself(self):
+        self.start()
+        invite(self.cluster, "client/app")
+        client = self.pod()
+        body = {"public_key": public_key(new_key())}
+
+        self.assert_refused(client.call(identity_renew=body), "ACTION_PROHIBITED")
+        self.assert_refused(client.call(identity_enroll=body), "ACTION_PROHIBITED")
+        self.assert_refused(client.call(identity_exchange=body), REJECTED)
+        self.assert_refused(client.call(identity_invite={}), REJECTED, "role")
+
+        self.apply(lifetime="4s")
+        client = self.pod()
+        client.list_tokens()
+        with self.assertRaises(ConnectionError):
+            wait_until(lambda: client.call(token_list={}) is None, "the connection is closed")
+
+    def test_a_certificate_ends_with_its_rule_or_the_issuers_key(self):
+        self.start()
+        app, other = self.pod(), self.pod("other")
+
+        self.issuer.rotate()
+        self.apply(workload("unrelated"), lifetime="2h")
+        app.list_tokens()
+
+        self.apply(claims={"sub": "another"})
+        self.assert_ended(app, "exchange a new JWT")
+        other.list_tokens()
+
+        self.issuer.rotate(keep=False)
+        self.apply()
+        self.assert_ended(other, "exchange a new JWT")
+        self.pod("other").list_tokens()
+
+    def test_revocation_reaches_all_servers_and_a_lost_leader_stops_nothing(self):
+        self.start(3)
+        apps = [self.pod(server=server) for server in self.cluster.servers]
+        others = [self.pod("other", server=server) for server in self.cluster.servers]
+
+        for who, account, clients in (("client/app", "app", apps), ("issuer/k8s", "other", others)):
+            clients[0].list_tokens()
+            self.assertNotIn("spelling", succeeded(revoke(self.cluster, who)).stderr)
+            for client in clients:
+                self.assert_ended(client, "revoked")
+
+            self.assert_refused(try_exchange(self.cluster, self.jwt(account)), REJECTED, "revoked")
+            self.assertEqual([row["state"] for row in entries(self.cluster, who)], ["revoked"])
+        self.assertIn("spelling", revoke(self.cluster, "issuer/k9s").stderr)
+
+        # Only new names lead back, and they readmit no earlier certificate.
+        connect_enrolled(self.cluster, enroll(self.cluster, "client/app")).list_tokens()
+        self.issuer.name = "k8s-2"
+        self.apply()
+        self.assert_refused(try_exchange(self.cluster, self.jwt()), REJECTED, "revoked")
+        self.apply(client="app-2")
+        self.assert_ended(apps[0], "revoked")
+        self.assert_ended(others[0], "revoked")
+
+        leader = self.cluster.leader()
+        survivor = next(server for server in self.cluster.servers if server is not leader)
+        client = self.pod(server=leader)
+        leader.kill()
+        self.pod("other", server=survivor).list_tokens()
+        self.cluster.connect(client.identity, server=survivor).list_tokens()
+
+    def test_a_restore_keeps_the_certificates_and_revocations_of_its_time(self):
+        self.start()
+        server = self.cluster.servers[0]
+        app, other = self.pod(), self.pod("other")
+        succeeded(revoke(self.cluster, "client/other"))
+        saved = backup.take_backup(self.cluster)
+
+        old_key = master_key.key_file(server).read_text()
+        master_key.rotate(self.cluster)
+        later = self.pod()
+        self.cluster.stop()
+        master_key.write_key(master_key.key_file(server), old_key)
+        backup.restore(self.cluster, saved)
+
+        app.clone().list_tokens()
+        self.assert_ended(other, "revoked")
+        self.assertRaises(OSError, lambda: later.clone().list_tokens())
+        self.pod().list_tokens()
+
+
+class OldMasterKey(WorkloadCase):
+    def setUp(self):
+        self.start()
+        self.old_key = master_key.key_file(self.cluster.servers[0]).read_text()
+        self.key = new_key()
+        self.model = try_exchange(self.cluster, self.jwt(), self.key).certificate.certificate
+
+    def forge(self, old=b"app-1", new=b"app-2"):
+        """Connects with an edited certificate that is signed as a former server could sign it."""
+        seed = master_key.mac(self.old_key, b"enrollment", b"")
+        edited = x509.load_der_x509_certificate(self.model.replace(old, new))
+        signer = ed25519.Ed25519PrivateKey.from_private_bytes(seed)
+        signature = signer.sign(edited.tbs_certificate_bytes)
+
+        self.assertIn(old, self.model)
+        der = edited.public_bytes(Encoding.DER).replace(edited.signature, signature)
+        return connect_as(self.cluster, der, self.key)
+
+    def test_retiring_it_ends_forgeries(self):
+        self.assert_ended(self.forge(b"client/app", b"client/any"), "has ended")
+        self.assert_ended(self.forge(b"issuer/k8s", b"issuer/any"), "has ended")
+        running, forged = self.pod(), self.forge()
+
+        for _ in range(2):
+            master_key.rotate(self.cluster)
+            running.clone().list_tokens()
+            forged.list_tokens()
+
+        renewed = self.pod()
+        self.cluster.run("master-key", "retire", "--yes")
+        self.assert_ended(forged, "master key")
+        renewed.clone().list_tokens()
+
+        binding = self.model.partition(b" issuer/")[0][-65:]
+        with self.assertRaises(OSError):
+            self.forge(b"0" + binding, b"2" + binding).list_tokens()
+
+    def test_forgeries_end_one_lifetime_after_the_rotation(self):
+        self.apply(lifetime="1s")
+        forged = self.forge()
+        forged.list_tokens()
+
+        master_key.rotate(self.cluster)
+        wait_until(lambda: not is_ok(forged.clone().call(token_list={})), "it is refused")
+        master_key.rotate(self.cluster)
+        self.assert_ended(forged, "master key")
+
+
+class Anonymous(WorkloadCase):
+    def test_only_the_exchange_is_open_and_only_with_issuers(self):
+        self.start()
+        user = self.cluster.new_token()
+        caller = self.cluster.connect("anonymous", user.token, user.ticket)
+
+        for operation in OPERATIONS - {"identity_exchange", "server_list"}:
+            reply = caller.call(change=None, **{operation: {}})
+            self.assert_refused(reply, REJECTED, "requires a certificate")
+
+        listed = self.assert_ok(caller.call(server_list={})).server_list
+        self.assertEqual([field.name for field, _ in listed.ListFields()], ["servers"])
+        self.assert_refused(caller.call_once(identity_exchange={"jwt": bytes(100000)}), "BUSY")
+
+        # An exchange does not authenticate its connection.
+        body = {"jwt": self.jwt().encode(), "public_key": b"no key"}
+        self.assert_refused(caller.call(identity_exchange=body), "ARGUMENTS_BAD")
+        self.assert_ok(caller.call(identity_exchange=body | {"public_key": public_key(new_key())}))
+        self.assert_refused(caller.call(token_list={}), REJECTED)
+
+        self.cluster.apply_policy(TEST_POLICY)
+        with self.assertRaisesRegex(OSError, "closed|reset|required|pipe"):
+            self.cluster.connect("anonymous").call(server_list={})
+
+    def test_a_flood_displaces_no_client_and_fills_no_log(self):
+        self.start(unauthenticated_max=8, connections_max=8)
+        callers = [self.cluster.connect("anonymous") for _ in range(40)]
+        self.assertRaises(OSError, lambda: callers[0].call(server_list={}))
+
+        tokens = [Issuer().token(), self.jwt("unknown")]
+        for jwt in tokens * 300:
+            reply = callers[-1].call(identity_exchange={"jwt": jwt.encode()})
+            self.assert_refused(reply, REJECTED)
+            callers[-1].channel.send(b"malformed")
+            callers[-1].receive()
+
+        tokens.append(self.jwt())
+        exchange(self.cluster, tokens[-1]).list_tokens()
+        self.cluster.connect().list_tokens()
+
+        self.cluster.stop()
+        server = self.cluster.servers[0]
+        records = [each for each in server.audit_records() if each.get("identity") == "anonymous"]
+        self.assertEqual(sum(record.get("count", 1) for record in records), 300)
+        self.assertLess(len(records), 20)
+        self.assertLess(server.log().count("anonymous"), 300)
+        for jwt in tokens:
+            self.assertNotIn(jwt[-20:], server.log() + str(server.audit_records()))
+
+    def test_requests_do_not_keep_a_connection_open(self):
+        self.start(handshake_ms=2000)
+        caller = self.cluster.connect("anonymous")
+        with self.assertRaises(ConnectionError):
+            wait_until(lambda: caller.call(server_list={}) is None, "the connection is closed")
+
+
+class Production(ProductionCase):
+    def test_an_issuer_needs_two_officers_but_one_revokes_it(self):
+        _, key = self.deploy("web", "deploy", hsm=True, handshake_ms=60000).generate_ec()
+        issuer = Issuer()
+        path = self.cluster.directory / "issuers.yaml"
+        path.write_text(self.policy.decode() + issuer.section(workload("web-1")))
+        self.command_needs_approval("officer/chi", "policy", "apply", "--yes", path)
+
+        jwt = issuer.token(**pod("web-1"))
+        client = exchange(self.cluster, jwt, token=self.token, source=SOURCES["web-1"]).login()
+        self.assert_ok(client.sign(key))
+
+        self.succeeds("officer/ana", "identity", "revoke", "issuer/k8s", "--yes")
+        self.assert_refused(client.clone().sign(key), REJECTED, "revoked")
