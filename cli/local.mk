@@ -9,6 +9,12 @@ keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la
 EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/identities.md \
 	docs/master-key.md docs/upgrade.md
 
+kms_generated = cli/agent/kms.pb-c.c cli/agent/kms.pb-c.h
+nodist_keymoot_SOURCES = $(kms_generated)
+BUILT_SOURCES += $(kms_generated)
+CLEANFILES += $(kms_generated)
+EXTRA_DIST += cli/agent/kms.proto docs/kubernetes.md
+
 # The console's page is compiled into the program, as rows of {"/NAME", "CONTENT"}.
 console_files = \
 	cli/console/page/charts.js \
@@ -48,7 +54,13 @@ keymoot_SOURCES = \
 	cli/agent/answer.c \
 	cli/agent/cipher.c \
 	cli/agent/cipher.h \
+	cli/agent/grpc.c \
+	cli/agent/grpc.h \
+	cli/agent/grpc_server.c \
+	cli/agent/grpc_server.h \
 	cli/agent/http.c \
+	cli/agent/kms.c \
+	cli/agent/kms.h \
 	cli/agent/kv.c \
 	cli/agent/mariadb.c \
 	cli/agent/request.c \

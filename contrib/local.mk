@@ -23,7 +23,7 @@ dist_prometheusexamples_DATA = contrib/prometheus/keymoot.rules.test.yml \
 
 if TOOLS
 systemdunit_DATA = contrib/systemd/keymoot-agent.service contrib/systemd/keymoot-backup.service \
-	contrib/systemd/keymoot-renew.service
+	contrib/systemd/keymoot-kms.service contrib/systemd/keymoot-renew.service
 dist_systemdunit_DATA = contrib/systemd/keymoot-backup.timer contrib/systemd/keymoot-renew.timer
 dist_pkglibexec_SCRIPTS = contrib/systemd/scheduled-backup
 dist_sysusers_DATA = contrib/systemd/sysusers.d/keymoot-tools.conf

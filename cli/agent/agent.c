@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot agent: serves a token's secrets and keys to local programs that speak Vault's API. While
- * other threads serve requests, the main thread renews the certificate and, during an outage,
- * checks whether the cluster is back.
+ * keymoot agent: serves a token's secrets and keys to local programs that speak Vault's API or
+ * Kubernetes' KMS API. While other threads serve requests, the main thread renews the certificate
+ * and, during an outage, checks whether the cluster is back.
  */
 #include "cli/agent/agent.h"
+#include "cli/agent/grpc_server.h"
+#include "cli/agent/kms.h"
 #include "cli/core/pin.h"
 #include "cli/pki/identity.h"
 
@@ -23,9 +25,11 @@
 #define RENEWAL_INTERVAL_MS (10 * 60 * 1000)
 
 struct settings {
-    const char *address;
+    const char *address; /* NULL: Vault's API is off */
     const char *bearer_file;
     bool generates;
+    const char *kms_socket;
+    const char *kms_key;
 };
 
 static void wipe_and_free(void *memory)
@@ -88,8 +92,25 @@ static void run_until(const sigset_t *signals, struct agent *agent)
     }
 }
 
+static void report_ready(const struct agent *agent, const struct settings *settings)
+{
+    if (settings->address)
+        printf("Serving token '%s' at http://%s/v1/%s.\n", agent->mount, settings->address,
+               agent->mount);
+    if (settings->kms_socket)
+        printf("Serving key '%s' of token '%s' to Kubernetes at %s.\n", settings->kms_key,
+               agent->mount, settings->kms_socket);
+
+    km_result_set("token=%s address=%s kms_socket=%s", agent->mount, settings->address,
+                  settings->kms_socket);
+    km_result_close(CLI_OK);
+    sd_notify(0, "READY=1");
+}
+
 static enum cli_exit serve(struct agent *agent, const struct settings *settings)
 {
+    struct kms kms = {agent->login, settings->kms_key};
+    struct grpc_server *kms_server = NULL;
     struct km_error error = {0};
     sigset_t signals;
 
@@ -99,37 +120,45 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
     sigaddset(&signals, SIGTERM);
     sigprocmask(SIG_BLOCK, &signals, NULL);
 
-    if (agent_http_open(agent, settings->address, &error) != KM_OK)
+    if (settings->kms_socket &&
+        grpc_server_open(settings->kms_socket, kms_service(&kms), &kms_server, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s: %s; choose another --kms-socket",
+                              settings->kms_socket, error.reason);
+
+    if (settings->address && agent_http_open(agent, settings->address, &error) != KM_OK) {
+        grpc_server_close(kms_server);
         return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
                               error.reason);
+    }
 
-    printf("Serving token '%s' at http://%s/v1/%s.\n", agent->mount, settings->address,
-           agent->mount);
-    km_result_set("token=%s address=%s", agent->mount, settings->address);
-    km_result_close(CLI_OK);
-    sd_notify(0, "READY=1");
-
+    report_ready(agent, settings);
     run_until(&signals, agent);
 
     sd_notify(0, "STOPPING=1");
-    local_http_close(&agent->http);
+    grpc_server_close(kms_server);
+    if (settings->address)
+        local_http_close(&agent->http);
     return CLI_OK;
 }
 
 enum cli_exit cli_agent(void)
 {
-    struct settings settings = {.address = DEFAULT_ADDRESS};
+    struct settings settings = {0};
     struct agent agent = {0};
     const struct km_option options[] = {
         {"bearer-file", KM_OPT_TEXT, &settings.bearer_file, "FILE",
          .help = "the bearer token that programs must send as X-Vault-Token; also env:VARIABLE",
-         .is_required = true},
+         .alternatives = "kms-*"},
         {"generate", KM_OPT_FLAG, &settings.generates, NULL,
          .help = "if that file does not exist, create it with a random token and mode 0600"},
         {"listen", KM_OPT_TEXT, &settings.address, "HOST:PORT",
          .help = "a loopback address (default: " DEFAULT_ADDRESS ")"},
         {"vault-ciphertexts", KM_OPT_FLAG, &agent.decrypts_vault_format, NULL,
          .help = "also decrypt what Vault has encrypted with keys that were imported from it"},
+        {"kms-socket", KM_OPT_PATH, &settings.kms_socket, "PATH",
+         .help = "serve Kubernetes' KMS API on this Unix socket; then --bearer-file is optional"},
+        {"kms-key", KM_OPT_TEXT, &settings.kms_key, "LABEL",
+         .help = "the AES key that encrypts for Kubernetes"},
         {0},
     };
     const struct cli_usage usage = {
@@ -145,6 +174,13 @@ enum cli_exit cli_agent(void)
     cli_options.timeout_s = DEFAULT_TIMEOUT_S;
     cli_parse(&usage);
 
+    if (!settings.kms_socket != !settings.kms_key)
+        return KM_LOG_FAILURE(CLI_USAGE, "give both --kms-socket and --kms-key, or neither");
+    if (settings.address && !settings.bearer_file)
+        return KM_LOG_FAILURE(CLI_USAGE, "--listen needs --bearer-file");
+    if (settings.bearer_file && !settings.address)
+        settings.address = DEFAULT_ADDRESS;
+
     /* Secrets pass through JSON values and the HTTP library's buffers. */
     json_set_alloc_funcs(malloc, wipe_and_free);
     setvbuf(stdout, NULL, _IOLBF, 0);
@@ -154,7 +190,7 @@ enum cli_exit cli_agent(void)
     if (code == CLI_OK && !login_is_client(agent.login))
         code =
             KM_LOG_FAILURE(CLI_REFUSED, "the agent needs a client's certificate; check --config");
-    if (code == CLI_OK)
+    if (code == CLI_OK && settings.bearer_file)
         code = read_bearer_token(&settings, &agent.bearer_token);
     if (code == CLI_OK)
         code = serve(&agent, &settings);

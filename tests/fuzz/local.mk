@@ -5,7 +5,7 @@ fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_te
 	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
 	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
 	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile tests/fuzz/fuzz_policy tests/fuzz/fuzz_parent \
-	tests/fuzz/fuzz_bundle
+	tests/fuzz/fuzz_bundle tests/fuzz/fuzz_kms
 if HAVE_TEST_LIBS
 check_PROGRAMS += $(fuzz_programs)
 TESTS += tests/fuzz/run
@@ -86,6 +86,9 @@ tests_fuzz_fuzz_wire_SOURCES = tests/fuzz/fuzz_wire.c $(fuzz_main)
 tests_fuzz_fuzz_wire_LDADD = $(fuzz_libs)
 tests_fuzz_fuzz_channel_SOURCES = tests/fuzz/fuzz_channel.c tests/unit/pki.c $(fuzz_main)
 tests_fuzz_fuzz_channel_LDADD = $(fuzz_libs)
+tests_fuzz_fuzz_kms_SOURCES = tests/fuzz/fuzz_kms.c cli/agent/grpc.c cli/agent/kms.c $(fuzz_main)
+nodist_tests_fuzz_fuzz_kms_SOURCES = $(kms_generated)
+tests_fuzz_fuzz_kms_LDADD = $(fuzz_libs) $(NGHTTP2_LIBS)
 tests_fuzz_fuzz_sp_SOURCES = tests/fuzz/fuzz_sp.c $(fuzz_main)
 tests_fuzz_fuzz_sp_LDADD = $(fuzz_libs)
 
