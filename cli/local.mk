@@ -62,6 +62,8 @@ keymoot_SOURCES = \
 	cli/agent/kms.c \
 	cli/agent/kms.h \
 	cli/agent/kv.c \
+	cli/agent/kv.h \
+	cli/agent/kv_versions.c \
 	cli/agent/mariadb.c \
 	cli/agent/request.c \
 	cli/agent/request.h \

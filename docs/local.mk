@@ -16,6 +16,6 @@ EXTRA_DIST += ARCHITECTURE.md CONTRIBUTING.md PROTOCOL.md SECURITY.md \
 	docs/encryption.md docs/signing.md \
 	docs/hsm.md docs/internals docs/limits.md docs/mechanisms.md docs/monitoring.md \
 	docs/network.md docs/policy.md docs/regions.md docs/rotation.md docs/secrets.md
-EXTRA_DIST += docs/databases.md docs/deployment.md
+EXTRA_DIST += docs/databases.md docs/deployment.md docs/vault.md
 EXTRA_DIST += CHANGELOG.md docs/README.md docs/compliance.md docs/cryptography.md docs/migration.md
 EXTRA_DIST += docs/sizing.md

@@ -58,16 +58,4 @@ extern const struct agent_route agent_sys_routes[];
 extern const struct agent_route agent_kv_routes[];
 extern const struct agent_route agent_transit_routes[];
 
-/* kv.c. Reads a secret. KM_ERR_NOT_FOUND also has data if the version was deleted. */
-agent_handler_fn agent_kv_read;
-
-/* mariadb.c. As agent_kv_read, but fails with KM_ERR_ARG unless MariaDB can use the value as
- * a key, and with KM_ERR_CLOSED while the cluster is unavailable. A request for a specific version
- * is retried until its socket is closed by the caller or shut down. */
-agent_handler_fn agent_mariadb_read;
-
-/* Clients refuse to write beyond `max_versions`, because Vault then drops the oldest version. The
- * cluster never does. */
-#define AGENT_MAX_VERSIONS INT32_MAX
-
 #endif

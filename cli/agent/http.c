@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define BEARER "Bearer "
 #define BODY_MAX ((size_t)128 * 1024)
 
 /* The body of an authenticated request. */
@@ -19,15 +20,28 @@ struct upload {
 
 /* --- requests --- */
 
-static enum km_err authenticate(struct agent *agent, struct MHD_Connection *connection,
-                                struct km_error *error)
+static const char *header(struct MHD_Connection *connection, const char *name)
 {
-    const char *token = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "X-Vault-Token");
+    return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
+}
 
-    if (MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Origin"))
+static enum km_err check_headers(struct agent *agent, struct MHD_Connection *connection,
+                                 struct km_error *error)
+{
+    const char *token = header(connection, "X-Vault-Token");
+    const char *authorization = header(connection, "Authorization");
+
+    if (!token && authorization && strncmp(authorization, BEARER, strlen(BEARER)) == 0)
+        token = authorization + strlen(BEARER);
+
+    if (header(connection, "Origin"))
         return km_fail(error, KM_ERR_IDENTITY, "web pages may not use the agent");
     if (!local_http_authenticate(&agent->http, connection, token))
         return km_fail(error, KM_ERR_IDENTITY, "X-Vault-Token is not the agent's bearer token");
+
+    /* The client would pass the response on, in the belief that it contains no secret. */
+    if (header(connection, "X-Vault-Wrap-TTL"))
+        return km_fail(error, KM_ERR_ARG, "the agent cannot wrap responses; omit X-Vault-Wrap-TTL");
 
     return KM_OK;
 }
@@ -70,7 +84,7 @@ static enum MHD_Result begin_request(struct agent *agent, struct MHD_Connection 
 {
     struct km_error error = {0};
 
-    enum km_err err = authenticate(agent, connection, &error);
+    enum km_err err = check_headers(agent, connection, &error);
     if (err)
         return respond(connection, agent_refuse(input, err, error.reason));
 

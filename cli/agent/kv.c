@@ -1,20 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Serves secrets through version 2 of Vault's key-value API. A plain secret has the single field
- * `data`; any other set of fields is stored as a JSON object. Clients expect to be able to undo
- * DELETE, so it destroys nothing: it adds a version without fields. Any thread.
+ * Reads, writes and lists secrets through version 2 of Vault's key-value API. A plain secret has
+ * the single field `data`; any other set of fields is stored as a JSON object. Any thread.
  */
 #include "config.h"
 
-#include "cli/agent/agent.h"
-#include "cli/client/secret.h"
-
-#include "common/util/clock.h"
+#include "cli/agent/kv.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-#define PLAIN_FIELD "data"
+#define EMPTY_FIELDS "{ }" /* without the space, it would be KM_SECRET_NO_FIELDS */
+
+/* Percona Server for MongoDB looks for these words, and then tries again. */
+#define VERSION_MISMATCH "check-and-set parameter did not match the current version"
+
+/* --- reading --- */
 
 /* Returns NULL if JSON cannot represent the value. */
 static json_t *fields_of(const struct secret_value *value)
@@ -23,131 +24,203 @@ static json_t *fields_of(const struct secret_value *value)
 
     if (value->has_fields)
         return json_loadb(text, value->bytes.len, JSON_ALLOW_NUL, NULL);
-    return json_pack("{s:s%}", PLAIN_FIELD, text, value->bytes.len);
+    return json_pack("{s:s%}", KV_PLAIN_FIELD, text, value->bytes.len);
 }
 
-/* Takes `fields`. NULL stands for a deleted secret. */
-static json_t *describe_version(const struct secret_value *value, json_t *fields)
-{
-    char created[KM_UTC_TEXT_MAX];
-
-    km_utc_format(value->created_ms, created);
-    return json_pack("{s:o?, s:{s:I, s:s, s:s, s:b}}", "data", fields, "metadata", "version",
-                     (json_int_t)value->version, "created_time", created, "deletion_time",
-                     fields ? "" : created, "destroyed", false);
-}
-
-enum km_err agent_kv_read(struct agent *agent, const struct agent_request *request, json_t **ret,
-                          struct km_error *error)
+enum km_err kv_read(struct login *login, const char *name, uint32_t version, json_t **ret,
+                    struct km_error *error)
 {
     struct secret_value value = {0};
-    json_t *fields = NULL;
 
-    enum km_err err = secret_get(agent->login, request->name,
-                                 agent_number(request->parameters, "version"), &value, error);
-    if (value.is_deleted)
-        *ret = describe_version(&value, NULL);
+    enum km_err err = secret_get(login, name, version, &value, error);
     if (err)
         return err;
 
-    if ((fields = fields_of(&value)))
-        *ret = describe_version(&value, fields);
-    else
-        err = km_fail(error, KM_ERR_ARG, "the secret is binary; store it in hexadecimal or base64");
-
+    json_t *fields = fields_of(&value);
     km_secret_free(&value.bytes);
+    if (!fields)
+        return km_fail(error, KM_ERR_ARG,
+                       "the secret is binary; store it in hexadecimal or base64");
+
+    *ret = json_pack("{s:o, s:o}", "data", fields, "metadata",
+                     kv_describe(value.version, value.created_ms));
+    return *ret ? KM_OK : km_fail(error, KM_ERR_NOMEM, "out of memory");
+}
+
+static enum km_err handle_read(struct agent *agent, const struct agent_request *request,
+                               json_t **ret, struct km_error *error)
+{
+    uint32_t version = agent_number(request->parameters, "version");
+    json_t *metadata = NULL;
+    enum km_err err;
+
+    if (agent_is_mariadb_read(request->input))
+        return agent_mariadb_read(agent, request, ret, error);
+
+    /* The usual read takes one request to the cluster; only the others need the history. */
+    if (version == SECRET_CURRENT) {
+        err = kv_read(agent->login, request->name, version, ret, error);
+        if (err != KM_ERR_NOT_FOUND)
+            return err;
+    }
+
+    err = kv_check_not_deleted(agent->login, request->name, version, &metadata, error);
+    if (metadata)
+        *ret = json_pack("{s:n, s:o}", "data", "metadata", metadata);
+    if (err)
+        return err;
+
+    return kv_read(agent->login, request->name, version, ret, error);
+}
+
+/* --- writing --- */
+
+/* Stores `fields` under the condition in `update`, and describes the new version. */
+static enum km_err store(struct login *login, const char *name, json_t *fields,
+                         struct secret_update update, json_t **ret, struct km_error *error)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    const Kmw__Object *stored = NULL;
+
+    /* Any other value under such a name could never be read. */
+    enum km_err err =
+        agent_is_mariadb_name(name) ? agent_mariadb_check_key(name, fields, error) : KM_OK;
+    if (err)
+        return err;
+
+    size_t flags = JSON_COMPACT | cli_json_precision(fields);
+    char *text = json_object_size(fields) > 0 ? json_dumps(fields, flags) : strdup(EMPTY_FIELDS);
+    if (!text)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    ProtobufCBinaryData value = agent_bytes(fields, KV_PLAIN_FIELD);
+    update.has_fields = value.len == 0 || json_object_size(fields) > 1;
+    if (update.has_fields)
+        value = (ProtobufCBinaryData){strlen(text), (uint8_t *)text};
+
+    update.data = value.data;
+    update.len = value.len;
+    err = secret_put(login, name, &update, &reply, &stored, error);
+    km_wipe(text, strlen(text));
+    free(text);
+
+    if (err == KM_ERR_EXISTS)
+        return km_fail(error, err, VERSION_MISMATCH);
+    if (!err)
+        *ret = kv_describe(stored->key_version, stored->created_ms);
     return err;
+}
+
+/* Returns the fields of a POST or PATCH (borrowed), and its condition. */
+static enum km_err parse_write(const struct agent_request *request, json_t **ret_fields,
+                               struct secret_update *ret, struct km_error *error)
+{
+    static const struct agent_parameter known_options[] = {{"cas", AGENT_NUMBER}, {0}};
+    json_t *options = json_object_get(request->parameters, "options");
+
+    *ret_fields = json_object_get(request->parameters, "data");
+    if (!*ret_fields)
+        return km_fail(error, KM_ERR_ARG, "`data` is missing; put the secret's fields there");
+
+    /* Vault takes a null `cas` as 0, so note its presence before the conversion removes it. */
+    ret->checks_version = json_object_get(options, "cas") != NULL;
+    if (options && agent_convert(options, known_options, error) != KM_OK)
+        return KM_ERR_ARG;
+
+    ret->expected_version = agent_number(options, "cas");
+    return KM_OK;
 }
 
 static enum km_err handle_write(struct agent *agent, const struct agent_request *request,
                                 json_t **ret, struct km_error *error)
 {
-    static const struct agent_parameter known_options[] = {{"cas", AGENT_NUMBER}, {0}};
-    json_t *fields = json_object_get(request->parameters, "data");
-    json_t *options = json_object_get(request->parameters, "options");
-    const char *plain = json_string_value(json_object_get(fields, PLAIN_FIELD));
-    bool is_plain = plain && plain[0] != '\0' &&
-                    strlen(plain) == agent_bytes(fields, PLAIN_FIELD).len &&
-                    json_object_size(fields) == 1;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    const Kmw__Object *stored = NULL;
+    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+    struct secret_update update = {0};
+    json_t *fields = NULL;
 
-    if (json_object_size(fields) == 0)
-        return km_fail(error, KM_ERR_ARG, "expected `data` with at least one field");
-    if (options && agent_convert(options, known_options, error) != KM_OK)
-        return KM_ERR_ARG;
+    enum km_err err = parse_write(request, &fields, &update, error);
+    if (!err)
+        err = store(agent->login, request->name, fields, update, ret, error);
+    if (err != KM_ERR_EXISTS)
+        return err;
 
-    size_t flags = JSON_COMPACT | cli_json_precision(fields);
-    char *text = is_plain ? strdup(plain) : json_dumps(fields, flags);
-    if (!text)
+    /* The client knows a deleted secret by its last version, but the cluster by the marker. */
+    err = kv_history_init(agent->login, request->name, &history, error);
+    if (err && err != KM_ERR_NOT_FOUND)
+        return err;
+    if (err || history.deleted_ms == 0 || history.latest->key_version != update.expected_version)
+        return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH);
+
+    update.expected_version = history.current;
+    return store(agent->login, request->name, fields, update, ret, error);
+}
+
+/* Merges `patch` into `target`, which may be NULL (RFC 7386). Returns a new reference, or NULL if
+ * memory runs out. Jansson's parser limits the depth. */
+static json_t *merge(json_t *target, json_t *patch)
+{
+    const char *name = NULL;
+    json_t *value = NULL;
+
+    if (!json_is_object(patch))
+        return json_incref(patch);
+
+    json_auto_t *result = json_is_object(target) ? json_incref(target) : json_object();
+    json_object_foreach(patch, name, value)
+    {
+        if (json_is_null(value))
+            (void)json_object_del(result, name);
+        else if (json_object_set_new(result, name, merge(json_object_get(result, name), value)) !=
+                 0)
+            return NULL;
+    }
+
+    return json_incref(result);
+}
+
+static enum km_err patch_once(struct login *login, const char *name, json_t *patch,
+                              struct secret_update update, json_t **ret, struct km_error *error)
+{
+    json_auto_t *old = NULL;
+
+    enum km_err err = kv_check_not_deleted(login, name, SECRET_CURRENT, ret, error);
+    if (!err)
+        err = kv_read(login, name, SECRET_CURRENT, &old, error);
+    if (err)
+        return err;
+
+    uint32_t version = agent_number(json_object_get(old, "metadata"), "version");
+    if (update.checks_version && update.expected_version != version)
+        return km_fail(error, KM_ERR_ARG, VERSION_MISMATCH);
+
+    json_auto_t *fields = merge(json_object_get(old, "data"), patch);
+    if (!fields)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    const struct secret_update update = {
-        .data = (const uint8_t *)text,
-        .len = strlen(text),
-        .has_fields = !is_plain,
-        .checks_version = json_object_get(options, "cas") != NULL,
-        .expected_version = agent_number(options, "cas"),
-    };
-    enum km_err err = secret_put(agent->login, request->name, &update, &reply, &stored, error);
+    update.checks_version = true;
+    update.expected_version = version;
+    return store(login, name, fields, update, ret, error);
+}
 
-    km_wipe(text, update.len);
-    free(text);
+static enum km_err handle_patch(struct agent *agent, const struct agent_request *request,
+                                json_t **ret, struct km_error *error)
+{
+    struct secret_update update = {0};
+    json_t *patch = NULL;
 
-    /* Percona Server for MongoDB looks for these words, and then tries again. */
-    if (err == KM_ERR_EXISTS)
-        return km_fail(error, err, "check-and-set parameter did not match the current version");
+    enum km_err err = parse_write(request, &patch, &update, error);
     if (err)
         return err;
 
-    *ret = json_pack("{s:I}", "version", (json_int_t)stored->key_version);
-    return KM_OK;
+    /* If another writer comes between the read and the write, begin again with its version. */
+    for (int attempt = 1;; attempt++) {
+        err = patch_once(agent->login, request->name, patch, update, ret, error);
+        if (err != KM_ERR_EXISTS || attempt == KV_ATTEMPTS_MAX)
+            return err;
+    }
 }
 
-static enum km_err handle_delete(struct agent *agent, const struct agent_request *request,
-                                 json_t **ret, struct km_error *error)
-{
-    const struct secret_update update = {
-        .data = (const uint8_t *)KM_SECRET_NO_FIELDS,
-        .len = strlen(KM_SECRET_NO_FIELDS),
-        .has_fields = true,
-    };
-    struct secret_value value = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    const Kmw__Object *stored = NULL;
-
-    *ret = json_null();
-
-    enum km_err err = secret_get(agent->login, request->name, SECRET_CURRENT, &value, error);
-    if (err)
-        return err == KM_ERR_NOT_FOUND ? KM_OK : err;
-
-    km_secret_free(&value.bytes);
-
-    return secret_put(agent->login, request->name, &update, &reply, &stored, error);
-}
-
-static enum km_err handle_metadata(struct agent *agent, const struct agent_request *request,
-                                   json_t **ret, struct km_error *error)
-{
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
-    enum km_err err = secret_show(agent->login, request->name, &reply, error);
-    if (err)
-        return err;
-
-    const Kmw__KeyShowReply *show = reply->key_show;
-    json_int_t current = 0;
-
-    for (size_t i = 0; i < show->n_versions; i++)
-        if (show->versions[i]->is_current)
-            current = show->versions[i]->key_version;
-
-    *ret =
-        json_pack("{s:I, s:I, s:i}", "current_version", current, "oldest_version",
-                  (json_int_t)show->versions[0]->key_version, "max_versions", AGENT_MAX_VERSIONS);
-    return KM_OK;
-}
+/* --- listing --- */
 
 /* Returns the names below a directory, or NULL if memory runs out. A subdirectory appears once,
  * with a final slash. */
@@ -211,27 +284,21 @@ static enum km_err handle_list(struct agent *agent, const struct agent_request *
     return err;
 }
 
-static enum km_err handle_read(struct agent *agent, const struct agent_request *request,
-                               json_t **ret, struct km_error *error)
-{
-    if (agent_is_mariadb_read(request->input))
-        return agent_mariadb_read(agent, request, ret, error);
-    return agent_kv_read(agent, request, ret, error);
-}
+/* --- routes --- */
 
-/* This must not depend on the cluster: Percona takes a failure to mean version 1 of the API. */
-static enum km_err handle_config(struct agent *agent, const struct agent_request *request,
-                                 json_t **ret, struct km_error *error)
+/* There are no settings to change, and agent_convert has refused all but Vault's defaults. */
+static enum km_err handle_settings(struct agent *agent, const struct agent_request *request,
+                                   json_t **ret, struct km_error *error)
 {
     (void)agent;
     (void)request;
     (void)error;
 
-    *ret = json_pack("{s:i, s:b, s:s}", "max_versions", AGENT_MAX_VERSIONS, "cas_required", false,
-                     "delete_version_after", "0s");
+    *ret = json_null();
     return KM_OK;
 }
 
+static const struct agent_parameter version_parameters[] = {{"versions", AGENT_NUMBERS}, {0}};
 static const struct agent_parameter read_parameters[] = {{"version", AGENT_NUMBER}, {0}};
 static const struct agent_parameter write_parameters[] = {
     {"data", AGENT_OBJECT},
@@ -240,11 +307,19 @@ static const struct agent_parameter write_parameters[] = {
 };
 
 const struct agent_route agent_kv_routes[] = {
-    {"GET", "@/config", handle_config, NULL},
+    {"GET", "@/config", kv_handle_config, NULL},
+    {"POST", "@/config", handle_settings, NULL},
     {"GET", "@/data/*", handle_read, read_parameters},
     {"POST", "@/data/*", handle_write, write_parameters},
-    {"DELETE", "@/data/*", handle_delete, NULL},
-    {"GET", "@/metadata/*", handle_metadata, NULL},
+    {"PATCH", "@/data/*", handle_patch, write_parameters},
+    {"DELETE", "@/data/*", kv_handle_delete, NULL},
+    {"POST", "@/delete/*", kv_handle_delete, version_parameters},
+    {"POST", "@/undelete/*", kv_handle_undelete, version_parameters},
+    {"POST", "@/destroy/*", kv_handle_destroy, version_parameters},
+    {"GET", "@/metadata/*", kv_handle_metadata, NULL},
+    {"POST", "@/metadata/*", handle_settings, NULL},
+    {"PATCH", "@/metadata/*", handle_settings, NULL},
+    {"DELETE", "@/metadata/*", kv_handle_destroy, NULL},
     {"LIST", "@/metadata", handle_list, NULL},
     {"LIST", "@/metadata/*", handle_list, NULL},
     {0},

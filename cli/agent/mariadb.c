@@ -10,7 +10,7 @@
  */
 #include "config.h"
 
-#include "cli/agent/agent.h"
+#include "cli/agent/kv.h"
 
 #include "common/util/log_limiter.h"
 
@@ -20,12 +20,10 @@
 #define RETRY_INTERVAL_MS 1000
 #define WAITING_MAX 256u /* a third of the connections */
 
-/* MariaDB aborts if it gets anything but an AES key in hexadecimal. Removes a final newline. */
-static enum km_err check_key(const struct agent_request *request, json_t *body,
-                             struct km_error *error)
+/* MariaDB aborts if it gets anything but an AES key in hexadecimal. */
+enum km_err agent_mariadb_check_key(const char *name, json_t *fields, struct km_error *error)
 {
-    json_t *fields = json_object_get(body, "data");
-    json_t *key = json_object_get(fields, "data");
+    json_t *key = json_object_get(fields, KV_PLAIN_FIELD);
     const char *text = json_is_string(key) ? json_string_value(key) : "";
     size_t len = json_string_length(key);
 
@@ -34,9 +32,10 @@ static enum km_err check_key(const struct agent_request *request, json_t *body,
 
     if ((len != 32 && len != 48 && len != 64) || strspn(text, "0123456789abcdefABCDEF") != len)
         return km_fail(error, KM_ERR_ARG,
-                       "a key for MariaDB must be 32, 48 or 64 hexadecimal digits; add a version "
-                       "with `keymoot secret put %s --generate hex`",
-                       request->name);
+                       "a secret whose name is a number is a key for MariaDB, and must be 32, 48 "
+                       "or 64 hexadecimal digits; use another name, or add a version with "
+                       "`keymoot secret put %s --generate hex`",
+                       name);
 
     if (json_string_setn(key, text, len) != 0)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
@@ -44,7 +43,7 @@ static enum km_err check_key(const struct agent_request *request, json_t *body,
 }
 
 /* During an outage only the main thread contacts the cluster, and logs the reason. */
-static enum km_err read_once(struct agent *agent, const struct agent_request *request, json_t **ret,
+static enum km_err read_once(struct agent *agent, const char *name, uint32_t version, json_t **ret,
                              struct km_error *error)
 {
     json_t *body = NULL;
@@ -52,11 +51,11 @@ static enum km_err read_once(struct agent *agent, const struct agent_request *re
     if (agent->is_cluster_unavailable)
         return km_fail(error, KM_ERR_CLOSED, "the token is unavailable");
 
-    enum km_err err = agent_kv_read(agent, request, &body, error);
+    enum km_err err = kv_read(agent->login, name, version, &body, error);
     if (err == KM_ERR_NET)
         agent->is_cluster_unavailable = true;
-    if (!err && body)
-        err = check_key(request, body, error);
+    if (!err)
+        err = agent_mariadb_check_key(name, json_object_get(body, "data"), error);
 
     if (err)
         json_decref(body);
@@ -84,7 +83,7 @@ enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *
 {
     uint32_t version = agent_number(request->parameters, "version");
 
-    enum km_err err = read_once(agent, request, ret, error);
+    enum km_err err = read_once(agent, request->name, version, ret, error);
     if (version == 0 || !is_temporary(err))
         return err;
 
@@ -94,7 +93,7 @@ enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *
 
         while (is_temporary(err) && wait_to_retry(request->input->fd)) {
             *error = (struct km_error){0};
-            err = read_once(agent, request, ret, error);
+            err = read_once(agent, request->name, version, ret, error);
         }
     }
 

@@ -363,11 +363,17 @@ void agent_request_fini(struct agent_request *request)
     *request = (struct agent_request){0};
 }
 
+bool agent_is_mariadb_name(const char *name)
+{
+    uint32_t key_id = 0;
+
+    return is_number(name, &key_id);
+}
+
 bool agent_is_mariadb_read(const struct agent_input *input)
 {
     const char *mount = skip(input->path, "/v1/");
     const char *name = mount ? skip(strstr(mount, "/data/"), "/data/") : NULL;
-    uint32_t key_id = 0;
 
-    return strcmp(input->method, "GET") == 0 && is_number(name, &key_id);
+    return strcmp(input->method, "GET") == 0 && agent_is_mariadb_name(name);
 }

@@ -104,8 +104,10 @@ json_t *agent_decode_base64(const char *text);
 /* Likewise for vault:vVERSION:BASE64, the form of ciphertexts and signatures. */
 json_t *agent_decode_versioned(const char *text, uint32_t *ret_version);
 
-/* True for a read of a secret whose name is a number, in any mount. That is all that a running
- * MariaDB sends. */
+/* True if `name`, which may be NULL, is a number, as the names of MariaDB's keys are. */
+bool agent_is_mariadb_name(const char *name);
+
+/* True for a read of such a secret, in any mount. That is all that a running MariaDB sends. */
 bool agent_is_mariadb_read(const struct agent_input *input);
 
 #endif

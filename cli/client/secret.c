@@ -164,6 +164,7 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
 
         entries[list->n++] = (struct secret_entry){
             .name = name,
+            .number = version->key_version,
             .version = is_current ? version->key_version : 0,
             .created_ms = is_current ? version->created_ms : 0,
             .erase_ms = version->erase_ms,
@@ -212,9 +213,11 @@ static void keep_one_entry_per_name(struct secret_list *list)
     list->n = n;
 }
 
-/* Considers only the versions in which the attribute `flag` is true. */
-static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTRIBUTE_TYPE flag,
-                                struct secret_list *ret, struct km_error *error)
+/* Considers only the versions in which the attribute `flag` is true. If `is_one_secret`,
+ * `prefix` is its name, and each version keeps its entry. */
+static enum km_err list_flagged(struct login *login, const char *prefix, bool is_one_secret,
+                                CK_ATTRIBUTE_TYPE flag, struct secret_list *ret,
+                                struct km_error *error)
 {
     struct key_template template;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
@@ -226,6 +229,8 @@ static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTR
     key_template_init(&template);
     key_template_add_ulong(&template, CKA_CLASS, CKO_DATA);
     key_template_add_bool(&template, flag, true);
+    if (is_one_secret)
+        key_template_add(&template, CKA_LABEL, prefix, strlen(prefix));
 
     body.template_ = &template.message;
 
@@ -248,7 +253,8 @@ static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTR
         return err;
     }
 
-    keep_one_entry_per_name(&list);
+    if (!is_one_secret)
+        keep_one_entry_per_name(&list);
     *ret = list;
     return KM_OK;
 }
@@ -256,13 +262,19 @@ static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTR
 enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
                         struct km_error *error)
 {
-    return list_flagged(login, prefix, CKA_KEYMOOT_SECRET, ret, error);
+    return list_flagged(login, prefix, false /* is_one_secret */, CKA_KEYMOOT_SECRET, ret, error);
 }
 
 enum km_err secret_list_deleted(struct login *login, const char *prefix, struct secret_list *ret,
                                 struct km_error *error)
 {
-    return list_flagged(login, prefix, CKA_KEYMOOT_DELETED, ret, error);
+    return list_flagged(login, prefix, false /* is_one_secret */, CKA_KEYMOOT_DELETED, ret, error);
+}
+
+enum km_err secret_list_markers(struct login *login, const char *name, struct secret_list *ret,
+                                struct km_error *error)
+{
+    return list_flagged(login, name, true /* is_one_secret */, CKA_KEYMOOT_DELETED, ret, error);
 }
 
 /* --- history --- */

@@ -52,6 +52,7 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
 
 struct secret_entry {
     char *name;
+    uint32_t number;     /* of the version; only for secret_list_markers */
     uint32_t version;    /* the current one; 0 if that is destroyed */
     uint64_t created_ms; /* of that version; UTC */
     bool is_overdue;     /* for rotation */
@@ -75,6 +76,10 @@ void secret_list_fini(struct secret_list *list);
 /* As secret_list, but only the secrets of which some version marks a deletion. `version` is 0
  * unless the current one does. */
 enum km_err secret_list_deleted(struct login *login, const char *prefix, struct secret_list *ret,
+                                struct km_error *error) KM_CHECKED;
+
+/* As secret_list, but has an entry for each version of the secret `name` that marks a deletion. */
+enum km_err secret_list_markers(struct login *login, const char *name, struct secret_list *ret,
                                 struct km_error *error) KM_CHECKED;
 
 /* Lists the versions of the secret `name`. The reply's `key_show` has at least one, oldest first.

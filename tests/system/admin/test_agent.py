@@ -103,7 +103,7 @@ class Clients(AgentTest):
         deleted = agent.request("GET", f"db/data/mysql/{name}")
         self.assertEqual((deleted.status, deleted.body["data"]["data"]), (404, None))
         self.assertNotEqual(deleted.body["data"]["metadata"]["deletion_time"], "")
-        self.assertEqual(agent.read(f"mysql/{name}?version=1"), fields)
+        self.assertEqual(agent.status("GET", f"db/data/mysql/{name}?version=1"), 404)
         self.assertEqual(agent.write(f"mysql/{name}", **fields), 3)
 
         self.assertEqual(agent.status("DELETE", "db/data/absent"), 204)
@@ -221,7 +221,7 @@ class Clients(AgentTest):
         self.assertEqual(agent.status("GET", "sys/mounts/db/tune"), 200)
         self.assertEqual(agent.read("1"), {"data": KEY})
         self.assertEqual(agent.data("GET", "db/metadata?list=true")["keys"], ["1", "old"])
-        self.assertEqual(agent.data("GET", "db/metadata/old")["current_version"], 2)
+        self.assertEqual(agent.data("GET", "db/metadata/old")["current_version"], 1)
         self.assertEqual(agent.status("DELETE", "db/data/1"), 403)
 
         allow("encrypt, decrypt")
@@ -295,12 +295,14 @@ class Failures(AgentTest):
             self.keymoot("secret", "put", "1", stdin=key + "\n")
             self.assertEqual(agent.read("1"), {"data": key})
 
-        for value in ("aa", KEY[1:], KEY + "aa", "g" + KEY[1:], KEY + "\r\n", KEY + "\n\n"):
-            version = agent.write("1", data=value)
+        values = ("aa", KEY[1:], KEY + "aa", "g" + KEY[1:], KEY + "\r\n", KEY + "\n\n")
+        for version, value in enumerate(values, 5):
+            self.assertEqual(agent.status("POST", "db/data/1", {"data": {"data": value}}), 400)
+            self.keymoot("secret", "put", "1", "--if-version", str(version - 1), stdin=value)
             self.assertIsNone(agent.status("GET", "db/data/1"))
             self.assertIsNone(agent.status("GET", f"db/data/1?version={version}"))
 
-        agent.write("1", key=KEY)
+        self.keymoot("secret", "put", "1", "--fields", stdin='{"key": "%s"}' % KEY)
         self.assertIsNone(agent.status("GET", "db/data/1"))
         self.assertIn("keymoot secret put 1 --generate hex", agent.log())
 

@@ -34,6 +34,7 @@ class AgentInput(ClusterTest):
     def test_only_the_bearer_token_is_accepted(self):
         token = self.agent.bearer_token()
         refused = [{"X-Vault-Token": text} for text in ("", token[:-1], token + "0", "x" * 32)]
+        refused += [{"Authorization": text} for text in ("Bearer", "Bearer x", token)]
         refused += [{}, {"Cookie": token}, {"X-Vault-Token": token, "Origin": "http://a.example"}]
 
         for headers in refused:
@@ -57,9 +58,8 @@ class AgentInput(ClusterTest):
             (404, "GET", "db/data/", None),
             (404, "GET", "db/data/../data/name", None),
             (404, "GET", "sys/mounts/db/tune/x", None),
-            (404, "POST", "db/destroy/name", {"versions": [1]}),
-            (405, "DELETE", "db/metadata/name", None),
-            (405, "PATCH", "db/data/name", fields),
+            (405, "DELETE", "db/destroy/name", None),
+            (405, "PATCH", "db/destroy/name", {"versions": [1]}),
             (400, "GET", "db/data/name%00x", None),
             (400, "GET", "db/data/%1b[2J", None),
             (400, "GET", "db/data/%ff", None),
@@ -68,10 +68,12 @@ class AgentInput(ClusterTest):
         ]
         for version in ("-1", "1x", "1%00", "4294967297", "9" * 30):
             cases.append((400, "GET", f"db/data/name?version={version}", None))
+        for versions in (None, [], "", "1x", [1, -1], [2**32 + 1], [[1]], {}):
+            cases.append((400, "POST", "db/destroy/name", {"versions": versions}))
         for body in (
             *(None, b"[]", b"[" * 100000, b'{"data": {"a": "%s' % VALUE.encode()),
             *(b'{"data": {"a": 1}, "data": {"a": 2}}', fields | {VALUE: 1}),
-            *({}, {"data": {}}, {"data": VALUE}, {"data": {"a": "x" * 100000}}),
+            *({}, {"data": None}, {"data": VALUE}, {"data": {"a": "x" * 100000}}),
             *(fields | {"options": {"cas": cas}} for cas in (-1, 2**32 + 1, "x", 1.5, [1])),
         ):
             cases.append((400, "POST", "db/data/name", body))

@@ -1,0 +1,360 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Maps Vault's deletion and metadata onto the versions of a secret. Clients expect to be able to
+ * undo a deletion at any time, so it destroys nothing: it adds a marker, which is a version without
+ * fields. They never see a marker; while one is current, the version before it appears deleted.
+ * Destruction is the cluster's own, with its approvals and waiting periods. Any thread.
+ */
+#include "cli/agent/kv.h"
+
+#include "common/util/clock.h"
+
+#include <string.h>
+
+/* Clients refuse to write beyond `max_versions`, because Vault then drops the oldest version. The
+ * cluster never does. */
+#define MAX_VERSIONS INT32_MAX
+
+/* --- the history --- */
+
+static bool is_marker(const struct kv_history *history, const Kmw__KeyInfo *version)
+{
+    for (size_t i = 0; i < history->markers.n; i++)
+        if (history->markers.entries[i].number == version->key_version)
+            return true;
+    return false;
+}
+
+static bool is_erased(const Kmw__KeyInfo *version)
+{
+    return version->state == KMW__KEY_STATE__KEY_DESTROYED;
+}
+
+/* Returns NULL if there is no such version, or if it is a marker. */
+static const Kmw__KeyInfo *find_version(const struct kv_history *history, uint32_t number)
+{
+    const Kmw__KeyShowReply *show = history->reply->key_show;
+
+    for (size_t i = 0; i < show->n_versions; i++)
+        if (show->versions[i]->key_version == number && !is_marker(history, show->versions[i]))
+            return show->versions[i];
+    return NULL;
+}
+
+enum km_err kv_history_init(struct login *login, const char *name, struct kv_history *ret,
+                            struct km_error *error)
+{
+    /* In this order, a marker that is added meanwhile cannot be taken for a value. */
+    enum km_err err = secret_show(login, name, &ret->reply, error);
+    if (!err)
+        err = secret_list_markers(login, name, &ret->markers, error);
+    if (err)
+        return err;
+
+    const Kmw__KeyShowReply *show = ret->reply->key_show;
+
+    ret->latest = show->versions[0];
+    for (size_t i = 0; i < show->n_versions && ret->current == 0; i++) {
+        const Kmw__KeyInfo *version = show->versions[i];
+
+        if (version->is_current)
+            ret->current = version->key_version;
+
+        if (!is_marker(ret, version))
+            ret->latest = version;
+        else if (version->is_current)
+            ret->deleted_ms = version->created_ms;
+    }
+
+    return KM_OK;
+}
+
+void kv_history_fini(struct kv_history *history)
+{
+    kmw__reply__free_unpacked(history->reply, NULL);
+    secret_list_fini(&history->markers);
+}
+
+/* --- metadata --- */
+
+static json_t *time_of(uint64_t utc_ms)
+{
+    char text[KM_UTC_TEXT_MAX];
+
+    return json_string(km_utc_format(utc_ms, text));
+}
+
+/* Takes both objects, and returns one with the members of both, or NULL if memory runs out. */
+static json_t *join(json_t *first, json_t *second)
+{
+    if (json_object_update_new(first, second) == 0)
+        return first;
+
+    json_decref(first);
+    return NULL;
+}
+
+json_t *kv_describe(uint32_t number, uint64_t created_ms)
+{
+    return json_pack("{s:I, s:o, s:s, s:b, s:n}", "version", (json_int_t)number, "created_time",
+                     time_of(created_ms), "deletion_time", "", "destroyed", false,
+                     "custom_metadata");
+}
+
+static json_t *describe_state(const struct kv_history *history, const Kmw__KeyInfo *version)
+{
+    bool is_deleted = version == history->latest && history->deleted_ms != 0;
+
+    return json_pack("{s:o, s:o, s:b}", "created_time", time_of(version->created_ms),
+                     "deletion_time", is_deleted ? time_of(history->deleted_ms) : json_string(""),
+                     "destroyed", is_erased(version) || version->erase_ms != 0);
+}
+
+enum km_err kv_check_not_deleted(struct login *login, const char *name, uint32_t number,
+                                 json_t **ret, struct km_error *error)
+{
+    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+
+    enum km_err err = kv_history_init(login, name, &history, error);
+    if (err)
+        return err;
+
+    const Kmw__KeyInfo *version =
+        number == SECRET_CURRENT ? history.latest : find_version(&history, number);
+    bool is_deleted = version == history.latest && history.deleted_ms != 0;
+    if (!version || (!is_deleted && !is_erased(version)))
+        return KM_OK;
+
+    *ret = join(kv_describe(version->key_version, version->created_ms),
+                describe_state(&history, version));
+    return km_fail(error, KM_ERR_NOT_FOUND, "version %u is deleted", version->key_version);
+}
+
+static json_t *describe_settings(void)
+{
+    return json_pack("{s:i, s:b, s:s}", "max_versions", MAX_VERSIONS, "cas_required", false,
+                     "delete_version_after", "0s");
+}
+
+/* This must not depend on the cluster: Percona takes a failure to mean version 1 of the API. */
+enum km_err kv_handle_config(struct agent *agent, const struct agent_request *request, json_t **ret,
+                             struct km_error *error)
+{
+    (void)agent;
+    (void)request;
+    (void)error;
+
+    *ret = describe_settings();
+    return KM_OK;
+}
+
+enum km_err kv_handle_metadata(struct agent *agent, const struct agent_request *request,
+                               json_t **ret, struct km_error *error)
+{
+    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+    json_auto_t *versions = json_object();
+    uint64_t created_ms = 0;
+    uint64_t updated_ms = 0;
+
+    enum km_err err = kv_history_init(agent->login, request->name, &history, error);
+    if (err)
+        return err;
+
+    const Kmw__KeyShowReply *show = history.reply->key_show;
+    for (size_t i = 0; i < show->n_versions; i++) {
+        const Kmw__KeyInfo *version = show->versions[i];
+        char number[16];
+
+        /* An erased version has no time, so use the first and the last that remain. */
+        if (created_ms == 0)
+            created_ms = version->created_ms;
+        if (!is_erased(version))
+            updated_ms = version->created_ms;
+
+        snprintf(number, sizeof(number), "%u", version->key_version);
+        if (!is_marker(&history, version) &&
+            json_object_set_new(versions, number, describe_state(&history, version)) != 0)
+            return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    }
+
+    json_t *metadata =
+        json_pack("{s:I, s:I, s:o, s:o, s:n, s:O}", "current_version",
+                  (json_int_t)history.latest->key_version, "oldest_version",
+                  (json_int_t)show->versions[0]->key_version, "created_time", time_of(created_ms),
+                  "updated_time", time_of(updated_ms), "custom_metadata", "versions", versions);
+    *ret = join(metadata, describe_settings());
+    return KM_OK;
+}
+
+/* --- deleting, undeleting and destroying --- */
+
+struct change {
+    struct login *login;
+    const char *name;
+    const struct kv_history *history;
+};
+
+typedef enum km_err change_fn(const struct change *change, const Kmw__KeyInfo *version,
+                              struct km_error *error);
+
+/* Adds a version, unless another writer has done so since the history was read. */
+static enum km_err append(const struct change *change, struct secret_update update,
+                          struct km_error *error)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    const Kmw__Object *stored = NULL;
+
+    update.checks_version = true;
+    update.expected_version = change->history->current;
+    return secret_put(change->login, change->name, &update, &reply, &stored, error);
+}
+
+static enum km_err delete_version(const struct change *change, const Kmw__KeyInfo *version,
+                                  struct km_error *error)
+{
+    const struct secret_update marker = {
+        .data = (const uint8_t *)KM_SECRET_NO_FIELDS,
+        .len = strlen(KM_SECRET_NO_FIELDS),
+        .has_fields = true,
+    };
+
+    if (version != change->history->latest)
+        return km_fail(error, KM_ERR_ARG,
+                       "version %u is not the current one, so it cannot be deleted in a way that "
+                       "can be undone; keep it, or destroy it",
+                       version->key_version);
+    if (change->history->deleted_ms != 0)
+        return KM_OK;
+
+    return append(change, marker, error);
+}
+
+/* An older version cannot become current again, so this stores a copy of it. */
+static enum km_err undelete_version(const struct change *change, const Kmw__KeyInfo *version,
+                                    struct km_error *error)
+{
+    struct secret_value value = {0};
+
+    if (version != change->history->latest || change->history->deleted_ms == 0 ||
+        version->erase_ms != 0)
+        return KM_OK;
+
+    enum km_err err = secret_get(change->login, change->name, version->key_version, &value, error);
+    if (err)
+        return err;
+
+    const struct secret_update copy = {
+        .data = value.bytes.data,
+        .len = value.bytes.len,
+        .has_fields = value.has_fields,
+    };
+    err = append(change, copy, error);
+    km_secret_free(&value.bytes);
+    return err;
+}
+
+static enum km_err destroy_version(const struct change *change, const Kmw__KeyInfo *version,
+                                   struct km_error *error)
+{
+    bool needs_marker = version->is_current && version->erase_ms == 0;
+    uint64_t erase_ms = 0;
+
+    /* The cluster destroys the current version only with the whole secret, so delete it first. */
+    enum km_err err = needs_marker ? delete_version(change, version, error) : KM_OK;
+    if (err)
+        return err;
+
+    err = secret_delete(change->login, change->name, version->key_version, false /* cancels */,
+                        &erase_ms, error);
+    if (err == KM_ERR_DENIED && needs_marker) {
+        const struct km_error cause = *error;
+
+        return km_fail(error, err, "version %u is now deleted, but not destroyed: %s",
+                       version->key_version, cause.reason);
+    }
+
+    return err;
+}
+
+static bool contains(const json_t *numbers, uint32_t number)
+{
+    for (size_t i = 0; i < json_array_size(numbers); i++)
+        if (json_integer_value(json_array_get(numbers, i)) == number)
+            return true;
+    return false;
+}
+
+static enum km_err change_once(struct login *login, const char *name, const json_t *numbers,
+                               change_fn *apply, struct km_error *error)
+{
+    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+    const struct change change = {login, name, &history};
+
+    enum km_err err = kv_history_init(login, name, &history, error);
+    if (err)
+        return err == KM_ERR_NOT_FOUND ? KM_OK : err;
+    if (!numbers)
+        return apply(&change, history.latest, error);
+
+    /* The current version comes last, so that it stays as it is if another is refused. */
+    for (size_t i = 0; i < history.reply->key_show->n_versions && !err; i++) {
+        const Kmw__KeyInfo *version = history.reply->key_show->versions[i];
+
+        if (contains(numbers, version->key_version) && !is_erased(version) &&
+            !is_marker(&history, version))
+            err = apply(&change, version, error);
+    }
+
+    return err;
+}
+
+/* Applies a change to the request's `versions`, or for DELETE to the latest one. Like Vault, this
+ * skips a secret or version that does not exist. */
+static enum km_err change_versions(struct agent *agent, const struct agent_request *request,
+                                   change_fn *apply, struct km_error *error)
+{
+    const json_t *numbers = json_object_get(request->parameters, "versions");
+    enum km_err err = KM_ERR_EXISTS;
+
+    if (strcmp(request->route->method, "DELETE") != 0 && json_array_size(numbers) == 0)
+        return km_fail(error, KM_ERR_ARG, "`versions` is missing or empty; name at least one");
+
+    for (int i = 0; i < KV_ATTEMPTS_MAX && err == KM_ERR_EXISTS; i++)
+        err = change_once(agent->login, request->name, numbers, apply, error);
+    return err;
+}
+
+enum km_err kv_handle_delete(struct agent *agent, const struct agent_request *request, json_t **ret,
+                             struct km_error *error)
+{
+    *ret = json_null();
+    return change_versions(agent, request, delete_version, error);
+}
+
+enum km_err kv_handle_undelete(struct agent *agent, const struct agent_request *request,
+                               json_t **ret, struct km_error *error)
+{
+    *ret = json_null();
+    return change_versions(agent, request, undelete_version, error);
+}
+
+enum km_err kv_handle_destroy(struct agent *agent, const struct agent_request *request,
+                              json_t **ret, struct km_error *error)
+{
+    uint64_t erase_ms = 0;
+
+    /* MariaDB's logs and backups can need any version, and its configuration has the bearer token.
+     */
+    if (agent_is_mariadb_name(request->name))
+        return km_fail(error, KM_ERR_DENIED,
+                       "a secret whose name is a number is a key for MariaDB, which the agent "
+                       "never destroys; see docs/databases.md");
+
+    *ret = json_null();
+    if (strcmp(request->route->method, "DELETE") != 0)
+        return change_versions(agent, request, destroy_version, error);
+
+    enum km_err err = secret_delete(agent->login, request->name, 0 /* all versions */,
+                                    false /* cancels */, &erase_ms, error);
+    return err == KM_ERR_NOT_FOUND ? KM_OK : err;
+}

@@ -1,0 +1,212 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Vault's own clients keep secrets through the agent, and the policy applies to them."""
+
+import concurrent.futures
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from fixture import SO_PIN, USER_PIN, conda
+from fixture.agent import Agent
+from fixture.approval import entry, id_in
+from fixture.backup import restore, take_backup
+from fixture.environment import SOURCE, TIMEOUT_S
+from fixture.production_case import ProductionCase
+from fixture.vault import PAGE
+
+NODE_VAULT = "node-vault@0.12.0"
+NODE_SCRIPT = """
+import assert from "node:assert/strict";
+
+const path = "db/data/shop/queue";
+assert.equal((await vault.health()).sealed, false);
+assert.equal((await vault.status()).initialized, true);
+assert.equal((await vault.tokenLookupSelf()).data.renewable, false);
+assert.equal((await vault.mounts())["db/"].type, "kv");
+assert.equal((await vault.update(path, { data: { port: 5672 } })).data.version, 2);
+assert.deepEqual((await vault.list("db/metadata/shop")).data.keys, ["queue"]);
+
+await vault.delete(path);
+await assert.rejects(vault.read(path), (error) => error.response.statusCode == 404);
+await vault.write("db/undelete/shop/queue", { versions: [2] });
+assert.deepEqual((await vault.read(path)).data.data, { user: "shop", port: 5672 });
+"""
+
+
+class KvClients(ProductionCase):
+    def set_up(self, size=1, **options):
+        self.cluster = self.start_cluster(size, **options)
+        self.start_agent()
+
+    def start_agent(self):
+        self.cluster.new_token("db")
+        self.agent = Agent(self, self.cluster).start()
+        self.url = "http://%s:%d" % self.agent.address
+        self.environment = {"PATH": os.environ["PATH"], "HOME": self.agent.directory}
+
+    def execute(self, *command, status=0, **variables):
+        process = subprocess.run(
+            command,
+            cwd=self.agent.directory,
+            env=self.environment | variables,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+        )
+        self.assertEqual(process.returncode, status, process.stdout + process.stderr)
+        return process.stderr if status else process.stdout
+
+    def recipe(self, name):
+        address = "ADDRESS=%s:%d" % self.agent.address
+        return self.execute(SOURCE / "contrib/hosts/snippet", name, address, SNIPPET_PAGE=PAGE)
+
+    @pytest.mark.conda
+    @pytest.mark.minutes
+    def test_the_vault_command_through_a_leader_kill(self):
+        self.set_up(size=3)
+        self.environment["PATH"] += ":" + os.path.dirname(conda.program("vault"))
+
+        def vault(arguments, status=0):
+            return self.execute("vault", *arguments.split(), status=status, VAULT_ADDR=self.url)
+
+        def data(arguments):
+            return json.loads(vault(arguments.replace("db/", "-format=json db/")))["data"]
+
+        self.assertRegex(self.execute("sh", "-ec", self.recipe("kv.sh")), "(?s)Sealed +false.*db2$")
+        vault("login " + self.agent.bearer_token())
+        self.assertRegex(vault("token lookup"), "renewable +false")
+        self.assertRegex(vault("secrets list"), "db/ +kv")
+        self.assertIn("this agent serves 'db'", vault("kv get other/a", status=2))
+
+        self.cluster.leader().kill()
+        path = "db/shop/account"
+        self.assertIn("account", vault("kv list -mount=db shop"))
+        self.assertIn("check-and-set", vault(f"kv put -cas=1 {path} a=b", status=2))
+        vault(f"kv patch -method=rw {path} host=db3")
+        vault(f"kv delete {path}")
+        self.assertIsNone(data(f"kv get {path}")["data"])
+        vault(f"kv undelete -versions=3 {path}")
+        self.assertEqual(data(f"kv get {path}")["data"], {"user": "shop", "host": "db3"})
+
+        vault(f"kv delete -versions=5 {path}")
+        vault(f"kv rollback -version=1 {path}")
+        self.assertEqual(vault(f"kv get -field=host {path}"), "db1")
+        vault(f"kv destroy -versions=1,2 {path}")
+        self.assertRegex(vault(f"kv metadata get {path}"), "(?s)Version 2.*true.*Version 3")
+
+        vault(f"kv metadata put -cas-required=false {path}")
+        self.assertIn("max_versions", vault(f"kv metadata put -max-versions=2 {path}", status=2))
+        vault(f"kv metadata delete {path}")
+        self.assertIn("No value found", vault(f"kv get {path}", status=2))
+
+    @pytest.mark.npm
+    @pytest.mark.minutes
+    def test_node_vault(self):
+        self.set_up()
+        install = ["npm", "install", "--ignore-scripts", "--no-audit", NODE_VAULT]
+        subprocess.run([*install, "--prefix", self.agent.directory], check=True)
+
+        (self.agent.directory / "kv.mjs").write_text(self.recipe("kv.mjs") + NODE_SCRIPT)
+        self.assertEqual(self.execute("node", "kv.mjs"), "shop\n")
+
+    def test_hvac_through_a_restore(self):
+        import hvac  # not installed everywhere that this file is collected
+
+        self.set_up()
+        self.assertEqual(self.execute(sys.executable, "-c", self.recipe("kv.py")), "shop\n")
+
+        client = hvac.Client(self.url, token=self.agent.bearer_token())
+        client.session.trust_env = False  # no proxy
+        self.assertTrue(client.is_authenticated() and client.sys.is_initialized())
+        self.assertFalse(client.sys.is_sealed())
+        self.assertEqual(client.sys.read_health_status().status_code, 200)
+
+        kv = client.secrets.kv.v2
+        secret = {"path": "shop/mail", "mount_point": "db"}
+        self.assertIn("created_time", kv.patch(secret={"a": "\0"}, **secret)["data"])
+        self.assertEqual(kv.list_secrets("shop", "db")["data"]["keys"], ["mail"])
+        kv.update_metadata(**secret)
+
+        # After a restore, the marker's number does not follow that of the deleted version.
+        restore(self.cluster, take_backup(self.cluster))
+        kv.delete_latest_version_of_secret(**secret)
+        for version in (None, 2):
+            with self.assertRaises(hvac.exceptions.InvalidPath):
+                kv.read_secret_version(version=version, **secret)
+
+        kv.undelete_secret_versions(versions=[2], **secret)
+        current = kv.read_secret_version(**secret)["data"]
+        self.assertEqual(current["data"], {"user": "shop", "a": "\0"})
+
+        number = current["metadata"]["version"]
+        kv.destroy_secret_versions(versions=[number, 0, 1], **secret)
+        versions = kv.read_secret_metadata(**secret)["data"]["versions"]
+        self.assertEqual([each["destroyed"] for each in versions.values()], [True, False, True])
+
+        kv.create_or_update_secret(secret={}, cas=number, **secret)
+        self.assertEqual(self.agent.read("shop/mail"), {})
+        kv.delete_metadata_and_all_versions(**secret)
+        self.assertEqual(self.agent.status("GET", "db/metadata/shop/mail"), 404)
+
+    def test_concurrent_patches_are_all_kept(self):
+        self.set_up()
+        self.agent.write("a")
+
+        def patch(name):
+            return self.agent.status("PATCH", "db/data/a", {"data": {name: 1}})
+
+        with concurrent.futures.ThreadPoolExecutor(8) as pool:
+            self.assertEqual(set(pool.map(patch, "abcdefgh")), {200})
+        self.assertEqual(self.agent.read("a"), dict.fromkeys("abcdefgh", 1))
+
+    def test_destruction_needs_its_approval_and_waits(self):
+        self.start(entry("destroy"))
+        self.cluster.apply_policy(self.policy.replace("card-*", "card-*, destruction: {wait: 7d}"))
+        self.start_agent()
+        agent = self.agent
+
+        for name, method, verb in (("card-1", "POST", "destroy"), ("card-2", "DELETE", "metadata")):
+            agent.write(name, a="b")
+            request = (method, f"db/{verb}/{name}", {"versions": [1]})
+            refusal = agent.request(*request)
+            self.assertEqual(refusal.status, 403)
+
+            self.approve(id_in(refusal.body["errors"][0]))
+            self.assertEqual(agent.status(*request), 204)
+            self.assertEqual(agent.status("POST", f"db/undelete/{name}", {"versions": [1]}), 204)
+            self.assertIn(agent.status("GET", f"db/data/{name}?version=1"), (403, 404))
+
+            self.succeeds("officer/ana", "secret", "destroy", name, "--token", "db", "--cancel")
+            self.assertEqual(agent.status("POST", f"db/undelete/{name}", {"versions": [1]}), 204)
+            self.assertEqual(agent.read(name), {"a": "b"})
+
+    def test_the_documented_actions_suffice_in_production(self):
+        rule = "  - {id: kv, who: client/app, token: db, allow: [%s]}\n"
+        self.deploy("web", "deploy")
+        token = {"label": "db", "owner": "client/app", "so_pin": SO_PIN, "user_pin": USER_PIN}
+        self.assert_ok(self.cluster.connect("officer/ana").call(token_create=token))
+        agent = Agent(self, self.cluster).start()
+
+        def allow(actions):
+            path = self.cluster.directory / "kv.yaml"
+            path.write_text(self.policy.decode().replace("rules:\n", "rules:\n" + rule % actions))
+            self.command_needs_approval("officer/chi", "policy", "apply", "--yes", path)
+
+        allow("create, rotate")
+        agent.write("a", a="b")
+        agent.write("1", data="aa" * 32)
+        self.assertEqual(agent.status("PATCH", "db/data/a", {"data": {}}), 403)
+        self.assertEqual(agent.status("DELETE", "db/data/a"), 204)
+        self.assertEqual(agent.status("POST", "db/undelete/a", {"versions": [1]}), 403)
+        self.assertEqual(agent.status("POST", "db/destroy/a", {"versions": [1]}), 403)
+        self.assertEqual(agent.status("DELETE", "db/metadata/a"), 403)
+
+        allow("destroy")
+        self.assertEqual(agent.status("POST", "db/destroy/a", {"versions": [1]}), 204)
+        self.assertEqual(agent.status("DELETE", "db/metadata/a"), 204)
+        self.assertEqual(agent.status("POST", "db/destroy/1", {"versions": [1]}), 403)
+        self.assertEqual(agent.status("DELETE", "db/metadata/1"), 403)
+        self.assertEqual(agent.data("LIST", "db/metadata")["keys"], ["1"])
