@@ -5,6 +5,7 @@
 #include "cli/commands.h"
 
 #include "cli/client/context.h"
+#include "cli/pki/workload.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
 
@@ -96,6 +97,25 @@ const struct cli_command *cli_find_command(int n, char **words)
     return find_exact(words[0], "");
 }
 
+static void apply_defaults(const struct km_option *own)
+{
+    const unsigned flags = cli_invocation.command->flags;
+
+    if (!(flags & CLUSTER))
+        return;
+
+    context_default_config();
+
+    /* Finding the default token takes a request, so a workload gets its certificate first. */
+    if (flags & CLI_TAKES_PIN) {
+        enum cli_exit code = workload_prepare(flags & MACHINE /* waits */);
+        if (code != CLI_OK)
+            context_give_up(code);
+    }
+
+    context_default_token(own);
+}
+
 enum cli_exit cli_run_command(const struct cli_command *command, int n, char **words)
 {
     int n_skipped = command->name[0] != '\0';
@@ -108,7 +128,7 @@ enum cli_exit cli_run_command(const struct cli_command *command, int n, char **w
     cli_invocation.argc = n - n_skipped;
     cli_invocation.argv = words + n_skipped;
     cli_invocation.usage_status = CLI_USAGE;
-    cli_invocation.apply_defaults = context_apply_defaults;
+    cli_invocation.apply_defaults = apply_defaults;
     return command->run();
 }
 

@@ -252,12 +252,16 @@ keymoot_SOURCES = \
 	cli/pki/pki.h \
 	cli/pki/request.c \
 	cli/pki/show.c \
+	cli/pki/workload.c \
+	cli/pki/workload.h \
 	cli/setup/cluster_create.c \
 	cli/setup/cluster_init.c \
 	cli/setup/cluster_invite.c \
 	cli/setup/cluster_join.c \
 	cli/setup/context_commands.c \
 	cli/setup/enroll.c \
+	cli/setup/enroll_jwt.c \
+	cli/setup/enroll_jwt.h \
 	cli/setup/renew.c \
 	cli/setup/setup.c \
 	cli/setup/setup.h \

@@ -9,6 +9,7 @@
 #include "cli/agent/kms.h"
 #include "cli/core/pin.h"
 #include "cli/pki/identity.h"
+#include "cli/pki/workload.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
@@ -80,6 +81,7 @@ static void run_until(const sigset_t *signals, struct agent *agent)
 
     check_cluster(agent, &last_error);
     while (sigtimedwait(signals, NULL, &interval) < 0) {
+        workload_maintain();
         if (agent->is_cluster_unavailable || last_error.reason[0] != '\0')
             check_cluster(agent, &last_error);
 

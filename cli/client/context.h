@@ -63,7 +63,13 @@ void context_apply(bool uses_current);
 /* Sets cli_options.token, if it is NULL, to the only token that the caller sees. */
 void context_require_token(void);
 
-/* The function for cli_invocation.apply_defaults. */
-void context_apply_defaults(const struct km_option *own);
+/* Calls context_apply as the running command needs it, and may name the context in use. */
+void context_default_config(void);
+
+/* Calls context_require_token if the command takes a token, and its `own` options have none. */
+void context_default_token(const struct km_option *own);
+
+/* Exits with `code`, or with the one status that `exec` has for all its own failures. */
+_Noreturn void context_give_up(enum cli_exit code);
 
 #endif

@@ -15,8 +15,7 @@
 
 static struct context context; /* the one in use; cli_options borrows from it */
 
-/* `exec` has one status for all its own failures. */
-static _Noreturn void give_up(enum cli_exit code)
+void context_give_up(enum cli_exit code)
 {
     exit(cli_invocation.usage_status == CLI_USAGE ? code : cli_invocation.usage_status);
 }
@@ -34,7 +33,7 @@ void context_apply(bool uses_current)
     struct km_error error = {0};
 
     if (cli_options.context && cli_options.config)
-        give_up(KM_LOG_FAILURE(CLI_USAGE, "give either --context or --config"));
+        context_give_up(KM_LOG_FAILURE(CLI_USAGE, "give either --context or --config"));
 
     /* The variables may be meant for another cluster than that of --context. */
     cli_options.is_context_given = cli_options.context != NULL;
@@ -48,9 +47,9 @@ void context_apply(bool uses_current)
         return;
 
     if (context_read(cli_options.context, &context, &error) != KM_OK)
-        give_up(KM_LOG_FAILURE(CLI_CONF, "%s", error.reason));
+        context_give_up(KM_LOG_FAILURE(CLI_CONF, "%s", error.reason));
     if (context_check(&context, &error) != KM_OK)
-        give_up(KM_LOG_FAILURE(
+        context_give_up(KM_LOG_FAILURE(
             CLI_CONF,
             "cannot use context %s: %s; restore its files, or run `keymoot context remove %s`",
             cli_options.context, error.reason, cli_options.context));
@@ -76,13 +75,15 @@ void context_require_token(void)
         code = cluster_list_tokens(client, &reply);
     km_client_free(client);
     if (code != CLI_OK)
-        give_up(code);
+        context_give_up(code);
 
     if (reply->token_list->n_tokens == 0)
-        give_up(KM_LOG_FAILURE(CLI_REFUSED, "this identity sees no token; ask an officer for one"));
+        context_give_up(
+            KM_LOG_FAILURE(CLI_REFUSED, "this identity sees no token; ask an officer for one"));
     if (reply->token_list->n_tokens > 1)
-        give_up(KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens; add --token with a "
-                                          "label from `keymoot token list`"));
+        context_give_up(KM_LOG_FAILURE(CLI_USAGE,
+                                       "this identity sees several tokens; add --token with a "
+                                       "label from `keymoot token list`"));
 
     cli_options.token = reply->token_list->tokens[0]->label;
 }
@@ -116,26 +117,29 @@ static void announce_context(void)
         fprintf(stderr, "Using context %s.\n", cli_options.context);
 }
 
-void context_apply_defaults(const struct km_option *own)
+void context_default_config(void)
 {
     const unsigned flags = cli_invocation.command->flags;
-    const bool names_context = cli_options.context != NULL;
-
-    if (!(flags & CLI_TAKES_CLUSTER))
-        return;
 
     cli_options.is_token_given = cli_options.token != NULL;
     context_apply(!(flags & CLI_IS_FOR_MACHINE) && !is_command_of_unit());
-    if (cli_options.context && !names_context)
+    if (cli_options.context && !cli_options.is_context_given)
         announce_context();
+}
+
+void context_default_token(const struct km_option *own)
+{
+    const unsigned flags = cli_invocation.command->flags;
 
     /* A command with a --token of its own decides what its absence means. */
     if (!(flags & CLI_TAKES_TOKEN) || (own && km_options_find(own, "--token")))
         return;
 
-    bool is_named = cli_options.is_token_given || (names_context && cli_options.token);
+    bool is_named =
+        cli_options.is_token_given || (cli_options.is_context_given && cli_options.token);
     if (!is_named && cli_options.confirm.yes)
-        give_up(KM_LOG_FAILURE(CLI_USAGE, "--yes does not apply to a default token; add --token"));
+        context_give_up(
+            KM_LOG_FAILURE(CLI_USAGE, "--yes does not apply to a default token; add --token"));
 
     context_require_token();
     if (!is_named && (flags & CLI_TAKES_CONFIRM))

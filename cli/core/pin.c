@@ -183,6 +183,12 @@ static void remove_final(struct km_secret *text, uint8_t byte)
 enum km_err pin_read(const char *name, const char *source, struct km_secret *ret,
                      struct km_error *error)
 {
+    return pin_read_up_to(SOURCE_MAX, name, source, ret, error);
+}
+
+enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
+                           struct km_secret *ret, struct km_error *error)
+{
     struct km_secret text = KM_SECRET_EMPTY;
 
     if (!source) {
@@ -192,7 +198,7 @@ enum km_err pin_read(const char *name, const char *source, struct km_secret *ret
         return km_pin_read(prompt, ret, error);
     }
 
-    enum km_err err = km_secret_new(&text, SOURCE_MAX + sizeof("\r\n"));
+    enum km_err err = km_secret_new(&text, len_max + sizeof("\r\n"));
     if (err)
         return km_fail(error, err, CLI_NO_LOCKED_MEMORY);
 
@@ -206,7 +212,7 @@ enum km_err pin_read(const char *name, const char *source, struct km_secret *ret
     /* A shell's $(...) leaves the CR of a CRLF. */
     remove_final(&text, '\n');
     remove_final(&text, '\r');
-    if (!err && (text.len == 0 || text.len > SOURCE_MAX))
+    if (!err && (text.len == 0 || text.len > len_max))
         err = km_fail(error, KM_ERR_CONF, "%s is %s; it must contain only the %s",
                       pin_source_name(source), text.len == 0 ? "empty" : "too long", name);
     if (!err)

@@ -46,6 +46,10 @@ void pin_hide(const char *source);
 enum km_err pin_read(const char *name, const char *source, struct km_secret *ret,
                      struct km_error *error) KM_CHECKED;
 
+/* As pin_read, for a credential of up to `len_max` bytes. */
+enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
+                           struct km_secret *ret, struct km_error *error) KM_CHECKED;
+
 /* Reads a new PIN from the source `path`, or asks for it twice on the terminal if that is NULL.
  * With `generates`, a missing file is first created with a random PIN. An existing file is never
  * changed, so an interrupted command can be repeated. `name`, such as "user PIN", is for messages.

@@ -370,11 +370,20 @@ static void check_own_certificate(struct doctor *doctor, const struct doctor_vie
     const char *path = view->conf.certificate;
 
     check_ca_file(doctor, view->conf.ca, first_end_s);
+
+    /* A workload's certificate is always about to expire, so report only an invalid one. */
+    if (self->is_workload && self->not_before <= time(NULL) && time(NULL) <= self->not_after) {
+        *first_end_s = MIN(*first_end_s, self->not_after);
+        return;
+    }
+
     if (!is_expiring(doctor, path, self->not_before, self->not_after, DOCTOR_ERROR, first_end_s))
         return;
 
     if (self->not_after >= km_tls_ca_validity(view->tls).end_s && time(NULL) >= self->not_before)
         doctor_remedy(doctor, NEW_CA_REMEDY);
+    else if (self->is_workload)
+        doctor_remedy(doctor, "keymoot renew --config %s", view->path);
     else if (!self->is_enrolled)
         doctor_remedy(doctor, RENEW_REMEDY, path);
     else if (self->not_after > time(NULL))

@@ -290,6 +290,8 @@ BIO *client_settings_format(const struct client_settings *settings)
                                  settings->comment, settings->cluster, settings->certificate,
                                  settings->key, settings->ca) > 0;
 
+    if (settings->jwt)
+        is_written &= BIO_printf(text, "jwt = \"%s\"\n", settings->jwt) > 0;
     if (settings->history != 0)
         is_written &=
             BIO_printf(text, "history = %016" PRIx64 "\n", bswap_64(settings->history)) > 0;

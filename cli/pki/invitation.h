@@ -99,6 +99,7 @@ struct client_settings {
     const char *certificate;
     const char *key;
     const char *ca;
+    const char *jwt;  /* NULL: none */
     const char *zone; /* NULL: none */
     uint64_t history; /* as in kmw.Reply; 0: none */
     Kmw__Server *const *servers;

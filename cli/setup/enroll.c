@@ -12,6 +12,7 @@
 
 #include "cli/client/context.h"
 #include "cli/client/server_list.h"
+#include "cli/setup/enroll_jwt.h"
 #include "cli/setup/setup.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -39,7 +40,6 @@ struct enrollment {
     const char *dir;
     const char *zone;
     const char *user;
-    unsigned timeout_s;
     bool is_forced;
 
     uid_t uid; /* of `user` */
@@ -225,7 +225,7 @@ static enum cli_exit request_certificate(struct enrollment *job)
 
     enum cli_exit code = invitation_files_open(job->invitation, &files);
     if (code == CLI_OK)
-        code = cluster_open(files.config.path, job->timeout_s, &client);
+        code = cluster_open(files.config.path, cli_options.timeout_s, &client);
     if (code != CLI_OK)
         goto out;
 
@@ -266,7 +266,7 @@ static bool conf_fits(const struct enrollment *job)
     if (km_client_conf_read(job->paths[CONFIG], &conf, NULL) != KM_OK)
         return false;
 
-    bool fits = strcmp(conf.cluster, job->invitation->cluster) == 0 &&
+    bool fits = !conf.jwt && strcmp(conf.cluster, job->invitation->cluster) == 0 &&
                 is_same_file(conf.key, job->paths[KEY]) &&
                 is_same_file(conf.certificate, job->paths[CERTIFICATE]) &&
                 is_same_file(conf.ca, job->paths[CA]);
@@ -451,6 +451,7 @@ static enum cli_exit find_user(struct enrollment *job)
 enum cli_exit cli_enroll(void)
 {
     struct enrollment job = {.source = "-", .dir = CLI_CONF_DIR};
+    struct jwt_options workload = {0};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &job.source, "FILE",
          .help = "the invitation, from `keymoot identity invite` (default: standard input)"},
@@ -461,21 +462,40 @@ enum cli_exit cli_enroll(void)
         {"user", KM_OPT_TEXT, &job.user, "USER",
          .help = "the application's user, who gets the key and the PIN (default: the caller)"},
         {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace existing files"},
-        {"timeout", KM_OPT_NUMBER, &job.timeout_s, "SECONDS",
-         .help = "time to wait for a reply (default: 15)", .min = 1, .max = 86400},
+        {"jwt", KM_OPT_TEXT, &workload.jwt, "FILE",
+         .help = "instead of an invitation: the JWT of a pod or CI job; also env:VARIABLE"},
+        {"ca", KM_OPT_TEXT, &workload.ca, "FILE", .help = "with --jwt: the CA's certificate"},
+        {"server", KM_OPT_LIST, &workload.servers, "NAME=ADDRESS",
+         .help = "with --jwt: a server of the cluster; repeat it for each"},
+        {"cluster", KM_OPT_TEXT, &workload.cluster, "NAME",
+         .help = "with --jwt and a corporate CA: the cluster's name"},
+        CLI_TIMEOUT_OPTION("time to wait for a reply (default: 15)"),
         {0},
     };
     const struct cli_usage usage = {
         options,
         "Run it on the application's machine. It creates a private key, has the cluster certify "
-        "it, and writes client.key, client.crt, ca.crt, client.conf and any TOKEN.pin. It adds "
-        "a context for them. Repeat the command if it is interrupted.",
+        "it, and writes client.key, client.crt, ca.crt, client.conf and any TOKEN.pin. With an "
+        "invitation, it adds a context for them. Repeat the command if it is interrupted.",
         "web-1.invitation --zone a",
     };
 
     cli_parse(&usage);
     if (job.zone && !km_is_name(job.zone))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid zone '%s': expected " KM_NAME_SYNTAX, job.zone);
+
+    if (workload.jwt || workload.ca || workload.cluster || workload.servers.n > 0) {
+        enum cli_exit code = CLI_USAGE;
+
+        if (job.user || strcmp(job.source, "-") != 0)
+            km_log(KM_LOG_ERROR, "--jwt takes neither an invitation nor --user; leave them out, "
+                                 "and run this command as the application's user");
+        else
+            code = enroll_with_jwt(&workload, job.dir, job.zone, job.is_forced);
+
+        free(workload.servers.items);
+        return code;
+    }
 
     enum cli_exit code = job.user ? find_user(&job) : CLI_OK;
     if (code == CLI_OK)

@@ -7,6 +7,7 @@
 #include "cli/client/server_list.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
+#include "cli/pki/workload.h"
 
 #include "common/util/log.h"
 #include "common/util/secret.h"
@@ -65,10 +66,19 @@ static enum cli_exit read_certificate(struct renewal *renewal)
     return CLI_OK;
 }
 
+static void report(const struct renewal *renewal, long long end_s)
+{
+    char expiry[CLI_TIME_SIZE];
+
+    km_print(stdout, "Renewed %s with the same key, valid until %s.\n", renewal->identity.who,
+             cli_format_time((uint64_t)end_s * 1000, expiry));
+    km_result_append("renewed", "identity=%s expires=%s certificate=%s", renewal->identity.who,
+                     expiry, renewal->path);
+}
+
 static enum cli_exit install(struct renewal *renewal, X509 *cert)
 {
     struct km_error error = {0};
-    char expiry[PKI_TIME_SIZE];
     BIO *pem = identity_certificate_pem(cert);
     ProtobufCBinaryData text = identity_bio_bytes(pem);
 
@@ -77,10 +87,7 @@ static enum cli_exit install(struct renewal *renewal, X509 *cert)
     if (err)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    km_print(stdout, "Renewed %s with the same key, valid until %s.\n", renewal->identity.who,
-             pki_format_time(X509_get0_notAfter(cert), expiry));
-    km_result_append("renewed", "identity=%s expires=%s certificate=%s", renewal->identity.who,
-                     expiry, renewal->path);
+    report(renewal, km_validity_of(cert).end_s);
     return CLI_OK;
 }
 
@@ -126,6 +133,31 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
     return code;
 }
 
+static enum cli_exit renew_enrolled(struct renewal *renewal)
+{
+    enum cli_exit code = read_certificate(renewal);
+    if (code == CLI_OK && renewal->identity.is_enrolled)
+        code = renew_if_due(renewal);
+
+    X509_free(renewal->cert);
+    km_file_edit_end(&renewal->edit);
+
+    enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);
+    return code != CLI_OK ? code : list_code;
+}
+
+static enum cli_exit renew_workload(struct renewal *renewal)
+{
+    enum cli_exit code = workload_renew(renewal->config, renewal->is_forced, &renewal->identity);
+    if (renewal->identity.is_workload)
+        report(renewal, renewal->identity.not_after);
+
+    /* A platform may provide the configuration read-only, and then keeps its servers current. */
+    if (code != CLI_OK || access(cluster_find_config(renewal->config), W_OK) != 0)
+        return code;
+    return server_list_update(renewal->config, false /* is_new */);
+}
+
 static enum cli_exit renew(struct renewal *renewal)
 {
     struct km_client_conf conf;
@@ -135,16 +167,10 @@ static enum cli_exit renew(struct renewal *renewal)
         return code;
 
     renewal->path = conf.certificate;
-    code = read_certificate(renewal);
-    if (code == CLI_OK && renewal->identity.is_enrolled)
-        code = renew_if_due(renewal);
+    code = conf.jwt ? renew_workload(renewal) : renew_enrolled(renewal);
 
-    X509_free(renewal->cert);
-    km_file_edit_end(&renewal->edit);
     km_client_conf_fini(&conf);
-
-    enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);
-    return code != CLI_OK ? code : list_code;
+    return code;
 }
 
 /* Continues after a failure, so that one configuration does not hold up the others. */

@@ -42,6 +42,7 @@ struct km_client_conf {
     char *certificate;
     char *key;
     char *ca;
+    char *jwt; /* only the command line uses it */
     char *log;
     int log_level;
     char *path;                  /* if set, servers that are added to this file are used too */

@@ -69,6 +69,7 @@ static const struct km_conf_row rows[] = {
     {SETTING(certificate, KM_CONF_PATH), .is_required = true},
     {SETTING(key, KM_CONF_PATH), .is_required = true},
     {SETTING(ca, KM_CONF_PATH), .is_required = true},
+    {SETTING(jwt, KM_CONF_STRING)},
     {SETTING(log, KM_CONF_STRING), .init = "stderr"},
     {SETTING(log_level, KM_CONF_CHOICE), .choices = "error|warn|info|debug", .init = "warn"},
     {SETTING(timeout_ms, KM_CONF_UINT), .min = 100, .max = 600000,
@@ -95,6 +96,12 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
                      path);
         km_client_conf_fini(&conf);
         return KM_ERR_CONF;
+    }
+
+    if (conf.jwt && conf.jwt[0] != '/' && strncmp(conf.jwt, "env:", strlen("env:")) != 0) {
+        km_client_conf_fini(&conf);
+        return km_fail(error, KM_ERR_CONF, "%s: jwt: expected an absolute path or env:VARIABLE",
+                       path);
     }
 
     *ret = conf;

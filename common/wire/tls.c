@@ -584,6 +584,10 @@ static void warn_of_expiry(struct km_tls *tls)
     int64_t due_ms = tls->next_expiry_warning_ms;
     int64_t now_ms = km_boot_ms();
 
+    /* A workload's certificate is always about to expire, and a job may never need another. */
+    if (tls->self.is_workload && left_s >= 0)
+        return;
+
     if (!km_expiry_is_near(validity, time(NULL)) || now_ms < due_ms ||
         !atomic_compare_exchange_strong(&tls->next_expiry_warning_ms, &due_ms,
                                         now_ms + EXPIRY_WARNING_INTERVAL_MS))

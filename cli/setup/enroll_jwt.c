@@ -1,0 +1,238 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot enroll --jwt: writes a workload's configuration, and renews its certificate for the first
+ * time. client.conf gets its name only once it has worked, so a repeated command can correct any
+ * option. Main thread.
+ */
+#include "config.h"
+
+#include "cli/setup/enroll_jwt.h"
+
+#include "cli/client/server_list.h"
+#include "cli/core/pin.h"
+#include "cli/pki/invitation.h"
+#include "cli/pki/workload.h"
+#include "cli/setup/setup.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+struct job {
+    char jwt[PATH_MAX]; /* as in client.conf */
+    char cluster[KM_NAME_MAX + 1];
+    ProtobufCBinaryData ca;
+    struct km_client_server servers[KM_SERVERS_MAX];
+    size_t n_servers;
+
+    char ca_path[PATH_MAX];
+    char config[PATH_MAX];
+    char pending[PATH_MAX];
+    struct km_identity identity;
+};
+
+/* --- options --- */
+
+static enum km_err parse_jwt(struct job *job, const char *source, struct km_error *error)
+{
+    struct stat st;
+
+    snprintf(job->jwt, sizeof(job->jwt), "%s", source);
+    if (strncmp(source, "env:", strlen("env:")) == 0)
+        return KM_OK;
+
+    /* The argument may be the JWT itself, so do not print it. */
+    if (pin_descriptor(source) >= 0 || stat(source, &st) != 0 || !S_ISREG(st.st_mode) ||
+        !km_path_absolute(source, job->jwt))
+        return km_fail(error, KM_ERR_ARG,
+                       "--jwt names no file that renewals can read again; give the path of a "
+                       "regular file, or env:VARIABLE");
+    return KM_OK;
+}
+
+static enum km_err parse_servers(struct job *job, const struct km_option_list *list,
+                                 struct km_error *error)
+{
+    job->n_servers = MIN(list->n, KM_SERVERS_MAX);
+
+    for (size_t i = 0; i < job->n_servers; i++) {
+        struct km_client_server *server = &job->servers[i];
+
+        if (sscanf(list->items[i], "%64[^=]=%255s", server->name, server->address) != 2 ||
+            !km_is_name(server->name) || !km_is_address(server->address))
+            return km_fail(error, KM_ERR_ARG, "invalid --server '%s': expected NAME=HOST:PORT",
+                           list->items[i]);
+        strcpy(server->zone, "unknown");
+    }
+
+    return KM_OK;
+}
+
+static enum km_err read_ca(struct job *job, const struct jwt_options *options,
+                           struct km_error *error)
+{
+    STACK_OF(X509) *certs = NULL;
+
+    enum km_err err = pki_read_certs(options->ca, &certs, error);
+    if (err)
+        return err;
+
+    pki_ca_cluster(sk_X509_value(certs, 0), job->cluster);
+    sk_X509_pop_free(certs, X509_free);
+    if (options->cluster)
+        snprintf(job->cluster, sizeof(job->cluster), "%s", options->cluster);
+    if (!km_is_name(job->cluster))
+        return km_fail(error, KM_ERR_ARG, "%s does not name the cluster; add --cluster NAME",
+                       options->ca);
+
+    return km_file_read(options->ca, CLI_PEM_FILE_MAX, &job->ca.data, &job->ca.len, error);
+}
+
+/* --- files --- */
+
+/* True if client.conf is from an earlier run. It may have other settings and servers by now. */
+static bool conf_fits(const struct job *job)
+{
+    struct km_client_conf conf = {0};
+    bool fits = km_client_conf_read(job->config, &conf, NULL) == KM_OK && conf.jwt &&
+                strcmp(conf.jwt, job->jwt) == 0 && strcmp(conf.cluster, job->cluster) == 0 &&
+                setup_file_equals(conf.ca, job->ca);
+
+    km_client_conf_fini(&conf);
+    return fits;
+}
+
+static enum cli_exit write_file(const char *path, ProtobufCBinaryData content)
+{
+    struct km_error error = {0};
+
+    if (km_file_write(path, 0644, content.data, content.len, KM_FILE_REPLACE, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; choose another --dir", error.reason);
+    return CLI_OK;
+}
+
+static enum cli_exit write_pending_conf(const struct job *job, const char *ca, const char *zone)
+{
+    BIO *text = client_settings_format(&(struct client_settings){
+        .comment = "Written by `keymoot enroll --jwt`.",
+        .cluster = job->cluster,
+        .certificate = "client.crt",
+        .key = "client.key",
+        .ca = ca,
+        .jwt = job->jwt,
+        .zone = zone,
+    });
+
+    enum cli_exit code = write_file(job->pending, identity_bio_bytes(text));
+    for (size_t i = 0; code == CLI_OK && i < job->n_servers; i++)
+        server_list_set(job->pending, job->servers[i].name, &job->servers[i]);
+
+    BIO_free(text);
+    return code;
+}
+
+/* Keeps the given addresses, which may be forwarded ports. */
+static enum cli_exit fetch_zones(struct job *job)
+{
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct km_client *client = NULL;
+
+    enum cli_exit code = cluster_open(job->pending, cli_options.timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_call(client, &request, &reply);
+    km_client_free(client);
+
+    for (size_t i = 0; code == CLI_OK && i < reply->server_list->n_servers; i++) {
+        const Kmw__Server *member = reply->server_list->servers[i];
+
+        for (size_t j = 0; j < job->n_servers; j++)
+            if (strcmp(job->servers[j].name, member->name) == 0 && km_is_name(member->zone))
+                strcpy(job->servers[j].zone, member->zone);
+    }
+
+    return code;
+}
+
+/* `ca` is the absolute path of --ca. It is copied only after a server has been verified with it. */
+static enum cli_exit configure(struct job *job, const char *ca, const char *zone)
+{
+    struct km_error error = {0};
+
+    enum cli_exit code = write_pending_conf(job, ca, zone);
+    if (code == CLI_OK)
+        code = workload_renew(job->pending, true /* is_forced */, &job->identity);
+    if (code == CLI_OK)
+        code = fetch_zones(job);
+
+    if (code == CLI_OK && !setup_file_equals(job->ca_path, job->ca))
+        code = write_file(job->ca_path, job->ca);
+    if (code == CLI_OK)
+        code = write_pending_conf(job, "ca.crt", zone);
+    if (code == CLI_OK)
+        code = server_list_update(job->pending, true /* is_new */);
+    if (code == CLI_OK && km_file_rename(job->pending, job->config, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
+
+    unlink(job->pending);
+    return code;
+}
+
+static void report(const struct job *job)
+{
+    char expiry[CLI_TIME_SIZE];
+
+    cli_format_time((uint64_t)job->identity.not_after * 1000, expiry);
+    km_print(stdout, "Enrolled %s, valid until %s.\nThe configuration is %s.\n", job->identity.who,
+             expiry, job->config);
+    km_result_set("identity=%s expires=%s config=%s", job->identity.who, expiry, job->config);
+}
+
+enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir, const char *zone,
+                              bool is_forced)
+{
+    struct km_error error = {0};
+    struct job job = {0};
+    char ca[PATH_MAX];
+    enum cli_exit code;
+
+    if (!options->jwt || !options->ca || options->servers.n == 0)
+        return KM_LOG_FAILURE(CLI_USAGE, "--jwt, --ca and --server belong together; give all");
+
+    snprintf(job.ca_path, PATH_MAX, "%s/ca.crt", dir);
+    snprintf(job.config, PATH_MAX, "%s/client.conf", dir);
+    if (snprintf(job.pending, PATH_MAX, "%s/client.conf.pending", dir) >= PATH_MAX ||
+        !km_path_absolute(options->ca, ca))
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --dir or --ca is too long");
+
+    if (parse_jwt(&job, options->jwt, &error) || parse_servers(&job, &options->servers, &error) ||
+        read_ca(&job, options, &error))
+        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+
+    bool has_other_ca = km_file_exists(job.ca_path) && !setup_file_equals(job.ca_path, job.ca);
+
+    /* Processes that have dropped their privileges must be able to read a renewed certificate. */
+    umask(022);
+    if (mkdir(dir, 0755) != 0 && errno != EEXIST)
+        code = KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", dir,
+                              strerror(errno));
+    else if (is_forced || (!km_file_exists(job.config) && !has_other_ca))
+        code = configure(&job, ca, zone);
+    else if (conf_fits(&job))
+        code = workload_renew(job.config, true /* is_forced */, &job.identity);
+    else
+        code = KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s has another client.conf or ca.crt; choose another --dir, or add --force", dir);
+
+    if (code == CLI_OK)
+        report(&job);
+
+    free(job.ca.data);
+    return code;
+}

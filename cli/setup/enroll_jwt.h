@@ -1,0 +1,23 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The part of `keymoot enroll` that works with a JWT instead of an invitation. Main thread only.
+ */
+#ifndef KM_CLI_SETUP_ENROLL_JWT_H
+#define KM_CLI_SETUP_ENROLL_JWT_H
+
+#include "cli/core/cli.h"
+
+/* The values of the options with these names, or NULL. */
+struct jwt_options {
+    const char *jwt;
+    const char *ca;
+    const char *cluster;
+    struct km_option_list servers;
+};
+
+/* Writes a workload's client.conf, ca.crt, key and certificate to `dir`. `zone` may be NULL. The
+ * first two files are replaced only if `is_forced`. Logs errors. Returns the exit status. */
+enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir, const char *zone,
+                              bool is_forced);
+
+#endif
