@@ -49,4 +49,5 @@ $(substituted): %: %.in Makefile
 CLEANFILES += $(substituted)
 EXTRA_DIST += $(substituted:=.in)
 
-EXTRA_DIST += contrib/build-packages contrib/debian contrib/install-deps
+EXTRA_DIST += contrib/build-images contrib/build-packages contrib/debian contrib/install-deps \
+	contrib/kubernetes

@@ -13,7 +13,7 @@ endif
 EXTRA_DIST += docs/keys.md docs/runbooks.md docs/troubleshooting.md
 EXTRA_DIST += ARCHITECTURE.md CONTRIBUTING.md PROTOCOL.md SECURITY.md \
 	docs/alerts.md docs/approvals.md docs/audit.md docs/certificates.md docs/governance.md \
-	docs/encryption.md docs/signing.md \
+	docs/encryption.md docs/signing.md docs/workloads.md \
 	docs/hsm.md docs/internals docs/limits.md docs/mechanisms.md docs/monitoring.md \
 	docs/network.md docs/policy.md docs/regions.md docs/rotation.md docs/secrets.md
 EXTRA_DIST += docs/databases.md docs/deployment.md docs/vault.md

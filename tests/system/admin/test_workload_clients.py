@@ -1,0 +1,278 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How `enroll --jwt`, `renew`, `exec` and the agent obtain and renew a workload's certificate."""
+
+import http.server
+import json
+import os
+import re
+import ssl
+import subprocess
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import yaml
+
+from fixture import BUILD, TEST_POLICY, master_key, wait_until
+from fixture.agent import Agent
+from fixture.application import Application
+from fixture.backup import restore, take_backup
+from fixture.bootstrap import contents
+from fixture.enrollment import succeeded
+from fixture.environment import SOURCE
+from fixture.issuer import Issuer, pod
+from fixture.pod import PodTest
+from fixture.remedy import advised
+
+
+class WorkloadAgent(Agent):
+    def command(self, *options, **settings):
+        words = super().command(*options, **settings)
+        return [word for word in words if word not in ("--pin-file", self.pin_file)]
+
+    def serves(self):
+        return self.status("GET", "db/data/password") == 200
+
+
+class ClientTest(PodTest):
+    def keymoot(self, *arguments):
+        return self.cluster.keymoot(*arguments, config=self.config)
+
+    def exec(self):
+        command = [BUILD / "keymoot", "exec", "--config", self.config, "--secret", "P=password"]
+        return subprocess.run([*command, "--", "cat", "{P}"], capture_output=True, text=True)
+
+    def assert_exec_works(self):
+        process = self.exec()
+        self.assertEqual((process.stdout, process.stderr), ("correct horse", ""))
+
+    def assert_fails(self, process, status, text):
+        self.assertEqual(process.returncode, status, process.stderr)
+        self.assertIn(text, process.stderr)
+
+    def expiry(self):
+        command = ["openssl", "x509", "-noout", "-enddate", "-in", self.certificate]
+        return ssl.cert_time_to_seconds(subprocess.check_output(command, text=True)[9:-1])
+
+    def wait_for_expiry(self):
+        wait_until(lambda: time.time() > self.expiry() + 1, "the certificate has expired")
+
+    def replace_issuer_key(self):
+        self.issuer.rotate(keep=False)
+        self.apply_policy()
+        self.project_jwt()
+
+
+class Commands(ClientTest):
+    def test_enroll_finds_the_servers_and_can_be_repeated_after_one_is_lost(self):
+        self.start(size=3)
+        process = succeeded(self.enroll("--json", servers=self.server_options()[:2]))
+        self.assertEqual(json.loads(process.stdout)["identity"], "client/web")
+        self.assertEqual(re.findall(r"(?m)^(\w) = \1 ", self.config.read_text()), ["a", "b", "c"])
+
+        before = contents(self.config.parent)
+        self.cluster.servers[0].kill()
+        succeeded(self.enroll(servers=self.server_options()[:2]))
+        changed = contents(self.config.parent).items() - before.items()
+        self.assertEqual([path for path, _ in changed], [self.certificate])
+        self.assert_exec_works()
+
+    def test_mistakes_can_be_corrected_and_destroy_nothing(self):
+        self.start()
+        process = self.enroll(jwt=self.jwt.read_text())
+        self.assert_fails(process, 2, "names no file")
+        self.assertNotIn("eyJ", process.stderr)
+        self.assert_fails(self.enroll(jwt=self.cluster.directory / "pin"), 5, "contains no JWT")
+        self.assert_fails(self.enroll(servers=["--server", "a"]), 2, "NAME=HOST:PORT")
+
+        self.project_jwt(**pod("stranger"))
+        self.assert_fails(self.enroll(), 4, "cannot exchange the JWT")
+        self.project_jwt(padding="x" * 3000)
+        succeeded(self.enroll())
+
+        other = self.issuer.write(self.cluster.directory / "other")
+        self.assert_fails(self.enroll(jwt=other), 1, "add --force")
+        succeeded(self.enroll("--force", jwt=other))
+
+        self.certificate.write_text(self.ca.with_name("app.crt").read_text())
+        before = contents(self.config.parent)
+        self.assert_fails(self.enroll("--force"), 5, "is not from a JWT")
+        self.assertEqual(contents(self.config.parent), before)
+
+    def test_commands_exchange_the_jwt_only_when_they_must(self):
+        self.start()
+        succeeded(self.enroll())
+        before = self.certificate.read_text()
+        self.assert_exec_works()
+        succeeded(self.keymoot("renew"))
+        self.assertEqual(self.certificate.read_text(), before)
+        self.assertIn("Renewed client/web", self.keymoot("renew", "--force").stdout)
+
+        self.replace_issuer_key()
+        self.assert_exec_works()
+
+        self.certificate.unlink()
+        self.certificate.with_suffix(".key").unlink()
+        with ThreadPoolExecutor(4) as executor:
+            list(executor.map(lambda _: self.assert_exec_works(), range(4)))
+
+        self.certificate.unlink()
+        self.project_jwt(now=time.time() - 7200)
+        self.assert_fails(self.exec(), 125, "expired")
+
+    def test_doctor_reports_only_an_expired_certificate(self):
+        self.start(lifetime="3s")
+        succeeded(self.enroll())
+        self.rule["lifetime"] = "90s"
+        self.apply_policy()
+        self.wait_for_expiry()
+
+        self.cluster.run_offline(*advised(self.keymoot("doctor").stdout, "renew"))
+        doctor = self.keymoot("doctor")
+        self.assertRegex(doctor.stdout, r"(?m)^ok +certificates")
+        self.assertEqual(doctor.stderr + succeeded(self.keymoot("status")).stderr, "")
+        self.assertNotIn("expire", self.cluster.run("cluster", "status"))
+
+    @pytest.mark.root
+    def test_root_sends_no_file_that_another_user_has_named(self):
+        self.start()
+        succeeded(self.enroll())
+        os.chown(self.config, 65534, 65534)
+        self.assert_fails(self.keymoot("renew", "--force"), 5, "belongs to another user")
+
+
+class Sidecar(ClientTest):
+    def start_pod(self, **options):
+        self.start(**options)
+        succeeded(self.enroll())
+        self.agent = WorkloadAgent(self, self.cluster, self.config).start(timeout_s=5)
+
+        key = self.certificate.with_suffix(".key")
+        self.application = Application(self.cluster, certificate=self.certificate, key=key)
+        self.addCleanup(self.application.close)
+        self.application.run("login", "start-signing signer")
+
+    def wait_until_pod_works(self):
+        """The agent gets no request until it has renewed the certificate for the module."""
+        wait_until(lambda: self.application.succeeds("sign"), "the application signs")
+        wait_until(self.agent.serves, "the agent serves")
+
+    def test_no_call_fails_through_renewals_a_rotation_and_the_loss_of_the_leader(self):
+        self.start_pod(size=3, lifetime="30s", hsm=True)
+        first_expiry = self.expiry()
+        self.project_jwt(**pod(name="web-2"))
+        master_key.install_next(self.cluster.servers)
+        self.cluster.run("master-key", "rotate")
+        self.cluster.leader().kill()
+
+        wait_until(lambda: time.time() > first_expiry + 1, "the first certificate has expired")
+        self.application.run("finish", "sign")
+        self.assertTrue(self.agent.serves())
+        self.assertIn("shop/web-2", self.keymoot("whoami").stdout)
+        self.assertNotIn("expire", self.application.log() + self.agent.log())
+
+    def test_a_certificate_that_ends_early_is_replaced(self):
+        self.start_pod()
+        self.application.run("finish")
+        backup = take_backup(self.cluster)
+        old_jwt = self.jwt.read_text()
+
+        self.replace_issuer_key()
+        self.wait_until_pod_works()
+
+        # The restored policy does not know the issuer's new key.
+        self.jwt.write_text(old_jwt)
+        restore(self.cluster, backup)
+        wait_until(self.agent.serves, "the agent serves")
+
+        before = self.certificate.read_text()
+        self.cluster.run("master-key", "rotate", "--generate")
+        take_backup(self.cluster, "--master-key", master_key.key_file(self.cluster.servers[0]))
+        self.cluster.run("master-key", "retire", "--yes")
+        wait_until(lambda: self.certificate.read_text() != before, "the agent renews")
+        wait_until(self.agent.serves, "the agent serves")
+
+    def test_a_pod_outlasts_an_outage_in_which_its_certificate_expires(self):
+        self.start_pod(lifetime="10s")
+        self.application.run("finish")
+        self.cluster.stop()
+        self.wait_for_expiry()
+        self.cluster.start()
+        self.wait_until_pod_works()
+
+    def test_a_new_agent_waits_for_the_cluster(self):
+        self.start()
+        succeeded(self.enroll())
+        self.certificate.unlink()
+        self.cluster.stop()
+
+        agent = WorkloadAgent(self, self.cluster, self.config)
+        (agent.directory / "log").touch()
+        with ThreadPoolExecutor() as executor:
+            started = executor.submit(agent.start, timeout_s=2)
+            wait_until(lambda: "cannot exchange the JWT" in agent.log(), "the agent has tried")
+            self.cluster.start()
+            wait_until(started.result().serves, "the agent serves")
+
+
+class Guide(ClientTest):
+    def follow(self, section, token):
+        """Applies the policy in a section of docs/workloads.md, and returns its last example."""
+        self.start(token)
+        text = (SOURCE / "docs/workloads.md").read_text().split(f"\n## {section}\n")[1]
+        examples = re.findall(r"(?s)```yaml\n(.*?)```", text.split("\n## ")[0])
+        ((name, entry),) = yaml.safe_load(examples[0])["issuers"].items()
+        self.issuer = Issuer(name, entry["url"], "RS256")
+        self.project_jwt(**{"sub": "job"} | entry["workloads"][0]["claims"])
+
+        rule = "  - {id: jobs, who: client/release, allow: [sign, export]}\n"
+        keys = json.dumps(self.issuer.jwks()["keys"])
+        addition = examples[0].removeprefix("rules:\n").replace("[]", keys)
+        self.cluster.apply_policy(TEST_POLICY + rule + addition)
+        return yaml.safe_load(examples[-1])
+
+    def run_job(self, script, **variables):
+        directory = self.cluster.directory
+        (directory / "ca.crt").write_text(self.ca.read_text())
+        script = re.sub(r"--server .*", " ".join(self.server_options()), script)
+        variables["PATH"] = f"{BUILD}:{os.environ['PATH']}"
+
+        command = ["bash", "-ec", script.replace("/dev/shm", str(directory))]
+        return subprocess.check_output(command, cwd=directory, env=variables, text=True)
+
+    def test_kubernetes(self):
+        self.follow("Kubernetes", "web")
+        succeeded(self.enroll())
+        self.assert_exec_works()
+
+    def test_github_actions(self):
+        workflow = self.follow("GitHub Actions", "release")
+        body = json.dumps({"value": self.jwt.read_text()}).encode()
+
+        class TokenService(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                self.send_response(200 if self.headers["Authorization"] == "Bearer job" else 403)
+                self.end_headers()
+                self.wfile.write(body)
+
+        service = self.enterContext(http.server.HTTPServer(("127.0.0.1", 0), TokenService))
+        threading.Thread(target=service.handle_request, daemon=True).start()
+        (self.cluster.directory / "release.tar").write_text("release")
+
+        self.run_job(
+            workflow["jobs"]["sign"]["steps"][-1]["run"],
+            RUNNER_TEMP=self.cluster.directory,
+            ACTIONS_ID_TOKEN_REQUEST_TOKEN="job",
+            ACTIONS_ID_TOKEN_REQUEST_URL=f"http://127.0.0.1:{service.server_port}/?version=2",
+        )
+        self.assertTrue((self.cluster.directory / "release.sig").read_bytes())
+
+    def test_gitlab(self):
+        pipeline = self.follow("GitLab", "release")
+        deploy = self.cluster.directory / "deploy"
+        deploy.write_text('#!/bin/sh\ncat "$PASSWORD"; echo ", ${JWT:-no JWT}"')
+        deploy.chmod(0o755)
+
+        output = self.run_job(pipeline["deploy"]["script"], JWT=self.jwt.read_text())
+        self.assertIn("correct horse, no JWT", output)
