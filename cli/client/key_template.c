@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The attributes of new keys. A template sets every usage, so that the defaults of attr.def cannot
- * give a key a second purpose. Main thread.
+ * give a key a second purpose. No state.
  */
 #include "cli/client/key_template.h"
 
@@ -19,6 +19,7 @@
 #include <string.h>
 
 #define RANDOM_ID_LEN 8
+#define DEFAULT_SECRET_LEN 32
 #define NAMES_SIZE 1024
 #define NONE CK_UNAVAILABLE_INFORMATION
 
@@ -303,4 +304,82 @@ void new_key_print(const struct new_key *key, const char *verb, const char *algo
                   options->label, id, algorithm, key->usage);
     km_print(stdout, "%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
              cli_options.token, algorithm, key->usage, id);
+}
+
+/* --- generating --- */
+
+struct generation {
+    Kmw__Request request;
+    Kmw__KeyGenerate secret;
+    Kmw__KeyPairGenerate pair;
+    Kmw__Mechanism mechanism;
+    struct key_template template; /* of the secret or private key */
+    struct key_template public_template;
+};
+
+/* An algorithm that names no parameter set has the first one of its key type. */
+static void add_param_set(const struct key_algorithm *algorithm, struct key_template *template)
+{
+    size_t n = 0;
+    const struct km_param_set *sets = km_param_sets(&n);
+
+    for (const struct km_param_set *set = sets; set < sets + n; set++) {
+        if (set->key_type != algorithm->key_type ||
+            (algorithm->param_set && strcmp(set->name, algorithm->param_set) != 0))
+            continue;
+
+        if (set->ckp != 0)
+            key_template_add_ulong(template, CKA_PARAMETER_SET, set->ckp);
+        else
+            key_template_add(template, CKA_EC_PARAMS, set->oid, set->oid_len);
+        return;
+    }
+}
+
+static void request_pair(const struct new_key *key, const struct key_algorithm *algorithm,
+                         struct generation *ret)
+{
+    new_key_template(key, CKO_PRIVATE_KEY, &ret->template);
+    new_key_template(key, CKO_PUBLIC_KEY, &ret->public_template);
+    if (key->type == CKK_RSA)
+        key_template_add_ulong(&ret->public_template, CKA_MODULUS_BITS, algorithm->bits);
+    else
+        add_param_set(algorithm, &ret->public_template);
+
+    kmw__key_pair_generate__init(&ret->pair);
+    ret->pair.mechanism = &ret->mechanism;
+    ret->pair.public_template = &ret->public_template.message;
+    ret->pair.private_template = &ret->template.message;
+    ret->pair.needs_unused_label = true;
+
+    ret->request = km_request_of(&ret->pair.base);
+}
+
+static void request_secret(const struct new_key *key, const struct key_algorithm *algorithm,
+                           struct generation *ret)
+{
+    new_key_template(key, CKO_SECRET_KEY, &ret->template);
+    key_template_add_ulong(&ret->template, CKA_VALUE_LEN,
+                           algorithm->bits > 0 ? algorithm->bits / 8 : DEFAULT_SECRET_LEN);
+
+    kmw__key_generate__init(&ret->secret);
+    ret->secret.mechanism = &ret->mechanism;
+    ret->secret.template_ = &ret->template.message;
+    ret->secret.needs_unused_label = true;
+
+    ret->request = km_request_of(&ret->secret.base);
+}
+
+enum cli_exit new_key_generate(struct login *login, const struct new_key *key,
+                               const struct key_algorithm *algorithm, struct km_error *error)
+{
+    struct generation generation = {.mechanism = KMW__MECHANISM__INIT};
+
+    generation.mechanism.type = km_mech_generator(key->type)->type;
+    if (km_key_type_is_asymmetric(key->type))
+        request_pair(key, algorithm, &generation);
+    else
+        request_secret(key, algorithm, &generation);
+
+    return login_try_call(login, &generation.request, true /* is_change */, NULL, error);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Templates, and the attributes that `keymoot key create` and `keymoot key import` give a new key.
- * All functions log their own errors. Main thread only, except for the key_template_ functions.
+ * Functions without a struct km_error log their errors. Any thread, except for new_key_print.
  */
 #ifndef KM_CLI_CLIENT_KEY_TEMPLATE_H
 #define KM_CLI_CLIENT_KEY_TEMPLATE_H
@@ -88,6 +88,11 @@ enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE ty
 /* Initializes `ret` with the attributes of the key's object of `class`, except for its size and its
  * value. The template borrows from `key`. */
 void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct key_template *ret);
+
+/* Lets the cluster generate the key, unless its label is in use. This build must support the
+ * algorithm. Errors: as login_try_call. */
+enum cli_exit new_key_generate(struct login *login, const struct new_key *key,
+                               const struct key_algorithm *algorithm, struct km_error *error);
 
 /* Prints the result. `verb` begins the sentence, such as "Created". */
 void new_key_print(const struct new_key *key, const char *verb, const char *algorithm);

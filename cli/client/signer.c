@@ -2,7 +2,7 @@
  *
  * Chooses a mechanism for a key, and converts between the cluster's signatures and OpenSSL's. The
  * public key of a pair comes from the private key's object, because anyone can create a public key
- * with the same label. Main thread.
+ * with the same label. No state.
  */
 #include "cli/client/signer.h"
 
@@ -60,29 +60,36 @@ static ProtobufCBinaryData get_attribute(const struct signer *signer, CK_ATTRIBU
     return attr ? attr->value : (ProtobufCBinaryData){0};
 }
 
-enum cli_exit signer_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret)
+enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
+                              struct km_error *error)
 {
-    struct km_error error = {0};
-
     *ret = (struct signer){.login = login, .version = version};
 
     enum cli_exit code =
-        key_request_get(login, key_reference(version->id, 0 /* version */), &ret->reply, &error);
-    if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
-    if (version->class_ == CKO_SECRET_KEY)
-        return CLI_OK;
+        key_request_get(login, key_reference(version->id, 0 /* version */), &ret->reply, error);
+    if (code != CLI_OK || version->class_ == CKO_SECRET_KEY)
+        return code;
 
     ProtobufCBinaryData info = get_attribute(ret, CKA_PUBLIC_KEY_INFO);
     const uint8_t *der = info.data;
 
     ret->public_key = der ? d2i_PUBKEY(NULL, &der, (long)info.len) : NULL;
-    if (!ret->public_key)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "cannot decode the key's CKA_PUBLIC_KEY_INFO; check that OpenSSL on "
-                              "this machine supports %s",
-                              version->algorithm);
-    return CLI_OK;
+    if (ret->public_key)
+        return CLI_OK;
+
+    km_fail_rv(error, CKR_KEY_TYPE_INCONSISTENT,
+               "cannot decode the key's CKA_PUBLIC_KEY_INFO; check that OpenSSL on this machine "
+               "supports %s",
+               version->algorithm);
+    return CLI_FAILED;
+}
+
+enum cli_exit signer_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = signer_try_open(login, version, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
 void signer_close(struct signer *signer)
@@ -226,6 +233,9 @@ static bool verify_hash(const struct signer *signer, ProtobufCBinaryData hash,
     size_t order_len = ((size_t)EVP_PKEY_get_bits(signer->public_key) + 7) / 8;
     bool is_valid = ctx && EVP_PKEY_verify_init(ctx) == 1 && set_padding(signer, ctx);
 
+    if (is_valid && signer->mech->scheme == KM_MS_PSS && signer->accepts_any_salt)
+        is_valid = EVP_PKEY_CTX_set_rsa_pss_saltlen(ctx, RSA_PSS_SALTLEN_AUTO) == 1;
+
     if (is_valid && signer->mech->scheme == KM_MS_ECDSA && signer->is_for_jwt)
         is_valid = signature.len == 2 * order_len &&
                    km_ecdsa_verify(ctx, order_len, hash.data, hash.len, signature.data,
@@ -341,17 +351,16 @@ static enum cli_exit request(const struct signer *signer, ProtobufCBinaryData in
     return code;
 }
 
-enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input,
-                          ProtobufCBinaryData *ret)
+enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
+                              ProtobufCBinaryData *ret, struct km_error *error)
 {
-    struct km_error error = {0};
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     *ret = (ProtobufCBinaryData){0};
 
-    enum cli_exit code = request(signer, input, NULL /* mac */, &reply, &error);
+    enum cli_exit code = request(signer, input, NULL /* mac */, &reply, error);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+        return code;
 
     ProtobufCBinaryData value = reply->use->data;
     if (signer->mech->scheme == KM_MS_ECDSA && !signer->is_for_jwt)
@@ -360,18 +369,29 @@ enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input
         *ret = km_bytes(OPENSSL_memdup(value.data, value.len), value.len);
     cli_check_allocation(ret->data != NULL);
 
-    if (signer->public_key && !verify_locally(signer, input, *ret))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s); "
-                              "check the server's back end",
-                              km_openssl_reason());
-    return CLI_OK;
+    if (!signer->public_key || verify_locally(signer, input, *ret))
+        return CLI_OK;
+
+    km_error_set(error,
+                 "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s); check the "
+                 "server's back end",
+                 km_openssl_reason());
+    return CLI_FAILED;
+}
+
+enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input,
+                          ProtobufCBinaryData *ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = signer_try_sign(signer, input, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
 enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
-                            ProtobufCBinaryData signature, bool *ret_is_valid)
+                            ProtobufCBinaryData signature, bool *ret_is_valid,
+                            struct km_error *error)
 {
-    struct km_error error = {0};
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     if (signer->public_key) {
@@ -379,9 +399,10 @@ enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData inp
         return CLI_OK;
     }
 
-    enum cli_exit code = request(signer, input, &signature, &reply, &error);
-    if (code != CLI_OK && error.rv != CKR_SIGNATURE_INVALID && error.rv != CKR_SIGNATURE_LEN_RANGE)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+    enum cli_exit code = request(signer, input, &signature, &reply, error);
+    if (code != CLI_OK && error->rv != CKR_SIGNATURE_INVALID &&
+        error->rv != CKR_SIGNATURE_LEN_RANGE)
+        return code;
 
     *ret_is_valid = code == CLI_OK;
     return CLI_OK;

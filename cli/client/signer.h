@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Signing and verifying with one version of a key, for files, JWTs and certificates. Functions that
- * return enum cli_exit log the reason for a failure. Main thread only.
+ * return enum cli_exit log the reason for a failure, unless they take a struct km_error, which is
+ * then as for login_try_call. Any thread, except for signer_connect.
  */
 #ifndef KM_CLI_CLIENT_SIGNER_H
 #define KM_CLI_CLIENT_SIGNER_H
@@ -31,6 +32,7 @@ struct signer {
     EVP_PKEY *public_key;       /* NULL for a secret key */
     const struct km_mech *mech; /* from signer_choose */
     bool is_for_jwt;            /* an ECDSA signature is r and s instead of DER */
+    bool accepts_any_salt;      /* when verifying with PSS */
 };
 
 #define SIGNER_AUTO_CLOSE __attribute__((cleanup(signer_close)))
@@ -42,6 +44,10 @@ struct login *signer_connect(void);
 bool signer_is_trusted(const Kmw__KeyInfo *version);
 
 /* Reads the attributes of `version`, which is borrowed. Close `ret` also after a failure. */
+enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
+                              struct km_error *error);
+
+/* As signer_try_open, but logs the reason. */
 enum cli_exit signer_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret);
 
 /* Frees the content of `signer`. A zeroed struct is fine. */
@@ -62,13 +68,18 @@ ProtobufCBinaryData signer_input(const struct signer *signer, ProtobufCBinaryDat
                                  uint8_t buffer[EVP_MAX_MD_SIZE]);
 
 /* Lets the cluster sign `input`. Free ret->data with OPENSSL_free, also after a failure. */
+enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
+                              ProtobufCBinaryData *ret, struct km_error *error);
+
+/* As signer_try_sign, but logs the reason. */
 enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input,
                           ProtobufCBinaryData *ret);
 
 /* Checks a signature here, or a MAC in the cluster. A mismatch is not a failure. The caller checks
  * signer_is_trusted. */
 enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
-                            ProtobufCBinaryData signature, bool *ret_is_valid);
+                            ProtobufCBinaryData signature, bool *ret_is_valid,
+                            struct km_error *error);
 
 /* Sets `ret` to the X.509 identifier of the mechanism. The key must have a public key. */
 enum cli_exit signer_identify(const struct signer *signer, X509_ALGOR *ret);

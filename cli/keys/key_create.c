@@ -6,97 +6,24 @@
 #include "cli/client/key_template.h"
 
 #include "common/pkcs11/mech.h"
-#include "common/pkcs11/param_set.h"
 #include "common/util/log.h"
 
-#include <string.h>
-
 #define DEFAULT_ALGORITHM "aes-256"
-#define DEFAULT_SECRET_LEN 32
-
-struct generation {
-    Kmw__Request request;
-    Kmw__KeyGenerate secret;
-    Kmw__KeyPairGenerate pair;
-    Kmw__Mechanism mechanism;
-    struct key_template template; /* of the secret or private key */
-    struct key_template public_template;
-};
-
-/* An algorithm that names no parameter set has the first one of its key type. */
-static void add_param_set(const struct key_algorithm *algorithm, struct key_template *template)
-{
-    size_t n = 0;
-    const struct km_param_set *sets = km_param_sets(&n);
-
-    for (const struct km_param_set *set = sets; set < sets + n; set++) {
-        if (set->key_type != algorithm->key_type ||
-            (algorithm->param_set && strcmp(set->name, algorithm->param_set) != 0))
-            continue;
-
-        if (set->ckp != 0)
-            key_template_add_ulong(template, CKA_PARAMETER_SET, set->ckp);
-        else
-            key_template_add(template, CKA_EC_PARAMS, set->oid, set->oid_len);
-        return;
-    }
-}
-
-static void request_pair(const struct new_key *key, const struct key_algorithm *algorithm,
-                         struct generation *ret)
-{
-    new_key_template(key, CKO_PRIVATE_KEY, &ret->template);
-    new_key_template(key, CKO_PUBLIC_KEY, &ret->public_template);
-    if (key->type == CKK_RSA)
-        key_template_add_ulong(&ret->public_template, CKA_MODULUS_BITS, algorithm->bits);
-    else
-        add_param_set(algorithm, &ret->public_template);
-
-    kmw__key_pair_generate__init(&ret->pair);
-    ret->pair.mechanism = &ret->mechanism;
-    ret->pair.public_template = &ret->public_template.message;
-    ret->pair.private_template = &ret->template.message;
-    ret->pair.needs_unused_label = true;
-
-    ret->request = km_request_of(&ret->pair.base);
-}
-
-static void request_secret(const struct new_key *key, const struct key_algorithm *algorithm,
-                           struct generation *ret)
-{
-    new_key_template(key, CKO_SECRET_KEY, &ret->template);
-    key_template_add_ulong(&ret->template, CKA_VALUE_LEN,
-                           algorithm->bits > 0 ? algorithm->bits / 8 : DEFAULT_SECRET_LEN);
-
-    kmw__key_generate__init(&ret->secret);
-    ret->secret.mechanism = &ret->mechanism;
-    ret->secret.template_ = &ret->template.message;
-    ret->secret.needs_unused_label = true;
-
-    ret->request = km_request_of(&ret->secret.base);
-}
 
 static enum cli_exit generate(const struct new_key *key, const struct key_algorithm *algorithm)
 {
-    const struct km_mech *generator = km_mech_generator(key->type);
-    struct generation generation = {.mechanism = KMW__MECHANISM__INIT};
+    struct km_error error = {0};
 
-    if (!generator)
+    if (!km_mech_generator(key->type))
         return KM_LOG_FAILURE(CLI_FAILED, "this build lacks %s, which needs OpenSSL 3.5 or later",
                               algorithm->name);
 
-    generation.mechanism.type = generator->type;
-    if (km_key_type_is_asymmetric(key->type))
-        request_pair(key, algorithm, &generation);
-    else
-        request_secret(key, algorithm, &generation);
+    enum cli_exit code = new_key_generate(login_connect(), key, algorithm, &error);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "%s", error.reason);
 
-    enum cli_exit code =
-        login_call(login_connect(), &generation.request, true /* is_change */, NULL);
-    if (code == CLI_OK)
-        new_key_print(key, "Created", algorithm->name);
-
-    return code;
+    new_key_print(key, "Created", algorithm->name);
+    return CLI_OK;
 }
 
 enum cli_exit cli_key_create(void)

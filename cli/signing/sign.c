@@ -218,6 +218,7 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
     for (size_t i = command->versions->n_versions; i-- > 0;) {
         const Kmw__KeyInfo *version = command->versions->versions[i];
         SIGNER_AUTO_CLOSE struct signer signer = {0};
+        struct km_error error = {0};
         bool is_valid = false;
 
         if (!signer_is_trusted(version) ||
@@ -230,9 +231,9 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
 
         signer.mech = command->signer.mech;
         signer.is_for_jwt = command->is_jwt;
-        code = signer_verify(&signer, input, signature, &is_valid);
+        code = signer_verify(&signer, input, signature, &is_valid, &error);
         if (code != CLI_OK)
-            return code;
+            return KM_LOG_FAILURE(code, "%s", error.reason);
 
         if (is_valid) {
             report_signer(&signer);
