@@ -69,6 +69,9 @@ keymoot_SOURCES = \
 	cli/agent/request.h \
 	cli/agent/sys.c \
 	cli/agent/transit.c \
+	cli/agent/transit.h \
+	cli/agent/transit_key.c \
+	cli/agent/transit_sign.c \
 	cli/audit/checkpoint.c \
 	cli/audit/cluster.c \
 	cli/audit/cluster.h \

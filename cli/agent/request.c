@@ -49,21 +49,40 @@ static bool is_number(const char *text, uint32_t *ret)
     return rest && rest[0] == '\0';
 }
 
-json_t *agent_decode_base64(const char *text)
+/* Turns base64url into base64, and returns the new length. There must be room for padding. */
+static size_t translate_url(char *digits, size_t len)
 {
-    size_t size = strlen(text) + 1;
+    for (size_t i = 0; i < len; i++) {
+        if (digits[i] == '-')
+            digits[i] = '+';
+        else if (digits[i] == '_')
+            digits[i] = '/';
+    }
+
+    while (len % 4 != 0)
+        digits[len++] = '=';
+    return len;
+}
+
+/* Returns a new string of the bytes that `text` encodes, or NULL if it is malformed. */
+static json_t *decode_base64(const char *text, bool is_url)
+{
+    size_t size = strlen(text) + sizeof("===");
     char *digits = OPENSSL_zalloc(size);
     uint8_t *bytes = OPENSSL_malloc(size);
     json_t *result = NULL;
     size_t len = 0;
 
-    if (!digits || !bytes)
+    if (!digits || !bytes || (is_url && strpbrk(text, "+/=")))
         goto out;
 
     /* Vault skips line breaks, which base64(1) writes. */
     for (; *text != '\0'; text++)
         if (*text != '\r' && *text != '\n')
             digits[len++] = *text;
+
+    if (is_url)
+        len = translate_url(digits, len);
 
     size_t n_digits = strspn(digits, BASE64_DIGITS);
     size_t n_padding = strspn(digits + n_digits, "=");
@@ -79,11 +98,13 @@ out:
     return result;
 }
 
-json_t *agent_decode_versioned(const char *text, uint32_t *ret_version)
+json_t *agent_decode_versioned(const char *text, bool is_url, uint32_t *ret_version)
 {
     text = skip(skip_number(skip(text, AGENT_CIPHERTEXT_PREFIX), ret_version), ":");
+    if (!text || *ret_version == 0)
+        return NULL;
 
-    return text ? agent_decode_base64(text) : NULL;
+    return decode_base64(text, is_url);
 }
 
 /* --- parameters ---
@@ -106,7 +127,7 @@ static json_t *to_bytes(json_t *value)
 {
     json_auto_t *text = to_text(value);
 
-    return text ? agent_decode_base64(json_string_value(text)) : NULL;
+    return text ? decode_base64(json_string_value(text), false /* is_url */) : NULL;
 }
 
 static json_t *parse_flag(const char *text)

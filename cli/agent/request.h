@@ -6,7 +6,6 @@
 #ifndef KM_CLI_AGENT_REQUEST_H
 #define KM_CLI_AGENT_REQUEST_H
 
-#include "cli/client/wrapped_key.h"
 #include "common/util/error.h"
 
 #include <jansson.h>
@@ -15,11 +14,6 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define AGENT_TAG_LEN 16
-#define AGENT_VAULT_IV_LEN 12
-#define AGENT_VAULT_OVERHEAD (AGENT_VAULT_IV_LEN + AGENT_TAG_LEN) /* in a ciphertext of Vault */
-
-#define AGENT_OVERHEAD (sizeof(struct wrapped_key) + AGENT_TAG_LEN) /* bytes, in a ciphertext */
 #define AGENT_CIPHERTEXT_PREFIX "vault:v" /* then the key's version, ':' and base64 */
 
 /* An HTTP request as it arrived, with percent-encoding removed. */
@@ -98,11 +92,9 @@ ProtobufCBinaryData agent_bytes(const json_t *object, const char *name);
 bool agent_flag(const json_t *object, const char *name);
 uint32_t agent_number(const json_t *object, const char *name);
 
-/* Returns a new string of the bytes that `text` encodes, or NULL if it is not base64. */
-json_t *agent_decode_base64(const char *text);
-
-/* Likewise for vault:vVERSION:BASE64, the form of ciphertexts and signatures. */
-json_t *agent_decode_versioned(const char *text, uint32_t *ret_version);
+/* Decodes vault:vVERSION:BASE64, the form of ciphertexts and signatures. With `is_url`, it expects
+ * unpadded base64url. Returns a new string of the bytes, or NULL if `text` has another form. */
+json_t *agent_decode_versioned(const char *text, bool is_url, uint32_t *ret_version);
 
 /* True if `name`, which may be NULL, is a number, as the names of MariaDB's keys are. */
 bool agent_is_mariadb_name(const char *name);

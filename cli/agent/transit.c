@@ -1,237 +1,309 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Vault's transit API: each text is encrypted here with a new data key, and the cluster encrypts
- * only that key, because HSMs limit the length of AES-GCM's input. PROTOCOL.md, "The agent's
- * ciphertexts", has the format. Any thread.
+ * Vault's transit API: its endpoints, batches and encryption. Each item of a batch is a request of
+ * its own to the cluster, so the policy and the audit log count it. No state; any thread.
  */
-#include "cli/agent/agent.h"
-#include "cli/client/key_request.h"
-#include "cli/envelope/format.h"
+#include "cli/agent/transit.h"
 
-#include "common/pkcs11/cryptoki.h"
-#include "common/wire/message.h"
+#include "cli/agent/cipher.h"
+#include "common/pkcs11/attr.h"
 
-#include <assert.h>
-#include <openssl/crypto.h>
-#include <openssl/evp.h>
 #include <openssl/rand.h>
+#include <sodium.h>
+#include <string.h>
 
-/* Keeps the agent from unwrapping the data key of a file, or another application's data. */
-#define ASSOCIATED_DATA "KMTRANSIT"
+#define DATA_KEY_BITS_MAX 512
 
-/* A plaintext or a ciphertext, and its key. */
-struct text {
-    const char *name;
-    uint32_t version;
-    uint8_t *data;
-    size_t len;
-};
-
-/* The resources of one request. */
-struct transit {
-    Kmw__Reply *found; /* the storage for `wrapping` */
-    struct wrapping_key wrapping;
-    struct km_secret data_key;
-    ProtobufCBinaryData output;
-};
-
-/* Finds the request's key and allocates the buffers. Call transit_fini also on failure. */
-static enum km_err transit_init(struct transit *transit, struct login *login,
-                                const struct text *request, size_t output_len,
-                                struct km_error *error)
+json_t *transit_encode(uint32_t version, ProtobufCBinaryData data, bool is_url)
 {
-    Kmw__Object *object = NULL;
+    int variant =
+        is_url ? sodium_base64_VARIANT_URLSAFE_NO_PADDING : sodium_base64_VARIANT_ORIGINAL;
+    size_t size = sodium_base64_encoded_len(data.len, variant);
+    char prefix[32] = "";
 
-    *transit = (struct transit){.output = {output_len, OPENSSL_malloc(output_len + 1)}};
-    if (!transit->output.data)
-        return km_fail(error, KM_ERR_NOMEM, "out of memory");
-    if (login_try_find(login, CKO_SECRET_KEY, request->name, &transit->found, &object, error) !=
-        CLI_OK)
-        return login_classify(error);
-
-    transit->wrapping = (struct wrapping_key){
-        .key = key_reference(object->id, request->version),
-        .needs_hsm = object->needs_hsm,
-        .aad = {sizeof(ASSOCIATED_DATA) - 1, (uint8_t *)ASSOCIATED_DATA},
-    };
-    return envelope_new_secret(&transit->data_key, DATA_KEY_LEN, error);
-}
-
-static void transit_fini(struct transit *transit)
-{
-    kmw__reply__free_unpacked(transit->found, NULL);
-    km_secret_free(&transit->data_key);
-    OPENSSL_clear_free(transit->output.data, transit->output.len);
-}
-
-/* Encrypts or decrypts `len` bytes with AES-256-GCM. The tag follows the encrypted text. */
-static bool convert(bool encrypts, const struct km_secret *data_key, uint8_t *in, size_t len,
-                    uint8_t *out)
-{
-    static const uint8_t iv[12]; /* a data key encrypts only one text */
-    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
-    int n;
-
-    bool is_ok =
-        ctx &&
-        EVP_CipherInit_ex2(ctx, EVP_aes_256_gcm(), data_key->data, iv, encrypts, NULL) == 1 &&
-        EVP_CipherUpdate(ctx, out, &n, in, (int)len) == 1;
-    if (is_ok && !encrypts)
-        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, AGENT_TAG_LEN, in + len) == 1;
-    if (is_ok)
-        is_ok = EVP_CipherFinal_ex(ctx, out + len, &n) == 1;
-    if (is_ok && encrypts)
-        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, AGENT_TAG_LEN, out + len) == 1;
-
-    EVP_CIPHER_CTX_free(ctx);
-    return is_ok;
-}
-
-/* Returns {FIELD: TEXT}, or NULL if memory runs out. TEXT is `prefix` and the base64 of
- * `data`. */
-static json_t *describe(const char *field, const char *prefix, ProtobufCBinaryData data)
-{
-    size_t size = (data.len + 2) / 3 * 4 + 1;
-    uint8_t *base64 = OPENSSL_malloc(size);
-    if (!base64)
+    char *text = OPENSSL_malloc(size);
+    if (!text)
         return NULL;
 
-    (void)EVP_EncodeBlock(base64, data.data, (int)data.len);
+    if (version > 0)
+        snprintf(prefix, sizeof(prefix), AGENT_CIPHERTEXT_PREFIX "%u:", version);
+    sodium_bin2base64(text, size, data.data, data.len, variant);
 
-    json_t *body = json_pack("{s:s+}", field, prefix, (const char *)base64);
-    OPENSSL_clear_free(base64, size);
-    return body;
+    json_t *string = json_pack("s+", prefix, text);
+    OPENSSL_clear_free(text, size);
+    return string;
 }
 
-static enum km_err encrypt_text(struct login *login, const struct text *request, json_t **ret,
-                                struct km_error *error)
+/* --- encryption --- */
+
+static enum km_err init_cipher(const struct transit_key *key, const json_t *item,
+                               struct agent_cipher *ret, struct km_error *error)
 {
-    struct transit transit;
-    char prefix[32];
+    *ret = (struct agent_cipher){
+        .login = key->agent->login,
+        .key = key->object,
+        .version = agent_number(item, "key_version"),
+        .domain = "KMTRANSIT",
+        .associated_data = agent_bytes(item, "associated_data"),
+    };
 
-    enum km_err err = transit_init(&transit, login, request, request->len + AGENT_OVERHEAD, error);
-    if (err)
-        goto out;
-
-    struct wrapped_key *wrapped = (struct wrapped_key *)transit.output.data;
-    if (RAND_priv_bytes(transit.data_key.data, DATA_KEY_LEN) != 1 ||
-        !convert(true /* encrypts */, &transit.data_key, request->data, request->len,
-                 transit.output.data + sizeof(*wrapped))) {
-        err = km_fail(error, KM_ERR_CRYPTO, "cannot encrypt the text: OpenSSL failed");
-        goto out;
-    }
-
-    if (key_request_wrap(login, &transit.wrapping, &transit.data_key, wrapped, error) != CLI_OK) {
-        err = login_classify(error);
-        goto out;
-    }
-
-    snprintf(prefix, sizeof(prefix), AGENT_CIPHERTEXT_PREFIX "%u:", transit.wrapping.key.version);
-    *ret = describe("ciphertext", prefix, transit.output);
-
-out:
-    transit_fini(&transit);
-    return err;
-}
-
-static enum km_err decrypt_own_format(struct login *login, const struct text *request, json_t **ret,
-                                      struct km_error *error)
-{
-    const struct wrapped_key *wrapped = (const struct wrapped_key *)request->data;
-    struct transit transit;
-
-    if (request->len < AGENT_OVERHEAD)
+    if (km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_KEY_TYPE, 0) != CKK_AES)
         return km_fail(error, KM_ERR_ARG,
-                       "the ciphertext is too short, or is from another version of keymoot");
-
-    enum km_err err = transit_init(&transit, login, request, request->len - AGENT_OVERHEAD, error);
-    if (err)
-        goto out;
-
-    if (key_request_unwrap(login, &transit.wrapping, wrapped, &transit.data_key, error) != CLI_OK)
-        err = login_classify(error);
-    else if (!convert(false /* encrypts */, &transit.data_key, request->data + sizeof(*wrapped),
-                      transit.output.len, transit.output.data))
-        err = km_fail(error, KM_ERR_ARG, "the ciphertext was modified");
-    else
-        *ret = describe("plaintext", "", transit.output);
-
-out:
-    transit_fini(&transit);
-    return err;
+                       "key '%s' is not an AES key; use one of the type aes256-gcm96", key->label);
+    return KM_OK;
 }
 
-/* Vault encrypts a text directly with the key, and without associated data. */
-static enum km_err decrypt_vault_format(struct login *login, const struct text *request,
-                                        json_t **ret, struct km_error *error)
+static enum km_err make_ciphertext(const struct transit_key *key, const json_t *item,
+                                   ProtobufCBinaryData plaintext, json_t **ret,
+                                   struct km_error *error)
 {
-    assert(request->len >= AGENT_VAULT_OVERHEAD);
+    AGENT_AUTO_FREE ProtobufCBinaryData ciphertext = {0};
+    struct agent_cipher cipher;
 
-    const ProtobufCBinaryData iv = km_bytes(request->data, AGENT_VAULT_IV_LEN);
-    const ProtobufCBinaryData data = km_bytes(request->data + iv.len, request->len - iv.len);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    struct transit transit;
-
-    enum km_err err = transit_init(&transit, login, request, 0 /* output_len */, error);
+    enum km_err err = init_cipher(key, item, &cipher, error);
+    if (!err)
+        err = agent_encrypt(&cipher, plaintext, &ciphertext, error);
     if (err)
-        goto out;
+        return err;
 
-    transit.wrapping.aad.len = 0;
-    if (key_request_gcm(login, &transit.wrapping, &iv, data, &reply, error) != CLI_OK) {
-        err = login_classify(error);
-        goto out;
-    }
-
-    *ret = describe("plaintext", "", reply->use->data);
-    km_wipe(reply->use->data.data, reply->use->data.len);
-
-out:
-    transit_fini(&transit);
-    return err;
+    *ret = json_pack("{s:o, s:I}", "ciphertext",
+                     transit_encode(cipher.version, ciphertext, false /* is_url */), "key_version",
+                     (json_int_t)cipher.version);
+    return KM_OK;
 }
 
-static enum km_err decrypt_text(const struct agent *agent, const struct text *request, json_t **ret,
-                                struct km_error *error)
+static enum km_err open_ciphertext(const struct transit_key *key, const json_t *item,
+                                   ProtobufCBinaryData *ret, struct km_error *error)
 {
-    enum km_err err = decrypt_own_format(agent->login, request, ret, error);
+    struct agent_cipher cipher;
+
+    enum km_err err = init_cipher(key, item, &cipher, error);
+    if (err)
+        return err;
+
+    json_auto_t *decoded =
+        agent_decode_versioned(agent_text(item, "ciphertext"), false /* is_url */, &cipher.version);
+    if (!decoded)
+        return km_fail(error, KM_ERR_ARG, "`ciphertext` must be vault:vVERSION: and base64");
+
+    ProtobufCBinaryData data = km_bytes(json_string_value(decoded), json_string_length(decoded));
 
     /* Both formats have the same prefix, so only the tag tells them apart. */
-    if (err == KM_ERR_ARG && agent->decrypts_vault_format)
-        return decrypt_vault_format(agent->login, request, ret, error);
+    err = agent_decrypt(&cipher, data, ret, error);
+    if (err == KM_ERR_ARG && key->agent->decrypts_vault_format)
+        return agent_decrypt_vault_format(&cipher, data, ret, error);
     return err;
 }
 
-static enum km_err handle_encrypt(struct agent *agent, const struct agent_request *request,
-                                  json_t **ret, struct km_error *error)
+static enum km_err encrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
+                                struct km_error *error)
 {
-    ProtobufCBinaryData bytes = agent_bytes(request->parameters, "plaintext");
-    const struct text text = {request->name, 0, bytes.data, bytes.len};
-
-    if (!json_object_get(request->parameters, "plaintext"))
-        return km_fail(error, KM_ERR_ARG, "expected `plaintext`");
-    return encrypt_text(agent->login, &text, ret, error);
+    return make_ciphertext(key, item, agent_bytes(item, "plaintext"), ret, error);
 }
 
-static enum km_err handle_decrypt(struct agent *agent, const struct agent_request *request,
-                                  json_t **ret, struct km_error *error)
+static enum km_err decrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
+                                struct km_error *error)
 {
-    struct text text = {.name = request->name};
-    json_auto_t *bytes =
-        agent_decode_versioned(agent_text(request->parameters, "ciphertext"), &text.version);
+    AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
 
-    text.data = (uint8_t *)json_string_value(bytes);
-    text.len = json_string_length(bytes);
-    if (text.version == 0 || text.len < AGENT_VAULT_OVERHEAD)
-        return km_fail(error, KM_ERR_ARG,
-                       "`ciphertext` is too short, or not vault:vVERSION:BASE64");
-    return decrypt_text(agent, &text, ret, error);
+    enum km_err err = open_ciphertext(key, item, &plaintext, error);
+    if (err)
+        return err;
+
+    *ret = json_pack("{s:o}", "plaintext",
+                     transit_encode(0 /* version */, plaintext, false /* is_url */));
+    return KM_OK;
 }
 
-static const struct agent_parameter encrypt_parameters[] = {{"plaintext", AGENT_BYTES}, {0}};
-static const struct agent_parameter decrypt_parameters[] = {{"ciphertext", AGENT_TEXT}, {0}};
+/* The text gets a new data key too, because whoever has the old version can know the old one. */
+static enum km_err rewrap_item(struct transit_key *key, const json_t *item, json_t **ret,
+                               struct km_error *error)
+{
+    AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
+
+    enum km_err err = open_ciphertext(key, item, &plaintext, error);
+    if (err)
+        return err;
+
+    return make_ciphertext(key, item, plaintext, ret, error);
+}
+
+static enum km_err make_data_key(struct transit_key *key, const json_t *item, json_t **ret,
+                                 struct km_error *error)
+{
+    uint32_t bits = json_object_get(item, "bits") ? agent_number(item, "bits") : 256;
+    uint8_t buffer[DATA_KEY_BITS_MAX / 8];
+    ProtobufCBinaryData value = km_bytes(buffer, bits / 8);
+
+    if (bits != 128 && bits != 256 && bits != DATA_KEY_BITS_MAX)
+        return km_fail(error, KM_ERR_ARG, "`bits` must be 128, 256 or 512");
+    if (RAND_priv_bytes(buffer, sizeof(buffer)) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot generate random bytes");
+
+    enum km_err err = make_ciphertext(key, item, value, ret, error);
+    if (!err && json_object_set_new(*ret, "plaintext",
+                                    transit_encode(0 /* version */, value, false /* is_url */)))
+        err = km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    km_wipe(buffer, sizeof(buffer));
+    return err;
+}
+
+static enum km_err make_wrapped_data_key(struct transit_key *key, const json_t *item, json_t **ret,
+                                         struct km_error *error)
+{
+    enum km_err err = make_data_key(key, item, ret, error);
+
+    (void)json_object_del(*ret, "plaintext");
+    return err;
+}
+
+/* --- uses of a key, and batches --- */
+
+struct use {
+    transit_item_fn *execute;
+    const char *input;    /* the parameter that each item must have itself, or NULL */
+    bool expects_pair;    /* look for a private key before a secret key */
+    bool takes_hash;      /* the path may end with /HASH */
+    bool fails_with_item; /* a batch with a failed item gets status 400 */
+    bool reports_valid;   /* a failed item has `valid: false` */
+};
+
+static enum km_err execute_item(const struct use *use, struct transit_key *key,
+                                const struct agent_request *request, json_t *item, json_t **ret,
+                                struct km_error *error)
+{
+    if (use->input && !json_object_get(item, use->input))
+        return km_fail(error, KM_ERR_ARG, "the parameter `%s` is missing", use->input);
+
+    /* Ignoring an option such as `associated_data` beside a batch would weaken its items. */
+    json_auto_t *merged = json_copy(request->parameters);
+    if (json_object_update(merged, item) != 0)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    return use->execute(key, merged, ret, error);
+}
+
+static enum km_err execute_batch(const struct use *use, struct transit_key *key,
+                                 const struct agent_request *request, const json_t *batch,
+                                 json_t **ret, struct km_error *error)
+{
+    json_auto_t *results = json_array();
+    size_t n = json_array_size(batch);
+    size_t n_failed = 0;
+
+    if (n == 0)
+        return km_fail(error, KM_ERR_ARG, "`batch_input` is empty");
+
+    for (size_t i = 0; i < n; i++) {
+        json_t *item = json_array_get(batch, i);
+        json_auto_t *result = NULL;
+
+        enum km_err err = agent_convert(item, request->route->parameters, error);
+        if (!err)
+            err = execute_item(use, key, request, item, &result, error);
+
+        /* A caller may discard an item that failed, so an outage or a denial ends the batch. */
+        if (err && err != KM_ERR_ARG && err != KM_ERR_NOT_FOUND)
+            return err;
+        if (err) {
+            n_failed++;
+            result = json_pack("{s:s, s:o*}", "error", error->reason, "valid",
+                               use->reports_valid ? json_false() : NULL);
+        }
+
+        if (json_object_set_new(result, "reference", json_string(agent_text(item, "reference"))) ||
+            json_array_append(results, result))
+            return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    }
+
+    uint32_t partial_status = agent_number(request->parameters, "partial_failure_response_code");
+    bool is_tolerated = !use->fails_with_item || (partial_status / 100 == 2 && n_failed < n);
+
+    *ret = json_pack("{s:O}", "batch_results", results);
+    if (n_failed > 0 && !is_tolerated)
+        return km_fail(error, KM_ERR_ARG, "%zu of the batch's %zu items failed", n_failed, n);
+    return KM_OK;
+}
+
+static enum km_err use_key(const struct use *use, struct agent *agent,
+                           const struct agent_request *request, json_t **ret,
+                           struct km_error *error)
+{
+    const json_t *batch = json_object_get(request->parameters, "batch_input");
+    TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
+    char *slash = strchr(request->name, '/');
+
+    if (use->takes_hash && slash) {
+        *slash = '\0';
+        if (json_object_set_new(request->parameters, "hash_algorithm", json_string(slash + 1)))
+            return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    }
+
+    enum km_err err =
+        transit_key_open(&key, use->expects_pair ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, error);
+    if (!err && batch)
+        err = execute_batch(use, &key, request, batch, ret, error);
+    else if (!err)
+        err = execute_item(use, &key, request, request->parameters, ret, error);
+
+    /* Vault reports a missing key or version with status 400, unless the request only reads it. */
+    return err == KM_ERR_NOT_FOUND ? KM_ERR_ARG : err;
+}
+
+/* --- endpoints --- */
+
+/* Defines the handler `name`. The other arguments initialize its struct use. */
+#define DEFINE_USE(name, ...)                                                              \
+    static enum km_err name(struct agent *agent, const struct agent_request *request,      \
+                            json_t **ret, struct km_error *error)                          \
+    {                                                                                      \
+        return use_key(&(struct use){.execute = __VA_ARGS__}, agent, request, ret, error); \
+    }
+
+DEFINE_USE(handle_encrypt, encrypt_item, .input = "plaintext", .fails_with_item = true)
+DEFINE_USE(handle_decrypt, decrypt_item, .input = "ciphertext", .fails_with_item = true)
+DEFINE_USE(handle_rewrap, rewrap_item, .input = "ciphertext")
+DEFINE_USE(handle_data_key, make_data_key)
+DEFINE_USE(handle_wrapped_data_key, make_wrapped_data_key)
+DEFINE_USE(handle_hmac, transit_hmac, .input = "input", .takes_hash = true)
+DEFINE_USE(handle_sign, transit_sign, .input = "input", .takes_hash = true, .expects_pair = true)
+DEFINE_USE(handle_verify, transit_verify, .input = "input", .takes_hash = true,
+           .expects_pair = true, .reports_valid = true)
+
+/* clang-format off */
+#define NAME {"name", AGENT_ANY} /* hvac and node-vault repeat the key's name in the body */
+#define VERSION {"key_version", AGENT_NUMBER}
+#define BATCH {"batch_input", AGENT_ARRAY}, {"reference", AGENT_TEXT}
+#define CIPHER NAME, BATCH, {"associated_data", AGENT_BYTES}, \
+    {"partial_failure_response_code", AGENT_NUMBER}
+#define MAC NAME, BATCH, {"input", AGENT_BYTES}, {"algorithm", AGENT_TEXT}
+#define SIGNATURE MAC, {"hash_algorithm", AGENT_TEXT}, {"prehashed", AGENT_FLAG}, \
+    {"signature_algorithm", AGENT_TEXT}, {"marshaling_algorithm", AGENT_TEXT}, \
+    {"salt_length", AGENT_TEXT}
+#define DATA_KEY NAME, VERSION, {"bits", AGENT_NUMBER}, {"associated_data", AGENT_BYTES}
+
+#define PARAMETERS(...) (const struct agent_parameter[]){__VA_ARGS__, {0}}
+/* clang-format on */
 
 const struct agent_route agent_transit_routes[] = {
-    {"POST", "@/encrypt/*", handle_encrypt, encrypt_parameters},
-    {"POST", "@/decrypt/*", handle_decrypt, decrypt_parameters},
+    {"LIST", "@/keys", transit_key_list, NULL},
+    {"GET", "@/keys/*", transit_key_read, NULL},
+    {"POST", "@/keys/*/rotate", transit_key_rotate, PARAMETERS(NAME)},
+    {"POST", "@/keys/*", transit_key_create,
+     PARAMETERS(NAME, {"type", AGENT_TEXT}, {"key_size", AGENT_NUMBER})},
+
+    /* `type` only matters if the request creates the key, which it never does here. */
+    {"POST", "@/encrypt/*", handle_encrypt,
+     PARAMETERS(CIPHER, VERSION, {"plaintext", AGENT_BYTES}, {"type", AGENT_ANY})},
+    {"POST", "@/decrypt/*", handle_decrypt, PARAMETERS(CIPHER, {"ciphertext", AGENT_TEXT})},
+    {"POST", "@/rewrap/*", handle_rewrap, PARAMETERS(CIPHER, VERSION, {"ciphertext", AGENT_TEXT})},
+    {"POST", "@/datakey/plaintext/*", handle_data_key, PARAMETERS(DATA_KEY)},
+    {"POST", "@/datakey/wrapped/*", handle_wrapped_data_key, PARAMETERS(DATA_KEY)},
+
+    {"POST", "@/hmac/*", handle_hmac, PARAMETERS(MAC, VERSION)},
+    {"POST", "@/sign/*", handle_sign, PARAMETERS(SIGNATURE, VERSION)},
+    {"POST", "@/verify/*", handle_verify,
+     PARAMETERS(SIGNATURE, {"signature", AGENT_TEXT}, {"hmac", AGENT_TEXT})},
     {0},
 };

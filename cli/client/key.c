@@ -23,6 +23,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#define INVALID_ID "--id takes the key's CKA_ID in hexadecimal, not '%s'"
+
 static const struct cli_column columns[] = {
     {"TOKEN", "token"},
     {"ID", "id"},
@@ -90,18 +92,17 @@ bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len)
     if (key_read_hex(text, ret, KEY_ID_MAX, ret_len))
         return true;
 
-    km_log(KM_LOG_ERROR, "--id takes the key's CKA_ID in hexadecimal, not '%s'", text);
+    km_log(KM_LOG_ERROR, INVALID_ID, text);
     return false;
 }
 
-/* Converts the selector to a search template. Logs an error and returns false if --id is
- * invalid. */
+/* Converts the selector to a search template. Returns false if --id is invalid. */
 static bool build_template(const struct key_selector *selector, struct key_template *template,
                            uint8_t id[KEY_ID_MAX])
 {
     size_t len = 0;
 
-    if (selector->id && !key_read_id(selector->id, id, &len))
+    if (selector->id && !key_read_hex(selector->id, id, KEY_ID_MAX, &len))
         return false;
 
     key_template_init(template);
@@ -158,15 +159,17 @@ void key_list_free(struct key_list *list)
 /* Sends the requests through `login` or, if that is NULL, through `client` to `token`. */
 static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
                                  ProtobufCBinaryData token, const struct key_selector *selector,
-                                 struct key_list *ret)
+                                 struct key_list *ret, struct km_error *error)
 {
     Kmw__KeyList list = KMW__KEY_LIST__INIT;
     Kmw__Request request = km_request_of(&list.base);
     struct key_template template;
     uint8_t id[KEY_ID_MAX];
 
-    if (!build_template(selector, &template, id))
+    if (!build_template(selector, &template, id)) {
+        km_fail_rv(error, CKR_ARGUMENTS_BAD, INVALID_ID, selector->id);
         return CLI_USAGE;
+    }
 
     list.template_ = &template.message;
     list.by_key = selector->is_by_key;
@@ -175,16 +178,15 @@ static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
 
     do {
         Kmw__Reply *reply = NULL;
-        struct km_error error = {0};
         enum cli_exit code =
-            login ? login_try_call(login, &request, false /* is_change */, &reply, &error)
-                  : cluster_try_call(client, &request, &reply, &error);
+            login ? login_try_call(login, &request, false /* is_change */, &reply, error)
+                  : cluster_try_call(client, &request, &reply, error);
 
         if (code != CLI_OK) {
             key_list_free(ret);
-            if (selector->is_optional && error.rv == CKR_FUNCTION_NOT_SUPPORTED)
+            if (selector->is_optional && error->rv == CKR_FUNCTION_NOT_SUPPORTED)
                 return CLI_OK;
-            return KM_LOG_FAILURE(code, "%s", error.reason);
+            return code;
         }
 
         list.after = reply->key_list->next;
@@ -197,13 +199,25 @@ static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
 enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
                           const struct key_selector *selector, struct key_list *ret)
 {
-    return fetch_pages(NULL, client, token, selector, ret);
+    struct km_error error = {0};
+    enum cli_exit code = fetch_pages(NULL, client, token, selector, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
+                           struct key_list *ret, struct km_error *error)
+{
+    return fetch_pages(login, NULL, (ProtobufCBinaryData){0}, selector, ret, error);
 }
 
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
                                   struct key_list *ret)
 {
-    return fetch_pages(login, NULL, (ProtobufCBinaryData){0}, selector, ret);
+    struct km_error error = {0};
+    enum cli_exit code = key_try_find(login, selector, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
 /* Anyone can give a public key any label, so one counts only if nothing else matches. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Selecting and printing the keys of a token. All functions log their own errors. Main thread
- * only.
+ * Selecting and printing the keys of a token. Functions without a struct km_error log their errors.
+ * Those that print or exit are for the main thread only.
  */
 #ifndef KM_CLI_CLIENT_KEY_H
 #define KM_CLI_CLIENT_KEY_H
@@ -57,6 +57,10 @@ enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
 /* As key_find_in, in the token of `login`. This also works for clients. */
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
                                   struct key_list *ret);
+
+/* As key_find_with_login, but logs nothing. Errors: as login_try_call. */
+enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
+                           struct key_list *ret, struct km_error *error);
 
 /* Returns the key that `selector` names, or exits unless there is exactly one. For a pair, that is
  * the private key. A label selects the current version. A command may call this once; the result

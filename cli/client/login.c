@@ -360,11 +360,15 @@ enum km_err login_classify(const struct km_error *error)
         return KM_ERR_DENIED;
     case CKR_AEAD_DECRYPT_FAILED:
     case CKR_ARGUMENTS_BAD:
+    case CKR_ATTRIBUTE_VALUE_INVALID:
+    case CKR_CURVE_NOT_SUPPORTED:
     case CKR_DATA_LEN_RANGE:
     case CKR_ENCRYPTED_DATA_INVALID:
     case CKR_ENCRYPTED_DATA_LEN_RANGE:
+    case CKR_KEY_SIZE_RANGE:
     case CKR_KEY_TYPE_INCONSISTENT:
     case CKR_MECHANISM_INVALID:
+    case CKR_MECHANISM_PARAM_INVALID:
     case CKR_TEMPLATE_INCOMPLETE:
         return KM_ERR_ARG;
     default:

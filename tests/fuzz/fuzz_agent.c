@@ -41,6 +41,8 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         "POST\n/v1/db/data/a\n\n\n{\"options\":{\"cas\":1},\"data\":{\"a\":[1,\"b\"]}}",
         "PUT\n/v1/db/encrypt/k\n\n\n{\"plaintext\":\"YQ==\"}",
         "PUT\n/v1/db/encrypt/k\n\n\n{\"plaintext\":\"\"}",
+        "PUT\n/v1/db/encrypt/k\n\n\n{\"batch_input\":[{\"plaintext\":\"YQ==\"},1]}",
+        "PUT\n/v1/db/verify/k\n\n\n{\"ciphertext\":\"vault:v1:a-b_cw\"}",
         "PUT\n/v1/db/decrypt/k\n\n\n{\"ciphertext\":\"vault:v2:"
         "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
         "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\"}",
@@ -78,7 +80,20 @@ static void check(const struct agent_request *request, size_t body_len)
     for (size_t i = 0; i < json_array_size(versions); i++)
         assert(json_is_integer(json_array_get(versions, i)));
 
-    json_decref(agent_decode_versioned(text, &version));
+    for (int is_url = 0; is_url <= 1; is_url++) {
+        json_auto_t *bytes = agent_decode_versioned(text, is_url, &version);
+
+        assert(!bytes || (version > 0 && json_string_length(bytes) < strlen(text)));
+    }
+
+    /* The transit API converts each item of a batch like a body. */
+    const json_t *batch = json_object_get(request->parameters, "batch_input");
+    for (size_t i = 0; i < json_array_size(batch); i++) {
+        struct km_error error = {0};
+
+        if (agent_convert(json_array_get(batch, i), parameters, &error) != KM_OK)
+            assert(error.reason[0] != '\0');
+    }
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)

@@ -11,7 +11,7 @@ import select
 import subprocess
 
 from fixture import BUILD, USER_PIN, ClusterTest, wait_until
-from fixture.agent import Agent, write_private
+from fixture.agent import Agent, encode, write_private
 from fixture.clock import DAY, Clock
 from fixture.enrollment import enroll, revoke, succeeded
 from fixture.environment import TIMEOUT_S
@@ -22,10 +22,6 @@ rules:
   - {id: everything, who: [client/*, operator/*, officer/*], allow: all}
 """
 KEY = "aa" * 32
-
-
-def encode(data):
-    return base64.b64encode(data).decode()
 
 
 class AgentTest(ClusterTest):
@@ -145,7 +141,7 @@ class Clients(AgentTest):
 
         wrong_version = {"ciphertext": ciphertexts[0].replace(":v1:", ":v2:")}
         self.assertEqual(self.agent.status("PUT", f"db/decrypt/{mode}", wrong_version), 400)
-        self.assertEqual(self.agent.status("PUT", "db/encrypt/absent", {"plaintext": ""}), 404)
+        self.assertEqual(self.agent.status("PUT", "db/encrypt/absent", {"plaintext": ""}), 400)
 
     def test_ciphertexts_of_vault_decrypt_only_on_request(self):
         # Test cases 14 and 15 of the GCM specification, in Vault's order: IV, ciphertext, tag.

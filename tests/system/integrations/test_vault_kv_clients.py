@@ -33,6 +33,13 @@ await vault.delete(path);
 await assert.rejects(vault.read(path), (error) => error.response.statusCode == 404);
 await vault.write("db/undelete/shop/queue", { versions: [2] });
 assert.deepEqual((await vault.read(path)).data.data, { user: "shop", port: 5672 });
+
+await vault.write("db/keys/orders", {});
+const { ciphertext } = (await vault.write("db/encrypt/orders", { plaintext: "YQ==" })).data;
+assert.equal((await vault.write("db/decrypt/orders", { ciphertext })).data.plaintext, "YQ==");
+await vault.write("db/keys/releases", { type: "ed25519" });
+const { signature } = (await vault.write("db/sign/releases", { input: "YQ==" })).data;
+assert.ok((await vault.write("db/verify/releases", { input: "YQ==", signature })).data.valid);
 """
 
 

@@ -1,0 +1,184 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The agent's transit API obeys the policy and the states of keys, and never hides an outage."""
+
+import base64
+from concurrent.futures import ThreadPoolExecutor
+
+from fixture.agent import Agent, encode
+from fixture.backup import take_backup
+from fixture.production_case import ProductionCase
+
+TEXT = encode(b"a text")
+POLICY = """
+format: 1
+rules:
+  - {id: administrators, who: [operator/*, officer/*], allow: all}
+  - {id: machine, who: client/app, token: db, allow: [%s]}
+"""
+
+# TEXT in the format of PROTOCOL.md, under a key of 32 zero bytes.
+STORED = (
+    "vault:v1:DJ+4Zq141JR/pnMO/QAAAACN8d7ZvLZAsNE5rd4pyxdQ8+hsnpxuUc0i"
+    "5OfPwEZ/i8J1SF2LNbN/a2p7e1xYCLYwvoUvdU8iOSmwVD3TKg0KLbT/aBVR"
+)
+
+
+class Transit(ProductionCase):
+    def set_up(self, **options):
+        self.cluster = self.start_cluster()
+        self.cluster.new_token("db")
+        self.agent = Agent(self, self.cluster).start(**options)
+
+        for key, name in {"aes": "aes256-gcm96", "ec": "ecdsa-p256", "mac": "hmac"}.items():
+            self.post(f"keys/{key}", type=name)
+
+        # The bodies that decrypt and verify with version 1.
+        self.encrypted = {"ciphertext": self.post("encrypt/aes", plaintext=TEXT)["ciphertext"]}
+        self.signed = {"input": TEXT, "signature": self.post("sign/ec", input=TEXT)["signature"]}
+        self.tagged = {"input": TEXT, "hmac": self.post("hmac/mac", input=TEXT)["hmac"]}
+
+    def post(self, path, status=200, **body):
+        response = self.agent.request("POST", f"{self.agent.token}/{path}", body)
+        self.assertEqual(response.status, status, (path, response.body))
+        return response.body and response.body.get("data", response.body.get("errors"))
+
+    def key_command(self, *arguments):
+        self.succeeds("officer/officer", "key", *arguments, "--token", "db")
+
+    def check_version_1(self, status):
+        uses = {"decrypt/aes": self.encrypted, "verify/ec": self.signed, "verify/mac": self.tagged}
+        for path, body in uses.items():
+            self.post(path, status, batch_input=[body])
+            result = self.post(path, status, **body)
+            if status == 200:
+                self.assertIn(result, [{"plaintext": TEXT}, {"valid": True}])
+
+    def test_each_request_needs_its_documented_actions(self):
+        self.set_up()
+        requests = [
+            ("keys/new", {}, {"create"}),
+            ("keys/ec/rotate", {}, {"rotate"}),
+            ("encrypt/aes", {"plaintext": TEXT}, {"encrypt"}),
+            ("decrypt/aes", self.encrypted, {"decrypt"}),
+            ("rewrap/aes", self.encrypted, {"decrypt", "encrypt"}),
+            ("datakey/plaintext/aes", {}, {"encrypt"}),
+            ("sign/ec", {"batch_input": [{"input": TEXT}]}, {"sign"}),
+            ("hmac/mac", {"input": TEXT}, {"sign"}),
+            ("verify/mac", self.tagged, {"verify"}),
+            ("verify/ec", self.signed, set()),
+        ]
+
+        for allowed in "rotate encrypt decrypt encrypt,decrypt sign verify create".split():
+            self.cluster.apply_policy(POLICY % allowed)
+            for path, body, needed in requests:
+                self.post(path, 200 if needed <= set(allowed.split(",")) else 403, **body)
+
+    def test_a_retired_version_verifies_and_a_revoked_one_does_not(self):
+        self.set_up()
+        for key in "aes", "ec", "mac":
+            self.post(f"keys/{key}/rotate")
+            self.key_command("retire", key, "--version", "1", "--yes")
+        self.check_version_1(200)
+        self.post("sign/ec", 403, input=TEXT, key_version=1)
+
+        for key in "aes", "ec", "mac":
+            self.key_command("revoke", key, "--version", "1", "--yes")
+        self.check_version_1(403)
+
+        self.key_command("rotate", "ec")  # only prepares version 3
+        self.assertEqual(list(self.agent.data("GET", "db/keys/ec")["keys"]), ["2"])
+        self.assertEqual(self.post("sign/ec", input=TEXT)["key_version"], 2)
+        self.assertEqual(self.post("keys/ec/rotate")["latest_version"], 3)
+
+        for key in "ec", "mac":
+            self.key_command("destroy", key, "--version", "1", "--yes")
+            self.assertEqual(self.agent.data("GET", f"db/keys/{key}")["min_decryption_version"], 2)
+        self.post("verify/mac", 400, **self.tagged)
+        self.post("verify/ec", 400, **self.signed)
+        self.assertEqual(self.post("keys/aes/rotate")["min_decryption_version"], 2)
+
+    def test_a_key_has_one_purpose_and_odd_requests_change_nothing(self):
+        self.set_up()
+        self.key_command("create", "cmac", "--usage", "sign")
+        self.key_command("create", "kdf", "--algorithm", "generic-secret", "--usage", "derive")
+
+        for path in "hmac/aes", "hmac/ec", "hmac/cmac", "hmac/kdf", "sign/mac", "sign/cmac":
+            self.post(path, 400, input=TEXT)
+        for path in "encrypt/mac", "encrypt/ec", "encrypt/absent":
+            self.post(path, 400, plaintext=TEXT)
+        for length in 9, 13, 25:
+            truncated = self.tagged["hmac"][:length]
+            self.assertFalse(self.post("verify/mac", input=TEXT, hmac=truncated)["valid"])
+
+        batch = [None, [], {}, {"plaintext": "!", "reference": {}}, {"plaintext": TEXT}]
+        results = self.post("encrypt/aes", 400, batch_input=batch, plaintext="")["batch_results"]
+        self.assertEqual(["error" in each for each in results], [True] * 4 + [False])
+
+        self.post("keys/aes/config", 404)
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(self.post, ["keys/raced"] * 6))
+        names = ["aes", "cmac", "ec", "kdf", "mac", "raced"]
+        self.assertEqual(self.agent.data("LIST", "db/keys")["keys"], names)
+
+    def test_associated_data_binds_a_text_and_cannot_reveal_a_data_key(self):
+        self.set_up(options=["--vault-ciphertexts"])
+        path = self.agent.directory / "key"
+        path.write_bytes(bytes(32))
+        options = ("--algorithm", "aes-256", "--token", "db", "--pin-file", self.agent.pin_file)
+        self.succeeds("client/app", "key", "import", path, "--label", "old", *options)
+
+        # An imported key is rotated in stages.
+        self.assertEqual(self.post("keys/old/rotate")["latest_version"], 2)
+        self.assertEqual(self.post("decrypt/old", ciphertext=STORED), {"plaintext": TEXT})
+
+        data = base64.b64decode(STORED[9:])
+        wrapped_key = "vault:v1:" + encode(data[1:13] + data[17:65])
+        self.post("decrypt/old", 400, ciphertext=wrapped_key, associated_data=encode(b"KMTRANSIT"))
+
+        results = self.post("encrypt/old", batch_input=[{"plaintext": ""}], associated_data=TEXT)
+        bound = results["batch_results"][0]["ciphertext"]
+        self.post("decrypt/old", ciphertext=bound, associated_data=TEXT)
+        self.post("decrypt/old", 400, ciphertext=bound)
+
+    def test_an_outage_is_not_reported_as_invalid_or_missing(self):
+        self.set_up()
+
+        # The rate limit interrupts a batch after its first item.
+        limit = "rate_limits: [{id: few, action: [verify], rate: 1/h}]"
+        self.cluster.apply_policy(POLICY % "verify" + limit)
+        self.post("verify/mac", None, batch_input=[self.tagged] * 3)
+
+        self.agent.stop()
+        self.cluster.stop()
+        self.agent.start(timeout_s=1)
+        self.post("verify/ec", None, **self.signed)
+        self.assertIsNone(self.agent.status("GET", "db/keys/ec"))
+        self.assertIsNone(self.agent.status("LIST", "db/keys"))
+
+    def test_a_rotation_that_waits_for_a_backup_says_so(self):
+        self.set_up()
+        classes = "classes: {a: {label: aes, rotation: {mode: transparent, backup_first: true}}}"
+        self.cluster.apply_policy(POLICY % "rotate, encrypt" + classes)
+
+        for _ in range(2):
+            self.assertRegex(self.post("keys/aes/rotate", 403)[0], "version 2 was created.*backup")
+        self.assertEqual(self.post("encrypt/aes", plaintext=TEXT)["key_version"], 1)
+
+        take_backup(self.cluster)
+        self.assertEqual(self.post("encrypt/aes", plaintext=TEXT)["key_version"], 2)
+
+    def test_signing_under_the_production_policy_is_audited(self):
+        self.deploy("web", "deploy")
+        self.agent = Agent(self, self.cluster, self.cluster.config("client/deploy"), "web").start()
+
+        self.post("keys/releases", type="ecdsa-p256")
+        self.post("keys/releases/rotate")
+        results = self.post("sign/releases", batch_input=[{"input": TEXT}] * 3)["batch_results"]
+        verdict = self.post("verify/releases", input=TEXT, signature=results[0]["signature"])
+        self.assertTrue(verdict["valid"])
+
+        self.post("keys/aes")
+        self.post("encrypt/aes", 403, plaintext=TEXT)
+
+        records = self.cluster.final_audit_records("use.sign")
+        self.assertEqual([record["args"]["key_version"] for record in records], [2] * 3)
