@@ -1,0 +1,223 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Kubernetes' own API server stores Secrets through the agent, and vouches for a pod.
+
+It takes long to start, so each back end has one test with all the steps. fixture/conda.py gets the
+programs.
+"""
+
+import base64
+import json
+import os
+import re
+import secrets
+import subprocess
+
+import pytest
+
+from fixture import ClusterTest, wait_until
+from fixture.agent import write_private
+from fixture.child import MODULE, tool_environment
+from fixture.environment import SOURCE, TIMEOUT_S
+from fixture.kms import SOCKET, KmsAgent, merge, snippet, with_kms
+from fixture.kubernetes import ISSUER, Kubernetes
+
+pytestmark = [pytest.mark.conda, pytest.mark.minutes]
+
+SHOP = "/api/v1/namespaces/shop"
+
+
+class ApiServer(ClusterTest):
+    def set_up(self, hsm):
+        self.cluster = self.start_cluster(3, hsm=hsm, policy=with_kms())
+        self.agent = KmsAgent(self, self.cluster).start()
+        self.values = {}
+
+        encryption = snippet("encryption.yaml").replace(SOCKET, str(self.agent.socket))
+        self.kube = Kubernetes(self, self.cluster, encryption)
+        self.kube.start()
+        self.kube.wait_for("/readyz")
+
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        namespace = {"metadata": {"name": "shop", "labels": labels}}
+        self.kube.call("POST", "/api/v1/namespaces", namespace)
+
+    # --- Secrets ---
+
+    def store(self, name):
+        self.values[name] = secrets.token_hex()
+        secret = {"metadata": {"name": name}, "stringData": {"password": self.values[name]}}
+        self.kube.call("POST", f"{SHOP}/secrets", secret)
+        return self.key_version(name)
+
+    def store_again(self, name):
+        """Does what `kubectl get | kubectl replace` does."""
+        path = f"{SHOP}/secrets/{name}"
+        self.kube.call("PUT", path, self.kube.call("GET", path))
+        return self.key_version(name)
+
+    def key_version(self, name):
+        stored = self.kube.stored(f"secrets/shop/{name}")
+        self.assertTrue(stored.startswith(b"k8s:enc:kms:v2:keymoot:"), stored)
+        return int(re.search(rb"[0-9a-f]{32}:v(\d+):[0-9a-f]{16}", stored)[1])
+
+    def check_secrets(self):
+        found = {
+            item["metadata"]["name"]: base64.b64decode(item["data"]["password"]).decode()
+            for item in self.kube.call("GET", f"{SHOP}/secrets")["items"]
+        }
+        self.assertEqual(found, self.values)
+
+    def check_no_plaintext(self):
+        # A ConfigMap is not encrypted, and shows that the search would find a value.
+        marker = secrets.token_hex()
+        config = {"metadata": {"name": "plain"}, "data": {"marker": marker}}
+        self.kube.call("POST", f"{SHOP}/configmaps", config)
+        self.assertTrue(self.kube.is_on_disk(marker.encode()))
+
+        for value in self.values.values():
+            self.assertFalse(self.kube.is_on_disk(value.encode()))
+            self.assertFalse(self.kube.is_on_disk(base64.b64encode(value.encode())))
+
+    def rotate(self):
+        self.agent.rotate()
+
+        def has_noticed():
+            self.kube.request("GET", "/healthz/kms-providers")  # sooner than its own poll
+            return self.store_again("rewritten") == 2
+
+        wait_until(has_noticed, "the API server uses the new version")
+
+    def restart_without_agent(self):
+        self.agent.stop()
+        self.kube.wait_for("/healthz/kms-providers", 500)
+        self.check_secrets()
+        self.agent.start()
+        self.kube.wait_for("/healthz/kms-providers")
+
+        self.agent.stop()
+        self.kube.kill()
+        self.kube.start()
+        self.kube.wait_for("/readyz/kms-providers", 500)
+
+        self.agent.start()
+        self.kube.wait_for("/readyz")
+
+    # --- pods ---
+
+    def create_pods(self):
+        """Applies the samples, and creates a pod of each Deployment, as its controller would."""
+        collections = {
+            "ConfigMap": f"{SHOP}/configmaps",
+            "Deployment": "/apis/apps/v1/namespaces/shop/deployments",
+        }
+        for account in "web", "other":
+            self.kube.call("POST", f"{SHOP}/serviceaccounts", {"metadata": {"name": account}})
+
+        for path in sorted((SOURCE / "contrib/kubernetes").glob("*.yaml")):
+            text = path.read_text()
+            kind = re.search(r"(?m)^kind: (\w+)", text)[1]
+            created = self.kube.call("POST", collections[kind] + "?fieldValidation=Strict", text)
+
+            # The security level is enforced only for pods.
+            if kind == "Deployment":
+                pod = created["spec"]["template"] | {"metadata": {"name": path.stem}}
+                self.kube.call("POST", f"{SHOP}/pods", pod)
+
+        del pod["spec"]["securityContext"]
+        self.assertIn("violates PodSecurity", self.kube.request("POST", f"{SHOP}/pods", pod)[1])
+
+    def trust_issuer(self):
+        """Follows docs/workloads.md."""
+        page = (SOURCE / "docs/workloads.md").read_text()
+        policy = self.cluster.directory / "issuer.yaml"
+        jwks = self.cluster.directory / "jwks.json"
+
+        policy.write_text(merge(with_kms(), re.search(r"(?s)```yaml\n(.*?)```", page)[1]))
+        jwks.write_text(self.kube.request("GET", "/openid/v1/jwks")[1])
+        self.cluster.run_offline("policy", "set-keys", policy, "--issuer", "k8s", "--jwks", jwks)
+        self.cluster.apply_policy(policy.read_text())
+
+        self.agent.as_officer(
+            "keymoot token create web --owner client/deploy --generate "
+            "--so-pin-file web.so-pin --pin-file web.pin\n"
+            "keymoot key create signer --token web --algorithm ec-p256"
+        )
+
+    def enroll(self, account="web", audience="keymoot", pod=None):
+        """Requests a token as the kubelet does. Returns the path of the new client.conf."""
+        spec = {"audiences": [audience], "expirationSeconds": 3600}
+        if pod:
+            spec["boundObjectRef"] = {"apiVersion": "v1", "kind": "Pod", "name": pod}
+        reply = self.kube.call("POST", f"{SHOP}/serviceaccounts/{account}/token", {"spec": spec})
+
+        directory = self.cluster.directory / secrets.token_hex(4)
+        jwt = directory.with_suffix(".jwt")
+        write_private(jwt, reply["status"]["token"].encode())
+
+        options = ["--jwt", jwt, "--ca", self.cluster.directory / "pki/ca.crt", "--dir", directory]
+        for server in self.cluster.servers:
+            options += ["--server", "%s=%s:%d" % (server.name, *server.address)]
+        self.cluster.run_offline("enroll", *options)
+        return directory / "client.conf"
+
+    def sign(self, config):
+        """Signs through the module without a PIN, and verifies with the current public key."""
+
+        def run(*command, **variables):
+            options = {"env": os.environ | variables, "stdin": subprocess.DEVNULL}
+            subprocess.run(command, cwd=config.parent, check=True, timeout=TIMEOUT_S, **options)
+
+        public = self.cluster.run("key", "public", "signer", "--token", "web", config=config)
+        shown = self.cluster.run("key", "list", "signer", "--token", "web", "--json", config=config)
+        (config.parent / "public").write_text(public)
+
+        tool = ["pkcs11-tool", "--module", MODULE, "--token-label", "web", "--login", "--sign"]
+        tool += ["--id", json.loads(shown)["keys"][0]["id"], "--mechanism", "ECDSA-SHA256"]
+        tool += ["--signature-format", "openssl", "-i", "ca.crt", "-o", "signature"]
+        run(*tool, KEYMOOT_CONF=str(config), **tool_environment())
+        run("openssl", "dgst", "-sha256", "-verify", "public", "-signature", "signature", "ca.crt")
+        return public
+
+    def check_pods(self, first_pod, first_key):
+        self.agent.as_officer("keymoot key rotate signer --token web")
+        self.agent.as_officer("keymoot key promote signer --token web")
+        self.assertNotEqual(self.sign(first_pod), first_key)
+        self.sign(self.enroll(pod="vault-api"))
+
+        with self.assertRaisesRegex(AssertionError, "audience"):
+            self.enroll(audience=ISSUER)
+        with self.assertRaisesRegex(AssertionError, "claims"):
+            self.enroll("other")
+
+        signers = {record["workload"] for record in self.cluster.final_audit_records("use.sign")}
+        self.assertEqual(signers, {"shop/module", "shop/vault-api"})
+
+    # --- the tests ---
+
+    def check(self, hsm):
+        self.set_up(hsm)
+        self.assertEqual(self.store("old"), 1)
+        self.assertEqual(self.store("rewritten"), 1)
+
+        self.create_pods()
+        self.trust_issuer()
+        pod = self.enroll(pod="module")
+        public_key = self.sign(pod)
+
+        # The server stays down to the end.
+        self.cluster.leader().kill()
+        self.rotate()
+        self.assertEqual(self.store("new"), 2)
+
+        self.restart_without_agent()
+        self.assertEqual(self.key_version("old"), 1)
+        self.assertEqual(self.store("newest"), 2)
+        self.check_secrets()
+        self.check_no_plaintext()
+        self.check_pods(pod, public_key)
+
+    def test_with_the_built_in_back_end(self):
+        self.check(hsm=False)
+
+    def test_with_hsms(self):
+        self.check(hsm=True)
