@@ -4,10 +4,12 @@
 import base64
 import json
 import re
+import time
 
 from fixture.environment import wait_until
+from fixture.issuer import Issuer, pod, workload
 
-from .site import GUIDE
+from .site import DAY_S, GUIDE
 
 ROTATION_DAYS = 365  # as for the class `tls` in production.yaml
 
@@ -237,3 +239,47 @@ class Files(Application):
     def verify(self):
         for name in self.contents:
             self.check(name)
+
+
+class Pod(Application):
+    """An agent with a JWT, but no invitation and no PIN. It reads the secret of Agent."""
+
+    def __init__(self, site, certificate_days):
+        super().__init__(site, certificate_days)
+        self.machine = site.machines.boot("pod")
+        self.issuer = Issuer()
+        self._rule = workload("pod", without_pin=["db"])
+        site.policy += self.issuer.section(self._rule)
+        site.extend_policy(rules="- {id: pod, who: client/pod, token: db, allow: [export]}")
+
+    def start(self):
+        """The production policy must be in force."""
+        self.write_jwt(self.site.day)
+        self.machine.shell("scp web:/etc/keymoot/ca.crt .")
+        self.machine.follow(
+            "workloads.md",
+            "keymoot enroll --jwt {} --ca ca.crt --dir {} --server a=192.0.2.1:7000",
+            *("jwt", "/etc/keymoot"),
+        )
+
+        options = "--token db --bearer-file bearer --generate >/var/log/agent.log 2>&1 &"
+        self.machine.follow("workloads.md", "keymoot agent", options=options)
+
+    def write_jwt(self, day):
+        token = self.issuer.token(time.time() + day * DAY_S, 3600, **pod("pod"))
+        self.machine.shell("umask 077; cat >jwt.new; mv jwt.new jwt", token)
+
+    def replace_issuer_key(self):
+        old = self.issuer.section(self._rule)
+        self.issuer.rotate(keep=False)
+        self.site.policy = self.site.policy.replace(old, self.issuer.section(self._rule))
+        self.site.apply_policy()
+        self.write_jwt(self.site.day)
+
+    def verify(self):
+        """Each jump of the clock outlasts the certificate, so call() could not always succeed."""
+        command = 'curl -s -H "X-Vault-Token: $(<bearer)" 127.0.0.1:8200/v1/db/data/password'
+        wait_until(
+            lambda: "correct horse" in self.machine.shell(command, check=False),
+            "the pod's agent serves",
+        )

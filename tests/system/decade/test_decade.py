@@ -16,7 +16,7 @@ import pytest
 
 from fixture import wait_until
 
-from .applications import Agent, Files, Nginx
+from .applications import Agent, Files, Nginx, Pod
 from .site import ADMIN, OFFICER, SERVER, Site
 
 pytestmark = [
@@ -35,7 +35,7 @@ class Decade(unittest.TestCase):
         """The events at the end of each year. The policy rotates the applications' keys."""
         site = self.site
         return {
-            1: [],
+            1: [self.pod.replace_issuer_key],
             2: [partial(site.replace_server, "c")],
             3: [site.rotate_key_set, self.files.rewrap],
             4: [partial(site.replace_officer, "ana", "dee"), site.rotate_master_key],
@@ -58,9 +58,10 @@ class Decade(unittest.TestCase):
     def live(self, step_days, certificate_days):
         self.site = site = Site(self)
         site.deploy()
-        self.applications = [kind(site, certificate_days) for kind in (Nginx, Agent, Files)]
-        self.nginx, self.agent, self.files = self.applications
+        self.applications = [kind(site, certificate_days) for kind in (Nginx, Agent, Files, Pod)]
+        self.nginx, self.agent, self.files, self.pod = self.applications
         site.apply_policy(needs_approval=False)
+        self.pod.start()
         site.run_timers()
 
         with self.continuous_calls():
@@ -80,12 +81,14 @@ class Decade(unittest.TestCase):
         print(f"day {self.site.day}: {getattr(event, 'func', event).__name__}", flush=True)
         event(*arguments)
         self.call_applications()
+        self.pod.verify()
         if self.calls.done():
             self.calls.result()
 
     def pass_time(self, days):
         # A real clock does not jump, so no call is in progress while this one does.
         with self.pause:
+            self.pod.write_jwt(self.site.day + days)
             self.site.advance(days)
         self.site.run_timers()
         for application in self.applications:
@@ -175,6 +178,7 @@ class Decade(unittest.TestCase):
         for machine, config in (
             (self.nginx.web, "/etc/keymoot/client.conf"),
             (self.agent.machine, "/etc/keymoot-agent/client.conf"),
+            (self.pod.machine, "/etc/keymoot/client.conf"),
             (self.site.officer, OFFICER),
         ):
             options = f"--config {config} --timeout 30"
