@@ -122,8 +122,12 @@ class Commands(ClientTest):
         self.assert_fails(self.exec(), 125, "expired")
 
     def test_doctor_reports_only_an_expired_certificate(self):
-        self.start(lifetime="3s")
+        self.start()
         succeeded(self.enroll())
+        self.rule["lifetime"] = "1s"
+        self.apply_policy()
+        succeeded(self.keymoot("renew", "--force"))
+
         self.rule["lifetime"] = "90s"
         self.apply_policy()
         self.wait_for_expiry()

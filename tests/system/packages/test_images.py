@@ -194,7 +194,7 @@ class Manifests(PodTest):
         (spec,) = pod["containers"]
         output = self.container(spec, spec["command"], [(program, "/app/server", "ro")]).output()
 
-        self.assertNotRegex(output + sidecar.stop(), "warning:|error:")
+        self.assertNotRegex(output + sidecar.stop(), "warn:|error:")
         return output
 
     def test_an_application_reads_a_secret_from_the_sidecar(self):
