@@ -39,6 +39,12 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
              "alerts: [{id: n, when: outside-hours, usual_hours: Sat UTC},\n"
              "         {id: d, when: denials, rate: 20/m, block: true}]\n"
              "audit: {retention: 400d, quota: 10GiB, protect: 7d, when_full: stop}\n",
+        HEAD "issuers:\n  ci:\n    url: https://gitlab.com\n    audience: keymoot\n"
+             "    keys: [{kid: a, kty: EC, crv: P-256, alg: ES256, use: sig,\n"
+             "            x: axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY,\n"
+             "            y: T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU}]\n"
+             "    workloads: [{claims: {project_path: a/*, b: {c: [d, e]}}, client: web,\n"
+             "                 lifetime: 5m, without_pin: [web]}]\n",
         "%YAML 1.1\n---\na: &x !!str b\nc: *x\n---\n? [a]\n: \"\\u202e\"\n",
         "[[[[[[[[[[{a: {b: c}}]]]]]]]]]]",
         "",

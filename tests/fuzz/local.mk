@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Fuzz harnesses; see README.md. An ordinary build makes programs that only replay inputs.
 fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_template \
+	tests/fuzz/fuzz_jwt \
 	tests/fuzz/fuzz_segment tests/fuzz/fuzz_audit tests/fuzz/fuzz_agent tests/fuzz/fuzz_envelope \
 	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
 	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
@@ -82,6 +83,8 @@ tests_fuzz_fuzz_policy_SOURCES = tests/fuzz/fuzz_policy.c $(fuzz_main)
 tests_fuzz_fuzz_policy_LDADD = server/libkmserver.la $(fuzz_libs)
 tests_fuzz_fuzz_identity_SOURCES = tests/fuzz/fuzz_identity.c $(fuzz_main)
 tests_fuzz_fuzz_identity_LDADD = $(fuzz_libs)
+tests_fuzz_fuzz_jwt_SOURCES = tests/fuzz/fuzz_jwt.c tests/unit/jwt_fixture.c $(fuzz_main)
+tests_fuzz_fuzz_jwt_LDADD = $(fuzz_libs)
 tests_fuzz_fuzz_wire_SOURCES = tests/fuzz/fuzz_wire.c $(fuzz_main)
 tests_fuzz_fuzz_wire_LDADD = $(fuzz_libs)
 tests_fuzz_fuzz_channel_SOURCES = tests/fuzz/fuzz_channel.c tests/unit/pki.c $(fuzz_main)
