@@ -166,6 +166,7 @@ common_libkmcommon_la_SOURCES = \
 	common/pkcs11/param_set.def \
 	common/pkcs11/param_set.h \
 	common/pkcs11/secret_object.h \
+	common/pkcs11/waiver.h \
 	common/util/broker.c \
 	common/util/broker.h \
 	common/util/clock.c \
@@ -209,5 +210,4 @@ common_libkmcommon_la_SOURCES = \
 	common/wire/statement.h \
 	common/wire/timers.h \
 	common/wire/tls.c \
-	common/wire/tls.h \
-	common/wire/waiver.h
+	common/wire/tls.h

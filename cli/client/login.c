@@ -9,11 +9,11 @@
 #include "cli/core/pin.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/secret_object.h"
+#include "common/pkcs11/waiver.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
 #include "common/wire/message.h"
-#include "common/wire/waiver.h"
 
 #include <assert.h>
 #include <openssl/rand.h>

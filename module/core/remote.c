@@ -12,10 +12,10 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/error_rv.h"
+#include "common/pkcs11/waiver.h"
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
-#include "common/wire/waiver.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
 #include "module/core/token_list.h"

@@ -5,9 +5,9 @@
  */
 #include "module/core/token_table.h"
 
+#include "common/pkcs11/waiver.h"
 #include "common/util/clock.h"
 #include "common/util/secret.h"
-#include "common/wire/waiver.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -12,10 +12,10 @@
  */
 #include "server/service/objects/resolve.h"
 
+#include "common/pkcs11/waiver.h"
 #include "common/policy/workload.h"
 #include "common/util/duration.h"
 #include "common/wire/message.h"
-#include "common/wire/waiver.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"

@@ -4,8 +4,8 @@
  * a ticket, and the server checks the certificate against the policy for each request. With no
  * ticket at all, a withdrawn waiver would hide private objects instead of causing an error.
  */
-#ifndef KM_COMMON_WIRE_WAIVER_H
-#define KM_COMMON_WIRE_WAIVER_H
+#ifndef KM_COMMON_PKCS11_WAIVER_H
+#define KM_COMMON_PKCS11_WAIVER_H
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/wire/message.h"
