@@ -510,6 +510,7 @@ static enum cli_exit retire(const struct survey *survey)
     if (survey->state->n_old_keys > 0) {
         print_old_keys(survey->state);
         puts("Retiring destroys the session keys that applications made under these keys.\n"
+             "Workloads with a certificate from before the rotation must get a new one.\n"
              "Logins, token objects and PINs are not affected.\n"
              "If an old key was disclosed, also change the PINs, which ends all logins.");
 
