@@ -21,6 +21,21 @@ static void check(const struct km_identity *id, const char *uri)
     snprintf(again, sizeof(again), "spiffe://%s/%s/%s", id->cluster, km_role_text(id->role),
              id->name);
     assert(strcmp(again, uri) == 0 && strcmp(id->uri, uri) == 0);
+    assert(id->is_workload == km_is_issuer(id->workload.issuer));
+}
+
+static void make_workload(X509 *cert)
+{
+    const struct km_workload_origin origin = {.issuer = "issuer/k8s", .description = "shop/web"};
+    char text[KM_ORIGIN_TEXT_MAX];
+
+    km_workload_origin_format(&origin, text);
+
+    X509_EXTENSION *comment = X509V3_EXT_nconf_nid(NULL, NULL, NID_netscape_comment, text);
+    assert(comment && X509_add_ext(cert, comment, -1) == 1);
+    assert(X509_NAME_add_entry_by_NID(X509_get_issuer_name(cert), NID_commonName, MBSTRING_UTF8,
+                                      (const unsigned char *)KM_ENROLLMENT_ISSUER, -1, -1, 0) == 1);
+    X509_EXTENSION_free(comment);
 }
 
 static void add_certificate(void (*add)(const void *data, size_t len), const char *san)
@@ -35,6 +50,8 @@ static void add_certificate(void (*add)(const void *data, size_t len), const cha
            X509_add_ext(cert, ext, -1) == 1);
     assert(X509_gmtime_adj(X509_getm_notBefore(cert), 0) != NULL &&
            X509_gmtime_adj(X509_getm_notAfter(cert), 3600) != NULL);
+    if (strstr(san, "/client/"))
+        make_workload(cert);
     assert(X509_sign(cert, key, EVP_sha256()) > 0);
 
     int len = i2d_X509(cert, &der);

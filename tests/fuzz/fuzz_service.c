@@ -37,6 +37,8 @@ static const char *const uris[] = {
     [KMF__STEP__IDENTITY__CUSTODIAN] = "spiffe://fuzz/custodian/custodian",
     [KMF__STEP__IDENTITY__FOREIGN] = "spiffe://foreign/client/owner",
     [KMF__STEP__IDENTITY__EXPIRED] = "spiffe://fuzz/client/owner",
+    [KMF__STEP__IDENTITY__ANONYMOUS] = NULL,
+    [KMF__STEP__IDENTITY__WORKLOAD] = "spiffe://fuzz/client/outsider",
 };
 
 struct client {
@@ -194,6 +196,19 @@ static void learn_objects(const Kmw__ObjectsReply *reply)
     variable_push("data", reply->ciphertext);
 }
 
+static void learn_certificate(ProtobufCBinaryData der)
+{
+    const uint8_t *data = der.data;
+    X509 *cert = d2i_X509(NULL, &data, (long)der.len);
+    struct km_identity identity;
+
+    if (!cert || km_identity_of(cert, &identity) != KM_OK || identity.role != KM_ROLE_CLIENT)
+        fuzz_fail("the server issued a certificate that is not a client's");
+    if (identity.is_workload)
+        run.clients[KMF__STEP__IDENTITY__WORKLOAD].identity = identity;
+    X509_free(cert);
+}
+
 static void learn(const Kmw__Reply *reply, struct client *client)
 {
     switch (reply->result_case) {
@@ -218,6 +233,9 @@ static void learn(const Kmw__Reply *reply, struct client *client)
     case KMW__REPLY__RESULT_OBJECTS:
         learn_objects(reply->objects);
         break;
+    case KMW__REPLY__RESULT_CERTIFICATE:
+        learn_certificate(reply->certificate->certificate);
+        break;
     case KMW__REPLY__RESULT_APPROVALS:
         if (reply->approvals->n_approvals > 0)
             run.listed_approval = reply->approvals->approvals[0]->id;
@@ -238,7 +256,8 @@ void script_begin(const Kmf__Script *script)
 {
     memcpy(run.clients, saved_clients, sizeof(run.clients));
     for (size_t i = 0; i < ARRAY_LEN(uris); i++)
-        assert(km_identity_parse(uris[i], &run.clients[i].identity) == KM_OK);
+        assert(!uris[i] || km_identity_parse(uris[i], &run.clients[i].identity) == KM_OK);
+    run.clients[KMF__STEP__IDENTITY__ANONYMOUS].identity = km_identity_anonymous("fuzz");
     run.clients[KMF__STEP__IDENTITY__EXPIRED].identity.not_after = 1;
     run.n_issued = saved_n_issued;
     run.may_export = script->separation == KMF__SCRIPT__SEPARATION__OFF;
@@ -272,6 +291,11 @@ const Kmw__Reply *script_step(const Kmf__Step *step)
     if (reply_is_success(run.reply)) {
         const struct node *request =
             message_decode(&kmw__request__descriptor, run.sent[0].data, run.sent[0].len);
+
+        if (client->identity.is_anonymous &&
+            run.reply->result_case != KMW__REPLY__RESULT_SERVER_LIST &&
+            run.reply->result_case != KMW__REPLY__RESULT_CERTIFICATE)
+            fuzz_fail("the server served a caller without a certificate");
 
         check_not_forged(request);
         fuzz_report_success(message_choice(request));

@@ -13,6 +13,7 @@
 #include "common/util/log.h"
 #include "server/store/store.h"
 #include "tests/fuzz/variables.h"
+#include "tests/unit/sample_jwt.h"
 
 #include <fnmatch.h>
 #include <inttypes.h>
@@ -640,6 +641,24 @@ static void seed_derivation(void)
                  "ciphertext: $data.0 template { " GENERIC "} }");
 }
 
+static void seed_workloads(void)
+{
+    static const struct sender anonymous = {KMF__STEP__IDENTITY__ANONYMOUS, ""};
+    static const struct sender workload = {KMF__STEP__IDENTITY__WORKLOAD,
+                                           "token: $token.main ticket: 'waived'"};
+
+    send_request(
+        officer, CHANGE,
+        "policy_apply { text: '{format: 1, rules: [{id: all, who: anyone, allow: all}], %s}' }",
+        SAMPLE_JWT_ISSUERS);
+    send_request(anonymous, PLAIN, "server_list { }");
+    send_request(anonymous, PLAIN, "identity_exchange { jwt: '%s' " PUBLIC_KEY "}", SAMPLE_JWT);
+    send_request(workload, PLAIN, "object_find { }");
+    send_request(officer, PLAIN, "identity_list { only: 'issuer/ci' }");
+    send_request(officer, CHANGE, "identity_revoke { who: 'issuer/ci' }");
+    send_request(workload, MAY_FAIL | LAST, "object_find { }");
+}
+
 static void seed_administration(void)
 {
     send_request(admin, LAST, "cluster_status { }");
@@ -1011,6 +1030,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     seed_derivation();
     seed_markers();
     seed_administration();
+    seed_workloads();
     seed_destruction();
     seed_approvals();
     seed_mechanisms();

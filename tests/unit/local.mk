@@ -49,7 +49,8 @@ builtin_fixture = tests/unit/builtin_fixture.c tests/unit/builtin_fixture.h \
 hsm_fixture = tests/unit/hsm_fixture.c tests/unit/hsm_fixture.h tests/unit/unit.h \
 	$(builtin_fixture)
 disk_fixture = tests/unit/disk_fixture.c tests/unit/disk_fixture.h tests/unit/unit.h
-server_fixture = tests/unit/server_fixture.c tests/unit/server_fixture.h tests/unit/unit.h
+server_fixture = tests/unit/server_fixture.c tests/unit/server_fixture.h tests/unit/unit.h \
+	tests/unit/sample_jwt.h
 net_fixture = tests/unit/net_fixture.c tests/unit/net_fixture.h tests/unit/pki.c \
 	tests/unit/pki.h
 

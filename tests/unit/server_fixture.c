@@ -12,6 +12,8 @@
 #include "server/raft/platform_uv.h"
 #include "server/service/state/health.h"
 #include "tests/unit/wait.h"
+#include "server/store/store_policy.h"
+#include "tests/unit/sample_jwt.h"
 
 #include <ftw.h>
 #include <pthread.h>
@@ -334,10 +336,15 @@ void fixture_apply_test_policy(void)
         "  - {id: friend, who: client/friend, token: [shared, attempts, tickets],\n"
         "     allow: [use, create, import, modify, destroy, export, set-pin]}\n"
         "  - {id: holder, who: client/holder, allow: all, token: reserved, owner_only: true}\n"
-        "  - {id: reserved, who: client/app, forbid: [create-token], token: reserved}\n";
+        "  - {id: reserved, who: client/app, forbid: [create-token], token: "
+        "reserved}\n" SAMPLE_JWT_ISSUERS;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__PolicyApply body = KMW__POLICY_APPLY__INIT;
     struct caller officer;
+
+    Kml__Policy *current = km_store_current_policy(fixture_store);
+    body.expect_version = current ? current->version : 0;
+    kml__policy__free_unpacked(current, NULL);
 
     caller_init(&officer, "officer/fixture");
     body.text = (ProtobufCBinaryData){strlen(text), (uint8_t *)(uintptr_t)text};

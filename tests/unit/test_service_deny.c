@@ -7,10 +7,12 @@
 #include "tests/unit/server_fixture.h"
 
 #include "common/audit/reader.h"
+#include "common/wire/message.h"
 #include "server/audit/refusals.h"
 #include "server/policy/decision.h"
 #include "server/recovery/backup_object.h"
 #include "server/service/state/state_private.h"
+#include "tests/unit/sample_jwt.h"
 #include "tests/unit/wait.h"
 
 #include <stdlib.h>
@@ -147,6 +149,7 @@ static int setup(void **state)
 
     created = send_request(&app, req_generate(CKM_AES_KEY_GEN, aes_template()), true);
     assert_int_equal(created->rv, CKR_OK);
+    fixture_apply_test_policy(); /* it has the issuer of SAMPLE_JWT */
     return 0;
 }
 
@@ -301,6 +304,10 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->identity_invite->who = (char *)"client/app";
         request->identity_invite->valid_s = 60;
         request->identity_invite->days = 1;
+        return request;
+
+    case KMW__REQUEST__OP_IDENTITY_EXCHANGE:
+        request->identity_exchange->jwt = km_text_bytes(SAMPLE_JWT);
         return request;
 
     case KMW__REQUEST__OP_HSM_ADOPT:

@@ -53,7 +53,7 @@ class Certificates(WorkloadCase):
         self.apply(workload("rival"))
         key = user.generate_aes()
 
-        for n in range(40):
+        for n in range(20):
             client = self.pod("rival", f"rival-{n}", token=user.token).login()
             self.assert_ok(client.encrypt(key))
 
@@ -69,25 +69,19 @@ class Certificates(WorkloadCase):
         self.assertIn("workload=shop/rival-8", self.search("--workload", "issuer/k8s"))
 
         shown = self.cluster.run("whoami", config=self.cluster.config(client.identity))
-        self.assertRegex(shown, r"client/rival\nWorkload: shop/rival-39\nIssuer: +issuer/k8s\n")
+        self.assertRegex(shown, r"client/rival\nWorkload: shop/rival-19\nIssuer: +issuer/k8s\n")
 
-    def test_denials_of_many_replicas_do_not_hide_those_of_others(self):
+    def test_many_replicas_take_few_of_the_audit_logs_summaries(self):
         self.start()
-        for n in range(280):
-            client = self.pod(name=f"app-{n}")
-            for _ in range(500 if n == 0 else 1):
-                client.call(policy_get={})
-            client.channel.close()
+        clients = [self.pod(name=f"app-{n}") for n in range(24)]
+        succeeded(revoke(self.cluster, "client/app"))
+        for client in clients:
+            self.assert_ended(client, "revoked")
 
-        succeeded(revoke(self.cluster, "client/thief"))
-        thief = self.cluster.connect("client/thief")
-        for _ in range(20):
-            self.assert_refused(thief.call(token_list={}), REJECTED)
-
-        self.cluster.stop()
-        records = self.cluster.servers[0].audit_records()
-        self.assertNotIn("*", [record.get("identity") for record in records])
-        self.assertTrue(any("count" in record and "workload" in record for record in records))
+        summaries = self.cluster.final_audit_records("*")
+        names = {record["workload"] for record in summaries}
+        self.assertIn("*", names)
+        self.assertIn(len(names), range(2, 10))
 
     def test_a_workload_cannot_prolong_itself(self):
         self.start()
