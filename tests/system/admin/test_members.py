@@ -12,12 +12,13 @@ import types
 
 import pytest
 
-from fixture import ClusterTest, is_ok, log, wait_until, wire
+from fixture import TEST_POLICY, ClusterTest, is_ok, log, wait_until, wire
 from fixture import members
 from fixture.application import Application
 from fixture.backup import recover
 from fixture.forwarder import Forwarder
 from fixture.impostor import Impostor
+from fixture.issuer import Issuer
 from fixture.members import Peer, member_key, reissue, tls_key, wait_until_bound
 from fixture.network import Network
 
@@ -471,6 +472,17 @@ class Applications(RemovedServerTest):
         config.write_text(config.read_text().replace("zone = a", "zone = c"))
         self.cluster.run("cluster", "status")
         self.assertNotIn("cluster_status", self.operations)
+
+    def test_a_removed_server_gets_no_jwt(self):
+        issuer, directory = Issuer(), self.cluster.directory
+        self.cluster.apply_policy(TEST_POLICY + issuer.section())
+
+        options = ["--ca", directory / "pki/ca.crt", "--dir", directory / "pod"]
+        for server in (self.c, self.a, self.b):
+            options += ["--server", "%s=%s:%d" % (server.name, *server.address)]
+
+        self.cluster.run_offline("enroll", "--jwt", issuer.write(directory / "jwt"), *options)
+        self.assertNotIn("identity_exchange", self.operations)
 
     def test_a_removed_server_gets_no_pin_if_the_members_are_distant(self):
         for server in (self.a, self.b):

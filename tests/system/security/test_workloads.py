@@ -222,7 +222,7 @@ class Anonymous(WorkloadCase):
         user = self.cluster.new_token()
         caller = self.cluster.connect("anonymous", user.token, user.ticket)
 
-        for operation in OPERATIONS - {"identity_exchange", "server_list"}:
+        for operation in sorted(OPERATIONS - {"identity_exchange", "server_list"}):
             reply = caller.call(change=None, **{operation: {}})
             self.assert_refused(reply, REJECTED, "requires a certificate")
 
@@ -285,4 +285,7 @@ class Production(ProductionCase):
         self.assert_ok(client.sign(key))
 
         self.succeeds("officer/ana", "identity", "revoke", "issuer/k8s", "--yes")
-        self.assert_refused(client.clone().sign(key), REJECTED, "revoked")
+        again = self.cluster.connect(
+            client.identity, self.token, client.ticket, source=SOURCES["web-1"]
+        )
+        self.assert_refused(again.sign(key), REJECTED, "revoked")
