@@ -477,11 +477,13 @@ class Applications(RemovedServerTest):
         issuer, directory = Issuer(), self.cluster.directory
         self.cluster.apply_policy(TEST_POLICY + issuer.section())
 
-        options = ["--ca", directory / "pki/ca.crt", "--dir", directory / "pod"]
-        for server in (self.c, self.a, self.b):
-            options += ["--server", "%s=%s:%d" % (server.name, *server.address)]
+        config = self.cluster.config("client/pod")
+        text = config.read_text().replace("zone = a", "zone = c")
+        config.write_text(f"jwt = {issuer.write(directory / 'jwt')}\n{text}")
+        (directory / "pki/pod.crt").unlink()
 
-        self.cluster.run_offline("enroll", "--jwt", issuer.write(directory / "jwt"), *options)
+        self.cluster.run("renew", config=config)
+        self.assertIn("server_list", self.operations)
         self.assertNotIn("identity_exchange", self.operations)
 
     def test_a_removed_server_gets_no_pin_if_the_members_are_distant(self):
