@@ -286,6 +286,10 @@ void km_client_listener_reply(struct km_client_request *request, const uint8_t *
 {
     struct connection *conn = request->conn;
 
+    /* Not before its first reply, or pods that start together would keep evicting each other. */
+    if (conn->identity.is_anonymous)
+        km_admission_mark_idle(&conn->owner->admission, &conn->entry);
+
     if (len <= KM_PART_MAX)
         send_short_reply(conn, &request->header, data, len);
     else if (len <= KM_MESSAGE_MAX)
@@ -437,9 +441,9 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         bool was_revoked = is_revoked(conn);
         conn->gets_no_share = was_revoked || conn->identity.is_anonymous;
         km_pipe_set_group(conn->entry.pipe, was_revoked ? "revoked" : conn->identity.uri);
-        if (conn->gets_no_share) {
+        if (was_revoked) {
             km_admission_mark_idle(&listener->admission, &conn->entry);
-        } else if (!admit(conn)) {
+        } else if (!conn->gets_no_share && !admit(conn)) {
             count_refusal(conn, connections_full);
             km_admission_mark_idle(&listener->admission, &conn->entry);
         }

@@ -242,7 +242,10 @@ class Anonymous(WorkloadCase):
 
     def test_a_flood_displaces_no_client_and_fills_no_log(self):
         self.start(unauthenticated_max=8, connections_max=8)
-        callers = [self.cluster.connect("anonymous") for _ in range(40)]
+        callers = []
+        for _ in range(40):
+            callers.append(self.cluster.connect("anonymous"))
+            self.assert_ok(callers[-1].call(server_list={}))
         self.assertRaises(OSError, lambda: callers[0].call(server_list={}))
 
         tokens = [Issuer().token(), self.jwt("unknown")]
