@@ -6,12 +6,12 @@
  */
 #include "cli/governance/policy_file.h"
 
-#include "cli/core/diff.h"
 #include "common/policy/yaml_tree.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 
 #include <jansson.h>
+#include <protobuf-c/protobuf-c.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -137,13 +137,10 @@ static enum cli_exit save(const struct km_file_edit *edit, ProtobufCBinaryData o
     struct km_policy *policy = NULL;
     struct km_error error = {0};
 
-    /* Parse before the diff is printed, which would show a private key. */
     if (policy_parse("the new text", new.data, new.len, &policy) != CLI_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s was not changed", edit->path);
     km_policy_free(policy);
 
-    if (cli_print_diff((struct cli_text){edit->path, old}, (struct cli_text){edit->path, new}))
-        return CLI_FAILED;
     if (differs && km_file_edit_commit(edit, new.data, new.len, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 

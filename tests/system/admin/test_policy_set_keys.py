@@ -60,7 +60,7 @@ class SetKeys(unittest.TestCase):
 
         self.set_keys("k8s", stdin=json.dumps(Issuer().jwks()))
         self.set_keys("github", stdin=key_set(GITHUB, GITLAB | {"use": "enc"}))
-        self.assertIn(GITLAB["kid"], self.set_keys("gitlab", stdin=key_set(GITLAB)))
+        self.assertIn("Changed", self.set_keys("gitlab", stdin=key_set(GITLAB)))
         self.assertIn("0 warnings", self.policy("check"))
 
         again = self.set_keys("gitlab", "--jwks", "/dev/stdin", stdin=key_set(GITLAB))
