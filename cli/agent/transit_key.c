@@ -325,7 +325,7 @@ enum km_err transit_key_create(struct agent *agent, const struct agent_request *
 
     /* Vault has more endpoints here, such as keys/NAME/config. They must not create a key. */
     if (strchr(key.label, '/'))
-        return km_fail(error, KM_ERR_NOT_FOUND, "no such path; manage keys with `keymoot key`");
+        return km_fail(error, KM_ERR_NOT_FOUND, "no such path; see Transit in docs/vault.md");
 
     enum km_err err = choose_algorithm(request->parameters, &algorithm, error);
     if (!err)
