@@ -57,6 +57,7 @@ static enum km_err read_jwt(const char *source, struct km_secret *ret, struct km
 static enum km_err read_or_create_key(const char *path, EVP_PKEY **ret, struct km_error *error)
 {
     if (!km_file_exists(path)) {
+        struct km_error cause = {0};
         EVP_PKEY *key = NULL;
 
         enum km_err err = km_issuer_generate_key(&key, error);
@@ -66,13 +67,13 @@ static enum km_err read_or_create_key(const char *path, EVP_PKEY **ret, struct k
         BIO *pem = identity_key_pem(key);
         ProtobufCBinaryData text = identity_bio_bytes(pem);
 
-        err = km_file_write(path, 0600, text.data, text.len, KM_FILE_CREATE, error);
+        err = km_file_write(path, 0600, text.data, text.len, KM_FILE_CREATE, &cause);
         BIO_free(pem);
         EVP_PKEY_free(key);
 
         /* Another process may have been first, so always use the key in the file. */
         if (err && err != KM_ERR_EXISTS)
-            return km_fail(error, err, "%s; `key` needs a writable directory", error->reason);
+            return km_fail(error, err, "%s; `key` needs a writable directory", cause.reason);
     }
 
     BIO *file = BIO_new_file(path, "re");
