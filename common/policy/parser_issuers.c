@@ -7,10 +7,10 @@
 
 #include "common/policy/workload.h"
 #include "common/util/array.h"
+#include "common/util/sha256.h"
 
 #include <jose/openssl.h>
 #include <openssl/err.h>
-#include <openssl/sha.h>
 #include <string.h>
 
 #define LIFETIME_DEFAULT_MS (3600 * 1000)
@@ -27,16 +27,16 @@ static const char *encode(struct km_parser *parser, const json_t *json,
                           uint8_t ret_digest[KM_WORKLOAD_DIGEST_LEN])
 {
     const size_t flags = JSON_COMPACT | JSON_SORT_KEYS;
-    uint8_t digest[SHA256_DIGEST_LENGTH];
+    uint8_t digest[KM_SHA256_LEN];
     size_t len = json_dumpb(json, NULL, 0, flags);
     char *text = km_parser_alloc(parser, len + 1, 1);
 
-    if (len == 0 || !text || json_dumpb(json, text, len, flags) != len ||
-        !SHA256((const uint8_t *)text, len, digest)) {
+    if (len == 0 || !text || json_dumpb(json, text, len, flags) != len) {
         parser->err = KM_ERR_NOMEM;
         return NULL;
     }
 
+    km_sha256(text, len, digest);
     memcpy(ret_digest, digest, KM_WORKLOAD_DIGEST_LEN);
     return text;
 }

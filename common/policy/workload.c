@@ -188,7 +188,6 @@ enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, 
     json_auto_t *header = decode(jws, "protected");
     json_auto_t *claims = decode(jws, "payload");
     const struct km_jwt_issuer *issuer = NULL;
-    struct km_workload workload = {0};
 
     if (!json_is_object(header) || !json_is_object(claims))
         return km_fail(error, KM_ERR_IDENTITY,
@@ -204,24 +203,24 @@ enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, 
                        "the JWT is not signed by an issuer in the policy; ask an officer to check "
                        "the issuer's url and to refresh its keys");
 
-    describe(claims, workload.description);
+    *ret = (struct km_workload){.issuer = issuer};
+    describe(claims, ret->description);
 
     const char *refusal = find_refusal(claims, issuer->audience, now_ms);
     if (refusal)
-        return km_fail(error, KM_ERR_DENIED, "the JWT of '%s' %s", workload.description, refusal);
+        return km_fail(error, KM_ERR_DENIED, "the JWT of '%s' %s", ret->description, refusal);
 
-    for (size_t i = 0; i < issuer->n_rules && !workload.rule; i++)
+    for (size_t i = 0; i < issuer->n_rules && !ret->rule; i++)
         if (matches(&issuer->rules[i].claims, claims))
-            workload.rule = &issuer->rules[i];
-    if (!workload.rule)
+            ret->rule = &issuer->rules[i];
+    if (!ret->rule)
         return km_fail(error, KM_ERR_DENIED,
                        "the JWT of '%s' matches none of its issuer's workloads in the policy; ask "
                        "an officer to compare the claims",
-                       workload.description);
+                       ret->description);
 
-    memcpy(workload.binding, workload.rule->digest, KM_WORKLOAD_DIGEST_LEN);
-    memcpy(workload.binding + KM_WORKLOAD_DIGEST_LEN, key->digest, KM_WORKLOAD_DIGEST_LEN);
-    *ret = workload;
+    memcpy(ret->binding, ret->rule->digest, KM_WORKLOAD_DIGEST_LEN);
+    memcpy(ret->binding + KM_WORKLOAD_DIGEST_LEN, key->digest, KM_WORKLOAD_DIGEST_LEN);
     return KM_OK;
 }
 

@@ -56,7 +56,8 @@ struct km_jwt_issuer {
 
 /* What a JWT proves. */
 struct km_workload {
-    const struct km_workload_rule *rule;           /* borrowed from the policy */
+    const struct km_jwt_issuer *issuer;            /* borrowed from the policy */
+    const struct km_workload_rule *rule;           /* likewise */
     uint8_t binding[KM_WORKLOAD_BINDING_LEN];      /* for km_workload_find_rule */
     char description[KM_WORKLOAD_DESCRIPTION_MAX]; /* the pod or job; printable ASCII, not empty */
 };
@@ -70,7 +71,7 @@ const struct km_jwt_key *km_jwt_find_key(const struct km_policy *policy, const c
  * `now_ms` (RFC 7519 7.2, RFC 8725 3), and finds the first rule that its claims match. Verifies at
  * most one signature. The reason of an error is fit for the sender and for logs. Errors:
  * KM_ERR_IDENTITY (no issuer has signed it, or memory ran out), KM_ERR_DENIED (an issuer has signed
- * it, but it is not admitted). */
+ * it, but it is not admitted; `ret` then has only the issuer and the description). */
 enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, size_t len,
                                uint64_t now_ms, struct km_workload *ret,
                                struct km_error *error) KM_CHECKED;

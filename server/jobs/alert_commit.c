@@ -64,6 +64,8 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
         .utc_ms = km_utc_ms(),
         .identity = event->identity.uri,
         .serial = event->identity.serial,
+        .issuer = event->identity.workload.issuer,
+        .workload = event->identity.workload.description,
         .address = event->identity.address,
         .operation = "alert.raise",
         .token = event->has_token ? event->token : NULL,

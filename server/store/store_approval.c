@@ -90,7 +90,16 @@ static bool is_requester_revoked(const struct km_state *state, const Kml__Approv
 
     requester.who = approval->requester;
     requester.key = approval->requester_key;
+    requester.issuer = approval->issuer;
     return km_identity_standing(state, &requester) == KM_STANDING_REVOKED;
+}
+
+/* A workload can have any number of keys, so its replicas count as one identity. */
+static bool has_same_requester(const Kml__Approval *approval, const Kml__Approval *other)
+{
+    if (approval->issuer[0] != '\0' && other->issuer[0] != '\0')
+        return strcmp(approval->requester, other->requester) == 0;
+    return km_approval_is_from(approval, other->requester, other->requester_key);
 }
 
 static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *value)
@@ -104,7 +113,7 @@ static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *valu
     (void)key;
     survey->has_duplicate |= !is_finished && km_bytes_cmp(approval->digest, wanted->digest) == 0;
 
-    if (km_approval_is_from(approval, wanted->requester, wanted->requester_key))
+    if (has_same_requester(approval, wanted))
         count(&survey->identity, approval, is_finished);
     if (strncmp(approval->requester, wanted->requester, strcspn(wanted->requester, "/") + 1) == 0)
         count(&survey->role, approval, is_finished);

@@ -75,13 +75,18 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
     Kml__Approval approval = subject->approval;
     Kml__ApprovalRequest body = KML__APPROVAL_REQUEST__INIT;
     Kml__Command command = km_command_of(&body.base);
-    char source[KM_ADDRESS_TEXT_MAX];
+    const struct km_workload_origin *workload = &call->identity->workload;
+    char address[KM_ADDRESS_TEXT_MAX];
+    char pod[sizeof(address) + sizeof(workload->description) + sizeof(" ()")];
 
     if (RAND_bytes((uint8_t *)&approval.id, sizeof(approval.id)) != 1)
         return km_call_err(call, KM_ERR_CRYPTO, "requesting the approval");
 
-    km_address_format(call->identity->address, source);
-    approval.source = source;
+    km_address_format(call->identity->address, address);
+    snprintf(pod, sizeof(pod), "%s (%s)", address, workload->description);
+
+    approval.source = call->identity->is_workload ? pod : address;
+    approval.issuer = (char *)workload->issuer;
     approval.requester = (char *)call->identity->who;
     approval.requester_key = km_credential_of(call->identity).key;
     approval.policy_version = call->policies->version;

@@ -46,6 +46,58 @@ class WorkloadCase(ClusterTest):
         return self.cluster.run("audit", "search", *options, config=config)
 
 
+class Governance(WorkloadCase):
+    def apply_with(self, sections, *rules):
+        self.cluster.apply_policy(TEST_POLICY + sections + self.issuer.section(*rules))
+
+    def test_replicas_share_their_places_for_approvals(self):
+        self.start()
+        user = self.cluster.new_token()
+        key = user.generate_aes()
+        self.apply_with(
+            f"approvers:\n  officer/x: sha256:{'1' * 64}\n"
+            "approvals:\n  - {id: d, who: client/*, action: destroy, by: officer/x, need: 1}\n",
+            workload("app", without_pin=["shared"]),
+        )
+
+        for n in range(33):
+            client = self.pod(name=f"app-{n}", token=user.token)
+            client.ticket = b"waived"
+            self.assertIn("pending" if n < 32 else "already waiting", client.destroy(key).reason)
+
+        config = self.cluster.directory / "officer.conf"
+        self.assertIn("(shop/app-7)", self.cluster.run("approval", "list", "--json", config=config))
+
+    def test_only_valid_jwts_raise_alerts_and_those_name_the_pod(self):
+        self.start()
+        revoked_jwt = self.jwt(name="thief").encode()
+        other = Issuer("other", "https://other.example")
+        alerts = "alerts:\n  - {id: busy, when: rate, who: client/app, rate: 5/h}\n"
+        issuers = self.issuer.section(workload("app")) + other.entry(workload("app"))
+        self.cluster.apply_policy(TEST_POLICY + alerts + issuers)
+        succeeded(revoke(self.cluster, "issuer/k8s"))
+
+        body = {"jwt": revoked_jwt, "public_key": public_key(new_key())}
+        for caller in map(self.cluster.connect, ("client/rival", "anonymous")):
+            for _ in range(8):
+                self.assertFalse(is_ok(caller.call(identity_exchange=body)))
+
+        for _ in range(8):
+            exchange(self.cluster, other.token(**pod("app", "app-1")))
+
+        wait_until(lambda: "alert.raise" in self.search(), "the alert is audited")
+        records = self.cluster.final_audit_records("alert.raise")
+        self.assertEqual({record.get("workload") for record in records}, {"shop/app-1"})
+
+    def test_the_audit_log_names_the_pod_of_a_refused_jwt(self):
+        self.start()
+        for _ in range(30):
+            try_exchange(self.cluster, self.jwt("unknown"))
+        try_exchange(self.cluster, self.jwt(name="stolen", seconds=-5))
+
+        self.assertIn("expired", self.search("--workload", "shop/stolen", "--json"))
+
+
 class Certificates(WorkloadCase):
     def test_replicas_add_no_state_and_are_named_in_the_audit_log(self):
         self.start()
@@ -91,7 +143,7 @@ class Certificates(WorkloadCase):
 
         self.assert_refused(client.call(identity_renew=body), "ACTION_PROHIBITED")
         self.assert_refused(client.call(identity_enroll=body), "ACTION_PROHIBITED")
-        self.assert_refused(client.call(identity_exchange=body), REJECTED)
+        self.assert_refused(client.call(identity_exchange=body), "ARGUMENTS_BAD")
         self.assert_refused(client.call(identity_invite={}), REJECTED, "role")
 
         self.apply(lifetime="4s")

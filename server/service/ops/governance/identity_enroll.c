@@ -222,42 +222,57 @@ KM_DEFINE_OP(km_op_identity_renew, km_effects_of_operation, .execute = execute_r
 
 /* --- the exchange of a workload's JWT --- */
 
-/* Makes `workload` the caller, so that the revocations, limits and shares of its name apply. */
+static struct km_workload_origin origin_of(const struct km_call *call,
+                                           const struct km_workload *workload)
+{
+    struct km_workload_origin origin = {.generation =
+                                            km_store_mac_generation(call->service->store)};
+
+    static_assert(sizeof(origin.binding) == sizeof(workload->binding), "bindings differ");
+    memcpy(origin.binding, workload->binding, sizeof(origin.binding));
+    snprintf(origin.issuer, sizeof(origin.issuer), KM_ISSUER_PREFIX "%s", workload->issuer->name);
+    snprintf(origin.description, sizeof(origin.description), "%s", workload->description);
+    return origin;
+}
+
+/* Makes `workload` the caller, so that the revocations, limits and shares of its name apply. One
+ * without a rule stays anonymous, but the audit log names its pod or job. */
 static enum km_flow assume_identity(struct km_call *call, const struct km_workload *workload)
 {
     struct km_identity *identity = km_call_alloc(call, 1, sizeof(*identity));
     char who[KM_WHO_MAX];
 
     KM_CHECK_MEMORY(call, identity);
-    snprintf(who, sizeof(who), "client/%s", workload->rule->client);
+    *identity = km_identity_anonymous(call->service->conf.cluster);
 
-    enum km_err err = km_identity_parse_who(call->service->conf.cluster, who, identity);
-    if (err)
-        return km_call_err(call, err, "issuing the certificate");
+    if (workload->rule) {
+        snprintf(who, sizeof(who), "client/%s", workload->rule->client);
 
-    struct km_workload_origin *origin = &identity->workload;
-    static_assert(sizeof(origin->binding) == sizeof(workload->binding), "bindings differ");
+        enum km_err err = km_identity_parse_who(call->service->conf.cluster, who, identity);
+        if (err)
+            return km_call_err(call, err, "issuing the certificate");
 
-    origin->generation = km_store_mac_generation(call->service->store);
-    memcpy(origin->binding, workload->binding, sizeof(origin->binding));
-    snprintf(origin->issuer, sizeof(origin->issuer), KM_ISSUER_PREFIX "%s",
-             workload->rule->issuer->name);
-    snprintf(origin->description, sizeof(origin->description), "%s", workload->description);
+        identity->is_enrolled = true;
+        identity->is_workload = true;
+    }
 
+    identity->workload = origin_of(call, workload);
     memcpy(identity->address, call->identity->address, KM_ADDRESS_LEN);
-    identity->is_enrolled = true;
-    identity->is_workload = true;
     call->identity = identity;
     return KM_FLOW_CONTINUE;
 }
 
-/* The JWT is verified this early so that a caller without a valid one never enters a thread pool.
- */
+/* Verifies the JWT this early so that a caller without a valid one never enters a thread pool. */
 static enum km_flow parse_exchange(struct km_call *call)
 {
     ProtobufCBinaryData jwt = call->in->identity_exchange->jwt;
     struct km_workload workload;
     struct km_error error = {0};
+
+    /* A valid certificate would let a revoked JWT raise alerts against its name, so refuse it. */
+    if (call->identity->serial[0] != '\0')
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a JWT is exchanged only on a connection without a certificate");
 
     /* A refusal is final, so it needs the policy that the lease covers. */
     KM_STEP(km_caller_check(call));
@@ -266,12 +281,16 @@ static enum km_flow parse_exchange(struct km_call *call)
     enum km_err err =
         km_workload_verify(call->policy, (const char *)jwt.data, jwt.len,
                            km_replica_time_ms(call->service->replica), &workload, &error);
-    if (err == KM_ERR_DENIED) /* an issuer has signed it, so the refusal is audited */
-        call->rule = "issuers";
-    if (err)
-        return km_call_rv(call, CKR_FUNCTION_REJECTED, error.reason);
+    if (!err)
+        return assume_identity(call, &workload);
 
-    return assume_identity(call, &workload);
+    /* Only refusals with a rule are audited, and so only JWTs that an issuer has signed. */
+    if (err == KM_ERR_DENIED) {
+        KM_STEP(assume_identity(call, &workload));
+        call->rule = "issuers";
+    }
+
+    return km_call_rv(call, CKR_FUNCTION_REJECTED, error.reason);
 }
 
 static enum km_flow execute_exchange(struct km_call *call)
