@@ -95,7 +95,11 @@ class Governance(WorkloadCase):
             try_exchange(self.cluster, self.jwt("unknown"))
         try_exchange(self.cluster, self.jwt(name="stolen", seconds=-5))
 
-        self.assertIn("expired", self.search("--workload", "shop/stolen", "--json"))
+        self.assertIn("matches none", self.search("--workload", "shop/app-1"))
+
+        # The first pod has used up the individual records, so the second is in a summary.
+        summaries = self.cluster.final_audit_records("*")
+        self.assertIn("shop/stolen", [record["workload"] for record in summaries])
 
 
 class Certificates(WorkloadCase):
