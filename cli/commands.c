@@ -49,7 +49,7 @@ static const char overview[] =
     "  sign, verify       Sign a file, a pipe or a JWT, and check signatures\n"
     "  encrypt, decrypt   Protect a file or pipe with a key of the cluster\n"
     "  inspect, rewrap    Show or change the key of encrypted files\n"
-    "  agent              Serve keys and secrets to databases over Vault's API\n"
+    "  agent              Serve keys and secrets over Vault's API, or to Kubernetes\n"
     "\n"
     "Control access:\n"
     "  token              Create the tokens that hold keys, and manage their PINs\n"

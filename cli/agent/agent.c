@@ -165,9 +165,10 @@ enum cli_exit cli_agent(void)
     };
     const struct cli_usage usage = {
         options,
-        "Serves the token's secrets through Vault's KV API, version 2, and its AES keys through "
-        "the transit API. The mount is the token's label. It needs a client certificate, and "
-        "renews it if it was enrolled.\n"
+        "Serves the token's secrets through Vault's KV API, version 2, and its keys through "
+        "the transit API. The mount is the token's label. With --kms-socket, it is the KMS v2 "
+        "plugin of Kubernetes' API server. It needs a client certificate, and renews it if it was "
+        "enrolled.\n"
         "If the cluster does not answer within --timeout, here 5 seconds by default, the agent "
         "closes the connection without a status. It runs until SIGTERM or SIGINT.",
         "--token db --pin-file db.pin --bearer-file db.bearer --generate",
