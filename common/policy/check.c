@@ -553,6 +553,24 @@ static enum km_err check_has_keys(const struct km_jwt_issuer *issuer, struct km_
                       issuer->name);
 }
 
+static enum km_err check_has_rule(const struct km_policy *policy,
+                                  const struct km_workload_rule *workload, struct km_error *error)
+{
+    char who[sizeof("client/") + KM_NAME_MAX];
+
+    snprintf(who, sizeof(who), "client/%s", workload->client);
+    for (size_t i = 0; i < policy->n_rules; i++) {
+        const struct km_selector *selector = &policy->rules[i].selector;
+
+        if (!policy->rules[i].forbids && !km_patterns_match(&selector->except, who) &&
+            (selector->who.n == 0 || km_patterns_match(&selector->who, who)))
+            return KM_OK;
+    }
+
+    return km_fail_at(error, workload->position,
+                      "warning: no rule allows %s anything; add one to \"rules\"", who);
+}
+
 struct findings {
     km_finding_fn *report;
     void *context;
@@ -583,6 +601,9 @@ size_t km_policy_report_warnings(const struct km_policy *policy, uint64_t now_ms
 
     for (size_t i = 0; i < policy->n_issuers; i++)
         report_if_failed(&all, check_has_keys(&policy->issuers[i], &all.last));
+    for (size_t i = 0; i < policy->n_issuers; i++)
+        for (size_t j = 0; j < policy->issuers[i].n_rules; j++)
+            report_if_failed(&all, check_has_rule(policy, &policy->issuers[i].rules[j], &all.last));
     for (size_t i = 0; i < policy->n_alerts; i++)
         report_if_failed(&all, check_alert(&policy->alerts[i], now_ms, &all.last));
     for (size_t i = 0; i < policy->n_rules; i++)

@@ -66,6 +66,10 @@ class SetKeys(unittest.TestCase):
         again = self.set_keys("gitlab", "--jwks", "/dev/stdin", stdin=key_set(GITLAB))
         self.assertIn("already has these keys", again)
 
+    def test_check_warns_of_a_workload_without_a_rule(self):
+        self.path.write_text(EXAMPLE.replace("client: web", "client: wbe"))
+        self.assertIn("no rule allows client/wbe anything", self.policy("check"))
+
     def test_it_changes_only_the_keys_in_any_layout(self):
         def with_keys(text):
             lines = textwrap.indent(f"keys:{text}\n\n  # a comment", "    ")
