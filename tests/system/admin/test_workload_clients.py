@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import yaml
 
-from fixture import BUILD, TEST_POLICY, master_key, wait_until
+from fixture import BUILD, ClusterTest, master_key, wait_until
 from fixture.agent import Agent
 from fixture.application import Application
 from fixture.backup import restore, take_backup
@@ -22,6 +22,7 @@ from fixture.bootstrap import contents
 from fixture.enrollment import succeeded
 from fixture.environment import SOURCE
 from fixture.issuer import Issuer, pod
+from fixture.kms import STARTER_POLICY, merge
 from fixture.pod import PodTest
 from fixture.remedy import advised
 
@@ -220,39 +221,64 @@ class Sidecar(ClientTest):
             wait_until(started.result().serves, "the agent serves")
 
 
-class Guide(ClientTest):
-    def follow(self, section, token):
-        """Applies the policy in a section of docs/workloads.md, and returns its last example."""
-        self.start(token)
-        text = (SOURCE / "docs/workloads.md").read_text().split(f"\n## {section}\n")[1]
-        examples = re.findall(r"(?s)```yaml\n(.*?)```", text.split("\n## ")[0])
-        ((name, entry),) = yaml.safe_load(examples[0])["issuers"].items()
-        self.issuer = Issuer(name, entry["url"], "RS256")
-        self.project_jwt(**{"sub": "job"} | entry["workloads"][0]["claims"])
+def examples(section, language):
+    text = (SOURCE / "docs/workloads.md").read_text().split(f"\n## {section}\n")[1]
+    return re.findall(rf"(?s)```{language}\n(.*?)```", text.split("\n## ")[0])
 
-        rule = "  - {id: jobs, who: client/release, allow: [sign, export]}\n"
-        keys = json.dumps(self.issuer.jwks()["keys"])
-        addition = examples[0].removeprefix("rules:\n").replace("[]", keys)
-        self.cluster.apply_policy(TEST_POLICY + rule + addition)
-        return yaml.safe_load(examples[-1])
 
-    def run_job(self, script, **variables):
-        directory = self.cluster.directory
-        (directory / "ca.crt").write_text(self.ca.read_text())
-        script = re.sub(r"--server .*", " ".join(self.server_options()), script)
+class Guide(ClusterTest):
+    """Begins with a new cluster, and imitates only the issuer."""
+
+    def setUp(self):
+        self.cluster = self.start_cluster(1, policy=STARTER_POLICY, initial_election_ms=100)
+        self.directory = self.cluster.directory / "guide"
+        self.directory.mkdir()
+        (self.directory / "ca.crt").write_text((self.cluster.directory / "pki/ca.crt").read_text())
+
+    def shell(self, script, **variables):
         variables["PATH"] = f"{BUILD}:{os.environ['PATH']}"
+        command = ["bash", "-ec", script.replace("/dev/shm", str(self.directory))]
+        return subprocess.check_output(command, cwd=self.directory, env=variables, text=True)
 
-        command = ["bash", "-ec", script.replace("/dev/shm", str(directory))]
-        return subprocess.check_output(command, cwd=directory, env=variables, text=True)
+    def follow(self, *sections):
+        """Does the officer's part, and returns a JWT that the last section's policy admits."""
+        addition = examples(sections[-1], "yaml")[0]
+        ((name, entry),) = yaml.safe_load(addition)["issuers"].items()
+        issuer = Issuer(name, entry["url"], "RS256")
+        (self.directory / "policy.yaml").write_text(merge(STARTER_POLICY, addition))
+
+        script = "".join(block for section in sections for block in examples(section, "sh"))
+        script = re.sub(r"(curl|kubectl) .*\|", 'echo "$JWKS" |', script)
+        self.shell(
+            script.replace("policy apply", "policy apply --yes"),
+            JWKS=json.dumps(issuer.jwks()),
+            KEYMOOT_CONF=self.cluster.config("officer/officer"),
+        )
+        return issuer.token(**{"sub": "job"} | entry["workloads"][0]["claims"])
+
+    def job(self, section):
+        """Fills in the repository's client.conf, and returns the section's job."""
+        (text,) = examples("CI jobs", "ini")
+        real = self.cluster.config("client/app").read_text()
+        for pattern in r"cluster = .*", r"(?s)\[servers].*":
+            text = re.sub(pattern, re.search(pattern, real)[0], text)
+
+        (self.directory / "client.conf").write_text(text)
+        return yaml.safe_load(examples(section, "yaml")[-1])
 
     def test_kubernetes(self):
-        self.follow("Kubernetes", "web")
-        succeeded(self.enroll())
-        self.assert_exec_works()
+        output = self.shell(
+            "keymoot enroll --jwt env:JWT --ca ca.crt --dir pod --server a=$ADDRESS\n"
+            "keymoot sign ca.crt --key signer --out signature\n"
+            "keymoot secret get password",
+            JWT=self.follow("Kubernetes"),
+            ADDRESS="%s:%d" % self.cluster.servers[0].address,
+            KEYMOOT_CONF="pod/client.conf",
+        )
+        self.assertRegex(output, r"\n[0-9a-f]{64}$")
 
     def test_github_actions(self):
-        workflow = self.follow("GitHub Actions", "release")
-        body = json.dumps({"value": self.jwt.read_text()}).encode()
+        body = json.dumps({"value": self.follow("CI jobs", "GitHub Actions")}).encode()
 
         class TokenService(http.server.BaseHTTPRequestHandler):
             def do_GET(self):
@@ -262,21 +288,22 @@ class Guide(ClientTest):
 
         service = self.enterContext(http.server.HTTPServer(("127.0.0.1", 0), TokenService))
         threading.Thread(target=service.handle_request, daemon=True).start()
-        (self.cluster.directory / "release.tar").write_text("release")
+        (self.directory / "release.tar").write_text("release")
 
-        self.run_job(
-            workflow["jobs"]["sign"]["steps"][-1]["run"],
-            RUNNER_TEMP=self.cluster.directory,
+        self.shell(
+            self.job("GitHub Actions")["jobs"]["sign"]["steps"][-1]["run"],
+            RUNNER_TEMP=self.directory,
             ACTIONS_ID_TOKEN_REQUEST_TOKEN="job",
             ACTIONS_ID_TOKEN_REQUEST_URL=f"http://127.0.0.1:{service.server_port}/?version=2",
         )
-        self.assertTrue((self.cluster.directory / "release.sig").read_bytes())
+        self.assertTrue((self.directory / "release.sig").read_bytes())
 
     def test_gitlab(self):
-        pipeline = self.follow("GitLab", "release")
-        deploy = self.cluster.directory / "deploy"
+        jwt = self.follow("CI jobs", "GitLab")
+        deploy = self.directory / "deploy"
         deploy.write_text('#!/bin/sh\ncat "$PASSWORD"; echo ", ${JWT:-no JWT}"')
         deploy.chmod(0o755)
 
-        output = self.run_job(pipeline["deploy"]["script"], JWT=self.jwt.read_text())
-        self.assertIn("correct horse, no JWT", output)
+        output = self.shell(self.job("GitLab")["deploy"]["script"], JWT=jwt)
+        self.assertRegex(output, "^[0-9a-f]{64}, no JWT")
+        self.assertEqual(list(self.directory.rglob("client.key")), [])

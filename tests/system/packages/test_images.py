@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The images of contrib/build-images, and the manifests in contrib/kubernetes."""
 
-import os
 import re
 import subprocess
 import tempfile
@@ -70,7 +69,11 @@ class Server(ClusterTest):
         self.addCleanup(cluster.close)
         self.address = cluster.servers[0].address
         self.volume = cluster.directory
-        os.chown(self.volume, 65532, 65532)
+
+        # A new volume of Kubernetes, and the guide's init container.
+        self.volume.chmod(0o777)
+        script = re.search(r"`(chown 65532.*)`", (SOURCE / "docs/install.md").read_text())[1]
+        subprocess.check_call(["sh", "-ec", script.replace(VOLUME, str(self.volume))])
 
     def container(self, *command):
         return Container(self, images["keymoot-server"], command, [(self.volume, VOLUME, "rw")])
