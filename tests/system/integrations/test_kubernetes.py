@@ -16,6 +16,7 @@ import pytest
 
 from fixture import ClusterTest, wait_until
 from fixture.agent import write_private
+from fixture.backup import restore, take_backup
 from fixture.child import MODULE, tool_environment
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.kms import SOCKET, KmsAgent, merge, snippet, with_kms
@@ -53,7 +54,6 @@ class ApiServer(ClusterTest):
         """Does what `kubectl get | kubectl replace` does."""
         path = f"{SHOP}/secrets/{name}"
         self.kube.call("PUT", path, self.kube.call("GET", path))
-        return self.key_version(name)
 
     def key_version(self, name):
         stored = self.kube.stored(f"secrets/shop/{name}")
@@ -78,14 +78,25 @@ class ApiServer(ClusterTest):
             self.assertFalse(self.kube.is_on_disk(value.encode()))
             self.assertFalse(self.kube.is_on_disk(base64.b64encode(value.encode())))
 
-    def rotate(self):
-        self.agent.rotate()
+    def count_versions(self):
+        """Returns the number of objects that etcd has under each version."""
+        lines = re.findall(r"(\d+) \w+:v(\d+)", self.kube.shell(snippet("count.sh")))
+        return {int(version): int(count) for count, version in lines}
 
-        def has_noticed():
+    def store_until_counted(self, names, counts):
+        def is_done():
             self.kube.request("GET", "/healthz/kms-providers")  # sooner than its own poll
-            return self.store_again("rewritten") == 2
+            for name in names:
+                self.store_again(name)
+            return self.count_versions() == counts
 
-        wait_until(has_noticed, "the API server uses the new version")
+        wait_until(is_done, f"etcd has the versions {counts}")
+
+    def revoke_first_version(self):
+        """The API server has been restarted since the rotation."""
+        self.assertEqual(self.count_versions(), {1: 1, 2: 3})
+        self.store_until_counted(self.values, {2: 4})
+        self.agent.as_officer("keymoot key revoke etcd --token kubernetes --version 1 --yes")
 
     def restart_without_agent(self):
         self.agent.stop()
@@ -137,11 +148,7 @@ class ApiServer(ClusterTest):
         self.cluster.run_offline("policy", "set-keys", policy, "--issuer", "k8s", "--jwks", jwks)
         self.cluster.apply_policy(policy.read_text())
 
-        self.agent.as_officer(
-            "keymoot token create web --owner client/deploy --generate "
-            "--so-pin-file web.so-pin --pin-file web.pin\n"
-            "keymoot key create signer --token web --algorithm ec-p256"
-        )
+        self.agent.as_officer(re.search(r"(?s)```sh\n(.*?)```", page)[1])
 
     def enroll(self, account="web", audience="keymoot", pod=None):
         """Requests a token as the kubelet does. Returns the path of the new client.conf."""
@@ -204,9 +211,10 @@ class ApiServer(ClusterTest):
         pod = self.enroll(pod="module")
         public_key = self.sign(pod)
 
-        # The server stays down to the end.
+        # The server stays down until the restore.
         self.cluster.leader().kill()
-        self.rotate()
+        self.agent.rotate()
+        self.store_until_counted(["rewritten"], {1: 1, 2: 1})
         self.assertEqual(self.store("new"), 2)
 
         self.restart_without_agent()
@@ -214,7 +222,22 @@ class ApiServer(ClusterTest):
         self.assertEqual(self.store("newest"), 2)
         self.check_secrets()
         self.check_no_plaintext()
+        self.revoke_first_version()
+
+        backup = take_backup(self.cluster)
+        self.agent.rotate()
+        self.store_until_counted(self.values, {3: 4})
         self.check_pods(pod, public_key)
+
+        # The restore loses version 3, but the running API server still has the seed.
+        restore(self.cluster, backup)
+        self.store_until_counted(self.values, {2: 4})
+
+        # Only a start shows that nothing needs the revoked or the lost version.
+        self.kube.kill()
+        self.kube.start()
+        self.kube.wait_for("/readyz")
+        self.check_secrets()
 
     def test_with_the_built_in_back_end(self):
         self.check(hsm=False)

@@ -113,9 +113,10 @@ class Recipes(ClusterTest):
         self.assertEqual(self.sh("vault read -field=type db/keys/orders"), "aes256-gcm96")
 
     def test_vault_unseals_itself(self):
-        create, seal, start, rotate = self.set_up(
-            "encrypt, decrypt", "seal-key.sh", "seal.hcl", "seal-start.sh", "seal-rotate.sh"
-        )
+        actions = "encrypt, decrypt"
+        blocks = "seal-class.yaml", "seal-key.sh", "seal.hcl", "seal-start.sh", "seal-rotate.sh"
+        classes, create, seal, start, rotate = self.set_up(actions, *blocks)
+        self.cluster.apply_policy(POLICY % actions + classes)
         vault = SealedVault(self, seal, start)
 
         def restart_and_read():
@@ -125,6 +126,7 @@ class Recipes(ClusterTest):
             self.assertEqual(vault.data("GET", "cubbyhole/a"), {"value": "kept"})
 
         self.sh(create)
+        backup = take_backup(self.cluster)
         vault.start()
         vault.wait_for_health(501)
         output = self.sh("vault operator init -address http://%s:%d" % vault.address)
@@ -135,11 +137,17 @@ class Recipes(ClusterTest):
         self.cluster.leader().kill()
         restart_and_read()
 
+        # Vault does not move to a version that no backup has.
+        self.sh(rotate)
+        restart_and_read()
+        restore(self.cluster, backup)
+        restart_and_read()
+
         self.sh(rotate)
         backup = take_backup(self.cluster)
         restart_and_read()
 
-        # Vault now depends on version 2 alone, which the backup has.
+        # Vault now depends on the new version alone, which the backup has.
         restore(self.cluster, backup)
         self.sh("keymoot key revoke vault-seal --token db --version 1 --yes")
         restart_and_read()
