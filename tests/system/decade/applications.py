@@ -244,6 +244,10 @@ class Files(Application):
 class Pod(Application):
     """An agent with a JWT, but no invitation and no PIN. It reads the secret of Agent."""
 
+    # A pod has no timers, so keep its files out of /etc/keymoot, where one would renew them.
+    DIRECTORY = "/root/pod"
+    CONFIG = f"{DIRECTORY}/client.conf"
+
     def __init__(self, site, certificate_days):
         super().__init__(site, certificate_days)
         self.machine = site.machines.boot("pod")
@@ -259,14 +263,15 @@ class Pod(Application):
         self.machine.follow(
             "workloads.md",
             "keymoot enroll --jwt {} --ca ca.crt --dir {} --server a=192.0.2.1:7000",
-            *("jwt", "/etc/keymoot"),
+            *("jwt", self.DIRECTORY),
         )
 
-        options = "--token db --bearer-file bearer --generate >/var/log/agent.log 2>&1 &"
+        options = f"--config {self.CONFIG} --token db --bearer-file bearer --generate"
+        options += " >/var/log/agent.log 2>&1 &"
         self.machine.follow("workloads.md", "keymoot agent", options=options)
 
     def write_jwt(self, day):
-        token = self.issuer.token(time.time() + day * DAY_S, 3600, **pod("pod"))
+        token = self.issuer.token(time.time() + day * DAY_S, 3600, **pod("pod", "reader"))
         self.machine.shell("umask 077; cat >jwt.new; mv jwt.new jwt", token)
 
     def replace_issuer_key(self):

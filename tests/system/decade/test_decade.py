@@ -7,6 +7,7 @@ keymoot command goes through Machine.follow, which refuses one that the document
 
 import concurrent.futures
 import contextlib
+import json
 import re
 import threading
 import unittest
@@ -17,7 +18,7 @@ import pytest
 from fixture import wait_until
 
 from .applications import Agent, Files, Nginx, Pod
-from .site import ADMIN, OFFICER, SERVER, Site
+from .site import ADMIN, DAY_S, OFFICER, SERVER, Site
 
 pytestmark = [
     pytest.mark.namespaces,
@@ -74,6 +75,7 @@ class Decade(unittest.TestCase):
         for application in self.applications:
             application.verify()
         self.check_the_audit_log()
+        self.check_that_the_audit_log_names_the_pod()
         self.check_that_applications_start()
         self.check_that_applications_refuse_the_removed_servers()
 
@@ -158,6 +160,18 @@ class Decade(unittest.TestCase):
         self.assertNotIn("ABSENT", report)
         auditor.follow("audit.md", "keymoot audit verify")
 
+    def check_that_the_audit_log_names_the_pod(self):
+        lines = self.site.auditor.shell("grep -F /client/pod audit.jsonl").splitlines()
+        reads = [
+            record
+            for record in map(json.loads, lines)
+            if record.get("op") == "object.export" and record.get("rule") == "pod"
+        ]
+        self.assertEqual({record["workload"] for record in reads}, {"shop/reader"})
+
+        times_s = [record["time_ms"] / 1000 for record in reads]
+        self.assertGreater(max(times_s) - min(times_s), 8 * YEAR_DAYS * DAY_S)
+
     def check_that_applications_start(self):
         self.assertEqual(sorted(old.name for old in self.site.removed_servers), ["a", "b", "c"])
         self.nginx.web.shell("systemctl restart nginx")
@@ -178,7 +192,7 @@ class Decade(unittest.TestCase):
         for machine, config in (
             (self.nginx.web, "/etc/keymoot/client.conf"),
             (self.agent.machine, "/etc/keymoot-agent/client.conf"),
-            (self.pod.machine, "/etc/keymoot/client.conf"),
+            (self.pod.machine, Pod.CONFIG),
             (self.site.officer, OFFICER),
         ):
             options = f"--config {config} --timeout 30"
