@@ -240,7 +240,7 @@ class Guide(ClusterTest):
         command = ["bash", "-ec", script.replace("/dev/shm", str(self.directory))]
         return subprocess.check_output(command, cwd=self.directory, env=variables, text=True)
 
-    def follow(self, *sections):
+    def admit(self, *sections):
         """Does the officer's part, and returns a JWT that the last section's policy admits."""
         addition = examples(sections[-1], "yaml")[0]
         ((name, entry),) = yaml.safe_load(addition)["issuers"].items()
@@ -271,14 +271,14 @@ class Guide(ClusterTest):
             "keymoot enroll --jwt env:JWT --ca ca.crt --dir pod --server a=$ADDRESS\n"
             "keymoot sign ca.crt --key signer --out signature\n"
             "keymoot secret get password",
-            JWT=self.follow("Kubernetes"),
+            JWT=self.admit("Kubernetes"),
             ADDRESS="%s:%d" % self.cluster.servers[0].address,
             KEYMOOT_CONF="pod/client.conf",
         )
         self.assertRegex(output, r"\n[0-9a-f]{64}$")
 
     def test_github_actions(self):
-        body = json.dumps({"value": self.follow("CI jobs", "GitHub Actions")}).encode()
+        body = json.dumps({"value": self.admit("CI jobs", "GitHub Actions")}).encode()
 
         class TokenService(http.server.BaseHTTPRequestHandler):
             def do_GET(self):
@@ -299,7 +299,7 @@ class Guide(ClusterTest):
         self.assertTrue((self.directory / "release.sig").read_bytes())
 
     def test_gitlab(self):
-        jwt = self.follow("CI jobs", "GitLab")
+        jwt = self.admit("CI jobs", "GitLab")
         deploy = self.directory / "deploy"
         deploy.write_text('#!/bin/sh\ncat "$PASSWORD"; echo ", ${JWT:-no JWT}"')
         deploy.chmod(0o755)
