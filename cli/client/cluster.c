@@ -149,6 +149,10 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
     if (km_client_new(conf, NULL /* previous */, ret, &error) == KM_OK)
         return CLI_OK;
 
+    if (conf->jwt && km_file_exists(conf->ca))
+        km_error_set(&error, "%s; run `keymoot renew --config %s`", error.reason,
+                     cluster_find_config(config));
+
     km_log(KM_LOG_ERROR, "%s: %s", cluster_find_config(config), error.reason);
     km_client_conf_fini(conf);
     return CLI_CONF;

@@ -423,6 +423,9 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
         (is_server_view(doctor, view) && is_open_to_others(view->conf.key))) {
         doctor_add(doctor, DOCTOR_SKIPPED, "%s: the permissions do not allow its use",
                    view->conf.certificate);
+    } else if (view->conf.jwt) {
+        doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+        doctor_remedy(doctor, "keymoot renew --config %s", view->path);
     } else if (!is_server_view(doctor, view)) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
         doctor_remedy(
