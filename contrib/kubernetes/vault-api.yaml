@@ -27,10 +27,19 @@ spec:
           image: registry.example.com/keymoot-tools
           restartPolicy: Always
           command: [keymoot, agent, --token, web, --bearer-file, /run/vault/token, --generate]
-          # The application starts after this succeeds. The kubelet cannot reach a loopback port.
+          # The application starts once the token works. The kubelet cannot reach a loopback port.
           startupProbe:
             exec:
-              command: [bash, -c, ": </dev/tcp/127.0.0.1/8200"]
+              command:
+                - bash
+                - -ec
+                - |
+                  exec 3<>/dev/tcp/127.0.0.1/8200
+                  bearer=$(</run/vault/token)
+                  printf 'GET /v1/sys/health HTTP/1.0\r\nX-Vault-Token: %s\r\n\r\n' "$bearer" >&3
+                  read -r _ status _ <&3
+                  test "$status" = 200
+            timeoutSeconds: 10
             periodSeconds: 1
             failureThreshold: 600
           volumeMounts:
