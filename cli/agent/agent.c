@@ -73,7 +73,7 @@ static void check_cluster(struct agent *agent, struct km_error *last)
     }
 }
 
-static void run_until(const sigset_t *signals, struct agent *agent)
+static enum cli_exit run_until(const sigset_t *signals, struct agent *agent)
 {
     const struct timespec interval = {.tv_sec = CHECK_INTERVAL_S};
     struct km_error last_error = {0};
@@ -81,17 +81,25 @@ static void run_until(const sigset_t *signals, struct agent *agent)
 
     check_cluster(agent, &last_error);
     while (sigtimedwait(signals, NULL, &interval) < 0) {
-        workload_maintain();
+        /* A certificate expires by the time of day, so a step of that clock also causes a check. */
+        int64_t now_ms = (int64_t)km_utc_ms();
+        bool is_due = llabs(now_ms - checked_ms) >= RENEWAL_INTERVAL_MS;
+
+        if (!workload_maintain(is_due))
+            return KM_LOG_FAILURE(CLI_FAILED,
+                                  "the policy now gives this workload another name; restart the "
+                                  "agent and the programs that use the module");
+
         if (agent->is_cluster_unavailable || last_error.reason[0] != '\0')
             check_cluster(agent, &last_error);
 
-        /* A certificate expires by the time of day, so a step of that clock also causes a check. */
-        int64_t now_ms = (int64_t)km_utc_ms();
-        if (llabs(now_ms - checked_ms) >= RENEWAL_INTERVAL_MS) {
+        if (is_due) {
             (void)identity_renew_if_due();
             checked_ms = now_ms;
         }
     }
+
+    return CLI_OK;
 }
 
 static void report_ready(const struct agent *agent, const struct settings *settings)
@@ -134,13 +142,13 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
     }
 
     report_ready(agent, settings);
-    run_until(&signals, agent);
+    enum cli_exit code = run_until(&signals, agent);
 
     sd_notify(0, "STOPPING=1");
     grpc_server_close(kms_server);
     if (settings->address)
         local_http_close(&agent->http);
-    return CLI_OK;
+    return code;
 }
 
 enum cli_exit cli_agent(void)

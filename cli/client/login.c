@@ -24,6 +24,7 @@
 #include <sys/stat.h>
 
 #define TICKET_MAX 1024
+#define CERTIFICATE_ENDED ", rule not-enrolled)" /* in an error of cluster_try_call */
 
 /* What a request needs to work in the token. */
 struct access {
@@ -49,6 +50,13 @@ struct login {
     enum cli_exit code; /* the outcome of the last attempt */
     struct km_error error;
 };
+
+static enum cli_exit (*renew_certificate)(void);
+
+void login_set_renewal(enum cli_exit (*renew)(void))
+{
+    renew_certificate = renew;
+}
 
 const char *login_pin_file(const char *pin_file)
 {
@@ -290,18 +298,19 @@ static enum cli_exit send_request(struct login *login, struct access *access, Km
     return cluster_try_call(login->client, request, ret, error);
 }
 
-enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
-                             Kmw__Reply **ret, struct km_error *error)
+/* `change` is NULL unless the request is one. It is registered if the request has no number yet. */
+static enum cli_exit log_in_and_send(struct login *login, Kmw__Request *request,
+                                     Kmw__Change *change, Kmw__Reply **ret, struct km_error *error)
 {
     struct access access = {0};
-    Kmw__Change change;
 
     error->rv = CKR_OK;
 
     enum cli_exit code = renew_access(login, &access, error);
-    if (code == CLI_OK && is_change) {
-        code = cluster_try_register(login->client, &change, error);
-        request->change = &change;
+    if (code == CLI_OK && change && !request->change) {
+        code = cluster_try_register(login->client, change, error);
+        if (code == CLI_OK)
+            request->change = change;
     }
 
     if (code == CLI_OK)
@@ -316,12 +325,34 @@ enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is
             code = send_request(login, &access, request, ret, error);
     }
 
+    request->token = request->ticket = (ProtobufCBinaryData){0};
+    km_wipe(&access, sizeof(access));
+    return code;
+}
+
+enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
+                             Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Change number;
+    Kmw__Change *change = is_change ? &number : NULL;
+
+    enum cli_exit code = log_in_and_send(login, request, change, ret, error);
+
+    /* This refusal is definite only if the cluster also refuses a new certificate. */
+    if (code == CLI_REFUSED && renew_certificate && strstr(error->reason, CERTIFICATE_ENDED)) {
+        code = renew_certificate();
+        if (code == CLI_OK) {
+            km_client_reload_certificates(login->client, false /* may_change_identity */);
+            code = log_in_and_send(login, request, change, ret, error);
+        } else if (code != CLI_REFUSED) {
+            error->rv = CKR_DEVICE_ERROR;
+        }
+    }
+
     if (code != CLI_OK && (error->rv == CKR_OK || has_lost_access(error->rv)))
         error->rv = code == CLI_REFUSED ? CKR_USER_NOT_LOGGED_IN : CKR_DEVICE_ERROR;
 
-    request->token = request->ticket = (ProtobufCBinaryData){0};
     request->change = NULL;
-    km_wipe(&access, sizeof(access));
     return code;
 }
 

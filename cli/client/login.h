@@ -21,6 +21,10 @@ const char *login_pin_file(const char *pin_file);
  * Borrows the strings. Logs errors. Returns CLI_OK or the exit status. */
 enum cli_exit login_open(const char *token, const char *pin_file, struct login **ret);
 
+/* Makes all logins call `renew` when the cluster says that the certificate has ended, and repeat
+ * the request once if it returns CLI_OK. It runs on the request's thread. */
+void login_set_renewal(enum cli_exit (*renew)(void));
+
 /* Opens the login that cli_options describes, or exits. It is closed when the process exits. */
 struct login *login_connect(void);
 

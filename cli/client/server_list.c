@@ -2,7 +2,7 @@
  *
  * Keeps a client's list of servers current. Any server may have been stolen, so its word counts for
  * nothing: a line is added only for a server that answers with its own certificate, a key is
- * revoked only on an operator's signed notice, and the line of a server that answers is never
+ * revoked only on an operator's signed notice, and the address of a server that answers is never
  * changed. Main thread.
  */
 #include "config.h"
@@ -334,6 +334,19 @@ static uint64_t prevailing_history(const struct survey *survey)
     return 0;
 }
 
+/* Takes a server's zone from its own reply. Keeps the address, which may be a forwarded port. */
+static void complete_zone(const struct candidate *candidate, struct document *document)
+{
+    const Kmw__ServerListReply *list = candidate->reply->server_list;
+    struct km_client_server server = candidate->server;
+
+    for (size_t i = 0; i < list->n_servers; i++)
+        if (strcmp(list->servers[i]->name, server.name) == 0 && km_is_name(list->servers[i]->zone))
+            strcpy(server.zone, list->servers[i]->zone);
+
+    set_server(document, server.name, &server);
+}
+
 static void apply_survey(const struct survey *survey, struct document *document)
 {
     char line[KM_HEX_SIZE(KM_TLS_KEY_LEN) + KM_NAME_MAX + 8];
@@ -351,6 +364,9 @@ static void apply_survey(const struct survey *survey, struct document *document)
         } else if (i >= survey->n_configured && is_serving(each) && n_lines < KM_SERVERS_MAX) {
             set_server(document, each->server.name, &each->server);
             n_lines++;
+        } else if (i < survey->n_configured && is_serving(each) &&
+                   strcmp(each->server.zone, SERVER_LIST_NO_ZONE) == 0) {
+            complete_zone(each, document);
         }
     }
 

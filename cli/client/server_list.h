@@ -8,6 +8,9 @@
 
 #include "cli/client/cluster.h"
 
+/* The zone in a line that server_list_update is to complete. */
+#define SERVER_LIST_NO_ZONE "unknown"
+
 /* Sets the line of the server `name` in the file `path` to the zone and address of `server`, or
  * removes it if `server` is NULL. Logs a warning if that fails. */
 void server_list_set(const char *path, const char *name, const struct km_client_server *server);

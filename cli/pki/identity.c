@@ -70,7 +70,7 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
 }
 
 enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
-                                X509 **ret, uint64_t *ret_history, struct km_error *error)
+                                X509 **ret, struct km_error *error)
 {
     Kmw__IdentityExchange body = KMW__IDENTITY_EXCHANGE__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -102,8 +102,6 @@ enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData
         return CLI_FAILED;
     }
 
-    if (ret_history)
-        *ret_history = reply->history;
     *ret = cert;
     return CLI_OK;
 }

@@ -22,12 +22,13 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
                                         X509 **ret);
 
 /* Exchanges `jwt` for a workload's certificate of `key`, which the caller frees with X509_free.
- * Always takes the content of `conf`, whose certificate and key it does not read. `ret_history` may
- * be NULL. Logs nothing. Errors: CLI_CONF, and those of cluster_try_call. */
+ * Always takes the content of `conf`, whose certificate and key it does not read. Logs nothing.
+ * Errors: CLI_CONF, and those of cluster_try_call. */
 enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
-                                X509 **ret, uint64_t *ret_history, struct km_error *error);
+                                X509 **ret, struct km_error *error);
 
-/* Does what `keymoot renew` does, but leaves a certificate from the offline CA alone. */
+/* Does what `keymoot renew` does, but leaves a certificate from the offline CA alone, and a
+ * workload's to workload_maintain. */
 enum cli_exit identity_renew_if_due(void);
 
 /* Return a memory BIO with the PEM text of their argument. Free it with BIO_free. */

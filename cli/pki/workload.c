@@ -2,12 +2,13 @@
  *
  * A workload's key is created once, and its certificate file is replaced in one step. Any number of
  * processes can therefore renew and use the files at the same time, and the module picks up a new
- * certificate like any other. Main thread.
+ * certificate like any other. Main thread, except for renew_for_request.
  */
 #include "config.h"
 
 #include "cli/pki/workload.h"
 
+#include "cli/client/login.h"
 #include "cli/core/pin.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
@@ -16,7 +17,11 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 
+#include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
 #include <openssl/pem.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
@@ -35,11 +40,14 @@ struct workload {
     bool is_renewed;
     struct km_client *probe; /* kept, so that repeated checks need no handshake */
     int64_t next_check_ms;   /* km_boot_ms */
+    enum cli_exit last_code;
     struct km_error last_error;
 };
 
 /* That of the running command. Its `config` is NULL unless it is a workload's. */
 static struct workload own;
+static pthread_mutex_t own_lock = PTHREAD_MUTEX_INITIALIZER;
+static struct km_identity first_identity;
 
 /* --- files --- */
 
@@ -53,7 +61,34 @@ static enum km_err read_jwt(const char *source, struct km_secret *ret, struct km
     return err;
 }
 
-/* Unlike pki_read_key, this accepts any mode, because Kubernetes changes that for an fsGroup. */
+/* Whoever has the key gets the identity, so refuse one that another user may have planted. Unlike
+ * pki_read_key, this accepts any mode, because Kubernetes changes that for an fsGroup. */
+static enum km_err read_own_key(const char *path, EVP_PKEY **ret, struct km_error *error)
+{
+    struct stat st;
+
+    int fd = open(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    if (fd < 0)
+        return km_fail(error, KM_ERR_IO,
+                       "cannot open %s: %s; `key` must be this user's own file, and no link", path,
+                       strerror(errno));
+
+    BIO *file = BIO_new_fd(fd, BIO_CLOSE);
+    cli_check_allocation(file != NULL);
+
+    bool is_own = fstat(fd, &st) == 0 && st.st_uid == geteuid();
+    if (is_own)
+        *ret = PEM_read_bio_PrivateKey(file, NULL, NULL, (char[]){""});
+    BIO_free(file);
+
+    if (!is_own)
+        return km_fail(error, KM_ERR_DENIED,
+                       "%s belongs to another user; use a directory of your own", path);
+    if (!*ret)
+        return km_fail(error, KM_ERR_IO, "%s contains no private key; check `key`", path);
+    return KM_OK;
+}
+
 static enum km_err read_or_create_key(const char *path, EVP_PKEY **ret, struct km_error *error)
 {
     if (!km_file_exists(path)) {
@@ -76,15 +111,7 @@ static enum km_err read_or_create_key(const char *path, EVP_PKEY **ret, struct k
             return km_fail(error, err, "%s; `key` needs a writable directory", cause.reason);
     }
 
-    BIO *file = BIO_new_file(path, "re");
-    if (file)
-        *ret = PEM_read_bio_PrivateKey(file, NULL, NULL, (char[]){""});
-    BIO_free(file);
-
-    if (!*ret)
-        return km_fail(error, KM_ERR_IO, "cannot read a private key from %s; check its owner",
-                       path);
-    return KM_OK;
+    return read_own_key(path, ret, error);
 }
 
 /* Leaves zeros in `ret` if the file does not exist. */
@@ -108,14 +135,25 @@ static enum km_err read_identity(const char *path, struct km_identity *ret, stru
     return err;
 }
 
-/* Root's timer also renews for other users, who must not choose what root sends, and to whom. */
-static enum km_err check_owner(const char *config, struct km_error *error)
+static bool is_other_user(uid_t uid)
 {
+    return uid != 0 && uid != geteuid();
+}
+
+enum km_err workload_check_owner(const char *path, struct km_error *error)
+{
+    char copy[PATH_MAX];
     struct stat st;
 
-    if (geteuid() == 0 && stat(config, &st) == 0 && st.st_uid != 0)
-        return km_fail(error, KM_ERR_DENIED,
-                       "%s belongs to another user; run this command as that user", config);
+    /* The owner of the directory or of a link could replace the file after this check. */
+    snprintf(copy, sizeof(copy), "%s", path);
+    const char *const paths[] = {dirname(copy), path, NULL};
+
+    for (const char *const *each = paths; *each; each++)
+        if ((lstat(*each, &st) == 0 && is_other_user(st.st_uid)) ||
+            (stat(*each, &st) == 0 && is_other_user(st.st_uid)))
+            return km_fail(error, KM_ERR_DENIED, "%s belongs to another user", *each);
+
     return KM_OK;
 }
 
@@ -178,11 +216,17 @@ static enum cli_exit exchange(struct workload *workload, struct km_client_conf *
     if (cli_options.timeout_s != 0)
         conf->timeout_ms = conf->attempt_timeout_ms = cli_options.timeout_s * 1000;
 
-    if (check_owner(workload->config, error) || read_jwt(conf->jwt, &jwt, error) ||
-        read_or_create_key(conf->key, &key, error))
+    /* Other users must not choose which file is sent, and to whom. Root's timer sees theirs too. */
+    if (workload_check_owner(workload->config, error) != KM_OK) {
+        km_error_set(error, "%s; run this command as that user, or use a directory of your own",
+                     error->reason);
+        goto out;
+    }
+
+    if (read_jwt(conf->jwt, &jwt, error) || read_or_create_key(conf->key, &key, error))
         goto out;
 
-    code = identity_exchange(conf, km_bytes(jwt.data, jwt.len), key, &cert, NULL, error);
+    code = identity_exchange(conf, km_bytes(jwt.data, jwt.len), key, &cert, error);
     if (code != CLI_OK)
         goto out;
 
@@ -250,6 +294,40 @@ static void warn_if_new(const struct km_error *error)
     own.last_error = *error;
 }
 
+static void schedule_check(enum cli_exit code)
+{
+    int64_t interval_ms = CHECK_INTERVAL_MS;
+
+    if (code == CLI_REFUSED)
+        interval_ms = REFUSED_INTERVAL_MS;
+    if (own.identity.is_workload)
+        interval_ms = MIN(interval_ms, 1000 * lifetime_s(&own.identity) / CHECKS_PER_LIFETIME_MIN);
+
+    own.last_code = code;
+    own.next_check_ms = km_boot_ms() + interval_ms;
+}
+
+/* The caller holds own_lock. */
+static void check_own(void)
+{
+    struct km_error error = {0};
+
+    schedule_check(renew(&own, false /* is_forced */, &error));
+    warn_if_new(&error);
+}
+
+/* Requests share a failure until the next check, so that they cannot cause an exchange each. */
+static enum cli_exit renew_for_request(void)
+{
+    pthread_mutex_lock(&own_lock);
+    if (own.last_code == CLI_OK || km_boot_ms() >= own.next_check_ms)
+        check_own();
+
+    enum cli_exit code = own.last_code;
+    pthread_mutex_unlock(&own_lock);
+    return code;
+}
+
 enum cli_exit workload_prepare(bool waits)
 {
     const char *config = cluster_find_config(cli_options.config);
@@ -269,12 +347,18 @@ enum cli_exit workload_prepare(bool waits)
     if (cli_disable_core_dumps() != CLI_OK)
         return CLI_FAILED;
 
+    login_set_renewal(renew_for_request);
+
     for (;;) {
         struct km_error error = {0};
 
         enum cli_exit code = renew(&own, false /* is_forced */, &error);
         close_probe(&own);
-        if (!own.identity.is_workload && !(waits && code == CLI_UNREACHABLE))
+        schedule_check(code);
+        first_identity = own.identity;
+
+        bool is_usable = code == CLI_OK || time(NULL) <= own.identity.not_after;
+        if (!is_usable && !(waits && code == CLI_UNREACHABLE))
             return KM_LOG_FAILURE(code, "%s", error.reason);
 
         warn_if_new(&error);
@@ -287,19 +371,18 @@ enum cli_exit workload_prepare(bool waits)
     }
 }
 
-void workload_maintain(void)
+bool workload_is_configured(void)
 {
-    struct km_error error = {0};
-    int64_t interval_ms = CHECK_INTERVAL_MS;
+    return own.config != NULL;
+}
 
-    if (!own.config || km_boot_ms() < own.next_check_ms)
-        return;
+bool workload_maintain(bool is_urgent)
+{
+    pthread_mutex_lock(&own_lock);
+    if (own.config && (is_urgent || km_boot_ms() >= own.next_check_ms))
+        check_own();
 
-    if (renew(&own, false /* is_forced */, &error) == CLI_REFUSED)
-        interval_ms = REFUSED_INTERVAL_MS;
-    warn_if_new(&error);
-
-    if (own.identity.is_workload)
-        interval_ms = MIN(interval_ms, 1000 * lifetime_s(&own.identity) / CHECKS_PER_LIFETIME_MIN);
-    own.next_check_ms = km_boot_ms() + interval_ms;
+    bool is_renamed = own.identity.is_workload && strcmp(own.identity.who, first_identity.who) != 0;
+    pthread_mutex_unlock(&own_lock);
+    return !is_renamed;
 }

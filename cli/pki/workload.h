@@ -8,16 +8,26 @@
 
 #include "cli/client/cluster.h"
 
+/* Checks that `path` and its directory, where they exist, belong to the caller or root. Logs
+ * nothing. Errors: KM_ERR_DENIED. */
+enum km_err workload_check_owner(const char *path, struct km_error *error) KM_CHECKED;
+
 /* Exchanges the JWT of `config` (as for cluster_open) if the certificate is missing, past half of
  * its lifetime or refused by the cluster, or if `is_forced`. Creates a missing key. Writes the new
  * certificate's identity to `ret`, which is unchanged if none was due. */
 enum cli_exit workload_renew(const char *config, bool is_forced, struct km_identity *ret);
 
-/* Does the same before a command, if cli_options.config is a workload's. It fails only if there is
- * no certificate to try; with `waits`, not even then while the cluster is unreachable. */
+/* Does the same before a command, if cli_options.config is a workload's, and again whenever a
+ * login's request finds that the certificate has ended. It fails only if the certificate is missing
+ * or has expired; with `waits`, not even then while the cluster is unreachable. */
 enum cli_exit workload_prepare(bool waits);
 
-/* Repeats what workload_prepare did, every few seconds. A daemon calls it once a second. */
-void workload_maintain(void);
+/* True if workload_prepare has found a workload's configuration. */
+bool workload_is_configured(void);
+
+/* Repeats what workload_prepare did, every few seconds or if `is_urgent`. A daemon calls it at
+ * least once a second. Returns false if the certificate now has another name, which this process's
+ * clients refuse. */
+bool workload_maintain(bool is_urgent);
 
 #endif

@@ -17,8 +17,10 @@
 #include "common/util/sanitize.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -66,7 +68,7 @@ static enum km_err parse_servers(struct job *job, const struct km_option_list *l
             !km_is_name(server->name) || !km_is_address(server->address))
             return km_fail(error, KM_ERR_ARG, "invalid --server '%s': expected NAME=HOST:PORT",
                            list->items[i]);
-        strcpy(server->zone, "unknown");
+        strcpy(server->zone, SERVER_LIST_NO_ZONE);
     }
 
     return KM_OK;
@@ -106,6 +108,11 @@ static bool conf_fits(const struct job *job)
     return fits;
 }
 
+static bool has_other_ca(const struct job *job)
+{
+    return km_file_exists(job->ca_path) && !setup_file_equals(job->ca_path, job->ca);
+}
+
 static enum cli_exit write_file(const char *path, ProtobufCBinaryData content)
 {
     struct km_error error = {0};
@@ -135,30 +142,6 @@ static enum cli_exit write_pending_conf(const struct job *job, const char *ca, c
     return code;
 }
 
-/* Keeps the given addresses, which may be forwarded ports. */
-static enum cli_exit fetch_zones(struct job *job)
-{
-    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    struct km_client *client = NULL;
-
-    enum cli_exit code = cluster_open(job->pending, cli_options.timeout_s, &client);
-    if (code == CLI_OK)
-        code = cluster_call(client, &request, &reply);
-    km_client_free(client);
-
-    for (size_t i = 0; code == CLI_OK && i < reply->server_list->n_servers; i++) {
-        const Kmw__Server *member = reply->server_list->servers[i];
-
-        for (size_t j = 0; j < job->n_servers; j++)
-            if (strcmp(job->servers[j].name, member->name) == 0 && km_is_name(member->zone))
-                strcpy(job->servers[j].zone, member->zone);
-    }
-
-    return code;
-}
-
 /* `ca` is the absolute path of --ca. It is copied only after a server has been verified with it. */
 static enum cli_exit configure(struct job *job, const char *ca, const char *zone)
 {
@@ -167,20 +150,40 @@ static enum cli_exit configure(struct job *job, const char *ca, const char *zone
     enum cli_exit code = write_pending_conf(job, ca, zone);
     if (code == CLI_OK)
         code = workload_renew(job->pending, true /* is_forced */, &job->identity);
-    if (code == CLI_OK)
-        code = fetch_zones(job);
 
     if (code == CLI_OK && !setup_file_equals(job->ca_path, job->ca))
         code = write_file(job->ca_path, job->ca);
     if (code == CLI_OK)
         code = write_pending_conf(job, "ca.crt", zone);
-    if (code == CLI_OK)
-        code = server_list_update(job->pending, true /* is_new */);
     if (code == CLI_OK && km_file_rename(job->pending, job->config, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
 
+    /* The given servers have worked, and `keymoot renew` completes the list if this fails. */
+    if (code == CLI_OK)
+        (void)server_list_update(job->config, true /* is_new */);
+
     unlink(job->pending);
     return code;
+}
+
+/* Jobs may share the directory, so they take turns. The lock lasts until the process exits. */
+static enum km_err claim_directory(const struct job *job, const char *dir, struct km_error *error)
+{
+    KM_WAITING_FOR("another command that uses %s", dir);
+
+    /* Processes that have dropped their privileges must be able to read a renewed certificate. */
+    umask(022);
+    if (mkdir(dir, 0755) != 0 && errno != EEXIST)
+        return km_fail(error, KM_ERR_IO, "cannot create %s: %s", dir, strerror(errno));
+
+    enum km_err err = workload_check_owner(job->ca_path, error);
+    if (err)
+        return err;
+
+    int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0 || flock(fd, LOCK_EX) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot lock %s: %s", dir, strerror(errno));
+    return KM_OK;
 }
 
 static void report(const struct job *job)
@@ -214,14 +217,9 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
         read_ca(&job, options, &error))
         return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
 
-    bool has_other_ca = km_file_exists(job.ca_path) && !setup_file_equals(job.ca_path, job.ca);
-
-    /* Processes that have dropped their privileges must be able to read a renewed certificate. */
-    umask(022);
-    if (mkdir(dir, 0755) != 0 && errno != EEXIST)
-        code = KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", dir,
-                              strerror(errno));
-    else if (is_forced || (!km_file_exists(job.config) && !has_other_ca))
+    if (claim_directory(&job, dir, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s; choose another --dir", error.reason);
+    else if (is_forced || (!km_file_exists(job.config) && !has_other_ca(&job)))
         code = configure(&job, ca, zone);
     else if (conf_fits(&job))
         code = workload_renew(job.config, true /* is_forced */, &job.identity);

@@ -22,7 +22,8 @@
 struct renewal {
     const char *config;
     bool is_forced;
-    bool ignores_offline; /* a certificate from the offline CA is no error */
+    bool ignores_workload; /* only its list of servers is updated */
+    bool ignores_offline;  /* a certificate from the offline CA is no error */
     const char *path;
     struct km_file_edit edit;
     X509 *cert;
@@ -70,7 +71,7 @@ static void report(const struct renewal *renewal, long long end_s)
 {
     char expiry[CLI_TIME_SIZE];
 
-    km_print(stdout, "Renewed %s with the same key, valid until %s.\n", renewal->identity.who,
+    km_print(stdout, "Renewed %s, valid until %s.\n", renewal->identity.who,
              cli_format_time((uint64_t)end_s * 1000, expiry));
     km_result_append("renewed", "identity=%s expires=%s certificate=%s", renewal->identity.who,
                      expiry, renewal->path);
@@ -148,7 +149,10 @@ static enum cli_exit renew_enrolled(struct renewal *renewal)
 
 static enum cli_exit renew_workload(struct renewal *renewal)
 {
-    enum cli_exit code = workload_renew(renewal->config, renewal->is_forced, &renewal->identity);
+    enum cli_exit code = CLI_OK;
+
+    if (!renewal->ignores_workload)
+        code = workload_renew(renewal->config, renewal->is_forced, &renewal->identity);
     if (renewal->identity.is_workload)
         report(renewal, renewal->identity.not_after);
 
@@ -200,7 +204,11 @@ static enum cli_exit renew_directory(const struct renewal *options, const char *
 
 enum cli_exit identity_renew_if_due(void)
 {
-    struct renewal renewal = {.config = cli_options.config, .ignores_offline = true};
+    struct renewal renewal = {
+        .config = cli_options.config,
+        .ignores_workload = true,
+        .ignores_offline = true,
+    };
 
     return renew(&renewal);
 }
