@@ -8,8 +8,10 @@
 
 #include "cli/keys/secret_command.h"
 
+#include "cli/client/context.h"
 #include "cli/core/pin.h"
 #include "cli/keys/exec_files.h"
+#include "cli/pki/workload.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 
@@ -137,7 +139,7 @@ static bool parse_bindings(struct job *job, const struct km_option_list options[
             if (!add_binding(job, kind, options[kind].items[i]))
                 return false;
 
-    if (job->n_bindings == 0)
+    if (job->n_bindings == 0 && !workload_is_configured())
         return KM_LOG_FAILURE(false, "--secret, --env or --template is missing; give at least one");
     return true;
 }
@@ -373,6 +375,10 @@ static bool provide_all(struct job *job)
 {
     bool has_all = true;
 
+    if (job->n_bindings == 0)
+        return true;
+
+    context_require_token();
     if (login_open(cli_options.token, cli_options.pin_file, &job->login) != CLI_OK)
         return false;
 
@@ -441,7 +447,8 @@ static int run_program(const struct job *job, struct km_option_list *command)
     /* The program gets this command's identity instead of the current context. */
     if (cli_options.context) {
         set_variable("KEYMOOT_CONF", cli_options.config);
-        set_variable("KEYMOOT_TOKEN", cli_options.token);
+        if (cli_options.token)
+            set_variable("KEYMOOT_TOKEN", cli_options.token);
     }
 
     for (size_t i = 0; i < job->n_bindings; i++) {
@@ -484,6 +491,8 @@ enum cli_exit cli_exec(void)
         {"dir", KM_OPT_TEXT, &dir, "DIR",
          .help = "put the files under this tmpfs, such as /dev/shm, for a program that closes "
                  "descriptors or resolves paths"},
+        {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
+         .help = "the secrets' token (default: $KEYMOOT_TOKEN, the context's, or the only one)"},
         {NULL, KM_OPT_LIST, &command, "-- PROGRAM [ARGUMENT]...", .is_required = true,
          .help = "in an argument, {VARIABLE} is replaced by the path of its file"},
         {0},
@@ -492,7 +501,9 @@ enum cli_exit cli_exec(void)
         options,
         "NAME#FIELD selects a field. --secret, --template and --env may be repeated. "
         "The files are read-only and exist only in memory. If a secret cannot be read, the program "
-        "is not started.\nThe exit status is that of the program, or else 125 if keymoot fails, "
+        "is not started. A workload's certificate is renewed as long as the program runs, also "
+        "without any secret.\n"
+        "The exit status is that of the program, or else 125 if keymoot fails, "
         "126 if the program cannot be run and 127 if it is not found.",
         "--token web --secret PASSWORD=db/password -- shop --password-file {PASSWORD}",
     };
@@ -500,7 +511,7 @@ enum cli_exit cli_exec(void)
 
     cli_invocation.usage_status = EXIT_NOT_STARTED;
     cli_parse(&usage);
-    if (parse_bindings(&job, bindings) && find_user(&job, owner) &&
+    if (parse_bindings(&job, bindings) && find_user(&job, owner) && exec_files_keep_certificate() &&
         (!dir || exec_files_use_directory(dir)) && provide_all(&job))
         status = run_program(&job, &command);
 

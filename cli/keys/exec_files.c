@@ -10,6 +10,7 @@
 
 #include "cli/core/cli.h"
 #include "cli/core/process.h"
+#include "cli/pki/workload.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 
@@ -19,6 +20,7 @@
 #include <inttypes.h>
 #include <linux/magic.h>
 #include <openssl/rand.h>
+#include <poll.h>
 #include <signal.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -28,34 +30,63 @@
 
 #define FD_MIN 64 /* shell scripts and socket activation take low descriptors without looking */
 #define SEALS (F_SEAL_WRITE | F_SEAL_GROW | F_SEAL_SHRINK | F_SEAL_SEAL)
-#define POLL_INTERVAL_US 200000
+#define POLL_INTERVAL_MS 200
 
 static char *directory; /* NULL: the files have no names */
 static int directory_fd = -1;
 
-/* --- the directory --- */
+/* --- processes that accompany the program --- */
 
-/* The program may close its end of the pipe early, or leave it to a daemon, so wait for both. */
-static _Noreturn void remove_after(pid_t program, int pipe_fd)
+/* Waits briefly. The program may close its end of the pipe on standard input early, or leave it to
+ * a daemon, so it has ended only when both the pipe and the process have. */
+static bool has_ended(pid_t program)
 {
-    char byte;
+    if (poll(&(struct pollfd){.fd = STDIN_FILENO}, 1, POLL_INTERVAL_MS) <= 0)
+        return false;
+    if (kill(program, 0) != 0 && errno != EPERM)
+        return true;
 
-    /* Keep nothing else open: whoever reads the program's output waits for its end. */
-    if (fchdir(directory_fd) != 0 || dup2(pipe_fd, STDIN_FILENO) < 0)
-        _exit(1);
+    usleep(POLL_INTERVAL_MS * 1000);
+    return false;
+}
+
+/* Whoever reads the program's output waits for its end, so keep only `pipe_fd` open. */
+static bool detach(int pipe_fd)
+{
+    if (dup2(pipe_fd, STDIN_FILENO) < 0)
+        return false;
+
     closefrom(STDOUT_FILENO);
+    return km_file_reserve_standard_fds();
+}
 
-    while (read(STDIN_FILENO, &byte, 1) > 0 || kill(program, 0) == 0 || errno == EPERM)
-        usleep(POLL_INTERVAL_US);
+static bool remove_after(pid_t program, int pipe_fd)
+{
+    if (fchdir(directory_fd) != 0 || !detach(pipe_fd))
+        return false;
+
+    while (!has_ended(program))
+        continue;
 
     DIR *files = opendir(".");
     for (const struct dirent *file; files && (file = readdir(files));)
         unlink(file->d_name);
-    _exit(rmdir(directory) != 0);
+    return rmdir(directory) == 0;
 }
 
-/* The cleaner is no child of the program, and survives the signals that stop a service. */
-static bool start_cleaner(void)
+static bool renew_during(pid_t program, int pipe_fd)
+{
+    if (!detach(pipe_fd) || km_log_open("keymoot", "syslog", KM_LOG_WARN) != KM_OK)
+        return false;
+
+    /* Continue under a new name, which the program's new processes can use. */
+    while (!has_ended(program))
+        (void)workload_maintain(false /* is_urgent */);
+    return true;
+}
+
+/* The companion is no child of the program, and survives the signals that stop a service. */
+static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
 {
     const pid_t program = getpid();
     int ends[2];
@@ -71,10 +102,10 @@ static bool start_cleaner(void)
         sigprocmask(SIG_BLOCK, &all, NULL);
         setsid();
 
-        pid_t cleaner = fork();
-        if (cleaner == 0)
-            remove_after(program, ends[0]);
-        _exit(cleaner < 0);
+        pid_t companion = fork();
+        if (companion == 0)
+            _exit(!run(program, ends[0]));
+        _exit(companion < 0);
     }
 
     bool is_started = child > 0 && cli_wait(child) <= 0 && fcntl(ends[1], F_DUPFD, FD_MIN) >= 0;
@@ -82,6 +113,16 @@ static bool start_cleaner(void)
     close(ends[1]);
     return is_started;
 }
+
+bool exec_files_keep_certificate(void)
+{
+    if (workload_is_configured() && !start_companion(renew_during))
+        return KM_LOG_FAILURE(false,
+                              "cannot start a process to renew the certificate; check `ulimit -a`");
+    return true;
+}
+
+/* --- the directory --- */
 
 bool exec_files_use_directory(const char *parent)
 {
@@ -114,7 +155,7 @@ bool exec_files_use_directory(const char *parent)
 
     /* Process 1 would adopt the cleaner and might wait for it. Its exit kills the cleaner anyway.
      */
-    if (getpid() == 1 || start_cleaner())
+    if (getpid() == 1 || start_companion(remove_after))
         return true;
 
     rmdir(directory);

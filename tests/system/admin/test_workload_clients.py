@@ -1,14 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """How `enroll --jwt`, `renew`, `exec` and the agent obtain and renew a workload's certificate."""
 
+import contextlib
 import http.server
+import itertools
 import json
 import os
 import re
+import socket
 import ssl
 import subprocess
 import threading
 import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -19,8 +23,9 @@ from fixture.agent import Agent
 from fixture.application import Application
 from fixture.backup import restore, take_backup
 from fixture.bootstrap import contents
+from fixture.child import MODULE, tool_environment
 from fixture.enrollment import succeeded
-from fixture.environment import SOURCE
+from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.issuer import Issuer, pod
 from fixture.kms import STARTER_POLICY, merge
 from fixture.pod import PodTest
@@ -58,6 +63,11 @@ class ClientTest(PodTest):
 
     def wait_for_expiry(self):
         wait_until(lambda: time.time() > self.expiry() + 1, "the certificate has expired")
+
+    def edit_rule(self):
+        """Ends the rule's certificates."""
+        self.rule["claims"]["sub"] = [pod()["sub"], uuid.uuid4().hex]
+        self.apply_policy()
 
     def replace_issuer_key(self):
         self.issuer.rotate(keep=False)
@@ -146,6 +156,91 @@ class Commands(ClientTest):
         os.chown(self.config, 65534, 65534)
         self.assert_fails(self.keymoot("renew", "--force"), 5, "belongs to another user")
 
+    @pytest.mark.root
+    def test_nothing_that_another_user_has_planted_is_used(self):
+        self.start()
+        succeeded(self.enroll())
+        self.certificate.unlink()
+        key = self.certificate.with_suffix(".key")
+
+        for path in (key, key.parent):
+            os.chown(path, 65534, 65534)
+            for process in (self.enroll(), self.enroll("--force"), self.exec()):
+                self.assertIn(f"{path} belongs to another user", process.stderr)
+            os.chown(path, 0, 0)
+
+        key.symlink_to(key.rename(key.with_name("known")))
+        self.assert_fails(self.enroll(), 5, "no link")
+        self.assertFalse(self.certificate.exists())
+
+    def test_jobs_can_enroll_in_one_directory_at_once(self):
+        self.start()
+        with ThreadPoolExecutor(6) as executor:
+            list(executor.map(lambda _: succeeded(self.enroll()), range(6)))
+        self.assert_exec_works()
+
+    def test_a_missing_certificate_has_a_remedy(self):
+        self.start()
+        succeeded(self.enroll())
+        for command in ("doctor", "whoami"):
+            self.certificate.unlink()
+            process = self.keymoot(command)
+            self.cluster.run_offline(*advised(process.stdout + process.stderr, "renew"))
+            succeeded(self.keymoot("whoami"))
+
+    def test_enroll_needs_no_server_after_the_exchange(self):
+        self.start()
+        address = self.cluster.servers[0].address
+        listener = self.enterContext(socket.create_server((address[0], 0)))
+
+        def copy(source, target):
+            with contextlib.suppress(OSError):
+                while data := source.recv(65536):
+                    target.sendall(data)
+                target.shutdown(socket.SHUT_RDWR)
+
+        def forward_until_certified():
+            while True:
+                near = self.enterContext(listener.accept()[0])
+                if self.certificate.exists():
+                    break
+
+                far = self.enterContext(socket.create_connection(address))
+                for ends in ((near, far), (far, near)):
+                    threading.Thread(target=copy, args=ends, daemon=True).start()
+            listener.close()
+            near.close()
+
+        threading.Thread(target=forward_until_certified, daemon=True).start()
+        forwarded = "%s:%d" % listener.getsockname()
+        succeeded(self.enroll("--timeout", "5", servers=["--server", f"a={forwarded}"]))
+
+        self.config.write_text(self.config.read_text().replace(forwarded, "%s:%d" % address))
+        succeeded(self.keymoot("renew"))
+        self.assertIn("\na = a ", self.config.read_text())
+
+    def test_exec_renews_as_long_as_the_program_runs(self):
+        self.start(lifetime="10s")
+        self.cluster.new_token("second")
+        succeeded(self.enroll())
+        marker = uuid.uuid4().hex
+
+        tool = ["env", *map("=".join, tool_environment().items()), "pkcs11-tool"]
+        tool += ["--module", MODULE, "--token-label", "db", "--login", "--list-objects"]
+        script = 'exec 2>&-; read line; exec "$@" 2>&1'
+        with subprocess.Popen(
+            [BUILD / "keymoot", "exec", "--", "sh", "-c", script, marker, *tool],
+            env=os.environ | {"KEYMOOT_CONF": str(self.config)},
+            **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE),
+        ) as program:
+            self.assertEqual(program.stderr.read(), b"")  # no other process holds the pipe
+            first_expiry = self.expiry()
+            wait_until(lambda: time.time() > first_expiry + 1, "the first certificate has expired")
+            self.assertIn(b"signer", program.communicate()[0])
+
+        search = ["pgrep", "-f", marker]
+        wait_until(lambda: subprocess.run(search, capture_output=True).returncode, "renewal ends")
+
 
 class Sidecar(ClientTest):
     def start_pod(self, **options):
@@ -205,6 +300,52 @@ class Sidecar(ClientTest):
         self.wait_for_expiry()
         self.cluster.start()
         self.wait_until_pod_works()
+
+    def test_no_request_to_the_agent_fails_when_its_rule_is_edited(self):
+        self.start()
+        succeeded(self.enroll())
+        agent = WorkloadAgent(self, self.cluster, self.config).start()
+        self.assertTrue(agent.serves())
+
+        for _ in range(3):
+            self.edit_rule()
+            with ThreadPoolExecutor(8) as executor:
+                self.assertEqual(list(executor.map(WorkloadAgent.serves, [agent] * 8)), [True] * 8)
+
+        self.project_jwt(**pod("stranger"))
+        self.edit_rule()
+        self.assertEqual(agent.status("GET", "db/data/password"), 403)
+
+    def test_an_agent_that_cannot_serve_exits(self):
+        self.start()
+        succeeded(self.enroll())
+        agent = WorkloadAgent(self, self.cluster, self.config).start()
+
+        self.rule |= {"client": "other", "lifetime": "2s"}
+        self.apply_policy()
+        self.assertEqual(agent.process.wait(TIMEOUT_S), 1)
+        agent.process = None
+        self.assertIn("another name", agent.log())
+
+        self.project_jwt(**pod("stranger"))
+        self.wait_for_expiry()
+        process = subprocess.run(agent.command(), capture_output=True, text=True, timeout=TIMEOUT_S)
+        self.assert_fails(process, 4, "cannot exchange the JWT")
+
+    def test_the_startup_probes_need_the_token(self):
+        self.start()
+        succeeded(self.enroll())
+
+        for name, token in itertools.product(("module", "vault-api"), ("db", "missing")):
+            agent = WorkloadAgent(self, self.cluster, self.config, token).start()
+            manifest = yaml.safe_load((SOURCE / f"contrib/kubernetes/{name}.yaml").read_text())
+            sidecar = manifest["spec"]["template"]["spec"]["initContainers"][-1]
+            *shell, script = sidecar["startupProbe"]["exec"]["command"]
+            script = script.replace("127.0.0.1/8200", "%s/%d" % agent.address)
+            script = script.replace(sidecar["command"][-2], str(agent.bearer_file))
+
+            self.assertEqual(subprocess.call([*shell, script]) == 0, token == "db")
+            agent.stop()
 
     def test_a_new_agent_waits_for_the_cluster(self):
         self.start()
