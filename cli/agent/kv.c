@@ -7,8 +7,13 @@
 
 #include "cli/agent/kv.h"
 
+#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
+
+#define ATTEMPTS_MAX 16 /* of a change that conflicts with other writers */
+#define TURN_WAIT_S 30
 
 #define EMPTY_FIELDS "{ }" /* without the space, it would be KM_SECRET_NO_FIELDS */
 
@@ -178,14 +183,18 @@ static json_t *merge(json_t *target, json_t *patch)
     return json_incref(result);
 }
 
-static enum km_err patch_once(struct login *login, const char *name, json_t *patch,
-                              struct secret_update update, json_t **ret, struct km_error *error)
+static enum km_err patch_once(struct agent *agent, const struct agent_request *request,
+                              json_t **ret, struct km_error *error)
 {
+    struct secret_update update = {0};
     json_auto_t *old = NULL;
+    json_t *patch = NULL;
 
-    enum km_err err = kv_check_not_deleted(login, name, SECRET_CURRENT, ret, error);
+    enum km_err err = parse_write(request, &patch, &update, error);
     if (!err)
-        err = kv_read(login, name, SECRET_CURRENT, &old, error);
+        err = kv_check_not_deleted(agent->login, request->name, SECRET_CURRENT, ret, error);
+    if (!err)
+        err = kv_read(agent->login, request->name, SECRET_CURRENT, &old, error);
     if (err)
         return err;
 
@@ -199,25 +208,7 @@ static enum km_err patch_once(struct login *login, const char *name, json_t *pat
 
     update.checks_version = true;
     update.expected_version = version;
-    return store(login, name, fields, update, ret, error);
-}
-
-static enum km_err handle_patch(struct agent *agent, const struct agent_request *request,
-                                json_t **ret, struct km_error *error)
-{
-    struct secret_update update = {0};
-    json_t *patch = NULL;
-
-    enum km_err err = parse_write(request, &patch, &update, error);
-    if (err)
-        return err;
-
-    /* If another writer comes between the read and the write, begin again with its version. */
-    for (int attempt = 1;; attempt++) {
-        err = patch_once(agent->login, request->name, patch, update, ret, error);
-        if (err != KM_ERR_EXISTS || attempt == KV_ATTEMPTS_MAX)
-            return err;
-    }
+    return store(agent->login, request->name, fields, update, ret, error);
 }
 
 /* --- listing --- */
@@ -286,6 +277,40 @@ static enum km_err handle_list(struct agent *agent, const struct agent_request *
 
 /* --- routes --- */
 
+/* Runs `attempt`, which reads a secret and then changes it, while no other such handler runs.
+ * Repeats it if it fails with KM_ERR_EXISTS because another writer came between. Errors: those of
+ * `attempt`, or KM_ERR_TIMEOUT if its turn does not come. */
+static enum km_err run_exclusively(agent_handler_fn *attempt, struct agent *agent,
+                                   const struct agent_request *request, json_t **ret,
+                                   struct km_error *error)
+{
+    static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
+    const struct timespec deadline = {.tv_sec = time(NULL) + TURN_WAIT_S};
+    enum km_err err = KM_ERR_EXISTS;
+
+    /* The deadline keeps requests from piling up during an outage. */
+    if (pthread_mutex_timedlock(&turn, &deadline) != 0)
+        return km_fail(error, KM_ERR_TIMEOUT, "other changes of secrets took too long; try again");
+
+    for (int i = 0; i < ATTEMPTS_MAX && err == KM_ERR_EXISTS; i++)
+        err = attempt(agent, request, ret, error);
+
+    pthread_mutex_unlock(&turn);
+    return err;
+}
+
+#define DEFINE_EXCLUSIVE(name, attempt)                                               \
+    static enum km_err name(struct agent *agent, const struct agent_request *request, \
+                            json_t **ret, struct km_error *error)                     \
+    {                                                                                 \
+        return run_exclusively(attempt, agent, request, ret, error);                  \
+    }
+
+DEFINE_EXCLUSIVE(handle_patch, patch_once)
+DEFINE_EXCLUSIVE(handle_delete, kv_handle_delete)
+DEFINE_EXCLUSIVE(handle_undelete, kv_handle_undelete)
+DEFINE_EXCLUSIVE(handle_destroy, kv_handle_destroy)
+
 /* There are no settings to change, and agent_convert has refused all but Vault's defaults. */
 static enum km_err handle_settings(struct agent *agent, const struct agent_request *request,
                                    json_t **ret, struct km_error *error)
@@ -312,14 +337,14 @@ const struct agent_route agent_kv_routes[] = {
     {"GET", "@/data/*", handle_read, read_parameters},
     {"POST", "@/data/*", handle_write, write_parameters},
     {"PATCH", "@/data/*", handle_patch, write_parameters},
-    {"DELETE", "@/data/*", kv_handle_delete, NULL},
-    {"POST", "@/delete/*", kv_handle_delete, version_parameters},
-    {"POST", "@/undelete/*", kv_handle_undelete, version_parameters},
-    {"POST", "@/destroy/*", kv_handle_destroy, version_parameters},
+    {"DELETE", "@/data/*", handle_delete, NULL},
+    {"POST", "@/delete/*", handle_delete, version_parameters},
+    {"POST", "@/undelete/*", handle_undelete, version_parameters},
+    {"POST", "@/destroy/*", handle_destroy, version_parameters},
     {"GET", "@/metadata/*", kv_handle_metadata, NULL},
     {"POST", "@/metadata/*", handle_settings, NULL},
     {"PATCH", "@/metadata/*", handle_settings, NULL},
-    {"DELETE", "@/metadata/*", kv_handle_destroy, NULL},
+    {"DELETE", "@/metadata/*", handle_destroy, NULL},
     {"LIST", "@/metadata", handle_list, NULL},
     {"LIST", "@/metadata/*", handle_list, NULL},
     {0},

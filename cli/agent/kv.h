@@ -10,7 +10,6 @@
 #include "cli/client/secret.h"
 
 #define KV_PLAIN_FIELD "data" /* the one field of a secret that is not a JSON object */
-#define KV_ATTEMPTS_MAX 16    /* of a change that conflicts with other writers */
 
 /* --- kv.c --- */
 
@@ -44,7 +43,8 @@ json_t *kv_describe(uint32_t number, uint64_t created_ms);
 enum km_err kv_check_not_deleted(struct login *login, const char *name, uint32_t number,
                                  json_t **ret, struct km_error *error) KM_CHECKED;
 
-/* These serve the paths that docs/vault.md describes. */
+/* These serve the paths that docs/vault.md describes. Those that change a secret make one
+ * attempt, and fail with KM_ERR_EXISTS if another writer comes between. */
 agent_handler_fn kv_handle_config;
 agent_handler_fn kv_handle_metadata;
 agent_handler_fn kv_handle_delete;

@@ -9,6 +9,7 @@
 
 #include "common/util/clock.h"
 
+#include <openssl/crypto.h>
 #include <string.h>
 
 /* Clients refuse to write beyond `max_versions`, because Vault then drops the oldest version. The
@@ -197,16 +198,26 @@ struct change {
 typedef enum km_err change_fn(const struct change *change, const Kmw__KeyInfo *version,
                               struct km_error *error);
 
-/* Adds a version, unless another writer has done so since the history was read. */
+/* Adds a current version, unless another writer has done so since the history was read. */
 static enum km_err append(const struct change *change, struct secret_update update,
                           struct km_error *error)
 {
+    KV_HISTORY_AUTO_FINI struct kv_history after = {0};
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     const Kmw__Object *stored = NULL;
 
     update.checks_version = true;
     update.expected_version = change->history->current;
-    return secret_put(change->login, change->name, &update, &reply, &stored, error);
+
+    enum km_err err = secret_put(change->login, change->name, &update, &reply, &stored, error);
+    if (!err)
+        err = kv_history_init(change->login, change->name, &after, error);
+    if (!err && after.current < stored->key_version)
+        return km_fail(error, KM_ERR_DENIED,
+                       "the secret is unchanged until version %u becomes current; if its class "
+                       "has `backup_first`, take a backup and repeat the request",
+                       stored->key_version);
+    return err;
 }
 
 static enum km_err delete_version(const struct change *change, const Kmw__KeyInfo *version,
@@ -284,15 +295,96 @@ static bool contains(const json_t *numbers, uint32_t number)
     return false;
 }
 
-static enum km_err change_once(struct login *login, const char *name, const json_t *numbers,
-                               change_fn *apply, struct km_error *error)
+/* Fails unless the version `kept` is known to have another value than `named`. */
+static enum km_err check_differs(const struct change *change, uint32_t named, uint32_t kept,
+                                 struct km_error *error)
+{
+    struct secret_value first = {0};
+    struct secret_value second = {0};
+
+    enum km_err err = secret_get(change->login, change->name, named, &first, error);
+    if (!err)
+        err = secret_get(change->login, change->name, kept, &second, error);
+
+    bool is_same = !err && first.bytes.len == second.bytes.len &&
+                   CRYPTO_memcmp(first.bytes.data, second.bytes.data, first.bytes.len) == 0;
+    km_secret_free(&first.bytes);
+    km_secret_free(&second.bytes);
+
+    if (is_same)
+        return km_fail(error, KM_ERR_ARG,
+                       "nothing was destroyed: version %u has the same value as version %u, as "
+                       "after `undelete`; to destroy that value, name both",
+                       kept, named);
+    if (err == KM_ERR_DENIED || err == KM_ERR_NOT_FOUND)
+        return km_fail(error, KM_ERR_DENIED,
+                       "nothing was destroyed: the agent cannot read both version %u and version "
+                       "%u, and one may be a copy by `undelete`; see docs/vault.md",
+                       named, kept);
+    return err;
+}
+
+/* A value and its copies alternate with markers. True if such a run continues after `index`. */
+static bool is_linked_to_next(const struct kv_history *history, size_t index)
+{
+    const Kmw__KeyShowReply *show = history->reply->key_show;
+
+    return index + 1 < show->n_versions && (is_marker(history, show->versions[index]) ||
+                                            is_marker(history, show->versions[index + 1]));
+}
+
+/* Fails if destroying `numbers` could leave a value behind that undelete_version has copied. A
+ * client's own write can look the same as a copy, so the client must decide to destroy it. */
+static enum km_err check_no_copy_remains(const struct change *change, const json_t *numbers,
+                                         struct km_error *error)
+{
+    const struct kv_history *history = change->history;
+    const Kmw__KeyShowReply *show = history->reply->key_show;
+    enum km_err err = KM_OK;
+
+    for (size_t i = 0; i < show->n_versions && !err; i++) {
+        const Kmw__KeyInfo *named = show->versions[i];
+
+        if (!contains(numbers, named->key_version) || is_marker(history, named))
+            continue;
+
+        size_t first = i;
+        size_t last = i;
+        while (first > 0 && is_linked_to_next(history, first - 1))
+            first--;
+        while (is_linked_to_next(history, last))
+            last++;
+
+        for (size_t j = first; j <= last && !err; j++) {
+            const Kmw__KeyInfo *other = show->versions[j];
+
+            if (!contains(numbers, other->key_version) && !is_marker(history, other) &&
+                !is_erased(other) && other->erase_ms == 0)
+                err = check_differs(change, named->key_version, other->key_version, error);
+        }
+    }
+
+    return err;
+}
+
+/* Applies a change to the request's `versions`, or for DELETE to the latest one. Like Vault, this
+ * skips a version that does not exist. A missing secret is an error, because the policy may only
+ * be hiding it. */
+static enum km_err change_versions(struct agent *agent, const struct agent_request *request,
+                                   change_fn *apply, struct km_error *error)
 {
     KV_HISTORY_AUTO_FINI struct kv_history history = {0};
-    const struct change change = {login, name, &history};
+    const struct change change = {agent->login, request->name, &history};
+    const json_t *numbers = json_object_get(request->parameters, "versions");
 
-    enum km_err err = kv_history_init(login, name, &history, error);
+    if (strcmp(request->route->method, "DELETE") != 0 && json_array_size(numbers) == 0)
+        return km_fail(error, KM_ERR_ARG, "`versions` is missing or empty; name at least one");
+
+    enum km_err err = kv_history_init(agent->login, request->name, &history, error);
+    if (!err && apply == destroy_version)
+        err = check_no_copy_remains(&change, numbers, error);
     if (err)
-        return err == KM_ERR_NOT_FOUND ? KM_OK : err;
+        return err;
     if (!numbers)
         return apply(&change, history.latest, error);
 
@@ -305,22 +397,6 @@ static enum km_err change_once(struct login *login, const char *name, const json
             err = apply(&change, version, error);
     }
 
-    return err;
-}
-
-/* Applies a change to the request's `versions`, or for DELETE to the latest one. Like Vault, this
- * skips a secret or version that does not exist. */
-static enum km_err change_versions(struct agent *agent, const struct agent_request *request,
-                                   change_fn *apply, struct km_error *error)
-{
-    const json_t *numbers = json_object_get(request->parameters, "versions");
-    enum km_err err = KM_ERR_EXISTS;
-
-    if (strcmp(request->route->method, "DELETE") != 0 && json_array_size(numbers) == 0)
-        return km_fail(error, KM_ERR_ARG, "`versions` is missing or empty; name at least one");
-
-    for (int i = 0; i < KV_ATTEMPTS_MAX && err == KM_ERR_EXISTS; i++)
-        err = change_once(agent->login, request->name, numbers, apply, error);
     return err;
 }
 
@@ -354,7 +430,6 @@ enum km_err kv_handle_destroy(struct agent *agent, const struct agent_request *r
     if (strcmp(request->route->method, "DELETE") != 0)
         return change_versions(agent, request, destroy_version, error);
 
-    enum km_err err = secret_delete(agent->login, request->name, 0 /* all versions */,
-                                    false /* cancels */, &erase_ms, error);
-    return err == KM_ERR_NOT_FOUND ? KM_OK : err;
+    return secret_delete(agent->login, request->name, 0 /* all versions */, false /* cancels */,
+                         &erase_ms, error);
 }

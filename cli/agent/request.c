@@ -10,13 +10,13 @@
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 
+#include <ctype.h>
 #include <openssl/crypto.h>
-#include <openssl/evp.h>
+#include <sodium.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define DIGITS "0123456789"
-#define BASE64_DIGITS "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz" DIGITS "+/"
 #define PARAMETER_NAME_MAX 40
 
 /* Returns what follows `prefix` in `text`, or NULL. `text` may be NULL. */
@@ -49,52 +49,27 @@ static bool is_number(const char *text, uint32_t *ret)
     return rest && rest[0] == '\0';
 }
 
-/* Turns base64url into base64, and returns the new length. There must be room for padding. */
-static size_t translate_url(char *digits, size_t len)
-{
-    for (size_t i = 0; i < len; i++) {
-        if (digits[i] == '-')
-            digits[i] = '+';
-        else if (digits[i] == '_')
-            digits[i] = '/';
-    }
-
-    while (len % 4 != 0)
-        digits[len++] = '=';
-    return len;
-}
-
 /* Returns a new string of the bytes that `text` encodes, or NULL if it is malformed. */
 static json_t *decode_base64(const char *text, bool is_url)
 {
-    size_t size = strlen(text) + sizeof("===");
-    char *digits = OPENSSL_zalloc(size);
-    uint8_t *bytes = OPENSSL_malloc(size);
+    int variant =
+        is_url ? sodium_base64_VARIANT_URLSAFE_NO_PADDING : sodium_base64_VARIANT_ORIGINAL;
+    size_t text_len = strlen(text);
     json_t *result = NULL;
     size_t len = 0;
 
-    if (!digits || !bytes || (is_url && strpbrk(text, "+/=")))
-        goto out;
+    /* libsodium 1.0.18 takes bytes outside ASCII for digits, so refuse them here. */
+    for (size_t i = 0; i < text_len; i++)
+        if (!isascii(text[i]))
+            return NULL;
 
     /* Vault skips line breaks, which base64(1) writes. */
-    for (; *text != '\0'; text++)
-        if (*text != '\r' && *text != '\n')
-            digits[len++] = *text;
+    uint8_t *bytes = OPENSSL_malloc(text_len + 1);
+    if (bytes &&
+        sodium_base642bin(bytes, text_len, text, text_len, "\r\n", &len, NULL, variant) == 0)
+        result = json_stringn_nocheck((const char *)bytes, len);
 
-    if (is_url)
-        len = translate_url(digits, len);
-
-    size_t n_digits = strspn(digits, BASE64_DIGITS);
-    size_t n_padding = strspn(digits + n_digits, "=");
-    if (len % 4 != 0 || n_padding > 2 || n_digits + n_padding != len)
-        goto out;
-
-    (void)EVP_DecodeBlock(bytes, (const uint8_t *)digits, (int)len);
-    result = json_stringn_nocheck((const char *)bytes, len / 4 * 3 - n_padding);
-
-out:
-    OPENSSL_clear_free(digits, size);
-    OPENSSL_clear_free(bytes, size);
+    OPENSSL_clear_free(bytes, text_len);
     return result;
 }
 

@@ -6,6 +6,7 @@
 #include "cli/agent/transit.h"
 
 #include "cli/agent/cipher.h"
+#include "cli/envelope/format.h"
 #include "common/pkcs11/attr.h"
 
 #include <openssl/rand.h>
@@ -13,6 +14,15 @@
 #include <string.h>
 
 #define DATA_KEY_BITS_MAX 512
+
+/* Of a plaintext and its associated data. The body that decrypts them must be within its limit,
+ * also if the client's JSON escapes some digits of base64. */
+#define TEXT_MAX_KIB 80
+
+/* Distinguishes the agent's ciphertexts from Vault's, which begin with random bytes. */
+#define MAGIC "KMTRN1"
+#define MAGIC_BASE64 "S01UUk4x"
+#define MAGIC_LEN (sizeof(MAGIC) - 1)
 
 json_t *transit_encode(uint32_t version, ProtobufCBinaryData data, bool is_url)
 {
@@ -60,16 +70,35 @@ static enum km_err make_ciphertext(const struct transit_key *key, const json_t *
     AGENT_AUTO_FREE ProtobufCBinaryData ciphertext = {0};
     struct agent_cipher cipher;
 
+    if (plaintext.len + agent_bytes(item, "associated_data").len > (size_t)TEXT_MAX_KIB * 1024)
+        return km_fail(error, KM_ERR_ARG,
+                       "the plaintext and its associated data exceed %d KiB; encrypt them yourself "
+                       "with a key from `datakey`",
+                       TEXT_MAX_KIB);
+
     enum km_err err = init_cipher(key, item, &cipher, error);
     if (!err)
         err = agent_encrypt(&cipher, plaintext, &ciphertext, error);
     if (err)
         return err;
 
-    *ret = json_pack("{s:o, s:I}", "ciphertext",
-                     transit_encode(cipher.version, ciphertext, false /* is_url */), "key_version",
-                     (json_int_t)cipher.version);
+    json_auto_t *digits = transit_encode(0 /* version */, ciphertext, false /* is_url */);
+    if (!digits)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    json_t *text = json_sprintf(AGENT_CIPHERTEXT_PREFIX "%u:" MAGIC_BASE64 "%s", cipher.version,
+                                json_string_value(digits));
+    *ret = json_pack("{s:o, s:I}", "ciphertext", text, "key_version", (json_int_t)cipher.version);
     return KM_OK;
+}
+
+/* True if `data` can be one of the agent's earlier ciphertexts, which lack MAGIC. */
+static bool begins_with_wrapped_key(ProtobufCBinaryData data, size_t iv_len)
+{
+    const struct wrapped_key *wrapped = (const struct wrapped_key *)data.data;
+
+    return data.len >= sizeof(*wrapped) && wrapped->iv_len == iv_len &&
+           sodium_is_zero(wrapped->iv + iv_len, sizeof(wrapped->iv) - iv_len);
 }
 
 static enum km_err open_ciphertext(const struct transit_key *key, const json_t *item,
@@ -88,10 +117,17 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
 
     ProtobufCBinaryData data = km_bytes(json_string_value(decoded), json_string_length(decoded));
 
-    /* Both formats have the same prefix, so only the tag tells them apart. */
-    err = agent_decrypt(&cipher, data, ret, error);
-    if (err == KM_ERR_ARG && key->agent->decrypts_vault_format)
-        return agent_decrypt_vault_format(&cipher, data, ret, error);
+    /* Alerts count a wrong guess as a failed decryption, so recognize the format first. */
+    if (data.len >= MAGIC_LEN && memcmp(data.data, MAGIC, MAGIC_LEN) == 0)
+        return agent_decrypt(&cipher, km_bytes(data.data + MAGIC_LEN, data.len - MAGIC_LEN), ret,
+                             error);
+    if (!key->agent->decrypts_vault_format || begins_with_wrapped_key(data, 12 /* iv_len */))
+        return agent_decrypt(&cipher, data, ret, error);
+
+    /* An IV without padding matches 1 in 256 of Vault's ciphertexts, so try that last. */
+    err = agent_decrypt_vault_format(&cipher, data, ret, error);
+    if (err == KM_ERR_ARG && begins_with_wrapped_key(data, 16 /* iv_len */))
+        return agent_decrypt(&cipher, data, ret, error);
     return err;
 }
 

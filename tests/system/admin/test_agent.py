@@ -102,7 +102,7 @@ class Clients(AgentTest):
         self.assertEqual(agent.status("GET", f"db/data/mysql/{name}?version=1"), 404)
         self.assertEqual(agent.write(f"mysql/{name}", **fields), 3)
 
-        self.assertEqual(agent.status("DELETE", "db/data/absent"), 204)
+        self.assertEqual(agent.status("DELETE", "db/data/absent"), 404)
         self.assertEqual(agent.status("GET", "db/metadata/absent"), 404)
 
     def check_percona_mongodb(self):
@@ -176,7 +176,7 @@ class Clients(AgentTest):
             body = {"ciphertext": "vault:v1:" + base64.b64encode(data).decode()}
             return self.agent.status("PUT", "db/decrypt/key", body)
 
-        self.assertEqual((len(genuine), status(genuine)), (65 + 4 + 16, 200))
+        self.assertEqual((len(genuine), status(genuine)), (6 + 65 + 4 + 16, 200))
         for offset in range(len(genuine)):
             changed = bytearray(genuine)
             changed[offset] ^= 1

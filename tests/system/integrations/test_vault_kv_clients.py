@@ -17,6 +17,13 @@ from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.production_case import ProductionCase
 from fixture.vault import PAGE
 
+POLICY = """
+format: 1
+classes: {slow: {label: slow, rotation: {mode: transparent, backup_first: true}}}
+rules:
+  - {id: administrators, who: [operator/*, officer/*], allow: all}
+  - {id: machine, who: client/app, token: db, %s}
+"""
 NODE_VAULT = "node-vault@0.12.0"
 NODE_SCRIPT = """
 import assert from "node:assert/strict";
@@ -149,9 +156,9 @@ class KvClients(ProductionCase):
         self.assertEqual(current["data"], {"user": "shop", "a": "\0"})
 
         number = current["metadata"]["version"]
-        kv.destroy_secret_versions(versions=[number, 0, 1], **secret)
+        kv.destroy_secret_versions(versions=[number, 0, 2], **secret)
         versions = kv.read_secret_metadata(**secret)["data"]["versions"]
-        self.assertEqual([each["destroyed"] for each in versions.values()], [True, False, True])
+        self.assertEqual([each["destroyed"] for each in versions.values()], [False, True, True])
 
         kv.create_or_update_secret(secret={}, cas=number, **secret)
         self.assertEqual(self.agent.read("shop/mail"), {})
@@ -165,9 +172,45 @@ class KvClients(ProductionCase):
         def patch(name):
             return self.agent.status("PATCH", "db/data/a", {"data": {name: 1}})
 
-        with concurrent.futures.ThreadPoolExecutor(8) as pool:
-            self.assertEqual(set(pool.map(patch, "abcdefgh")), {200})
-        self.assertEqual(self.agent.read("a"), dict.fromkeys("abcdefgh", 1))
+        names = [f"field{number}" for number in range(60)]
+        with concurrent.futures.ThreadPoolExecutor(20) as pool:
+            self.assertEqual(set(pool.map(patch, names)), {200})
+        self.assertEqual(self.agent.read("a"), dict.fromkeys(names, 1))
+
+    def change(self, verb, *versions):
+        return self.agent.status("POST", f"db/{verb}/a", {"versions": versions})
+
+    def test_destroy_leaves_no_copy_that_undelete_made(self):
+        self.set_up()
+        self.agent.write("a", a="old")
+        for verb, version in ("delete", 1), ("undelete", 1), ("delete", 3), ("undelete", 3):
+            self.assertEqual(self.change(verb, version), 204)
+        self.assertEqual(self.change("delete", 5), 204)
+        self.agent.write("a", a="new")
+
+        for versions in [1], [5], [1, 3], [1, 5]:
+            self.assertEqual(self.change("destroy", *versions), 400)
+        self.cluster.apply_policy(POLICY % "allow: [destroy]")
+        self.assertEqual(self.change("destroy", 1), 403)
+
+        self.cluster.apply_policy(POLICY % "allow: [destroy, export]")
+        self.assertEqual(self.change("destroy", 1, 3, 5), 204)
+        for version in 1, 3, 5:
+            self.assertEqual(self.agent.status("GET", f"db/data/a?version={version}"), 404)
+        self.assertEqual(self.agent.read("a"), {"a": "new"})
+
+    def test_a_deletion_without_effect_is_an_error(self):
+        self.set_up()
+        self.agent.write("a")
+        self.cluster.apply_policy(POLICY % "allow: all, class: slow")
+        self.agent.write("slow")
+
+        paths = ("data/slow", "data/a", "metadata/a")
+        statuses = [self.agent.status("DELETE", f"db/{path}") for path in paths]
+        self.assertEqual(statuses, [403, 404, 404])
+        self.assertNotEqual(self.agent.status("DELETE", "db/data/slow"), 204)
+        for verb in "delete", "undelete", "destroy":
+            self.assertEqual(self.change(verb, 1), 404)
 
     def test_destruction_needs_its_approval_and_waits(self):
         self.start(entry("destroy"))

@@ -3,6 +3,7 @@
 
 import pytest
 
+from fixture.backup import restore, take_backup
 from fixture.vault import Differential
 
 pytestmark = [pytest.mark.conda, pytest.mark.minutes]
@@ -115,6 +116,9 @@ class KvDifferences(Differential):
         self.compare("GET", "db/data/undelete?version=2")
         self.compare("GET", "db/data/undelete", differs={"kv-numbers": "data.metadata.version"})
 
+        self.refused("kv-copies", 400, "POST", "db/destroy/undelete", {"versions": [2]})
+        self.compare("POST", "db/destroy/undelete", {"versions": [2, 4]})
+
     def case_destroy(self):
         self.write("destroy", 3)
         for verb, versions in (("destroy", [0, 9]), ("destroy", "1,1"), ("undelete", [1])):
@@ -142,13 +146,16 @@ class KvDifferences(Differential):
         self.refused("kv-destroy", 403, "POST", "db/destroy/kept", {"versions": [1]})
 
     def case_absent(self):
+        for path in ("db/data/absent", "db/metadata/absent"):
+            self.compare("GET", path)
+            self.refused("kv-absent", 404, "DELETE", path)
         for method in ("GET", "DELETE"):
-            for path in ("db/data/absent", "db/metadata/absent", "other/data/a"):
-                self.compare(method, path)
+            self.compare(method, "other/data/a")
             self.compare(method, "db/absent", differs={"api-errors": ENVELOPE + " data"})
         for verb in ("delete", "undelete", "destroy"):
             self.compare("GET", f"db/{verb}/absent")
-            for body in ({"versions": [1]}, {"versions": []}, {"versions": ["x"]}, {}):
+            self.refused("kv-absent", 404, "POST", f"db/{verb}/absent", {"versions": [1]})
+            for body in ({"versions": []}, {"versions": ["x"]}, {}):
                 self.compare("POST", f"db/{verb}/absent", body)
 
     def case_settings(self):
@@ -176,13 +183,15 @@ class KvDifferences(Differential):
             self.compare("POST", "db/data/odd", body)
         for suffix in ("?version=", "?version=0", "?version=01", "?version=x", "?unknown=1"):
             self.compare("GET", "db/data/odd" + suffix)
-        self.compare("POST", "db/data/odd/", FIELDS, {"kv-names": "status=200"})
+        for name in ("odd/", "a//b", "a/../c", "/z"):
+            self.compare("POST", f"db/data/{name}", FIELDS, {"kv-names": "status=200"})
         self.refused("api-paths", 405, "LIST", "db/data/odd")
         self.compare("TRACE", "db/data/odd")
 
         self.refused("api-syntax", 400, "GET", "db/data/odd?version=-1")
         for body in (b"{", b'{"data": {"a": 1, "a": 2}}', {"data": {"a": 2**64}}):
             self.refused("api-syntax", 400, "POST", "db/data/odd", body)
+        self.refused("api-syntax", 400, "POST", "db/data/odd", {"data": {"\0": 1}})
         self.compare("GET", "db/data/a%1Bb", differs=NO_BODY)
         self.refused("api-parameters", 400, "POST", "db/data/odd", FIELDS | {"cas": 1})
         for path in ("db/subkeys/odd", "sys/policy"):
@@ -217,6 +226,17 @@ class KvDifferences(Differential):
         self.compare("HEAD", "sys/health")
         self.compare("GET", "sys/internal/ui/mounts/dbx/a")
         self.compare("GET", "auth/token/lookup-self", differs={"sys-members": TOKEN})
+
+    def case_restore(self):
+        self.write("restore")
+        restore(self.cluster, take_backup(self.cluster))
+        self.compare("POST", "db/data/restore", FIELDS, {"kv-numbers": "data.version"})
+
+    def case_no_rule_applies(self):
+        for condition in ("until: 2020-01-01, reason: test", "from: [192.0.2.0/24]"):
+            rule = "  - {id: agent, who: client/app, token: db, allow: all, %s}" % condition
+            self.cluster.apply_policy(POLICY.replace("client/*, ", "") + rule)
+            self.refused("api-login", None, "GET", "db/data/restore")
 
     def case_outage(self):
         self.agent.stop()

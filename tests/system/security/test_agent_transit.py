@@ -16,10 +16,20 @@ rules:
   - {id: machine, who: client/app, token: db, allow: [%s]}
 """
 
-# TEXT in the format of PROTOCOL.md, under a key of 32 zero bytes.
+# TEXT in the format of PROTOCOL.md without KMTRN1, under a key of 32 zero bytes.
 STORED = (
     "vault:v1:DJ+4Zq141JR/pnMO/QAAAACN8d7ZvLZAsNE5rd4pyxdQ8+hsnpxuUc0i"
     "5OfPwEZ/i8J1SF2LNbN/a2p7e1xYCLYwvoUvdU8iOSmwVD3TKg0KLbT/aBVR"
+)
+STORED_WITH_LONG_IV = (
+    "vault:v1:ENKmpcv48HF+QI+yCGBUDBiStLv7xjgDPATr7UozCHMLuLYC7GcqJyajE"
+    "ESJdoGgxrNyswiQe0MJs6rlRh3c6MzZQ/qoPWm+o7pJL+7k+ydEGuhgrndJ"
+)
+
+# 60 zero bytes in Vault's format under that key. It has the same first byte as the one above.
+FROM_VAULT = (
+    "vault:v1:EMOqjG4p4rLL9GoLHqjCrX9EeYj3AAH0Tx16CGhAiVaudA6IYSj+2vcQs"
+    "E7a+UopYaSwMOC0S4h9V2O/wjc1aLLSazUS+EV0JhmLOxfiFzoHKypuCPtiJA=="
 )
 
 
@@ -120,12 +130,33 @@ class Transit(ProductionCase):
         names = ["aes", "cmac", "ec", "kdf", "mac", "raced"]
         self.assertEqual(self.agent.data("LIST", "db/keys")["keys"], names)
 
-    def test_associated_data_binds_a_text_and_cannot_reveal_a_data_key(self):
+    def set_up_imported_key(self):
         self.set_up(options=["--vault-ciphertexts"])
         path = self.agent.directory / "key"
         path.write_bytes(bytes(32))
         options = ("--algorithm", "aes-256", "--token", "db", "--pin-file", self.agent.pin_file)
         self.succeeds("client/app", "key", "import", path, "--label", "old", *options)
+
+    def test_vaults_ciphertexts_are_told_apart_without_a_failed_decryption(self):
+        self.set_up_imported_key()
+        opened = self.post("decrypt/old", ciphertext=STORED_WITH_LONG_IV)
+        self.assertEqual(opened, {"plaintext": TEXT})
+
+        alert = "alerts: [{id: oracle, when: failed-decryptions, rate: 5/h, block: true}]"
+        self.cluster.apply_policy(POLICY % "decrypt" + alert)
+        marked = STORED_WITH_LONG_IV.replace("v1:", "v1:" + encode(b"KMTRN1"))
+        for text in [FROM_VAULT] * 60 + [STORED, marked] * 30:
+            self.post("decrypt/old", ciphertext=text)
+
+    def test_the_longest_text_can_be_decrypted(self):
+        self.set_up()
+        text = encode(bytes(80 * 1024))
+        ciphertext = self.post("encrypt/aes", plaintext=text)["ciphertext"]
+        self.assertEqual(self.post("decrypt/aes", ciphertext=ciphertext)["plaintext"], text)
+        self.post("encrypt/aes", 400, plaintext=text, associated_data=encode(b"x"))
+
+    def test_associated_data_binds_a_text_and_cannot_reveal_a_data_key(self):
+        self.set_up_imported_key()
 
         # An imported key is rotated in stages.
         self.assertEqual(self.post("keys/old/rotate")["latest_version"], 2)

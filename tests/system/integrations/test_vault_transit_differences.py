@@ -32,7 +32,7 @@ def status(name, code=400):
     return {f"transit-{name}": f"status={code}"}
 
 
-class Transit(Differential):
+class TransitDifferences(Differential):
     ENGINE = {"type": "transit"}
     PREFIXES = ("transit-",)
     RANDOM = "*.ciphertext *.signature *.hmac *.public_key *.error data.keys.?"
@@ -68,6 +68,13 @@ class Transit(Differential):
         names = self.compare("GET", "db/keys/?list=true")["data"]["keys"]
         self.assertEqual(names.vault, names.agent)
 
+    def case_overlapping_rotations(self):
+        self.post("keys/staged", type="ecdsa-p256")
+        self.vault.data("POST", "db/keys/staged/rotate")
+        officer = self.cluster.config("officer/officer")
+        self.cluster.run("key", "rotate", "staged", "--token", "db", config=officer)
+        self.post("keys/staged/rotate", {"transit-rotate": "data.latest_version data.keys.3.*"})
+
     def case_odd_keys(self):
         self.compare("GET", "db/keys/absent")
         self.post("keys/absent/rotate")
@@ -89,7 +96,7 @@ class Transit(Differential):
             self.post(path, status("paths", 404))
 
     def case_encryption(self):
-        for text in "", TEXT, "Y\r\nQ==\n", "YR==", 1234, encode(bytes(60000)):
+        for text in "", TEXT, "Y\r\nQ==\n", 1234, encode(bytes(60000)):
             old = self.post("encrypt/aes", plaintext=text)["ciphertext"]
             self.post("decrypt/aes", ciphertext=old)
 
@@ -115,6 +122,8 @@ class Transit(Differential):
             self.post("rewrap/aes", ciphertext=text)
 
         self.post("encrypt/aes")
+        self.post("encrypt/aes", {"api-syntax": "status=400"}, plaintext="YR==")
+        self.post("encrypt/aes", status("size"), plaintext=encode(bytes(98280)))
         self.post("encrypt/aes", plaintext=TEXT, nonce=encode(bytes(12)))
         self.post("encrypt/aes", INVALID, plaintext=None)
         self.post("encrypt/aes", status("versions", 403), plaintext=TEXT, key_version=1)
@@ -248,7 +257,7 @@ class Transit(Differential):
 
         texts = self.post("encrypt/moved", plaintext=TEXT)["ciphertext"]
         lengths = texts.map(lambda text: len(base64.b64decode(text.split(":")[2])))
-        self.assertEqual(lengths.agent - lengths.vault, 53)
+        self.assertEqual(lengths.agent - lengths.vault, 59)
         self.post("decrypt/moved", status("format", 200), ciphertext=texts.agent)
 
         rewrapped = self.post("rewrap/moved", ciphertext=texts.vault)["ciphertext"]
