@@ -229,8 +229,7 @@ static bool answer(struct grpc_connection *connection)
 
     KM_LOG_LIMITED(KM_LOG_WARN, "%s: %s", call->method ? call->method->path : "gRPC", error.reason);
 
-    /* The message is percent-encoded ASCII. The log has the exact text, so only replace the rest.
-     */
+    /* gRPC wants these bytes percent-encoded. Replace them, since the log has the exact text. */
     for (char *at = error.reason; *at != '\0'; at++)
         if (*at < ' ' || *at > '~' || *at == '%')
             *at = '?';

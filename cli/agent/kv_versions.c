@@ -277,12 +277,9 @@ static enum km_err destroy_version(const struct change *change, const Kmw__KeyIn
 
     err = secret_delete(change->login, change->name, version->key_version, false /* cancels */,
                         &erase_ms, error);
-    if (err == KM_ERR_DENIED && needs_marker) {
-        const struct km_error cause = *error;
-
+    if (err == KM_ERR_DENIED && needs_marker)
         return km_fail(error, err, "version %u is now deleted, but not destroyed: %s",
-                       version->key_version, cause.reason);
-    }
+                       version->key_version, error->reason);
 
     return err;
 }
@@ -419,8 +416,7 @@ enum km_err kv_handle_destroy(struct agent *agent, const struct agent_request *r
 {
     uint64_t erase_ms = 0;
 
-    /* MariaDB's logs and backups can need any version, and its configuration has the bearer token.
-     */
+    /* MariaDB's logs and backups can need any version, so a bearer token destroys none. */
     if (agent_is_mariadb_name(request->name))
         return km_fail(error, KM_ERR_DENIED,
                        "a secret whose name is a number is a key for MariaDB, which the agent "
