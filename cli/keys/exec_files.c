@@ -25,6 +25,7 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/vfs.h>
 #include <unistd.h>
 
@@ -94,7 +95,10 @@ static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
     if (pipe2(ends, O_CLOEXEC) != 0)
         return false;
 
-    pid_t child = fork();
+    /* Process 1 would adopt the companion, and might wait for it. So there the intermediate process
+     * stays. It has no termination signal, which hides it from wait(2). */
+    const bool is_init = program == 1;
+    pid_t child = is_init ? (pid_t)syscall(SYS_clone, 0L, NULL, NULL, NULL, NULL) : fork();
     if (child == 0) {
         sigset_t all;
 
@@ -105,10 +109,13 @@ static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
         pid_t companion = fork();
         if (companion == 0)
             _exit(!run(program, ends[0]));
+        if (companion > 0 && is_init && detach(ends[0]))
+            (void)cli_wait(companion);
         _exit(companion < 0);
     }
 
-    bool is_started = child > 0 && cli_wait(child) <= 0 && fcntl(ends[1], F_DUPFD, FD_MIN) >= 0;
+    bool is_started =
+        child > 0 && (is_init || cli_wait(child) <= 0) && fcntl(ends[1], F_DUPFD, FD_MIN) >= 0;
     close(ends[0]);
     close(ends[1]);
     return is_started;
@@ -116,7 +123,13 @@ static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
 
 bool exec_files_keep_certificate(void)
 {
-    if (workload_is_configured() && !start_companion(renew_during))
+    if (!workload_is_configured())
+        return true;
+
+    /* Later failures reach only syslog, so show now whether this user can renew at all. */
+    workload_try_renewal();
+
+    if (!start_companion(renew_during))
         return KM_LOG_FAILURE(false,
                               "cannot start a process to renew the certificate; check `ulimit -a`");
     return true;
@@ -153,8 +166,7 @@ bool exec_files_use_directory(const char *parent)
         return KM_LOG_FAILURE(false, "cannot create %s: %s; check --dir", directory,
                               strerror(errno));
 
-    /* Process 1 would adopt the cleaner and might wait for it. Its exit kills the cleaner anyway.
-     */
+    /* The exit of process 1 would kill the cleaner, so start none for it. */
     if (getpid() == 1 || start_companion(remove_after))
         return true;
 

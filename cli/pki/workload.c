@@ -307,12 +307,12 @@ static void schedule_check(enum cli_exit code)
     own.next_check_ms = km_boot_ms() + interval_ms;
 }
 
-/* The caller holds own_lock. */
-static void check_own(void)
+/* The caller holds own_lock, or is the only thread. */
+static void check_own(bool is_forced)
 {
     struct km_error error = {0};
 
-    schedule_check(renew(&own, false /* is_forced */, &error));
+    schedule_check(renew(&own, is_forced, &error));
     warn_if_new(&error);
 }
 
@@ -321,7 +321,7 @@ static enum cli_exit renew_for_request(void)
 {
     pthread_mutex_lock(&own_lock);
     if (own.last_code == CLI_OK || km_boot_ms() >= own.next_check_ms)
-        check_own();
+        check_own(false /* is_forced */);
 
     enum cli_exit code = own.last_code;
     pthread_mutex_unlock(&own_lock);
@@ -376,11 +376,17 @@ bool workload_is_configured(void)
     return own.config != NULL;
 }
 
+void workload_try_renewal(void)
+{
+    if (own.last_code == CLI_OK && !own.is_renewed)
+        check_own(true /* is_forced */);
+}
+
 bool workload_maintain(bool is_urgent)
 {
     pthread_mutex_lock(&own_lock);
     if (own.config && (is_urgent || km_boot_ms() >= own.next_check_ms))
-        check_own();
+        check_own(false /* is_forced */);
 
     bool is_renamed = own.identity.is_workload && strcmp(own.identity.who, first_identity.who) != 0;
     pthread_mutex_unlock(&own_lock);

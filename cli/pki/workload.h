@@ -25,6 +25,10 @@ enum cli_exit workload_prepare(bool waits);
 /* True if workload_prepare has found a workload's configuration. */
 bool workload_is_configured(void);
 
+/* Renews the certificate of a workload now, unless workload_prepare has tried to, and warns if that
+ * fails. Call it before any thread is started. */
+void workload_try_renewal(void);
+
 /* Repeats what workload_prepare did, every few seconds or if `is_urgent`. A daemon calls it at
  * least once a second. Returns false if the certificate now has another name, which this process's
  * clients refuse. */

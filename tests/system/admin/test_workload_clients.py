@@ -241,6 +241,31 @@ class Commands(ClientTest):
         search = ["pgrep", "-f", marker]
         wait_until(lambda: subprocess.run(search, capture_output=True).returncode, "renewal ends")
 
+    @pytest.mark.namespaces
+    def test_process_1_gets_renewals_but_no_child_to_wait_for(self):
+        self.start(lifetime="10s")
+        succeeded(self.enroll())
+
+        command = ["unshare", "--pid", "--kill-child", BUILD / "keymoot", "exec"]
+        script = r'use POSIX; $| = 1; print waitpid(-1, WNOHANG), "\n"; <STDIN>'
+        with subprocess.Popen(
+            [*command, "--config", self.config, "--", "perl", "-e", script],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        ) as program:
+            self.assertEqual(program.stdout.readline(), b"-1\n")
+            first_expiry = self.expiry()
+            wait_until(lambda: self.expiry() > first_expiry, "the certificate is renewed")
+
+    def test_exec_warns_at_its_start_if_it_cannot_renew(self):
+        self.start()
+        succeeded(self.enroll())
+        self.jwt.unlink()
+
+        command = [BUILD / "keymoot", "exec", "--config", self.config, "--", "true"]
+        process = subprocess.run(command, capture_output=True, text=True)
+        self.assertIn("cannot exchange the JWT", succeeded(process).stderr)
+
 
 class Sidecar(ClientTest):
     def start_pod(self, **options):
