@@ -31,6 +31,12 @@ static bool is_erased(const Kmw__KeyInfo *version)
     return version->state == KMW__KEY_STATE__KEY_DESTROYED;
 }
 
+/* Also true during the waiting period. */
+static bool is_destroyed(const Kmw__KeyInfo *version)
+{
+    return is_erased(version) || version->erase_ms != 0;
+}
+
 /* Returns NULL if there is no such version, or if it is a marker. */
 static const Kmw__KeyInfo *find_version(const struct kv_history *history, uint32_t number)
 {
@@ -108,7 +114,7 @@ static json_t *describe_state(const struct kv_history *history, const Kmw__KeyIn
 
     return json_pack("{s:o, s:o, s:b}", "created_time", time_of(version->created_ms),
                      "deletion_time", is_deleted ? time_of(history->deleted_ms) : json_string(""),
-                     "destroyed", is_erased(version) || version->erase_ms != 0);
+                     "destroyed", is_destroyed(version));
 }
 
 enum km_err kv_check_not_deleted(struct login *login, const char *name, uint32_t number,
@@ -311,7 +317,8 @@ static enum km_err check_differs(const struct change *change, uint32_t named, ui
     if (is_same)
         return km_fail(error, KM_ERR_ARG,
                        "nothing was destroyed: version %u has the same value as version %u, as "
-                       "after `undelete`; to destroy that value, name both",
+                       "after `undelete`, and may be in use; read \"Deleting and destroying\" in "
+                       "docs/vault.md",
                        kept, named);
     if (err == KM_ERR_DENIED || err == KM_ERR_NOT_FOUND)
         return km_fail(error, KM_ERR_DENIED,
@@ -342,7 +349,8 @@ static enum km_err check_no_copy_remains(const struct change *change, const json
     for (size_t i = 0; i < show->n_versions && !err; i++) {
         const Kmw__KeyInfo *named = show->versions[i];
 
-        if (!contains(numbers, named->key_version) || is_marker(history, named))
+        if (!contains(numbers, named->key_version) || is_marker(history, named) ||
+            is_destroyed(named))
             continue;
 
         size_t first = i;
@@ -356,7 +364,7 @@ static enum km_err check_no_copy_remains(const struct change *change, const json
             const Kmw__KeyInfo *other = show->versions[j];
 
             if (!contains(numbers, other->key_version) && !is_marker(history, other) &&
-                !is_erased(other) && other->erase_ms == 0)
+                !is_destroyed(other))
                 err = check_differs(change, named->key_version, other->key_version, error);
         }
     }

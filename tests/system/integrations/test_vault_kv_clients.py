@@ -194,7 +194,8 @@ class KvClients(ProductionCase):
         self.assertEqual(self.change("destroy", 1), 403)
 
         self.cluster.apply_policy(POLICY % "allow: [destroy, export]")
-        self.assertEqual(self.change("destroy", 1, 3, 5), 204)
+        for _ in "the request", "its repetition":
+            self.assertEqual(self.change("destroy", 1, 3, 5), 204)
         for version in 1, 3, 5:
             self.assertEqual(self.agent.status("GET", f"db/data/a?version={version}"), 404)
         self.assertEqual(self.agent.read("a"), {"a": "new"})
