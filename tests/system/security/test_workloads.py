@@ -68,6 +68,9 @@ class Governance(WorkloadCase):
         config = self.cluster.directory / "officer.conf"
         self.assertIn("(shop/app-7)", self.cluster.run("approval", "list", "--json", config=config))
 
+        succeeded(revoke(self.cluster, "issuer/k8s"))
+        self.assertNotIn("pending", self.cluster.run("approval", "list", "--json", config=config))
+
     def test_only_valid_jwts_raise_alerts_and_those_name_the_pod(self):
         self.start()
         revoked_jwt = self.jwt(name="thief").encode()

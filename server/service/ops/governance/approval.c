@@ -189,6 +189,8 @@ static const char *final_state(const struct km_call *call, const Kml__Approval *
         km_store_is_revoked(call->service->store, approval->requester,
                             approval->requester_key.data))
         return "void";
+    if (km_store_is_revoked(call->service->store, approval->issuer, NULL /* key */))
+        return "void";
 
     return approval->policy_version != call->policies->version ? "void" : NULL;
 }
