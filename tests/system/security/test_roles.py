@@ -14,7 +14,8 @@ PERMITTED = {
         key_destroy
         key_rotate key_promote key_retire
         secret_put
-        cluster_join identity_enroll identity_renew identity_exchange approval_list approval_reject""",
+        cluster_join identity_enroll identity_renew identity_exchange
+        approval_list approval_reject""",
     "operator": """token_list server_list client_register key_list key_show key_state
         backup backup_done master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
