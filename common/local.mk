@@ -31,7 +31,7 @@ common/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
 if TOOLS
 noinst_LTLIBRARIES += common/libkmtools.la
 endif
-common_libkmtools_la_LIBADD = $(JANSSON_LIBS) $(JOSE_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) $(GFSHARE_LIBS)
+common_libkmtools_la_LIBADD = $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) $(GFSHARE_LIBS) -ldl
 nodist_common_libkmtools_la_SOURCES = common/policy/starter.c
 common_libkmtools_la_SOURCES = \
 	common/audit/anchor.c \
@@ -67,6 +67,8 @@ common_libkmtools_la_SOURCES = \
 	common/policy/check.c \
 	common/policy/check.h \
 	common/policy/check_issuers.c \
+	common/policy/libjose.c \
+	common/policy/libjose.h \
 	common/policy/lockout.c \
 	common/policy/operations.def \
 	common/policy/overlap.c \

@@ -7,6 +7,7 @@
  */
 #include "server/server.h"
 
+#include "common/policy/libjose.h"
 #include "common/util/broker.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
@@ -207,6 +208,10 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
     km_storage_configure(NULL, conf->path);
 
     enum km_err err = km_monitor_start(&monitor, error);
+
+    /* Any later policy may have issuers, so load their library while that is still possible. */
+    if (!err && !km_libjose_get())
+        err = km_fail(error, KM_ERR_UNSUPPORTED, KM_LIBJOSE_MISSING);
     if (err || !is_sandboxed)
         return err;
 

@@ -5,11 +5,11 @@
  */
 #include "common/policy/parser.h"
 
+#include "common/policy/libjose.h"
 #include "common/policy/workload.h"
 #include "common/util/array.h"
 #include "common/util/sha256.h"
 
-#include <jose/openssl.h>
 #include <openssl/err.h>
 #include <string.h>
 
@@ -94,7 +94,7 @@ static const struct algorithm *find_algorithm(const struct km_node *jwk)
 /* Returns 0 if a number is malformed or a point is not on its curve. */
 static int count_bits(const json_t *jwk)
 {
-    EVP_PKEY *key = jose_openssl_jwk_to_EVP_PKEY(NULL, jwk);
+    EVP_PKEY *key = km_libjose_get()->jwk_to_key(NULL, jwk);
     int bits = key ? EVP_PKEY_get_bits(key) : 0;
 
     EVP_PKEY_free(key);
@@ -265,6 +265,9 @@ static bool read_issuer(struct km_parser *parser, const struct km_node *node, vo
 bool km_read_issuers(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     struct km_policy *policy = ret;
+
+    if (!km_libjose_get())
+        return km_parser_fail(parser, node, KM_LIBJOSE_MISSING);
 
     policy->issuers = km_read_entries(parser, node, KM_NODE_MAPPING, read_issuer,
                                       sizeof(*policy->issuers), &policy->n_issuers);

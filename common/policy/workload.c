@@ -7,8 +7,9 @@
  */
 #include "common/policy/workload.h"
 
-#include <jose/b64.h>
-#include <jose/jws.h>
+#include "common/policy/libjose.h"
+
+#include <assert.h>
 #include <openssl/err.h>
 #include <stdio.h>
 #include <string.h>
@@ -49,7 +50,7 @@ static json_t *decode(const json_t *jws, const char *part)
     char text[KM_JWT_MAX];
     size_t n_brackets = 0;
 
-    size_t len = jose_b64_dec(json_object_get(jws, part), text, sizeof(text));
+    size_t len = km_libjose_get()->b64_dec(json_object_get(jws, part), text, sizeof(text));
     if (len > sizeof(text) || memchr(text, '\0', len))
         return NULL;
 
@@ -99,7 +100,7 @@ static bool is_signed_by(const json_t *jws, const json_t *header, const struct k
         return false;
 
     json_auto_t *jwk = json_loads(key->jwk, 0, NULL);
-    bool is_signed = jwk && jose_jws_ver(NULL, jws, NULL, jwk, false /* all */);
+    bool is_signed = jwk && km_libjose_get()->jws_ver(NULL, jws, NULL, jwk, false /* all */);
 
     /* A stale error would make this thread's next TLS call appear to fail. */
     ERR_clear_error();
@@ -184,6 +185,8 @@ static void describe(const json_t *claims, char ret[KM_WORKLOAD_DESCRIPTION_MAX]
 enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, size_t len,
                                uint64_t now_ms, struct km_workload *ret, struct km_error *error)
 {
+    assert(km_libjose_get()); /* a server does not start without it */
+
     json_auto_t *jws = split(jwt, len);
     json_auto_t *header = decode(jws, "protected");
     json_auto_t *claims = decode(jws, "payload");

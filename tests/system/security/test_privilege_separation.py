@@ -66,6 +66,11 @@ class SeparationTest(ClusterTest):
 
 @pytest.mark.root
 class Memory(SeparationTest):
+    def test_no_child_has_libjose_which_would_initialize_openssl_before_its_sandbox(self):
+        self.start(hsm=True)
+        for kind in "keys", "hsm":
+            self.assertNotIn("libjose", Path(f"/proc/{self.server.pid_of(kind)}/maps").read_text())
+
     def test_only_the_key_process_has_keys(self):
         self.start()
         texts = [master_key.key_file(self.server).read_text(), master_key.rotate(self.cluster)]
