@@ -115,7 +115,7 @@ class Commands(ClientTest):
         self.start()
         succeeded(self.enroll())
         before = self.certificate.read_text()
-        self.assert_exec_works()
+        succeeded(self.keymoot("secret", "list"))
         succeeded(self.keymoot("renew"))
         self.assertEqual(self.certificate.read_text(), before)
         self.assertIn("Renewed client/web", self.keymoot("renew", "--force").stdout)
