@@ -105,9 +105,9 @@ class WholeProductTest(VendorTest):
 
     def transit(self, operation, **body):
         agent = Agent(self, self.cluster).start()
-        (result,) = agent.data("PUT", f"db/{operation}/files", body).values()
+        data = agent.data("PUT", f"db/{operation}/files", body)
         agent.stop()
-        return result
+        return data["ciphertext" if operation == "encrypt" else "plaintext"]
 
     def create_keys(self, is_gcm_in_hsm):
         self.pairs = [(mechanism("SHA256_RSA_PKCS"), *self.user.generate_rsa(SIGN=True))]
