@@ -396,7 +396,7 @@ class Guide(ClusterTest):
     """Begins with a new cluster, and imitates only the issuer."""
 
     def setUp(self):
-        self.cluster = self.start_cluster(1, policy=STARTER_POLICY, initial_election_ms=100)
+        self.cluster = self.start_cluster(1, policy=STARTER_POLICY)
         self.directory = self.cluster.directory / "guide"
         self.directory.mkdir()
         (self.directory / "ca.crt").write_text((self.cluster.directory / "pki/ca.crt").read_text())

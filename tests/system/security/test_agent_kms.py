@@ -50,7 +50,7 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS)
 
 class KmsTest(ClusterTest):
     def set_up(self, **options):
-        self.cluster = self.start_cluster(policy=with_kms(), initial_election_ms=100, **options)
+        self.cluster = self.start_cluster(policy=with_kms(), **options)
         self.agent = KmsAgent(self, self.cluster)
 
     def start_agent(self, **options):
@@ -215,7 +215,7 @@ class Keys(KmsTest):
 
 class Production(KmsTest, ProductionCase):
     def test_the_recipe_works_and_is_audited(self):
-        self.deploy("web", "deploy", initial_election_ms=100)
+        self.deploy("web", "deploy")
         path = self.cluster.directory / "kms.yaml"
         path.write_text(with_kms(self.policy.decode()))
         self.command_needs_approval("officer/chi", "policy", "apply", "--yes", path)
