@@ -204,6 +204,25 @@ struct change {
 typedef enum km_err change_fn(const struct change *change, const Kmw__KeyInfo *version,
                               struct km_error *error);
 
+/* Fails if a version waits to become current, which could reverse what the client asks for. */
+static enum km_err check_nothing_waits(const struct kv_history *history, struct km_error *error)
+{
+    const Kmw__KeyShowReply *show = history->reply->key_show;
+
+    for (size_t i = 0; i < show->n_versions; i++) {
+        const Kmw__KeyInfo *version = show->versions[i];
+
+        if (version->key_version > history->current && !is_destroyed(version) &&
+            version->state != KMW__KEY_STATE__KEY_COMPROMISED)
+            return km_fail(error, KM_ERR_DENIED,
+                           "the secret is unchanged until version %u becomes current; if its class "
+                           "has `backup_first`, take a backup and repeat the request",
+                           version->key_version);
+    }
+
+    return KM_OK;
+}
+
 /* Adds a current version, unless another writer has done so since the history was read. */
 static enum km_err append(const struct change *change, struct secret_update update,
                           struct km_error *error)
@@ -218,11 +237,8 @@ static enum km_err append(const struct change *change, struct secret_update upda
     enum km_err err = secret_put(change->login, change->name, &update, &reply, &stored, error);
     if (!err)
         err = kv_history_init(change->login, change->name, &after, error);
-    if (!err && after.current < stored->key_version)
-        return km_fail(error, KM_ERR_DENIED,
-                       "the secret is unchanged until version %u becomes current; if its class "
-                       "has `backup_first`, take a backup and repeat the request",
-                       stored->key_version);
+    if (!err)
+        err = check_nothing_waits(&after, error);
     return err;
 }
 
@@ -240,8 +256,10 @@ static enum km_err delete_version(const struct change *change, const Kmw__KeyInf
                        "version %u is not the current one, so it cannot be deleted in a way that "
                        "can be undone; keep it, or destroy it",
                        version->key_version);
-    if (change->history->deleted_ms != 0)
-        return KM_OK;
+
+    enum km_err err = check_nothing_waits(change->history, error);
+    if (err || change->history->deleted_ms != 0)
+        return err;
 
     return append(change, marker, error);
 }
@@ -252,11 +270,14 @@ static enum km_err undelete_version(const struct change *change, const Kmw__KeyI
 {
     struct secret_value value = {0};
 
-    if (version != change->history->latest || change->history->deleted_ms == 0 ||
-        version->erase_ms != 0)
+    if (version != change->history->latest || version->erase_ms != 0)
         return KM_OK;
 
-    enum km_err err = secret_get(change->login, change->name, version->key_version, &value, error);
+    enum km_err err = check_nothing_waits(change->history, error);
+    if (err || change->history->deleted_ms == 0)
+        return err;
+
+    err = secret_get(change->login, change->name, version->key_version, &value, error);
     if (err)
         return err;
 

@@ -209,9 +209,20 @@ class KvClients(ProductionCase):
         paths = ("data/slow", "data/a", "metadata/a")
         statuses = [self.agent.status("DELETE", f"db/{path}") for path in paths]
         self.assertEqual(statuses, [403, 404, 404])
-        self.assertNotEqual(self.agent.status("DELETE", "db/data/slow"), 204)
+        self.assertEqual(self.agent.status("DELETE", "db/data/slow"), 403)
         for verb in "delete", "undelete", "destroy":
             self.assertEqual(self.change(verb, 1), 404)
+
+    def test_a_change_that_waits_for_a_backup_is_not_reported_as_reversed(self):
+        self.set_up()
+        self.cluster.apply_policy(POLICY.replace("label: slow", "label: a") % "allow: all")
+        self.agent.write("a", a="b")
+
+        for verb, reverse, status in ("delete", "undelete", 404), ("undelete", "delete", 200):
+            self.assertEqual([self.change(verb, 1), self.change(reverse, 1)], [403, 403])
+            take_backup(self.cluster)
+            self.assertEqual(self.change(verb, 1), 204)
+            self.assertEqual(self.agent.status("GET", "db/data/a"), status)
 
     def test_destruction_needs_its_approval_and_waits(self):
         self.start(entry("destroy"))
