@@ -349,13 +349,26 @@ static enum km_err check_differs(const struct change *change, uint32_t named, ui
     return err;
 }
 
-/* A value and its copies alternate with markers. True if such a run continues after `index`. */
+/* The cluster does not remember what an erased version was. */
+static bool may_be_marker(const struct kv_history *history, const Kmw__KeyInfo *version)
+{
+    return is_marker(history, version) || is_erased(version);
+}
+
+/* A value and its copies alternate with markers. True if such a run may continue after `index`. */
 static bool is_linked_to_next(const struct kv_history *history, size_t index)
 {
     const Kmw__KeyShowReply *show = history->reply->key_show;
 
-    return index + 1 < show->n_versions && (is_marker(history, show->versions[index]) ||
-                                            is_marker(history, show->versions[index + 1]));
+    if (index + 1 == show->n_versions)
+        return false;
+
+    const Kmw__KeyInfo *version = show->versions[index];
+    const Kmw__KeyInfo *next = show->versions[index + 1];
+
+    /* Only the latest erased versions are listed, so a gap can hide a marker too. */
+    return may_be_marker(history, version) || may_be_marker(history, next) ||
+           next->key_version != version->key_version + 1;
 }
 
 /* Fails if destroying `numbers` could leave a value behind that undelete_version has copied. A

@@ -200,6 +200,21 @@ class KvClients(ProductionCase):
             self.assertEqual(self.agent.status("GET", f"db/data/a?version={version}"), 404)
         self.assertEqual(self.agent.read("a"), {"a": "new"})
 
+    def test_destroy_finds_a_copy_after_the_marker_is_erased(self):
+        self.set_up()
+        self.agent.write("a", a="old")
+        self.assertEqual([self.change("delete", 1), self.change("undelete", 1)], [204, 204])
+        options = ("--token", "db", "--version", "2", "--yes")
+        self.succeeds("officer/officer", "secret", "destroy", "a", *options)
+        self.assertEqual(self.change("destroy", 1), 400)
+
+        # Later erasures displace the marker from the history.
+        later = [self.agent.write("a", a=number) for number in range(18)]
+        self.assertEqual(self.change("destroy", *later[:-1]), 204)
+        self.assertNotIn("2", self.agent.data("GET", "db/metadata/a")["versions"])
+        self.assertEqual(self.change("destroy", 1), 400)
+        self.assertEqual(self.change("destroy", 1, 3), 204)
+
     def test_a_deletion_without_effect_is_an_error(self):
         self.set_up()
         self.agent.write("a")
