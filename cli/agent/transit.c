@@ -19,9 +19,12 @@
  * also if the client's JSON escapes some digits of base64. */
 #define TEXT_MAX_KIB 80
 
+/* An existing ciphertext can be longer, and must be able to leave an old version. It can grow when
+ * it is rewrapped, so leave room to decrypt the result, though without escapes. */
+#define REWRAP_MAX_KIB 95
+
 /* Distinguishes the agent's ciphertexts from Vault's, which begin with random bytes. */
 #define MAGIC "KMTRN1"
-#define MAGIC_BASE64 "S01UUk4x"
 #define MAGIC_LEN (sizeof(MAGIC) - 1)
 
 json_t *transit_encode(uint32_t version, ProtobufCBinaryData data, bool is_url)
@@ -64,17 +67,17 @@ static enum km_err init_cipher(const struct transit_key *key, const json_t *item
 }
 
 static enum km_err make_ciphertext(const struct transit_key *key, const json_t *item,
-                                   ProtobufCBinaryData plaintext, json_t **ret,
+                                   ProtobufCBinaryData plaintext, size_t max_kib, json_t **ret,
                                    struct km_error *error)
 {
     AGENT_AUTO_FREE ProtobufCBinaryData ciphertext = {0};
     struct agent_cipher cipher;
 
-    if (plaintext.len + agent_bytes(item, "associated_data").len > (size_t)TEXT_MAX_KIB * 1024)
+    if (plaintext.len + agent_bytes(item, "associated_data").len > max_kib * 1024)
         return km_fail(error, KM_ERR_ARG,
-                       "the plaintext and its associated data exceed %d KiB; encrypt them yourself "
-                       "with a key from `datakey`",
-                       TEXT_MAX_KIB);
+                       "the plaintext and its associated data exceed %zu KiB; encrypt them "
+                       "yourself with a key from `datakey`",
+                       max_kib);
 
     enum km_err err = init_cipher(key, item, &cipher, error);
     if (!err)
@@ -82,12 +85,15 @@ static enum km_err make_ciphertext(const struct transit_key *key, const json_t *
     if (err)
         return err;
 
-    json_auto_t *digits = transit_encode(0 /* version */, ciphertext, false /* is_url */);
-    if (!digits)
+    size_t len = MAGIC_LEN + ciphertext.len;
+    AGENT_AUTO_FREE ProtobufCBinaryData marked = {.len = len, .data = OPENSSL_malloc(len)};
+    if (!marked.data)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    json_t *text = json_sprintf(AGENT_CIPHERTEXT_PREFIX "%u:" MAGIC_BASE64 "%s", cipher.version,
-                                json_string_value(digits));
+    memcpy(marked.data, MAGIC, MAGIC_LEN);
+    memcpy(marked.data + MAGIC_LEN, ciphertext.data, ciphertext.len);
+
+    json_t *text = transit_encode(cipher.version, marked, false /* is_url */);
     *ret = json_pack("{s:o, s:I}", "ciphertext", text, "key_version", (json_int_t)cipher.version);
     return KM_OK;
 }
@@ -134,7 +140,7 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
 static enum km_err encrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
                                 struct km_error *error)
 {
-    return make_ciphertext(key, item, agent_bytes(item, "plaintext"), ret, error);
+    return make_ciphertext(key, item, agent_bytes(item, "plaintext"), TEXT_MAX_KIB, ret, error);
 }
 
 static enum km_err decrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
@@ -161,7 +167,7 @@ static enum km_err rewrap_item(struct transit_key *key, const json_t *item, json
     if (err)
         return err;
 
-    return make_ciphertext(key, item, plaintext, ret, error);
+    return make_ciphertext(key, item, plaintext, REWRAP_MAX_KIB, ret, error);
 }
 
 static enum km_err make_data_key(struct transit_key *key, const json_t *item, json_t **ret,
@@ -176,7 +182,7 @@ static enum km_err make_data_key(struct transit_key *key, const json_t *item, js
     if (RAND_priv_bytes(buffer, sizeof(buffer)) != 1)
         return km_fail(error, KM_ERR_CRYPTO, "cannot generate random bytes");
 
-    enum km_err err = make_ciphertext(key, item, value, ret, error);
+    enum km_err err = make_ciphertext(key, item, value, TEXT_MAX_KIB, ret, error);
     if (!err && json_object_set_new(*ret, "plaintext",
                                     transit_encode(0 /* version */, value, false /* is_url */)))
         err = km_fail(error, KM_ERR_NOMEM, "out of memory");

@@ -2,12 +2,14 @@
 """The agent's transit API obeys the policy and the states of keys, and never hides an outage."""
 
 import base64
+import ctypes
 from concurrent.futures import ThreadPoolExecutor
 
 from fixture.agent import Agent, encode
 from fixture.backup import take_backup
 from fixture.production_case import ProductionCase
 
+EVP_CTRL_AEAD_GET_TAG = 0x10
 TEXT = encode(b"a text")
 POLICY = """
 format: 1
@@ -31,6 +33,22 @@ FROM_VAULT = (
     "vault:v1:EMOqjG4p4rLL9GoLHqjCrX9EeYj3AAH0Tx16CGhAiVaudA6IYSj+2vcQs"
     "E7a+UopYaSwMOC0S4h9V2O/wjc1aLLSazUS+EV0JhmLOxfiFzoHKypuCPtiJA=="
 )
+
+
+def zeros_from_vault(length):
+    """Encrypts zero bytes in Vault's format. The key and the IV are also zeros."""
+    crypto = ctypes.CDLL("libcrypto.so.3")
+    crypto.EVP_CIPHER_CTX_new.restype = crypto.EVP_aes_256_gcm.restype = ctypes.c_void_p
+    context, cipher = map(ctypes.c_void_p, (crypto.EVP_CIPHER_CTX_new(), crypto.EVP_aes_256_gcm()))
+    text, tag = ctypes.create_string_buffer(length), ctypes.create_string_buffer(16)
+    written = ctypes.byref(ctypes.c_int())
+
+    crypto.EVP_EncryptInit(context, cipher, bytes(32), bytes(12))
+    crypto.EVP_EncryptUpdate(context, text, written, text, length)
+    crypto.EVP_EncryptFinal_ex(context, tag, written)
+    crypto.EVP_CIPHER_CTX_ctrl(context, EVP_CTRL_AEAD_GET_TAG, len(tag), tag)
+    crypto.EVP_CIPHER_CTX_free(context)
+    return "vault:v1:" + encode(bytes(12) + text.raw + tag.raw)
 
 
 class Transit(ProductionCase):
@@ -154,6 +172,16 @@ class Transit(ProductionCase):
         ciphertext = self.post("encrypt/aes", plaintext=text)["ciphertext"]
         self.assertEqual(self.post("decrypt/aes", ciphertext=ciphertext)["plaintext"], text)
         self.post("encrypt/aes", 400, plaintext=text, associated_data=encode(b"x"))
+
+    def test_a_longer_text_is_rewrapped_if_the_result_can_be_decrypted(self):
+        self.set_up_imported_key()
+        length = 95 * 1024
+        new = self.post("rewrap/old", ciphertext=zeros_from_vault(length))["ciphertext"]
+        opened = self.post("decrypt/old", ciphertext=new)
+        self.assertEqual(opened["plaintext"], encode(bytes(length)))
+
+        (reason,) = self.post("rewrap/old", 400, ciphertext=zeros_from_vault(length + 1))
+        self.assertIn("exceed 95 KiB", reason)
 
     def test_associated_data_binds_a_text_and_cannot_reveal_a_data_key(self):
         self.set_up_imported_key()
