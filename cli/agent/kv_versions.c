@@ -37,7 +37,8 @@ static bool is_destroyed(const Kmw__KeyInfo *version)
     return is_erased(version) || version->erase_ms != 0;
 }
 
-/* Returns NULL if there is no such version, or if it is a marker. */
+/* Returns NULL if there is no such version, or if it is a marker. Unlike key_find_version, this
+ * also finds an erased version, whose metadata clients expect. */
 static const Kmw__KeyInfo *find_version(const struct kv_history *history, uint32_t number)
 {
     const Kmw__KeyShowReply *show = history->reply->key_show;
@@ -51,7 +52,8 @@ static const Kmw__KeyInfo *find_version(const struct kv_history *history, uint32
 enum km_err kv_history_init(struct login *login, const char *name, struct kv_history *ret,
                             struct km_error *error)
 {
-    /* In this order, a marker that is added meanwhile cannot be taken for a value. */
+    /* Read the versions before the markers, or a marker added in between would look like a value.
+     */
     enum km_err err = secret_show(login, name, &ret->reply, error);
     if (!err)
         err = secret_list_markers(login, name, &ret->markers, error);

@@ -155,8 +155,9 @@ enum km_err transit_key_list(struct agent *agent, const struct agent_request *re
     return KM_OK;
 }
 
-/* --- describing; the functions that return JSON return NULL if memory runs out --- */
+/* --- describing a key --- */
 
+/* Returns a new string with base64 for Ed25519 and PEM otherwise, or NULL if memory runs out. */
 static json_t *encode_public_key(const EVP_PKEY *key)
 {
     uint8_t raw[ED25519_KEY_LEN];
@@ -203,6 +204,7 @@ static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *vers
     return KM_OK;
 }
 
+/* Returns a new object, or NULL if memory runs out. */
 static json_t *describe_properties(const struct transit_key *key, json_t *versions, uint32_t oldest)
 {
     const Kmw__KeyInfo *current = key->shown->key_show->key;
