@@ -186,7 +186,8 @@ class Keys(KmsTest):
             return agent.status("POST", "kubernetes/decrypt/etcd", body)
 
         text = agent.data("POST", "kubernetes/encrypt/etcd", {"plaintext": "YQ=="})["ciphertext"]
-        of_transit = base64.b64decode(text.split(":")[2])
+        of_transit = base64.b64decode(text.split(":")[2]).removeprefix(b"KMTRN1")
+        self.assertEqual(len(of_transit) - 1, len(stored.ciphertext) - len(SEED), "the same format")
         self.assertEqual(transit_status(of_transit), 200)
         with self.fails("INVALID_ARGUMENT"):
             self.decrypt(stored, ciphertext=of_transit)

@@ -76,10 +76,11 @@ class Transit(ProductionCase):
     def check_version_1(self, status):
         uses = {"decrypt/aes": self.encrypted, "verify/ec": self.signed, "verify/mac": self.tagged}
         for path, body in uses.items():
-            self.post(path, status, batch_input=[body])
+            batch = self.post(path, status, batch_input=[body])
             result = self.post(path, status, **body)
             if status == 200:
                 self.assertIn(result, [{"plaintext": TEXT}, {"valid": True}])
+                self.assertEqual(batch["batch_results"], [result | {"reference": ""}])
 
     def test_each_request_needs_its_documented_actions(self):
         self.set_up()
@@ -165,6 +166,10 @@ class Transit(ProductionCase):
         marked = STORED_WITH_LONG_IV.replace("v1:", "v1:" + encode(b"KMTRN1"))
         for text in [FROM_VAULT] * 60 + [STORED, marked] * 30:
             self.post("decrypt/old", ciphertext=text)
+
+        # Real failures do trigger the alert.
+        request = ("POST", "db/decrypt/old", {"ciphertext": FROM_VAULT.replace("EMOq", "AAAA")})
+        self.assertIn(403, (self.agent.status(*request) for _ in range(60)))
 
     def test_the_longest_text_can_be_decrypted(self):
         self.set_up()
