@@ -3,11 +3,14 @@
 
 import base64
 import ctypes
+import re
 from concurrent.futures import ThreadPoolExecutor
 
+from fixture import SO_PIN, USER_PIN
 from fixture.agent import Agent, encode
 from fixture.backup import take_backup
 from fixture.production_case import ProductionCase
+from fixture.vault import PAGE
 
 EVP_CTRL_AEAD_GET_TAG = 0x10
 TEXT = encode(b"a text")
@@ -56,7 +59,9 @@ class Transit(ProductionCase):
         self.cluster = self.start_cluster()
         self.cluster.new_token("db")
         self.agent = Agent(self, self.cluster).start(**options)
+        self.create_keys()
 
+    def create_keys(self):
         for key, name in {"aes": "aes256-gcm96", "ec": "ecdsa-p256", "mac": "hmac"}.items():
             self.post(f"keys/{key}", type=name)
 
@@ -246,3 +251,36 @@ class Transit(ProductionCase):
 
         records = self.cluster.final_audit_records("use.sign")
         self.assertEqual([record["args"]["key_version"] for record in records], [2] * 3)
+
+    def test_the_documented_rule_allows_all_of_transit_in_production_with_hsms(self):
+        self.deploy("web", "deploy", hsm=True)
+        token = {"label": "db", "owner": "client/app", "so_pin": SO_PIN, "user_pin": USER_PIN}
+        self.assert_ok(self.ana.call(token_create=token))
+
+        rule = re.search(r"- \{id: transit,.*\n", PAGE.read_text())[0]
+        text = self.policy.decode().replace("rules:\n", "rules:\n  " + rule)
+        path = self.cluster.directory / "transit.yaml"
+        path.write_text(text.replace("tokens:\n", "tokens:\n  - {token: db, backend: hsm}\n"))
+        self.command_needs_approval("officer/chi", "policy", "apply", "--yes", path)
+
+        self.agent = Agent(self, self.cluster).start()
+        self.create_keys()
+        for key in self.agent.data("LIST", "db/keys")["keys"]:
+            self.post(f"keys/{key}/rotate")
+        self.check_version_1(200)
+
+        def decrypt(result):
+            self.assertEqual(result["key_version"], 2)
+            return self.post("decrypt/aes", ciphertext=result["ciphertext"])["plaintext"]
+
+        self.assertEqual(decrypt(self.post("encrypt/aes", plaintext=TEXT)), TEXT)
+        self.assertEqual(decrypt(self.post("rewrap/aes", **self.encrypted)), TEXT)
+        data_key = self.post("datakey/plaintext/aes")
+        self.assertEqual(decrypt(data_key), data_key["plaintext"])
+        self.assertEqual(len(base64.b64decode(decrypt(self.post("datakey/wrapped/aes")))), 32)
+
+        for verb, key, member in ("sign", "ec", "signature"), ("hmac", "mac", "hmac"):
+            proof = {member: self.post(f"{verb}/{key}", input=TEXT)[member]}
+            self.assertRegex(proof[member], "^vault:v2:")
+            self.assertTrue(self.post(f"verify/{key}", input=TEXT, **proof)["valid"])
+            self.assertFalse(self.post(f"verify/{key}", input=encode(b"other"), **proof)["valid"])
