@@ -2,9 +2,10 @@
 """The agent's transit API obeys the policy and the states of keys, and never hides an outage."""
 
 import base64
-import ctypes
 import re
 from concurrent.futures import ThreadPoolExecutor
+
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from fixture import SO_PIN, USER_PIN
 from fixture.agent import Agent, encode
@@ -12,7 +13,6 @@ from fixture.backup import take_backup
 from fixture.production_case import ProductionCase
 from fixture.vault import PAGE
 
-EVP_CTRL_AEAD_GET_TAG = 0x10
 TEXT = encode(b"a text")
 POLICY = """
 format: 1
@@ -40,18 +40,8 @@ FROM_VAULT = (
 
 def zeros_from_vault(length):
     """Encrypts zero bytes in Vault's format. The key and the IV are also zeros."""
-    crypto = ctypes.CDLL("libcrypto.so.3")
-    crypto.EVP_CIPHER_CTX_new.restype = crypto.EVP_aes_256_gcm.restype = ctypes.c_void_p
-    context, cipher = map(ctypes.c_void_p, (crypto.EVP_CIPHER_CTX_new(), crypto.EVP_aes_256_gcm()))
-    text, tag = ctypes.create_string_buffer(length), ctypes.create_string_buffer(16)
-    written = ctypes.byref(ctypes.c_int())
-
-    crypto.EVP_EncryptInit(context, cipher, bytes(32), bytes(12))
-    crypto.EVP_EncryptUpdate(context, text, written, text, length)
-    crypto.EVP_EncryptFinal_ex(context, tag, written)
-    crypto.EVP_CIPHER_CTX_ctrl(context, EVP_CTRL_AEAD_GET_TAG, len(tag), tag)
-    crypto.EVP_CIPHER_CTX_free(context)
-    return "vault:v1:" + encode(bytes(12) + text.raw + tag.raw)
+    iv = bytes(12)
+    return "vault:v1:" + encode(iv + AESGCM(bytes(32)).encrypt(iv, bytes(length), None))
 
 
 class Transit(ProductionCase):
