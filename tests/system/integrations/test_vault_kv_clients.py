@@ -167,15 +167,20 @@ class KvClients(ProductionCase):
 
     def test_concurrent_patches_are_all_kept(self):
         self.set_up()
-        self.agent.write("a")
+        other = Agent(self, self.cluster)
+        other.address = (other.address[0], other.address[1] - 1)
+        other.start()
 
-        def patch(name):
-            return self.agent.status("PATCH", "db/data/a", {"data": {name: 1}})
+        def patch(agent, name):
+            return agent.status("PATCH", "db/data/a", {"data": {name: 1}})
 
-        names = [f"field{number}" for number in range(60)]
-        with concurrent.futures.ThreadPoolExecutor(20) as pool:
-            self.assertEqual(set(pool.map(patch, names)), {200})
-        self.assertEqual(self.agent.read("a"), dict.fromkeys(names, 1))
+        # One agent's patches take turns. Those of two conflict, here too rarely for one to give up.
+        for agents in [self.agent] * 60, [self.agent, other] * 15:
+            self.agent.write("a")
+            names = [f"field{number}" for number in range(len(agents))]
+            with concurrent.futures.ThreadPoolExecutor(20) as pool:
+                self.assertEqual(set(pool.map(patch, agents, names)), {200})
+            self.assertEqual(self.agent.read("a"), dict.fromkeys(names, 1))
 
     def change(self, verb, *versions):
         return self.agent.status("POST", f"db/{verb}/a", {"versions": versions})
