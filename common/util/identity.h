@@ -87,7 +87,7 @@ struct km_identity km_identity_anonymous(const char *cluster);
 /* True if `who` has the form issuer/NAME. */
 bool km_is_issuer(const char *who);
 
-/* Formats `origin` as the comment of a certificate, from which km_identity_of reads it. */
+/* Formats `origin` for a certificate's Netscape comment extension, which km_identity_of reads. */
 void km_workload_origin_format(const struct km_workload_origin *origin,
                                char ret[KM_ORIGIN_TEXT_MAX]);
 
