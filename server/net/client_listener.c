@@ -250,14 +250,14 @@ static void count_refusal(struct connection *conn, const char *reason)
 
 /* Ends the current request with a Reply that names the limit it exceeded. */
 static void send_refusal(struct connection *conn, const struct km_pipe_header *header,
-                         Kmw__Reply__Verdict verdict, const char *reason)
+                         Kmw__Reply__Verdict verdict, CK_RV rv, const char *reason)
 {
     Kmw__Reply reply = KMW__REPLY__INIT;
     uint8_t packed[256];
 
     reply.version = KM_WIRE_VERSION;
     reply.verdict = verdict;
-    reply.rv = CKR_DEVICE_MEMORY;
+    reply.rv = rv;
     reply.reason = (char *)reason;
     assert(kmw__reply__get_packed_size(&reply) <= sizeof(packed));
 
@@ -271,7 +271,7 @@ static void send_long_reply(struct connection *conn, const struct km_pipe_header
 {
     conn->reply_data = new_buffer(conn, len);
     if (!conn->reply_data) { /* not BUSY, because the request has been executed */
-        send_refusal(conn, header, KMW__REPLY__VERDICT__UNDECIDED, buffers_full);
+        send_refusal(conn, header, KMW__REPLY__VERDICT__UNDECIDED, CKR_DEVICE_MEMORY, buffers_full);
         return;
     }
 
@@ -295,7 +295,7 @@ void km_client_listener_reply(struct km_client_request *request, const uint8_t *
     else if (len <= KM_MESSAGE_MAX)
         send_long_reply(conn, &request->header, data, len);
     else
-        send_refusal(conn, &request->header, KMW__REPLY__VERDICT__ANSWER,
+        send_refusal(conn, &request->header, KMW__REPLY__VERDICT__ANSWER, CKR_DEVICE_MEMORY,
                      "the reply exceeds the message size limit");
 
     unref_conn(conn);
@@ -519,8 +519,12 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
     if (has_more) {
         if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
             km_pipe_send(conn->entry.pipe, header, data, len);
+    } else if (conn->refusal && conn->identity.is_workload && is_revoked(conn)) {
+        /* BUSY would make the workload wait, so refuse as the service does. It then renews. */
+        send_refusal(conn, header, KMW__REPLY__VERDICT__ANSWER, CKR_FUNCTION_REJECTED,
+                     "this certificate has ended; exchange a new JWT (rule not-enrolled)");
     } else if (conn->refusal) {
-        send_refusal(conn, header, KMW__REPLY__VERDICT__BUSY, conn->refusal);
+        send_refusal(conn, header, KMW__REPLY__VERDICT__BUSY, CKR_DEVICE_MEMORY, conn->refusal);
     } else if (conn->request_data) {
         call_handler(conn, header, conn->request_data, conn->request_len);
     } else {
