@@ -108,7 +108,10 @@ static void apply_defaults(const struct km_option *own)
 
     /* Finding the default token takes a request, so a workload gets its certificate first. */
     if (flags & CLI_TAKES_PIN) {
-        enum cli_exit code = workload_prepare(flags & MACHINE /* waits */);
+        /* Later failures of `exec` reach only syslog, so show now whether it can renew at all. */
+        bool is_forced = cli_invocation.command->run == cli_exec;
+
+        enum cli_exit code = workload_prepare(is_forced, flags & MACHINE /* waits */);
         if (code != CLI_OK)
             context_give_up(code);
     }

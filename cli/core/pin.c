@@ -7,6 +7,7 @@
 
 #include "cli/core/pin.h"
 
+#include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -104,7 +105,7 @@ bool pin_reserve_for_data(const char *path)
 
 const char *pin_source_name(const char *source)
 {
-    const char *variable = skip_prefix(source, "env:");
+    const char *variable = km_conf_variable(source);
 
     if (variable)
         return pin_get_variable(variable) ? source : "the variable named after env:";
@@ -122,7 +123,7 @@ const char *pin_source_name(const char *source)
 
 void pin_hide(const char *source)
 {
-    const char *variable = skip_prefix(source, "env:");
+    const char *variable = km_conf_variable(source);
 
     if (variable)
         unsetenv(variable);
@@ -202,7 +203,7 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
     if (err)
         return km_fail(error, err, CLI_NO_LOCKED_MEMORY);
 
-    const char *variable = skip_prefix(source, "env:");
+    const char *variable = km_conf_variable(source);
     if (variable)
         read_variable(variable, &text);
     else
@@ -265,7 +266,7 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
 {
     struct stat status;
 
-    if (skip_prefix(path, "env:"))
+    if (km_conf_variable(path))
         return pin_read(name, path, ret, error);
     if (km_file_is_exposed(path) && stat(path, &status) == 0 && (status.st_mode & S_IWOTH))
         return km_fail(error, KM_ERR_DENIED,

@@ -38,11 +38,11 @@ static int directory_fd = -1;
 
 /* --- processes that accompany the program --- */
 
-/* Waits briefly. The program may close its end of the pipe on standard input early, or leave it to
- * a daemon, so it has ended only when both the pipe and the process have. */
-static bool has_ended(pid_t program)
+/* The program may close its end of the pipe on standard input early, or leave it to a daemon, so it
+ * has ended only when both the pipe and the process have. `timeout_ms` is as for poll(2). */
+static bool has_ended(pid_t program, int timeout_ms)
 {
-    if (poll(&(struct pollfd){.fd = STDIN_FILENO}, 1, POLL_INTERVAL_MS) <= 0)
+    if (poll(&(struct pollfd){.fd = STDIN_FILENO}, 1, timeout_ms) <= 0)
         return false;
     if (kill(program, 0) != 0 && errno != EPERM)
         return true;
@@ -66,7 +66,7 @@ static bool remove_after(pid_t program, int pipe_fd)
     if (fchdir(directory_fd) != 0 || !detach(pipe_fd))
         return false;
 
-    while (!has_ended(program))
+    while (!has_ended(program, -1))
         continue;
 
     DIR *files = opendir(".");
@@ -80,24 +80,27 @@ static bool renew_during(pid_t program, int pipe_fd)
     if (!detach(pipe_fd) || km_log_open("keymoot", "syslog", KM_LOG_WARN) != KM_OK)
         return false;
 
-    /* Continue under a new name, which the program's new processes can use. */
-    while (!has_ended(program))
+    /* Keep renewing if the policy renames the workload: new processes can use that certificate. */
+    while (!has_ended(program, POLL_INTERVAL_MS))
         (void)workload_maintain(false /* is_urgent */);
     return true;
 }
 
-/* The companion is no child of the program, and survives the signals that stop a service. */
+/* Calls `run` in a companion process, which survives the signals that stop a service. The program
+ * might wait for all its children, so an intermediate process forks the companion and exits.
+ * Process 1 would then adopt the companion, so there the intermediate process stays. It has no
+ * termination signal, which hides it from wait(2). */
 static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
 {
     const pid_t program = getpid();
+    const bool is_init = program == 1;
     int ends[2];
+    int started[2]; /* the companion writes one byte */
 
-    if (pipe2(ends, O_CLOEXEC) != 0)
+    /* The command exits after a failure, which closes the first pipe. */
+    if (pipe2(ends, O_CLOEXEC) != 0 || pipe2(started, O_CLOEXEC) != 0)
         return false;
 
-    /* Process 1 would adopt the companion, and might wait for it. So there the intermediate process
-     * stays. It has no termination signal, which hides it from wait(2). */
-    const bool is_init = program == 1;
     pid_t child = is_init ? (pid_t)syscall(SYS_clone, 0L, NULL, NULL, NULL, NULL) : fork();
     if (child == 0) {
         sigset_t all;
@@ -108,14 +111,18 @@ static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
 
         pid_t companion = fork();
         if (companion == 0)
-            _exit(!run(program, ends[0]));
+            _exit(write(started[1], "", 1) != 1 || !run(program, ends[0]));
         if (companion > 0 && is_init && detach(ends[0]))
             (void)cli_wait(companion);
-        _exit(companion < 0);
+        _exit(0);
     }
 
-    bool is_started =
-        child > 0 && (is_init || cli_wait(child) <= 0) && fcntl(ends[1], F_DUPFD, FD_MIN) >= 0;
+    close(started[1]);
+    if (child > 0 && !is_init)
+        (void)cli_wait(child);
+
+    bool is_started = read(started[0], &(char){0}, 1) == 1 && fcntl(ends[1], F_DUPFD, FD_MIN) >= 0;
+    close(started[0]);
     close(ends[0]);
     close(ends[1]);
     return is_started;
@@ -123,13 +130,7 @@ static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
 
 bool exec_files_keep_certificate(void)
 {
-    if (!workload_is_configured())
-        return true;
-
-    /* Later failures reach only syslog, so show now whether this user can renew at all. */
-    workload_try_renewal();
-
-    if (!start_companion(renew_during))
+    if (workload_is_configured() && !start_companion(renew_during))
         return KM_LOG_FAILURE(false,
                               "cannot start a process to renew the certificate; check `ulimit -a`");
     return true;

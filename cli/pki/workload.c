@@ -14,6 +14,7 @@
 #include "cli/pki/pki.h"
 #include "common/policy/workload.h"
 #include "common/util/clock.h"
+#include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 
@@ -23,6 +24,7 @@
 #include <openssl/pem.h>
 #include <pthread.h>
 #include <signal.h>
+#include <sodium.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -38,6 +40,7 @@ struct workload {
     const char *config;
     struct km_identity identity; /* in the certificate; zeros if there is none */
     bool is_renewed;
+    bool is_jwt_spent;       /* refused and expired, and nothing can replace it */
     struct km_client *probe; /* kept, so that repeated checks need no handshake */
     int64_t next_check_ms;   /* km_boot_ms */
     enum cli_exit last_code;
@@ -61,8 +64,28 @@ static enum km_err read_jwt(const char *source, struct km_secret *ret, struct km
     return err;
 }
 
+/* By this machine's clock. False if the claims cannot be read. */
+static bool has_expired(const struct km_secret *jwt)
+{
+    const char *start = (const char *)jwt->data;
+    const char *first_dot = memchr(start, '.', jwt->len);
+    const char *last_dot = memrchr(start, '.', jwt->len);
+    uint8_t text[KM_JWT_MAX];
+    size_t len = 0;
+
+    if (first_dot == last_dot ||
+        sodium_base642bin(text, sizeof(text), first_dot + 1, (size_t)(last_dot - first_dot - 1),
+                          NULL, &len, NULL, sodium_base64_VARIANT_URLSAFE_NO_PADDING) != 0)
+        return false;
+
+    json_auto_t *claims = json_loadb((const char *)text, len, 0, NULL);
+    const json_t *expiry = json_object_get(claims, "exp");
+
+    return expiry && (double)time(NULL) >= json_number_value(expiry);
+}
+
 /* Whoever has the key gets the identity, so refuse one that another user may have planted. Unlike
- * pki_read_key, this accepts any mode, because Kubernetes changes that for an fsGroup. */
+ * pki_read_key, this lets a group have access, which Kubernetes grants for an fsGroup. */
 static enum km_err read_own_key(const char *path, EVP_PKEY **ret, struct km_error *error)
 {
     struct stat st;
@@ -84,6 +107,8 @@ static enum km_err read_own_key(const char *path, EVP_PKEY **ret, struct km_erro
     if (!is_own)
         return km_fail(error, KM_ERR_DENIED,
                        "%s belongs to another user; use a directory of your own", path);
+    if (st.st_mode & S_IWOTH)
+        return km_fail(error, KM_ERR_DENIED, "every user can change %s; remove it", path);
     if (!*ret)
         return km_fail(error, KM_ERR_IO, "%s contains no private key; check `key`", path);
     return KM_OK;
@@ -154,6 +179,8 @@ enum km_err workload_check_owner(const char *path, struct km_error *error)
             (stat(*each, &st) == 0 && is_other_user(st.st_uid)))
             return km_fail(error, KM_ERR_DENIED, "%s belongs to another user", *each);
 
+    if (km_file_is_exposed(path) && stat(path, &st) == 0 && (st.st_mode & S_IWOTH))
+        return km_fail(error, KM_ERR_DENIED, "every user can change %s", path);
     return KM_OK;
 }
 
@@ -207,18 +234,24 @@ static enum cli_exit exchange(struct workload *workload, struct km_client_conf *
                               struct km_error *error)
 {
     struct km_secret jwt = KM_SECRET_EMPTY;
+    const bool is_variable = km_conf_variable(conf->jwt) != NULL;
     enum cli_exit code = CLI_CONF;
     char path[PATH_MAX];
     EVP_PKEY *key = NULL;
     X509 *cert = NULL;
+
+    if (is_variable && workload->is_jwt_spent) {
+        km_error_set(error, "%s has expired; restart with a new JWT, or use a file", conf->jwt);
+        return CLI_REFUSED;
+    }
 
     snprintf(path, sizeof(path), "%s", conf->certificate);
     if (cli_options.timeout_s != 0)
         conf->timeout_ms = conf->attempt_timeout_ms = cli_options.timeout_s * 1000;
 
     /* Other users must not choose which file is sent, and to whom. Root's timer sees theirs too. */
-    if (workload_check_owner(workload->config, error) != KM_OK) {
-        km_error_set(error, "%s; run this command as that user, or use a directory of your own",
+    if (workload_check_owner(workload->config, error) || workload_check_owner(conf->ca, error)) {
+        km_error_set(error, "%s; use files and a directory that only this user or root can change",
                      error->reason);
         goto out;
     }
@@ -227,6 +260,7 @@ static enum cli_exit exchange(struct workload *workload, struct km_client_conf *
         goto out;
 
     code = identity_exchange(conf, km_bytes(jwt.data, jwt.len), key, &cert, error);
+    workload->is_jwt_spent = code == CLI_REFUSED && is_variable && has_expired(&jwt);
     if (code != CLI_OK)
         goto out;
 
@@ -307,12 +341,12 @@ static void schedule_check(enum cli_exit code)
     own.next_check_ms = km_boot_ms() + interval_ms;
 }
 
-/* The caller holds own_lock, or is the only thread. */
-static void check_own(bool is_forced)
+/* The caller holds own_lock. */
+static void check_own(void)
 {
     struct km_error error = {0};
 
-    schedule_check(renew(&own, is_forced, &error));
+    schedule_check(renew(&own, false /* is_forced */, &error));
     warn_if_new(&error);
 }
 
@@ -321,14 +355,14 @@ static enum cli_exit renew_for_request(void)
 {
     pthread_mutex_lock(&own_lock);
     if (own.last_code == CLI_OK || km_boot_ms() >= own.next_check_ms)
-        check_own(false /* is_forced */);
+        check_own();
 
     enum cli_exit code = own.last_code;
     pthread_mutex_unlock(&own_lock);
     return code;
 }
 
-enum cli_exit workload_prepare(bool waits)
+enum cli_exit workload_prepare(bool is_forced, bool waits)
 {
     const char *config = cluster_find_config(cli_options.config);
     struct km_client_conf conf = {0};
@@ -352,7 +386,7 @@ enum cli_exit workload_prepare(bool waits)
     for (;;) {
         struct km_error error = {0};
 
-        enum cli_exit code = renew(&own, false /* is_forced */, &error);
+        enum cli_exit code = renew(&own, is_forced, &error);
         close_probe(&own);
         schedule_check(code);
         first_identity = own.identity;
@@ -376,17 +410,11 @@ bool workload_is_configured(void)
     return own.config != NULL;
 }
 
-void workload_try_renewal(void)
-{
-    if (own.last_code == CLI_OK && !own.is_renewed)
-        check_own(true /* is_forced */);
-}
-
 bool workload_maintain(bool is_urgent)
 {
     pthread_mutex_lock(&own_lock);
     if (own.config && (is_urgent || km_boot_ms() >= own.next_check_ms))
-        check_own(false /* is_forced */);
+        check_own();
 
     bool is_renamed = own.identity.is_workload && strcmp(own.identity.who, first_identity.who) != 0;
     pthread_mutex_unlock(&own_lock);

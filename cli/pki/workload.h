@@ -8,8 +8,8 @@
 
 #include "cli/client/cluster.h"
 
-/* Checks that `path` and its directory, where they exist, belong to the caller or root. Logs
- * nothing. Errors: KM_ERR_DENIED. */
+/* Checks that `path` and its directory, where they exist, belong to the caller or root, and that
+ * the file is not world-writable. Logs nothing. Errors: KM_ERR_DENIED. */
 enum km_err workload_check_owner(const char *path, struct km_error *error) KM_CHECKED;
 
 /* Exchanges the JWT of `config` (as for cluster_open) if the certificate is missing, past half of
@@ -20,14 +20,10 @@ enum cli_exit workload_renew(const char *config, bool is_forced, struct km_ident
 /* Does the same before a command, if cli_options.config is a workload's, and again whenever a
  * login's request finds that the certificate has ended. It fails only if the certificate is missing
  * or has expired; with `waits`, not even then while the cluster is unreachable. */
-enum cli_exit workload_prepare(bool waits);
+enum cli_exit workload_prepare(bool is_forced, bool waits);
 
 /* True if workload_prepare has found a workload's configuration. */
 bool workload_is_configured(void);
-
-/* Renews the certificate of a workload now, unless workload_prepare has tried to, and warns if that
- * fails. Call it before any thread is started. */
-void workload_try_renewal(void);
 
 /* Repeats what workload_prepare did, every few seconds or if `is_urgent`. A daemon calls it at
  * least once a second. Returns false if the certificate now has another name, which this process's

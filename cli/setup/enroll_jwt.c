@@ -13,6 +13,7 @@
 #include "cli/pki/invitation.h"
 #include "cli/pki/workload.h"
 #include "cli/setup/setup.h"
+#include "common/util/conf.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 
@@ -44,7 +45,7 @@ static enum km_err parse_jwt(struct job *job, const char *source, struct km_erro
     struct stat st;
 
     snprintf(job->jwt, sizeof(job->jwt), "%s", source);
-    if (strncmp(source, "env:", strlen("env:")) == 0)
+    if (km_conf_variable(source))
         return KM_OK;
 
     /* The argument may be the JWT itself, so do not print it. */
@@ -68,7 +69,6 @@ static enum km_err parse_servers(struct job *job, const struct km_option_list *l
             !km_is_name(server->name) || !km_is_address(server->address))
             return km_fail(error, KM_ERR_ARG, "invalid --server '%s': expected NAME=HOST:PORT",
                            list->items[i]);
-        strcpy(server->zone, SERVER_LIST_NO_ZONE);
     }
 
     return KM_OK;
@@ -134,10 +134,12 @@ static enum cli_exit write_pending_conf(const struct job *job, const char *ca, c
         .zone = zone,
     });
 
-    enum cli_exit code = write_file(job->pending, identity_bio_bytes(text));
-    for (size_t i = 0; code == CLI_OK && i < job->n_servers; i++)
-        server_list_set(job->pending, job->servers[i].name, &job->servers[i]);
+    /* The text ends with the heading [servers]. */
+    for (size_t i = 0; i < job->n_servers; i++)
+        cli_check_allocation(BIO_printf(text, "%s = " SERVER_LIST_NO_ZONE " %s\n",
+                                        job->servers[i].name, job->servers[i].address) > 0);
 
+    enum cli_exit code = write_file(job->pending, identity_bio_bytes(text));
     BIO_free(text);
     return code;
 }

@@ -22,8 +22,7 @@
 struct renewal {
     const char *config;
     bool is_forced;
-    bool ignores_workload; /* only its list of servers is updated */
-    bool ignores_offline;  /* a certificate from the offline CA is no error */
+    bool ignores_offline; /* a certificate from the offline CA is no error */
     const char *path;
     struct km_file_edit edit;
     X509 *cert;
@@ -151,7 +150,8 @@ static enum cli_exit renew_workload(struct renewal *renewal)
 {
     enum cli_exit code = CLI_OK;
 
-    if (!renewal->ignores_workload)
+    /* The agent leaves this to workload_maintain. */
+    if (!workload_is_configured())
         code = workload_renew(renewal->config, renewal->is_forced, &renewal->identity);
     if (renewal->identity.is_workload)
         report(renewal, renewal->identity.not_after);
@@ -206,7 +206,6 @@ enum cli_exit identity_renew_if_due(void)
 {
     struct renewal renewal = {
         .config = cli_options.config,
-        .ignores_workload = true,
         .ignores_offline = true,
     };
 

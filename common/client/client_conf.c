@@ -98,7 +98,7 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
         return KM_ERR_CONF;
     }
 
-    if (conf.jwt && conf.jwt[0] != '/' && strncmp(conf.jwt, "env:", strlen("env:")) != 0) {
+    if (conf.jwt && conf.jwt[0] != '/' && !km_conf_variable(conf.jwt)) {
         km_client_conf_fini(&conf);
         return km_fail(error, KM_ERR_CONF, "%s: jwt: expected an absolute path or env:VARIABLE",
                        path);

@@ -592,3 +592,10 @@ void km_conf_fini(const struct km_conf_row *rows, void *target)
 
     clear(rows, target);
 }
+
+const char *km_conf_variable(const char *source)
+{
+    if (strncmp(source, "env:", strlen("env:")) != 0)
+        return NULL;
+    return source + strlen("env:");
+}

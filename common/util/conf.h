@@ -58,4 +58,7 @@ enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows
  * `each` functions allocated. */
 void km_conf_fini(const struct km_conf_row *rows, void *target);
 
+/* Returns the VARIABLE of a `source` of the form env:VARIABLE, borrowed from it, or else NULL. */
+const char *km_conf_variable(const char *source);
+
 #endif

@@ -5,6 +5,7 @@ The commands that create a log make about a hundred calls. By default they are i
 sample of them and at the last ones, where they commit. `tests/run long` tries all of them.
 """
 
+import json
 import shutil
 import ssl
 import tempfile
@@ -15,7 +16,11 @@ import pytest
 from .backup_case import KEYMOOT, BackupCase, execute
 from fixture import BUILD
 from fixture.backup import Backup, printed_shares, take_backup, verify, wipe
+from fixture.enrollment import succeeded
+from fixture.environment import SOURCE
 from fixture.interrupt import Interruption, interruptions
+from fixture.issuer import Issuer
+from fixture.pod import PodTest
 
 COMMIT_CALLS = 4
 
@@ -138,8 +143,8 @@ class BackupFile(BackupCase):
             with self.subTest(str(run)):
                 self.out.unlink(missing_ok=True)
                 self.user.generate_aes()
-                succeeded = run(command).returncode == 0
-                self.assertEqual(self.cluster.status().keys_since_backup == 0, succeeded)
+                is_done = run(command).returncode == 0
+                self.assertEqual(self.cluster.status().keys_since_backup == 0, is_done)
 
                 self.assert_succeeds(execute(command))
                 self.assertEqual(self.cluster.status().keys_since_backup, 0)
@@ -160,6 +165,38 @@ class BackupFile(BackupCase):
                     output = self.assert_succeeds(execute(command))
 
                 self.assert_succeeds(verify(self.cluster, Backup(self.out, printed_shares(output))))
+
+
+class WorkloadFiles(PodTest):
+    def test_enroll_with_a_jwt(self):
+        self.start()
+
+        for run in interruptions():
+            with self.subTest(str(run)):
+                shutil.rmtree(self.config.parent, ignore_errors=True)
+                if run(self.enroll_command()).returncode != 0:
+                    succeeded(self.enroll())
+
+                # Unlike the commands that log in, this one would not repair the certificate.
+                self.assertIn("db", self.cluster.run("token", "list", config=self.config))
+
+    def test_set_keys_leaves_the_old_policy_or_the_new_one(self):
+        path = Path(self.enterContext(tempfile.TemporaryDirectory())) / "policy.yaml"
+        command = [KEYMOOT, "policy", "set-keys", path, "--issuer", "k8s"]
+        keys = json.dumps(Issuer().jwks())
+        old = (SOURCE / "conf/policy/workloads.yaml").read_text()
+
+        path.write_text(old)
+        succeeded(execute(command, keys))
+        new = path.read_text()
+
+        for run in interruptions():
+            with self.subTest(str(run)):
+                path.write_text(old)
+                if run(command, keys).returncode != 0:
+                    self.assertIn(path.read_text(), (old, new))
+                    succeeded(execute(command, keys))
+                self.assertEqual(path.read_text(), new)
 
 
 class PkiFiles(BackupCase):

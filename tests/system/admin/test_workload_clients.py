@@ -14,6 +14,7 @@ import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 import yaml
@@ -30,6 +31,7 @@ from fixture.issuer import Issuer, pod
 from fixture.kms import STARTER_POLICY, merge
 from fixture.pod import PodTest
 from fixture.remedy import advised
+from fixture.workload import exchange
 
 
 class WorkloadAgent(Agent):
@@ -163,7 +165,7 @@ class Commands(ClientTest):
         self.certificate.unlink()
         key = self.certificate.with_suffix(".key")
 
-        for path in (key, key.parent):
+        for path in (key, key.parent, key.with_name("ca.crt")):
             os.chown(path, 65534, 65534)
             for process in (self.enroll(), self.enroll("--force"), self.exec()):
                 self.assertIn(f"{path} belongs to another user", process.stderr)
@@ -172,6 +174,26 @@ class Commands(ClientTest):
         key.symlink_to(key.rename(key.with_name("known")))
         self.assert_fails(self.enroll(), 5, "no link")
         self.assertFalse(self.certificate.exists())
+
+    def test_no_file_that_every_user_can_change_is_used(self):
+        self.start()
+        succeeded(self.enroll())
+
+        for path in map(self.config.with_name, ("client.conf", "ca.crt", "client.key")):
+            path.chmod(0o602)
+            self.assert_fails(self.keymoot("renew", "--force"), 5, f"every user can change {path}")
+            path.chmod(0o660)
+        succeeded(self.keymoot("renew", "--force"))
+
+    def test_a_long_request_is_told_that_its_certificate_has_ended(self):
+        self.start()
+        identity = exchange(self.cluster, self.jwt.read_text().strip()).identity
+        self.edit_rule()
+
+        for size in (1, 100_000):
+            reply = self.cluster.connect(identity).call(token_list={"wanted_label": "x" * size})
+            self.assertEqual(reply.verdict, reply.ANSWER)
+            self.assertIn(" (rule not-enrolled)", reply.reason)
 
     def test_jobs_can_enroll_in_one_directory_at_once(self):
         self.start()
@@ -257,6 +279,21 @@ class Commands(ClientTest):
             first_expiry = self.expiry()
             wait_until(lambda: self.expiry() > first_expiry, "the certificate is renewed")
 
+    @pytest.mark.root
+    @pytest.mark.namespaces
+    def test_process_1_reports_that_it_cannot_start_renewals(self):
+        self.start()
+        succeeded(self.enroll())
+        self.jwt.unlink()  # an exchange would need threads
+
+        # The limit counts all processes of a user, and leaves room only for the intermediate one.
+        command = ["unshare", "--pid", "--kill-child", "prlimit", "--nproc=2", "setpriv"]
+        command += ["--reuid=54917", "--securebits=+no_setuid_fixup", "--inh-caps=+dac_override"]
+        command += ["--ambient-caps=+dac_override", "env", "LSAN_OPTIONS=detect_leaks=0"]
+        command += [BUILD / "keymoot", "exec", "--config", self.config, "--", "true"]
+        process = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+        self.assert_fails(process, 125, "cannot start a process to renew")
+
     def test_exec_warns_at_its_start_if_it_cannot_renew(self):
         self.start()
         succeeded(self.enroll())
@@ -340,6 +377,29 @@ class Sidecar(ClientTest):
         self.project_jwt(**pod("stranger"))
         self.edit_rule()
         self.assertEqual(agent.status("GET", "db/data/password"), 403)
+
+    def test_a_change_is_made_once_after_its_rule_is_edited(self):
+        self.actions += ", create, import, modify, rotate"
+        self.start()
+        succeeded(self.enroll())
+        agent = WorkloadAgent(self, self.cluster, self.config).start()
+
+        for version in (1, 2, 3):
+            self.edit_rule()
+            self.assertEqual(agent.write("long", text="x" * 63_000), version)
+
+    def test_an_expired_jwt_in_a_variable_is_sent_once(self):
+        self.start(lifetime="20s")
+        succeeded(self.enroll())
+        self.config.write_text(self.config.read_text().replace(str(self.jwt), "env:JWT"))
+
+        with mock.patch.dict(os.environ, JWT=self.issuer.token(now=time.time() - 7200)):
+            agent = WorkloadAgent(self, self.cluster, self.config).start()
+        self.edit_rule()
+        wait_until(lambda: "restart with a new JWT" in agent.log(), "the agent gives up")
+
+        agent.stop()
+        self.assertEqual(len(self.cluster.final_audit_records("identity.exchange")), 2)
 
     def test_an_agent_that_cannot_serve_exits(self):
         self.start()
