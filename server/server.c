@@ -210,8 +210,8 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
     enum km_err err = km_monitor_start(&monitor, error);
 
     /* Any later policy may have issuers, so load their library while that is still possible. */
-    if (!err && !km_libjose_get())
-        err = km_fail(error, KM_ERR_UNSUPPORTED, KM_LIBJOSE_MISSING);
+    if (!err)
+        err = km_libjose_load(error);
     if (err || !is_sandboxed)
         return err;
 

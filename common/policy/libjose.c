@@ -8,26 +8,43 @@
 
 #include <dlfcn.h>
 #include <pthread.h>
+#include <stdlib.h>
 
 static struct km_libjose functions;
+static struct km_error failure;
+
+/* Returns `result`, of dlopen or dlsym, and records the reason if it is NULL. */
+static void *checked(void *result)
+{
+    if (!result)
+        km_error_set(&failure, "cannot load libjose: %s; install libjose 11 or later", dlerror());
+    return result;
+}
 
 static void load(void)
 {
-    void *library = dlopen(KM_LIBJOSE_FILE, RTLD_NOW | RTLD_LOCAL);
+    void *library = checked(dlopen("libjose.so.0", RTLD_NOW | RTLD_LOCAL));
     if (!library)
         return;
 
-    functions.b64_dec = dlsym(library, "jose_b64_dec");
-    functions.jws_ver = dlsym(library, "jose_jws_ver");
-    functions.jwk_to_key = dlsym(library, "jose_openssl_jwk_to_EVP_PKEY");
+    functions.b64_dec = checked(dlsym(library, "jose_b64_dec"));
+    functions.jws_ver = checked(dlsym(library, "jose_jws_ver"));
+    functions.jwk_to_key = checked(dlsym(library, "jose_openssl_jwk_to_EVP_PKEY"));
 }
 
-const struct km_libjose *km_libjose_get(void)
+enum km_err km_libjose_load(struct km_error *error)
 {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
 
     pthread_once(&once, load);
-    if (!functions.b64_dec || !functions.jws_ver || !functions.jwk_to_key)
-        return NULL;
+    if (failure.reason[0])
+        return km_fail(error, KM_ERR_UNSUPPORTED, "%s", failure.reason);
+    return KM_OK;
+}
+
+const struct km_libjose *km_libjose_get(void)
+{
+    if (km_libjose_load(NULL) != KM_OK)
+        abort();
     return &functions;
 }

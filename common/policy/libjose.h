@@ -5,12 +5,11 @@
 #ifndef KM_COMMON_POLICY_LIBJOSE_H
 #define KM_COMMON_POLICY_LIBJOSE_H
 
+#include "common/util/error.h"
+
 #include <jose/b64.h>
 #include <jose/jws.h>
 #include <jose/openssl.h>
-
-#define KM_LIBJOSE_FILE "libjose.so.0"
-#define KM_LIBJOSE_MISSING "cannot load " KM_LIBJOSE_FILE "; install libjose"
 
 struct km_libjose {
     typeof(jose_b64_dec) *b64_dec;
@@ -18,8 +17,12 @@ struct km_libjose {
     typeof(jose_openssl_jwk_to_EVP_PKEY) *jwk_to_key;
 };
 
-/* Returns the functions (static), or NULL if the library is not installed. The first call loads it,
- * and must precede a sandbox that forbids that. */
+/* Loads the library. The first call must precede a sandbox that forbids that, and later calls
+ * repeat its result. Errors: KM_ERR_UNSUPPORTED. */
+enum km_err km_libjose_load(struct km_error *error) KM_CHECKED;
+
+/* Returns the functions (static). Aborts if km_libjose_load fails, which the start of a server and
+ * the parsing of `issuers` rule out. */
 const struct km_libjose *km_libjose_get(void);
 
 #endif

@@ -265,9 +265,10 @@ static bool read_issuer(struct km_parser *parser, const struct km_node *node, vo
 bool km_read_issuers(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     struct km_policy *policy = ret;
+    struct km_error error = {0};
 
-    if (!km_libjose_get())
-        return km_parser_fail(parser, node, KM_LIBJOSE_MISSING);
+    if (km_libjose_load(&error) != KM_OK)
+        return km_parser_fail(parser, node, "%s", error.reason);
 
     policy->issuers = km_read_entries(parser, node, KM_NODE_MAPPING, read_issuer,
                                       sizeof(*policy->issuers), &policy->n_issuers);

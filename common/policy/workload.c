@@ -9,7 +9,6 @@
 
 #include "common/policy/libjose.h"
 
-#include <assert.h>
 #include <openssl/err.h>
 #include <stdio.h>
 #include <string.h>
@@ -185,8 +184,6 @@ static void describe(const json_t *claims, char ret[KM_WORKLOAD_DESCRIPTION_MAX]
 enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, size_t len,
                                uint64_t now_ms, struct km_workload *ret, struct km_error *error)
 {
-    assert(km_libjose_get()); /* a server does not start without it */
-
     json_auto_t *jws = split(jwt, len);
     json_auto_t *header = decode(jws, "protected");
     json_auto_t *claims = decode(jws, "payload");

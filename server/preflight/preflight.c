@@ -6,6 +6,7 @@
  */
 #include "server/preflight/preflight.h"
 
+#include "common/policy/libjose.h"
 #include "server/backend/builtin/key_backend.h"
 #include "server/backend/process/monitor.h"
 #include "server/backend/process/sandbox.h"
@@ -69,6 +70,12 @@ static enum km_err check_limits(struct km_preflight *preflight, struct km_error 
                        threads);
 
     return KM_OK;
+}
+
+static enum km_err check_libraries(struct km_preflight *preflight, struct km_error *error)
+{
+    (void)preflight;
+    return km_libjose_load(error);
 }
 
 static enum km_err check_log(struct km_preflight *preflight, struct km_error *error)
@@ -294,6 +301,7 @@ static enum km_err check_hsm(struct km_preflight *preflight, struct km_error *er
 
 const struct km_preflight_check km_preflight_checks[] = {
     {"limits", KM_PREFLIGHT_START, check_limits, "raise the limit"},
+    {"libraries", KM_PREFLIGHT_START, check_libraries, "install the library"},
     {"log", KM_PREFLIGHT_START, check_log,
      "set log in server.conf to a file that the server's user can write, or to stderr"},
     {"certificates", KM_PREFLIGHT_START, load_certificates,

@@ -11,6 +11,8 @@ import tempfile
 import pytest
 
 from fixture import BUILD, ClusterTest, wait_until
+from fixture.environment import TIMEOUT_S
+from fixture.issuer import Issuer
 
 USER = "nobody"
 NOT_INITIALIZED = 66
@@ -208,6 +210,21 @@ class Check(ClusterTest):
 
         self.assertEqual(self.check().returncode, 0)
         user.generate_aes()
+
+    def test_a_libjose_that_cannot_be_loaded_is_reported_with_the_cause(self):
+        self.cluster.stop()
+        directory = self.cluster.directory
+        (directory / "libjose.so.0").touch()
+        (directory / "issuers.yaml").write_text("format: 1\nrules: []\n" + Issuer().section())
+
+        launcher = ["env", f"LD_LIBRARY_PATH={directory}"]
+        start = [BUILD / "keymootd", "--config", self.server.config]
+        parse = [BUILD / "keymoot", "policy", "check", directory / "issuers.yaml"]
+
+        for command in [*start, "--check"], start, parse:
+            process = subprocess.run(launcher + command, capture_output=True, timeout=TIMEOUT_S)
+            self.assertGreater(process.returncode, 0, command)
+            self.assertIn(b"libjose.so.0: file too short; install libjose", process.stderr)
 
     def test_a_wrong_master_key_is_found_beside_a_running_server_and_after_a_crash(self):
         self.cluster.new_token()
