@@ -229,6 +229,9 @@ static struct km_workload_origin origin_of(const struct km_call *call,
                                             km_store_mac_generation(call->service->store)};
 
     static_assert(sizeof(origin.binding) == sizeof(workload->binding), "bindings differ");
+    static_assert(sizeof(origin.description) == sizeof(workload->description),
+                  "descriptions differ");
+
     memcpy(origin.binding, workload->binding, sizeof(origin.binding));
     snprintf(origin.issuer, sizeof(origin.issuer), KM_ISSUER_PREFIX "%s", workload->issuer->name);
     snprintf(origin.description, sizeof(origin.description), "%s", workload->description);
