@@ -167,7 +167,7 @@ static void parse(struct table *table, struct cli_usage usage, struct drill_opti
         cli_exit(CLI_FAILED);
 }
 
-/* Exits unless either a context or the three options describe the application. */
+/* Exits unless either a context or the separate options describe the application. */
 static void choose_application(struct drill_options *opt)
 {
     static struct context context; /* `opt` borrows from it */
@@ -186,10 +186,10 @@ static void choose_application(struct drill_options *opt)
 
     if (opt->load.pin_file)
         pin_hide(opt->load.pin_file);
-    if (has_both || !opt->load.conf || !opt->load.token || !opt->load.pin_file)
+    if (has_both || !opt->load.conf || !opt->load.token)
         cli_exit(KM_LOG_FAILURE(CLI_USAGE,
                                 "the load needs an application; give either a --client-context "
-                                "that has a PIN file, or --client-config, --token and --pin-file"));
+                                "that has a token, or --client-config and --token"));
 }
 
 void drill_parse_fault(const struct drill *drill, struct drill_options *ret)

@@ -97,11 +97,29 @@ static enum cli_exit failed(const char *what, CK_RV rv)
     return CLI_FAILED;
 }
 
+/* A login without a PIN would count as a wrong guess, so this only reads the session's state. */
+static enum cli_exit require_waiver(struct drill_load *load, CK_SESSION_HANDLE session)
+{
+    CK_SESSION_INFO info;
+
+    CK_RV rv = load->p11->C_GetSessionInfo(session, &info);
+    if (rv != CKR_OK)
+        return failed("cannot read the session's state", rv);
+    if (info.state != CKS_RW_USER_FUNCTIONS)
+        return KM_LOG_FAILURE(CLI_USAGE, "drill: the load needs the token's user PIN; give "
+                                         "--pin-file, or a --client-context that has a PIN file");
+
+    return CLI_OK;
+}
+
 static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
                             const char *pin_file)
 {
     static struct km_secret pin; /* each drill logs in, but a pipe can be read only once */
     struct km_error error = {0};
+
+    if (!pin_file)
+        return require_waiver(load, session);
 
     if (!pin.data && pin_read("user PIN", pin_file, &pin, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "drill: %s", error.reason);

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A drill under conf/policy/production.yaml."""
+"""A drill under conf/policy/production.yaml, and one whose PIN the policy waives."""
 
 import os
 import select
@@ -10,6 +10,7 @@ from fixture import USER_PIN, ck, made
 from fixture.child import MODULE
 from fixture.environment import BUILD, TIMEOUT_S
 from fixture.production_case import ProductionCase
+from fixture.waiver import WaiverCase
 
 # A prefix for --run. The first attempt to end the fault signals the drill's process group.
 INTERRUPT_UNDO = """
@@ -125,3 +126,24 @@ class Drill(ProductionCase):
         self.assertIn("give it a token of its own", process.stderr)
         self.assertNotIn("Lost changes", process.stdout)
         self.assertFalse(self.owner.find(CLASS=ck.CKO_DATA).objects.objects)
+
+
+class WithoutPin(WaiverCase):
+    def test_only_a_waived_pin_needs_no_file(self):
+        self.start(size=3)
+        pid_file = self.cluster.directory / "b.pid"
+        pid_file.write_text(str(self.cluster.servers[1].process.pid))
+        command = [
+            *"drill pause-server b --seconds 1 --use-ms 60000 --change-ms 60000 --yes".split(),
+            *("--pid-file", pid_file, "--run", "sh -c", "--module", MODULE),
+            *("--client-config", self.config, "--token", "shared"),
+        ]
+
+        process = self.cluster.keymoot(*command)
+        self.assertRegex(process.stdout, r"Failed calls +met", process.stderr)
+
+        self.waive("other")
+        process = self.cluster.keymoot(*command)
+        self.assertIn("give --pin-file", process.stderr)
+        self.assertNotIn("Failed calls", process.stdout)
+        self.assertFalse(self.cluster.officer().list_tokens().tokens[0].pin_failures)
