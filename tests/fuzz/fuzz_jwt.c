@@ -2,7 +2,7 @@
  *
  * Fuzzes the verification of JWTs. Each input is tried as a stranger's JWT, which must never pass
  * for a signed one, because the key is new in each process. An input of the form HEADER\nCLAIMS is
- * also signed, so that it reaches the checks of the claims.
+ * also signed, and the verdict on it is compared with that of a model of the policy.
  */
 #include "tests/fuzz/fuzz.h"
 
@@ -10,11 +10,12 @@
 #include "common/util/sanitize.h"
 #include "tests/unit/jwt_fixture.h"
 
+#include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define NOW_MS 1000000
+#define NOW_S 1000UL
 #define HEADER "{\"alg\":\"ES256\",\"kid\":\"ec\"}"
 #define CLAIMS "{\"iss\":\"i\",\"aud\":[\"a\"],\"exp\":2000,\"nbf\":1.5,\"sub\":"
 
@@ -36,20 +37,94 @@ static void make_policy(void)
     EVP_PKEY_free(rsa);
 }
 
-static enum km_err verify(const char *jwt, size_t len)
+/* --- the model --- */
+
+static bool is_text(const json_t *value, const char *text)
+{
+    return json_is_string(value) && strcmp(json_string_value(value), text) == 0;
+}
+
+/* Returns NULL for JSON that the verifier must not read. */
+static json_t *parse(const char *text, size_t len)
+{
+    size_t n_brackets = 0;
+
+    for (size_t i = 0; i < len; i++)
+        n_brackets += text[i] == '{' || text[i] == '[';
+    if (n_brackets > 64 || memchr(text, '\0', len))
+        return NULL;
+
+    return json_loadb(text, len, JSON_REJECT_DUPLICATES, NULL);
+}
+
+static bool selects_the_key(const json_t *header, const json_t *claims)
+{
+    return is_text(json_object_get(claims, "iss"), "i") &&
+           is_text(json_object_get(header, "kid"), "ec") &&
+           is_text(json_object_get(header, "alg"), "ES256") && !json_object_get(header, "crit") &&
+           !json_object_get(header, "b64") && !json_object_get(header, "zip");
+}
+
+/* Returns the rule that must admit `claims`, or NULL. */
+static const struct km_workload_rule *expected_rule(json_t *claims)
+{
+    json_t *audience = NULL;
+    json_t *kubernetes = NULL;
+    const char *subject = NULL;
+    double expiry_s = 0;
+    double start_s = 0;
+
+    if (json_unpack(claims, "{so ss sF s?F s?o}", "aud", &audience, "sub", &subject, "exp",
+                    &expiry_s, "nbf", &start_s, "kubernetes.io", &kubernetes) != 0)
+        return NULL;
+
+    bool has_audience = is_text(audience, "a");
+    for (size_t i = 0; i < json_array_size(audience); i++)
+        has_audience |= is_text(json_array_get(audience, i), "a");
+
+    if (!has_audience || !*subject || expiry_s <= NOW_S || start_s > NOW_S + 60)
+        return NULL;
+    if ((subject[0] == 'w' && strchr(subject, 'b')) || strcmp(subject, "x") == 0)
+        return &policy->issuers[0].rules[0];
+    if (is_text(json_object_get(kubernetes, "namespace"), "shop"))
+        return &policy->issuers[0].rules[1];
+
+    return NULL;
+}
+
+/* --- the verifier --- */
+
+/* Aborts unless the verdict is `expected`, with `rule`. */
+static void verify(const char *jwt, size_t len, enum km_err expected,
+                   const struct km_workload_rule *rule)
 {
     struct km_workload workload = {0};
     struct km_error error = {0};
 
-    enum km_err err = km_workload_verify(policy, jwt, len, NOW_MS, &workload, &error);
+    enum km_err err = km_workload_verify(policy, jwt, len, NOW_S * 1000, &workload, &error);
+    assert(err == expected && workload.rule == rule);
     if (err) {
-        assert(!workload.rule && error.reason[0] && km_is_printable(error.reason));
-        return err;
+        assert(error.reason[0] && km_is_printable(error.reason));
+        return;
     }
 
     assert(km_workload_find_rule(policy, workload.binding) == workload.rule);
     assert(workload.description[0] && km_is_printable(workload.description));
-    return KM_OK;
+}
+
+static void sign_and_verify(const char *text, size_t len)
+{
+    size_t header_len = (const char *)memchr(text, '\n', len) - text;
+    json_auto_t *header = parse(text, header_len);
+    json_auto_t *claims = parse(text + header_len + 1, len - header_len - 1);
+    const struct km_workload_rule *rule = expected_rule(claims);
+    struct jwt_text jwt = jwt_sign(key, "SHA256", text, len);
+    size_t jwt_len = strlen(jwt.text);
+
+    if (jwt_len > KM_JWT_MAX || !selects_the_key(header, claims))
+        verify(jwt.text, jwt_len, KM_ERR_IDENTITY, NULL);
+    else
+        verify(jwt.text, jwt_len, rule ? KM_OK : KM_ERR_DENIED, rule);
 }
 
 void fuzz_seeds(void (*add)(const void *data, size_t len))
@@ -60,6 +135,10 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         HEADER "\n" CLAIMS "\"y\",\"project_path\":\"a/\\u202e\",\"job_id\":\"1\"}",
         HEADER "\n" CLAIMS
                "\"y\",\"kubernetes.io\":{\"namespace\":\"shop\",\"pod\":{\"name\":\"p\"}}}",
+        HEADER "\n" CLAIMS "\"db\"}",
+        HEADER "\n{\"iss\":\"i\",\"aud\":\"b\",\"exp\":2000,\"sub\":\"x\"}",
+        HEADER "\n{\"iss\":\"i\",\"aud\":\"a\",\"exp\":1000,\"sub\":\"x\"}",
+        HEADER "\n{\"iss\":\"i\",\"aud\":\"a\",\"exp\":2000,\"nbf\":1061,\"sub\":\"x\"}",
         "{\"alg\":\"RS256\",\"kid\":\"rsa\"}\n" CLAIMS "\"web\"}",
         "{\"alg\":\"ES256\",\"kid\":\"ec\",\"crit\":[\"b64\"],\"b64\":false}\n" CLAIMS "\"web\"}",
     };
@@ -68,7 +147,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     make_policy();
 
     struct jwt_text valid = jwt_sign(key, "SHA256", texts[0], strlen(texts[0]));
-    assert(verify(valid.text, strlen(valid.text)) == KM_OK);
+    verify(valid.text, strlen(valid.text), KM_OK, &policy->issuers[0].rules[0]);
 
     for (size_t i = 0; i < ARRAY_LEN(texts); i++) {
         struct jwt_text forged = jwt_sign(stranger, "SHA256", texts[i], strlen(texts[i]));
@@ -82,13 +161,9 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
-    assert(verify((const char *)data, len) == KM_ERR_IDENTITY);
-
-    if (len > 0 && len <= KM_JWT_MAX && memchr(data, '\n', len)) {
-        struct jwt_text jwt = jwt_sign(key, "SHA256", (const char *)data, len);
-
-        verify(jwt.text, strlen(jwt.text));
-    }
+    verify((const char *)data, len, KM_ERR_IDENTITY, NULL);
+    if (len > 0 && len <= KM_JWT_MAX && memchr(data, '\n', len))
+        sign_and_verify((const char *)data, len);
 
     return 0;
 }

@@ -4,12 +4,14 @@
  * get a well-formed reply that contains no sensitive key, and the resulting log must replay.
  * FUZZ_TRACE=1 prints each request and its outcome.
  */
+#define _GNU_SOURCE /* memmem */
 #include "tests/fuzz/fuzz_service.h"
 
 #include "common/pkcs11/attr.h"
 #include "server/store/log.pb-c.h"
 #include "tests/fuzz/mutator.h"
 #include "tests/fuzz/variables.h"
+#include "tests/unit/sample_jwt.h"
 
 #include <inttypes.h>
 #include <openssl/sha.h>
@@ -196,6 +198,16 @@ static void learn_objects(const Kmw__ObjectsReply *reply)
     variable_push("data", reply->ciphertext);
 }
 
+/* The fuzzer cannot sign, so only the sample's header and claims may earn a certificate. */
+static void check_workload(const struct km_identity *identity)
+{
+    static const char jwt[] = SAMPLE_JWT;
+
+    if (!memmem(run.sent[0].data, run.sent[0].len, jwt, strrchr(jwt, '.') + 1 - jwt) ||
+        strcmp(identity->workload.description, "job") != 0)
+        fuzz_fail("the server certified claims that no issuer has signed");
+}
+
 static void learn_certificate(ProtobufCBinaryData der)
 {
     const uint8_t *data = der.data;
@@ -204,8 +216,11 @@ static void learn_certificate(ProtobufCBinaryData der)
 
     if (!cert || km_identity_of(cert, &identity) != KM_OK || identity.role != KM_ROLE_CLIENT)
         fuzz_fail("the server issued a certificate that is not a client's");
-    if (identity.is_workload)
+    if (identity.is_workload) {
+        check_workload(&identity);
         run.clients[KMF__STEP__IDENTITY__WORKLOAD].identity = identity;
+    }
+
     X509_free(cert);
 }
 
