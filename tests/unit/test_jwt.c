@@ -401,6 +401,10 @@ static void the_first_workload_whose_claims_all_match_counts(void **state)
     assert_string_equal(client_of("'sub':'xweb'"), "");
     assert_string_equal(client_of("'sub':'*'"), "");
     assert_string_equal(client_of("'sub':['web']"), "");
+
+    /* A JWT needs a subject even if its rule does not mention one. */
+    assert_string_equal(client_of("'n':'','k.io':{'a':{'b':'1'}}"), "");
+    assert_reason("malformed");
 }
 
 static void the_description_names_the_pod_or_job(void **state)
@@ -447,6 +451,8 @@ static void a_binding_ends_only_with_its_rule_or_key(void **state)
     assert_false(is_still_admitted(usual_issuer("{client: db, claims: {sub: web*}}")));
     assert_false(is_still_admitted(usual_issuer("{client: web, claims: {sub: web*, a: b}}")));
     assert_false(is_still_admitted(usual_issuer("")));
+    assert_false(is_still_admitted(
+        text_of(" k8s: {url: i, audience: b, keys: [%s], workloads: [" WEB "]}\n", key.text)));
 }
 
 static void assert_key_refused(const char *key, const char *reason)

@@ -73,6 +73,7 @@ class Waiver(WaiverCase):
 
         self.waive("other")
         self.assertEqual(application.result("give-pin placeholder"), ck.CKR_PIN_INCORRECT)
+        self.assertTrue(self.cluster.officer().list_tokens().tokens[0].pin_failures)
         application.run(f"give-pin {USER_PIN.decode()}", "sign")
 
     def test_a_command_never_prompts(self):

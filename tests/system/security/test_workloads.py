@@ -66,7 +66,9 @@ class Governance(WorkloadCase):
             self.assertIn("pending" if n < 32 else "already waiting", client.destroy(key).reason)
 
         config = self.cluster.directory / "officer.conf"
-        self.assertIn("(shop/app-7)", self.cluster.run("approval", "list", "--json", config=config))
+        listed = self.cluster.run("approval", "list", "--json", config=config)
+        self.assertIn("(shop/app-7)", listed)
+        self.assertIn("pending", listed)
 
         succeeded(revoke(self.cluster, "issuer/k8s"))
         self.assertNotIn("pending", self.cluster.run("approval", "list", "--json", config=config))
