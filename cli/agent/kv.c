@@ -136,28 +136,41 @@ static enum km_err parse_write(const struct agent_request *request, json_t **ret
     return KM_OK;
 }
 
+/* As store, but `update` expects what Vault calls the current version. The cluster also counts a
+ * marker and abandoned versions after that one, so a mismatch is retried with its own number. */
+static enum km_err store_after_latest(struct login *login, const char *name, json_t *fields,
+                                      struct secret_update update, bool may_be_deleted,
+                                      json_t **ret, struct km_error *error)
+{
+    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+
+    enum km_err err = store(login, name, fields, update, ret, error);
+    if (err != KM_ERR_EXISTS)
+        return err;
+
+    err = kv_history_init(login, name, &history, error);
+    if (err && err != KM_ERR_NOT_FOUND)
+        return err;
+    if (err || history.latest->key_version != update.expected_version || history.waiting != 0 ||
+        (history.deleted_ms != 0 && !may_be_deleted))
+        return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH);
+
+    update.expected_version = history.newest;
+    return store(login, name, fields, update, ret, error);
+}
+
 static enum km_err handle_write(struct agent *agent, const struct agent_request *request,
                                 json_t **ret, struct km_error *error)
 {
-    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
     struct secret_update update = {0};
     json_t *fields = NULL;
 
     enum km_err err = parse_write(request, &fields, &update, error);
-    if (!err)
-        err = store(agent->login, request->name, fields, update, ret, error);
-    if (err != KM_ERR_EXISTS)
+    if (err)
         return err;
 
-    /* The client knows a deleted secret by its last version, but the cluster by the marker. */
-    err = kv_history_init(agent->login, request->name, &history, error);
-    if (err && err != KM_ERR_NOT_FOUND)
-        return err;
-    if (err || history.deleted_ms == 0 || history.latest->key_version != update.expected_version)
-        return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH);
-
-    update.expected_version = history.current;
-    return store(agent->login, request->name, fields, update, ret, error);
+    return store_after_latest(agent->login, request->name, fields, update,
+                              true /* may_be_deleted */, ret, error);
 }
 
 /* Merges `patch` into `target`, which may be NULL (RFC 7386). Returns a new reference, or NULL if
@@ -208,7 +221,8 @@ static enum km_err patch_once(struct agent *agent, const struct agent_request *r
 
     update.checks_version = true;
     update.expected_version = version;
-    return store(agent->login, request->name, fields, update, ret, error);
+    return store_after_latest(agent->login, request->name, fields, update,
+                              false /* may_be_deleted */, ret, error);
 }
 
 /* --- listing --- */

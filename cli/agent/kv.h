@@ -25,6 +25,8 @@ struct kv_history {
     struct secret_list markers;
     const Kmw__KeyInfo *latest; /* what Vault calls the current version: markers do not count */
     uint32_t current;           /* the number that the cluster calls so */
+    uint32_t newest;            /* the number that the cluster's check-and-set expects */
+    uint32_t waiting;           /* a version that can still become current, or 0 */
     uint64_t deleted_ms;        /* UTC; 0 unless `current` is a marker */
 };
 

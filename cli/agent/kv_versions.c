@@ -52,8 +52,7 @@ static const Kmw__KeyInfo *find_version(const struct kv_history *history, uint32
 enum km_err kv_history_init(struct login *login, const char *name, struct kv_history *ret,
                             struct km_error *error)
 {
-    /* Read the versions before the markers, or a marker added in between would look like a value.
-     */
+    /* Read the markers last, or a marker that is added in between would look like a value. */
     enum km_err err = secret_show(login, name, &ret->reply, error);
     if (!err)
         err = secret_list_markers(login, name, &ret->markers, error);
@@ -63,8 +62,15 @@ enum km_err kv_history_init(struct login *login, const char *name, struct kv_his
     const Kmw__KeyShowReply *show = ret->reply->key_show;
 
     ret->latest = show->versions[0];
-    for (size_t i = 0; i < show->n_versions && ret->current == 0; i++) {
+    for (size_t i = 0; i < show->n_versions; i++) {
         const Kmw__KeyInfo *version = show->versions[i];
+
+        ret->newest = version->key_version;
+        if (ret->current != 0) {
+            if (!is_destroyed(version) && version->state != KMW__KEY_STATE__KEY_COMPROMISED)
+                ret->waiting = version->key_version;
+            continue;
+        }
 
         if (version->is_current)
             ret->current = version->key_version;
@@ -209,19 +215,11 @@ typedef enum km_err change_fn(const struct change *change, const Kmw__KeyInfo *v
 /* Fails if a version waits to become current, which could reverse what the client asks for. */
 static enum km_err check_nothing_waits(const struct kv_history *history, struct km_error *error)
 {
-    const Kmw__KeyShowReply *show = history->reply->key_show;
-
-    for (size_t i = 0; i < show->n_versions; i++) {
-        const Kmw__KeyInfo *version = show->versions[i];
-
-        if (version->key_version > history->current && !is_destroyed(version) &&
-            version->state != KMW__KEY_STATE__KEY_COMPROMISED)
-            return km_fail(error, KM_ERR_DENIED,
-                           "the secret is unchanged until version %u becomes current; if its class "
-                           "has `backup_first`, take a backup and repeat the request",
-                           version->key_version);
-    }
-
+    if (history->waiting != 0)
+        return km_fail(error, KM_ERR_DENIED,
+                       "the secret is unchanged until version %u becomes current; if its class "
+                       "has `backup_first`, take a backup and repeat the request",
+                       history->waiting);
     return KM_OK;
 }
 
@@ -234,7 +232,7 @@ static enum km_err append(const struct change *change, struct secret_update upda
     const Kmw__Object *stored = NULL;
 
     update.checks_version = true;
-    update.expected_version = change->history->current;
+    update.expected_version = change->history->newest;
 
     enum km_err err = secret_put(change->login, change->name, &update, &reply, &stored, error);
     if (!err)

@@ -244,6 +244,25 @@ class KvClients(ProductionCase):
             self.assertEqual(self.change(verb, 1), 204)
             self.assertEqual(self.agent.status("GET", "db/data/a"), status)
 
+    def test_a_secret_can_be_changed_after_its_waiting_version_was_destroyed(self):
+        self.set_up()
+        policy = POLICY % "allow: all"
+        requests = {
+            "slow-1": ("DELETE", None, 204),
+            "slow-2": ("PATCH", {"data": {"a": "d"}}, 200),
+            "slow-3": ("POST", {"data": {"a": "d"}, "options": {"cas": 1}}, 200),
+        }
+
+        self.cluster.apply_policy(policy.replace("label: slow", "label: slow-*"))
+        for name in requests:
+            self.assertEqual([self.agent.write(name, a=value) for value in "bc"], [1, 2])
+            status = self.agent.status("POST", f"db/destroy/{name}", {"versions": [2]})
+            self.assertEqual(status, 204)
+
+        self.cluster.apply_policy(policy.replace("backup_first: true", "backup_first: false"))
+        for name, (method, body, status) in requests.items():
+            self.assertEqual(self.agent.status(method, f"db/data/{name}", body), status, method)
+
     def test_destruction_needs_its_approval_and_waits(self):
         self.start(entry("destroy"))
         self.cluster.apply_policy(self.policy.replace("card-*", "card-*, destruction: {wait: 7d}"))
