@@ -69,6 +69,11 @@ static enum km_err parse_servers(struct job *job, const struct km_option_list *l
             !km_is_name(server->name) || !km_is_address(server->address))
             return km_fail(error, KM_ERR_ARG, "invalid --server '%s': expected NAME=HOST:PORT",
                            list->items[i]);
+
+        for (size_t j = 0; j < i; j++)
+            if (strcmp(job->servers[j].name, server->name) == 0)
+                return km_fail(error, KM_ERR_ARG, "--server %s is given twice; remove one",
+                               server->name);
     }
 
     return KM_OK;

@@ -521,8 +521,9 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
             km_pipe_send(conn->entry.pipe, header, data, len);
     } else if (conn->refusal && conn->identity.is_workload && is_revoked(conn)) {
         /* BUSY would make the workload wait, so refuse as the service does. It then renews. */
-        send_refusal(conn, header, KMW__REPLY__VERDICT__ANSWER, CKR_FUNCTION_REJECTED,
-                     "this certificate has ended; exchange a new JWT (rule not-enrolled)");
+        send_refusal(
+            conn, header, KMW__REPLY__VERDICT__ANSWER, CKR_FUNCTION_REJECTED,
+            "this certificate has ended or is revoked; exchange a new JWT (rule not-enrolled)");
     } else if (conn->refusal) {
         send_refusal(conn, header, KMW__REPLY__VERDICT__BUSY, CKR_DEVICE_MEMORY, conn->refusal);
     } else if (conn->request_data) {

@@ -98,6 +98,7 @@ class Commands(ClientTest):
         self.assertNotIn("eyJ", process.stderr)
         self.assert_fails(self.enroll(jwt=self.cluster.directory / "pin"), 5, "contains no JWT")
         self.assert_fails(self.enroll(servers=["--server", "a"]), 2, "NAME=HOST:PORT")
+        self.assert_fails(self.enroll(servers=["--server", "a=h:1"] * 2), 2, "is given twice")
 
         self.project_jwt(**pod("stranger"))
         self.assert_fails(self.enroll(), 4, "cannot exchange the JWT")
