@@ -107,7 +107,7 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "LABEL, --wrapping-key and --out are missing" key export
     expect 2 "error: --from is missing" key restore --all
     expect 2 "LABEL and --identity are missing" token unlock
-    expect 2 "--client-config, --token and --pin-file" drill kill-leader --token web
+    expect 2 "--client-config and --token" drill kill-leader --token web
     expect 2 "--out cannot be standard output" pki master-key --out -
     expect 2 "put it after the command" --json status
     expect 2 "'web-1' has no role" pki issue web-1 --dir "$pki"
