@@ -13,6 +13,7 @@
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 #include "common/policy/workload.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
@@ -172,12 +173,12 @@ enum km_err workload_check_owner(const char *path, struct km_error *error)
 
     /* The owner of the directory or of a link could replace the file after this check. */
     snprintf(copy, sizeof(copy), "%s", path);
-    const char *const paths[] = {dirname(copy), path, NULL};
+    const char *const paths[] = {dirname(copy), path};
 
-    for (const char *const *each = paths; *each; each++)
-        if ((lstat(*each, &st) == 0 && is_other_user(st.st_uid)) ||
-            (stat(*each, &st) == 0 && is_other_user(st.st_uid)))
-            return km_fail(error, KM_ERR_DENIED, "%s belongs to another user", *each);
+    for (size_t i = 0; i < KM_COUNT(paths); i++)
+        if ((lstat(paths[i], &st) == 0 && is_other_user(st.st_uid)) ||
+            (stat(paths[i], &st) == 0 && is_other_user(st.st_uid)))
+            return km_fail(error, KM_ERR_DENIED, "%s belongs to another user", paths[i]);
 
     if (km_file_is_exposed(path) && stat(path, &st) == 0 && (st.st_mode & S_IWOTH))
         return km_fail(error, KM_ERR_DENIED, "every user can change %s", path);
