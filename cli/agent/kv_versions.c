@@ -237,9 +237,14 @@ static enum km_err append(const struct change *change, struct secret_update upda
     enum km_err err = secret_put(change->login, change->name, &update, &reply, &stored, error);
     if (!err)
         err = kv_history_init(change->login, change->name, &after, error);
-    if (!err)
-        err = check_nothing_waits(&after, error);
-    return err;
+    if (err || after.current >= stored->key_version)
+        return err;
+    if (after.waiting != 0)
+        return check_nothing_waits(&after, error);
+
+    return km_fail(error, KM_ERR_DENIED,
+                   "version %u was withdrawn before it became current; repeat the request",
+                   stored->key_version);
 }
 
 static enum km_err delete_version(const struct change *change, const Kmw__KeyInfo *version,
