@@ -516,6 +516,15 @@ const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE])
     return ret;
 }
 
+bool cluster_is_workload(struct km_client *client)
+{
+    struct km_tls *tls = km_client_tls(client);
+    bool is_workload = tls && km_tls_self(tls)->is_workload;
+
+    km_tls_unref(tls);
+    return is_workload;
+}
+
 struct km_client_server cluster_address_of(const Kmw__Server *server)
 {
     struct km_client_server entry = {0};

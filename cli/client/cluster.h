@@ -62,6 +62,9 @@ struct km_client *cluster_open_server(const char *config, const struct km_client
 /* True if the certificate of `client` has `role`. */
 bool cluster_has_role(struct km_client *client, enum km_role role);
 
+/* True if the certificate of `client` was issued for a JWT. */
+bool cluster_is_workload(struct km_client *client);
+
 /* Returns the name, zone and address of `server` as a line of client.conf. */
 struct km_client_server cluster_address_of(const Kmw__Server *server);
 

@@ -101,15 +101,6 @@ static enum km_err read_pin(struct login *login, struct km_error *error)
     return KM_OK;
 }
 
-static bool is_workload(struct km_client *client)
-{
-    struct km_tls *tls = km_client_tls(client);
-    bool has_workload_certificate = tls && km_tls_self(tls)->is_workload;
-
-    km_tls_unref(tls);
-    return has_workload_certificate;
-}
-
 enum cli_exit login_open(const char *token, const char *pin_file, struct login **ret)
 {
     struct km_error error = {0};
@@ -128,7 +119,7 @@ enum cli_exit login_open(const char *token, const char *pin_file, struct login *
     login->is_client = code == CLI_OK && cluster_has_role(login->client, KM_ROLE_CLIENT);
 
     /* Nobody would answer a workload's prompt, and the policy may waive its PIN. */
-    login->has_pin = login->is_client && (login->pin_file || !is_workload(login->client));
+    login->has_pin = login->is_client && (login->pin_file || !cluster_is_workload(login->client));
 
     if (login->has_pin && read_pin(login, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);

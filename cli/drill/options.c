@@ -167,6 +167,19 @@ static void parse(struct table *table, struct cli_usage usage, struct drill_opti
         cli_exit(CLI_FAILED);
 }
 
+/* Only a workload's PIN can be waived, so even a dry run can tell that another client lacks one. */
+static void require_workload(const char *config)
+{
+    struct km_client *client = NULL;
+
+    cli_exit_on_failure(cluster_open(config, 0 /* timeout_s */, &client));
+
+    bool is_workload = cluster_is_workload(client);
+    km_client_free(client);
+    if (!is_workload)
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, DRILL_NEEDS_PIN));
+}
+
 /* Exits unless either a context or the separate options describe the application. */
 static void choose_application(struct drill_options *opt)
 {
@@ -190,6 +203,8 @@ static void choose_application(struct drill_options *opt)
         cli_exit(KM_LOG_FAILURE(CLI_USAGE,
                                 "the load needs an application; give either a --client-context "
                                 "that has a token, or --client-config and --token"));
+    if (!opt->load.pin_file)
+        require_workload(opt->load.conf);
 }
 
 void drill_parse_fault(const struct drill *drill, struct drill_options *ret)

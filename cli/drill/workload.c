@@ -106,8 +106,7 @@ static enum cli_exit require_waiver(struct drill_load *load, CK_SESSION_HANDLE s
     if (rv != CKR_OK)
         return failed("cannot read the session's state", rv);
     if (info.state != CKS_RW_USER_FUNCTIONS)
-        return KM_LOG_FAILURE(CLI_USAGE, "drill: the load needs the token's user PIN; give "
-                                         "--pin-file, or a --client-context that has a PIN file");
+        return KM_LOG_FAILURE(CLI_USAGE, DRILL_NEEDS_PIN);
 
     return CLI_OK;
 }

@@ -8,6 +8,10 @@
 #include "cli/core/cli.h"
 #include "cli/drill/load.h"
 
+#define DRILL_NEEDS_PIN                                                                        \
+    "drill: the load needs the token's user PIN; give --pin-file, or a --client-context that " \
+    "has a PIN file"
+
 /* The kinds of calls: signatures, and changes to an object. */
 enum drill_kind { DRILL_USE, DRILL_CHANGE, DRILL_KINDS };
 
