@@ -196,6 +196,8 @@ static void records_are_rewrapped_and_the_old_set_is_retired(void **state)
     WAIT_UNTIL(km_hsm_check_key(at_b, &moved, &error) == KM_BE_OK);
     check_signs(at_b, &public, &moved);
 
+    /* The sponsor's login makes SoftHSMv2's token unreadable for a while, as the join's does. */
+    WAIT_UNTIL(km_hsm_check_key(at_a, &moved, &error) == KM_BE_OK);
     km_hsm_status(at_a, &status);
     listed = status.sets;
     assert_int_equal(km_hsm_retire(at_a, &listed, &error), KM_BE_OK); /* nothing is retired */
