@@ -22,6 +22,7 @@ enum {
     MACHINE = CLI_IS_FOR_MACHINE,
     LOCKED = CLI_NEEDS_LOCKS,
     USE = CLI_ONLY_USES_KEYS,
+    RENEW = CLI_RENEWS_FIRST,
 };
 
 const struct cli_command cli_commands[] = {
@@ -108,10 +109,7 @@ static void apply_defaults(const struct km_option *own)
 
     /* Finding the default token takes a request, so a workload gets its certificate first. */
     if (flags & CLI_TAKES_PIN) {
-        /* Later failures of `exec` reach only syslog, so show now whether it can renew at all. */
-        bool is_forced = cli_invocation.command->run == cli_exec;
-
-        enum cli_exit code = workload_prepare(is_forced, flags & MACHINE /* waits */);
+        enum cli_exit code = workload_prepare(flags & RENEW, flags & MACHINE /* waits */);
         if (code != CLI_OK)
             context_give_up(code);
     }

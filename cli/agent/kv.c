@@ -137,7 +137,8 @@ static enum km_err parse_write(const struct agent_request *request, json_t **ret
 }
 
 /* As store, but `update` expects what Vault calls the current version. The cluster also counts a
- * marker and abandoned versions after that one, so a mismatch is retried with its own number. */
+ * marker and abandoned versions after that one, so a mismatch is retried with the number of the
+ * cluster's newest version. */
 static enum km_err store_after_latest(struct login *login, const char *name, json_t *fields,
                                       struct secret_update update, bool may_be_deleted,
                                       json_t **ret, struct km_error *error)

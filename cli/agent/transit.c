@@ -19,8 +19,8 @@
  * also if the client's JSON escapes some digits of base64. */
 #define TEXT_MAX_KIB 80
 
-/* An existing ciphertext can be longer, and must be able to leave an old version. It can grow when
- * it is rewrapped, so leave room to decrypt the result, though without escapes. */
+/* `rewrap` accepts longer texts, so that existing ciphertexts can move to a new key version. Its
+ * result must still fit a `decrypt` request that has no JSON escapes. */
 #define REWRAP_MAX_KIB 95
 
 /* Distinguishes the agent's ciphertexts from Vault's, which begin with random bytes. */

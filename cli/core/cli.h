@@ -49,6 +49,7 @@ enum cli_flag {
     CLI_IS_FOR_MACHINE = 1 << 6, /* it ignores the current context */
     CLI_NEEDS_LOCKS = 1 << 7,    /* it may hold a master or backup key, so memory must be locked */
     CLI_ONLY_USES_KEYS = 1 << 8, /* it finds its keys without the leader */
+    CLI_RENEWS_FIRST = 1 << 9,   /* it tries a JWT at once, as later failures reach only syslog */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */

@@ -264,11 +264,9 @@ static bool is_provided_by_root(const char *path)
 static enum km_err read_file(const char *name, const char *path, bool generates,
                              struct km_secret *ret, struct km_error *error)
 {
-    struct stat status;
-
     if (km_conf_variable(path))
         return pin_read(name, path, ret, error);
-    if (km_file_is_exposed(path) && stat(path, &status) == 0 && (status.st_mode & S_IWOTH))
+    if (km_file_is_world_writable(path))
         return km_fail(error, KM_ERR_DENIED,
                        "every user can change the %s in %s; check it, and run chmod o= %s", name,
                        path, path);

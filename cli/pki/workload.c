@@ -180,7 +180,7 @@ enum km_err workload_check_owner(const char *path, struct km_error *error)
             (stat(paths[i], &st) == 0 && is_other_user(st.st_uid)))
             return km_fail(error, KM_ERR_DENIED, "%s belongs to another user", paths[i]);
 
-    if (km_file_is_exposed(path) && stat(path, &st) == 0 && (st.st_mode & S_IWOTH))
+    if (km_file_is_world_writable(path))
         return km_fail(error, KM_ERR_DENIED, "every user can change %s", path);
     return KM_OK;
 }

@@ -19,7 +19,8 @@ enum cli_exit workload_renew(const char *config, bool is_forced, struct km_ident
 
 /* Does the same before a command, if cli_options.config is a workload's, and again whenever a
  * login's request finds that the certificate has ended. It fails only if the certificate is missing
- * or has expired; with `waits`, not even then while the cluster is unreachable. */
+ * or has expired; with `waits`, not even then while the cluster is unreachable. `is_forced` applies
+ * only to the first exchange. */
 enum cli_exit workload_prepare(bool is_forced, bool waits);
 
 /* True if workload_prepare has found a workload's configuration. */

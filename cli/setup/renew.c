@@ -150,7 +150,7 @@ static enum cli_exit renew_workload(struct renewal *renewal)
 {
     enum cli_exit code = CLI_OK;
 
-    /* The agent leaves this to workload_maintain. */
+    /* In the agent, workload_maintain renews the certificate instead. */
     if (!workload_is_configured())
         code = workload_renew(renewal->config, renewal->is_forced, &renewal->identity);
     if (renewal->identity.is_workload)

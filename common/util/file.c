@@ -456,6 +456,13 @@ bool km_file_is_exposed(const char *path)
     return statvfs(path, &mount) != 0 || !(mount.f_flag & ST_RDONLY);
 }
 
+bool km_file_is_world_writable(const char *path)
+{
+    struct stat st;
+
+    return km_file_is_exposed(path) && stat(path, &st) == 0 && (st.st_mode & S_IWOTH);
+}
+
 uint64_t km_file_stamp(const char *path)
 {
     struct stat st;

@@ -101,6 +101,9 @@ bool km_file_is_exposed(const char *path);
 /* The warning about a secret in such a file; it takes the path twice. */
 #define KM_FILE_EXPOSED "%s is open to every user; run chmod o= %s"
 
+/* As km_file_is_exposed, but only if every user can also change the file. */
+bool km_file_is_world_writable(const char *path);
+
 /* Returns a number that changes when the file that `path` leads to is modified or replaced, or 0
  * with errno set if stat(2) fails. Needs no permission to read the file. */
 uint64_t km_file_stamp(const char *path);
