@@ -139,6 +139,7 @@ class WithoutPin(WaiverCase):
             *("--client-config", self.config, "--token", "shared"),
         ]
 
+        self.assertIn("nothing was changed", self.cluster.keymoot(*command, "--dry-run").stderr)
         process = self.cluster.keymoot(*command)
         self.assertRegex(process.stdout, r"Failed calls +met", process.stderr)
 
@@ -147,3 +148,12 @@ class WithoutPin(WaiverCase):
         self.assertIn("give --pin-file", process.stderr)
         self.assertNotIn("Failed calls", process.stdout)
         self.assertFalse(self.cluster.officer().list_tokens().tokens[0].pin_failures)
+
+    def test_a_dry_run_reports_that_an_ordinary_client_lacks_a_pin_file(self):
+        self.start(size=3)
+        load = ("--client-config", self.cluster.config("client/app"), "--token", "shared")
+
+        for drill in "kill-leader", "all":
+            process = self.cluster.keymoot("drill", drill, *load, "--dry-run")
+            self.assertEqual(process.returncode, 2, process.stderr)
+            self.assertIn("give --pin-file", process.stderr)
