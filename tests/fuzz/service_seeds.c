@@ -646,12 +646,16 @@ static void seed_workloads(void)
     static const struct sender anonymous = {KMF__STEP__IDENTITY__ANONYMOUS, ""};
     static const struct sender workload = {KMF__STEP__IDENTITY__WORKLOAD,
                                            "token: $token.main ticket: 'waived'"};
+    char forged[] = SAMPLE_JWT;
+
+    strrchr(forged, '.')[-2] = 'X'; /* `exp` is one second later */
 
     send_request(
         officer, CHANGE,
         "policy_apply { text: '{format: 1, rules: [{id: all, who: anyone, allow: all}], %s}' }",
         SAMPLE_JWT_ISSUERS);
     send_request(anonymous, PLAIN, "server_list { }");
+    send_request(anonymous, MAY_FAIL, "identity_exchange { jwt: '%s' " PUBLIC_KEY "}", forged);
     send_request(anonymous, PLAIN, "identity_exchange { jwt: '%s' " PUBLIC_KEY "}", SAMPLE_JWT);
     send_request(workload, PLAIN, "object_find { }");
     send_request(officer, PLAIN, "identity_list { only: 'issuer/ci' }");
