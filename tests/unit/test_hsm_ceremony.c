@@ -49,6 +49,30 @@ static void transfer_sets(struct hsm *from, struct hsm *to, bool can_sponsor, un
     free(grant.data);
 }
 
+/* Transfers one set to a token that is in use. A login makes SoftHSMv2's token unreadable to other
+ * processes for a while, so a copy of the token joins, and the original gets its new files. */
+static void transfer_set_by_copy(struct hsm *from, const struct hsm *to)
+{
+    struct hsm copy;
+    char command[512];
+
+    softhsm_make(&copy);
+    snprintf(command, sizeof(command), "cd %s && rm -r tokens && cp -a %s/tokens .", copy.dir,
+             to->dir);
+    assert_int_equal(system(command), 0);
+
+    transfer_sets(from, &copy, false, 1);
+
+    /* SoftHSMv2 looks for new files when the generation changes. */
+    snprintf(command, sizeof(command),
+             "set -e; cd %s; to=%s; "
+             "for f in tokens/*/*.object; do [ -e $to/$f ] || ln $f $to/$f; done; "
+             "mv tokens/*/generation $to/tokens/*/",
+             copy.dir, to->dir);
+    assert_int_equal(system(command), 0);
+    softhsm_remove(&copy);
+}
+
 static void the_first_key_set_is_generated_once(void **state)
 {
     unsigned existing = 0;
@@ -192,12 +216,13 @@ static void records_are_rewrapped_and_the_old_set_is_retired(void **state)
     assert_int_equal(km_hsm_check_key(at_b, &moved, &error),
                      KM_BE_RETRY_OTHER); /* b lacks the set */
     assert_non_null(strstr(error.reason, "no key set 2"));
-    transfer_sets(&a, &b, false, 1); /* while its server runs */
+
+    at_a->ops->close(at_a); /* the sponsor logs in to this token */
+    transfer_set_by_copy(&a, &b);
     WAIT_UNTIL(km_hsm_check_key(at_b, &moved, &error) == KM_BE_OK);
     check_signs(at_b, &public, &moved);
 
-    /* The sponsor's login makes SoftHSMv2's token unreadable for a while, as the join's does. */
-    WAIT_UNTIL(km_hsm_check_key(at_a, &moved, &error) == KM_BE_OK);
+    at_a = hsm_open(&a, builtin);
     km_hsm_status(at_a, &status);
     listed = status.sets;
     assert_int_equal(km_hsm_retire(at_a, &listed, &error), KM_BE_OK); /* nothing is retired */
