@@ -152,7 +152,10 @@ static enum km_err store_after_latest(struct login *login, const char *name, jso
     err = kv_history_init(login, name, &history, error);
     if (err && err != KM_ERR_NOT_FOUND)
         return err;
-    if (err || history.latest->key_version != update.expected_version || history.waiting != 0 ||
+    if (history.waiting != 0)
+        return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH "; version %u waits for a backup",
+                       history.waiting);
+    if (err || history.latest->key_version != update.expected_version ||
         (history.deleted_ms != 0 && !may_be_deleted))
         return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH);
 

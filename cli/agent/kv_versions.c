@@ -37,6 +37,12 @@ static bool is_destroyed(const Kmw__KeyInfo *version)
     return is_erased(version) || version->erase_ms != 0;
 }
 
+/* Such a version is left out of the history's positions, unless it has been the current one. */
+static bool is_withdrawn(const Kmw__KeyInfo *version)
+{
+    return is_destroyed(version) || version->state == KMW__KEY_STATE__KEY_COMPROMISED;
+}
+
 /* Returns NULL if there is no such version, or if it is a marker. Unlike key_find_version, this
  * also finds an erased version, whose metadata clients expect. */
 static const Kmw__KeyInfo *find_version(const struct kv_history *history, uint32_t number)
@@ -66,9 +72,11 @@ enum km_err kv_history_init(struct login *login, const char *name, struct kv_his
         const Kmw__KeyInfo *version = show->versions[i];
 
         ret->newest = version->key_version;
+        if (is_withdrawn(version) && (version->is_prepared || ret->current != 0))
+            continue;
+
         if (ret->current != 0) {
-            if (!is_destroyed(version) && version->state != KMW__KEY_STATE__KEY_COMPROMISED)
-                ret->waiting = version->key_version;
+            ret->waiting = version->key_version;
             continue;
         }
 
@@ -217,7 +225,7 @@ static enum km_err check_nothing_waits(const struct kv_history *history, struct 
 {
     if (history->waiting != 0)
         return km_fail(error, KM_ERR_DENIED,
-                       "the secret is unchanged until version %u becomes current; if its class "
+                       "the value is unchanged until version %u becomes current; if its class "
                        "has `backup_first`, take a backup and repeat the request",
                        history->waiting);
     return KM_OK;

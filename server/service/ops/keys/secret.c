@@ -68,6 +68,15 @@ static enum km_flow find_previous(struct km_call *call, struct put *put)
     KM_STEP(km_named_secret_lookup(call, call->in->secret_put->name, &put->secret));
     KM_STEP(km_resolve_version(call, put->secret.id, put->secret.last_existing, &put->previous));
 
+    /* A version that was destroyed before it became current must not block the next one. */
+    if (put->previous.policy_object.erase_ms != 0) {
+        struct km_resolved_object current;
+
+        KM_STEP(km_resolve_version(call, put->secret.id, put->secret.current, &current));
+        if (current.stored)
+            put->previous = current;
+    }
+
     /* The newest version may come from an earlier attempt at this request. */
     KM_STEP(km_change_replay(call));
 
