@@ -263,6 +263,42 @@ class KvClients(ProductionCase):
         for name, (method, body, status) in requests.items():
             self.assertEqual(self.agent.status(method, f"db/data/{name}", body), status, method)
 
+    def set_up_waiting_version(self, settings=""):
+        self.set_up()
+        policy = POLICY.replace("label: slow", "label: a" + settings)
+        self.cluster.apply_policy(policy % "allow: all")
+        self.assertEqual([self.agent.write("a", a=value) for value in "bc"], [1, 2])
+
+    def test_a_patch_names_the_version_that_waits_for_a_backup(self):
+        self.set_up_waiting_version()
+        refusal = self.agent.request("PATCH", "db/data/a", {"data": {"a": "d"}})
+        self.assertEqual(refusal.status, 400)
+        self.assertRegex(refusal.body["errors"][0], "version 2 .*backup")
+
+    def test_undelete_skips_a_version_that_never_became_current(self):
+        self.set_up_waiting_version()
+        self.assertEqual(self.change("destroy", 2), 204)
+
+        for verb in "delete", "undelete":
+            self.assertEqual(self.change(verb, 1), 403, verb)
+            take_backup(self.cluster)
+        self.assertEqual(self.agent.read("a"), {"a": "b"})
+
+    def test_only_the_whole_secrets_waiting_period_blocks_a_write(self):
+        self.set_up_waiting_version(", destruction: {wait: 7d}")
+        self.assertEqual(self.change("destroy", 2), 204)
+        self.assertEqual(self.agent.write("a", a="d"), 3)
+        take_backup(self.cluster)
+
+        # The version that returns does not displace the newer one.
+        self.succeeds("officer/officer", "secret", "destroy", "a", "--token", "db", "--cancel")
+        take_backup(self.cluster)
+        self.assertEqual(self.agent.read("a"), {"a": "d"})
+
+        self.assertEqual(self.agent.write("a", a="e"), 4)
+        self.assertEqual(self.agent.status("DELETE", "db/metadata/a"), 204)
+        self.assertEqual(self.agent.status("POST", "db/data/a", {"data": {}}), 403)
+
     def test_destruction_needs_its_approval_and_waits(self):
         self.start(entry("destroy"))
         self.cluster.apply_policy(self.policy.replace("card-*", "card-*, destruction: {wait: 7d}"))
