@@ -280,6 +280,20 @@ class Writing(SecretTest):
         backup.take_backup(self.cluster)
         self.assertEqual(self.value("guarded/a"), b"2")
 
+    def test_rotation_follows_the_newest_version_that_is_not_being_destroyed(self):
+        self.start()
+        self.cluster.apply_policy(POLICY.replace("guarded/*", "a, destruction: {wait: 7d}"))
+        self.assert_ok(self.user.put_secret("a", generate=HEX))
+        for value in b"2", b"3":
+            self.assert_ok(self.user.put_secret("a", value))
+
+        self.assert_ok(self.user.call(key_destroy={"key": {"secret": "a", "version": 3}}))
+        reply = self.user.put_secret("a", rotates=True)
+        self.assert_refused(reply, "ACTION_PROHIBITED", "did not generate")
+
+        self.assert_ok(self.user.call(key_destroy={"key": {"secret": "a", "version": 2}}))
+        self.assert_ok(self.user.put_secret("a", rotates=True))
+
     def test_at_the_version_limit_a_put_fails_and_nothing_is_dropped(self):
         self.start()
         for number in range(1, 1001):

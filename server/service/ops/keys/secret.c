@@ -62,20 +62,37 @@ static enum km_flow parse_put(struct km_call *call)
 
 /* --- prepare --- */
 
+/* A version that was destroyed before it became current must not block the next one during its
+ * waiting period. Selects the version that will be the newest after the erasure. */
+static enum km_flow skip_destroyed(struct km_call *call, struct put *put)
+{
+    const Kml__Series *series;
+
+    KM_STEP(km_call_series(call, put->secret.id, &series));
+    if (!series)
+        return KM_FLOW_CONTINUE;
+
+    for (size_t i = series->n_versions;
+         i-- > 0 && series->versions[i]->number >= series->current;) {
+        struct km_resolved_object version;
+
+        KM_STEP(km_resolve_version(call, put->secret.id, series->versions[i]->number, &version));
+        if (version.stored && version.policy_object.erase_ms == 0) {
+            put->previous = version;
+            break;
+        }
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow find_previous(struct km_call *call, struct put *put)
 {
     KM_STEP(km_call_sync(call));
     KM_STEP(km_named_secret_lookup(call, call->in->secret_put->name, &put->secret));
     KM_STEP(km_resolve_version(call, put->secret.id, put->secret.last_existing, &put->previous));
-
-    /* A version that was destroyed before it became current must not block the next one. */
-    if (put->previous.policy_object.erase_ms != 0) {
-        struct km_resolved_object current;
-
-        KM_STEP(km_resolve_version(call, put->secret.id, put->secret.current, &current));
-        if (current.stored)
-            put->previous = current;
-    }
+    if (put->previous.policy_object.erase_ms != 0)
+        KM_STEP(skip_destroyed(call, put));
 
     /* The newest version may come from an earlier attempt at this request. */
     KM_STEP(km_change_replay(call));
