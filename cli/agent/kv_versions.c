@@ -37,12 +37,6 @@ static bool is_destroyed(const Kmw__KeyInfo *version)
     return is_erased(version) || version->erase_ms != 0;
 }
 
-/* Such a version is left out of the history's positions, unless it has been the current one. */
-static bool is_withdrawn(const Kmw__KeyInfo *version)
-{
-    return is_destroyed(version) || version->state == KMW__KEY_STATE__KEY_COMPROMISED;
-}
-
 /* Returns NULL if there is no such version, or if it is a marker. Unlike key_find_version, this
  * also finds an erased version, whose metadata clients expect. */
 static const Kmw__KeyInfo *find_version(const struct kv_history *history, uint32_t number)
@@ -72,13 +66,15 @@ enum km_err kv_history_init(struct login *login, const char *name, struct kv_his
         const Kmw__KeyInfo *version = show->versions[i];
 
         ret->newest = version->key_version;
-        if (is_withdrawn(version) && (version->is_prepared || ret->current != 0))
-            continue;
-
         if (ret->current != 0) {
-            ret->waiting = version->key_version;
+            if (!is_destroyed(version) && version->state != KMW__KEY_STATE__KEY_COMPROMISED)
+                ret->waiting = version->key_version;
             continue;
         }
+
+        /* A later version overtook this one, so it has never been the secret's value. */
+        if (version->is_prepared)
+            continue;
 
         if (version->is_current)
             ret->current = version->key_version;

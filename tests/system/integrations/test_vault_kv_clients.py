@@ -284,6 +284,17 @@ class KvClients(ProductionCase):
             take_backup(self.cluster)
         self.assertEqual(self.agent.read("a"), {"a": "b"})
 
+    def test_a_version_that_returns_does_not_replace_the_deleted_one(self):
+        self.set_up_waiting_version(", destruction: {wait: 7d}")
+        self.assertEqual([self.change("destroy", 2), self.change("delete", 1)], [204, 403])
+        take_backup(self.cluster)
+
+        self.succeeds("officer/officer", "secret", "destroy", "a", "--token", "db", "--cancel")
+        self.assertEqual(self.agent.status("GET", "db/data/a?version=1"), 404)
+        self.assertEqual(self.change("undelete", 1), 403)
+        take_backup(self.cluster)
+        self.assertEqual(self.agent.read("a"), {"a": "b"})
+
     def test_only_the_whole_secrets_waiting_period_blocks_a_write(self):
         self.set_up_waiting_version(", destruction: {wait: 7d}")
         self.assertEqual(self.change("destroy", 2), 204)
