@@ -239,6 +239,17 @@ keymoot_SOURCES = \
 	cli/keys/token_reset_pin.c \
 	cli/keys/token_set.c \
 	cli/keys/token_unlock.c \
+	cli/kmip/attributes.c \
+	cli/kmip/call.h \
+	cli/kmip/cipher.c \
+	cli/kmip/client.h \
+	cli/kmip/message.c \
+	cli/kmip/message.h \
+	cli/kmip/objects.c \
+	cli/kmip/store.c \
+	cli/kmip/tags.def \
+	cli/kmip/ttlv.c \
+	cli/kmip/ttlv.h \
 	cli/main.c \
 	cli/pki/credentials.c \
 	cli/pki/credentials.h \

@@ -52,6 +52,12 @@ struct login {
 };
 
 static enum cli_exit (*renew_certificate)(void);
+static _Thread_local const char *on_behalf_of;
+
+void login_act_for(const char *client)
+{
+    on_behalf_of = client;
+}
 
 void login_set_renewal(enum cli_exit (*renew)(void))
 {
@@ -285,6 +291,9 @@ static enum cli_exit send_request(struct login *login, struct access *access, Km
 {
     request->token = km_bytes(access->token, sizeof(access->token));
     request->ticket = km_bytes(access->ticket, access->ticket_len);
+    if (on_behalf_of)
+        request->on_behalf_of = (char *)on_behalf_of;
+
     error->rv = CKR_OK;
     return cluster_try_call(login->client, request, ret, error);
 }

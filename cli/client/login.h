@@ -25,6 +25,9 @@ enum cli_exit login_open(const char *token, const char *pin_file, struct login *
  * the request once if it returns CLI_OK. It runs on the request's thread. */
 void login_set_renewal(enum cli_exit (*renew)(void));
 
+/* Makes this thread's further requests name `client` (borrowed; NULL: none) for the audit log. */
+void login_act_for(const char *client);
+
 /* Opens the login that cli_options describes, or exits. It is closed when the process exits. */
 struct login *login_connect(void);
 

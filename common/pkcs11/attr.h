@@ -24,6 +24,14 @@
 /* A vendor attribute: the back end of a private or secret key, "builtin" or "hsm" (docs/hsm.md). */
 #define CKA_KEYMOOT_BACKEND (CKA_VENDOR_DEFINED | 0x4B4D0001UL)
 
+/* The KMIP attributes of a secret key, which only the gateway interprets. KMIP's clients know no
+ * versions, so such a key is never rotated. */
+#define CKA_KEYMOOT_KMIP (CKA_VENDOR_DEFINED | 0x4B4D0002UL)
+
+/* CK_ULONG: the KeyState, deactivated or compromised, that a client has given this one object. The
+ * key may still process data. */
+#define CKA_KEYMOOT_REVOCATION (CKA_VENDOR_DEFINED | 0x4B4D0003UL)
+
 enum km_attr_kind {
     KM_ATTR_BOOL,
     KM_ATTR_ULONG,

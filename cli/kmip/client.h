@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The clients of the KMIP gateway. Their certificates are objects in the gateway's token, so all
+ * gateways admit the same ones. Any thread.
+ */
+#ifndef KM_CLI_KMIP_CLIENT_H
+#define KM_CLI_KMIP_CLIENT_H
+
+#include "cli/client/login.h"
+
+#include <openssl/x509.h>
+
+/* What a client's certificate says. Both are valid names. */
+struct kmip_client {
+    char name[KM_NAME_MAX + 1];       /* the subject's CN */
+    char name_space[KM_NAME_MAX + 1]; /* the subject's OU */
+};
+
+/* Reads the subject of `cert`. Returns false if it is not that of a client. */
+bool kmip_client_of(const X509 *cert, struct kmip_client *ret);
+
+/* Asks the cluster whether the token has `cert`, which is not audited. Errors: KM_ERR_DENIED if it
+ * has expired, is revoked or is hidden by the policy; KM_ERR_NET if there is no definite answer. */
+enum km_err kmip_client_check(struct login *login, const X509 *cert,
+                              struct km_error *error) KM_CHECKED;
+
+#endif
