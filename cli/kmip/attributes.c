@@ -298,6 +298,17 @@ enum kmip_result kmip_get_attributes(struct kmip_call *call)
     return KMIP_OK;
 }
 
+enum kmip_result kmip_get_attribute_list(struct kmip_call *call)
+{
+    uint8_t buffer[DESCRIPTION_MAX];
+    const struct ttlv list = describe(&call->object, buffer);
+
+    for (struct ttlv attribute = {0}; ttlv_next(list, TAG_ATTRIBUTE, &attribute);)
+        if (rule_of(attribute).minor <= call->minor && index_in(list, attribute) == 0)
+            ttlv_put_bytes(call->out, TAG_ATTRIBUTE_NAME, name_of(attribute));
+    return KMIP_OK;
+}
+
 /* --- drafts --- */
 
 /* Replaces an instance, or appends one if there is none with `index`. */
@@ -401,6 +412,11 @@ static enum kmip_result change(struct kmip_call *call, bool adds)
     const struct ttlv attribute = ttlv_find(call->payload, TAG_ATTRIBUTE);
     if (!attribute.tag)
         return KMIP_FAIL(call, KMIP_MISSING_DATA, "the request has no attribute");
+
+    /* The first name that a client adds replaces the default, which is the identifier. */
+    if (is_named(attribute, "Name") &&
+        km_bytes_equal(call->object.name, km_text_bytes(call->object.uid)))
+        adds = false;
 
     const struct rule rule = rule_of(attribute);
     const int64_t n = index_in(describe(&call->object, buffer), attribute);

@@ -76,6 +76,7 @@ enum kmip_result kmip_locate(struct kmip_call *call);
 /* These work on call->object, whose Unique Identifier is already in the response. */
 enum kmip_result kmip_get(struct kmip_call *call);
 enum kmip_result kmip_get_attributes(struct kmip_call *call);
+enum kmip_result kmip_get_attribute_list(struct kmip_call *call);
 enum kmip_result kmip_add_attribute(struct kmip_call *call);
 enum kmip_result kmip_modify_attribute(struct kmip_call *call);
 enum kmip_result kmip_activate(struct kmip_call *call);

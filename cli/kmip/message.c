@@ -41,6 +41,7 @@ static const struct operation {
     {0x08, "Locate", kmip_locate, false, 0},
     {0x0A, "Get", kmip_get, true, 0},
     {0x0B, "GetAttributes", kmip_get_attributes, true, 0},
+    {0x0C, "GetAttributeList", kmip_get_attribute_list, true, 0},
     {0x0D, "AddAttribute", kmip_add_attribute, true, 0},
     {0x0E, "ModifyAttribute", kmip_modify_attribute, true, 0},
     {0x12, "Activate", kmip_activate, true, 0},
@@ -85,8 +86,11 @@ static enum kmip_result query(struct kmip_call *call)
         ttlv_put_number(call->out, TAG_OBJECT_TYPE, KMIP_SECRET_DATA);
     }
 
-    if (asks_for(call, QUERY_SERVER_INFORMATION))
+    if (asks_for(call, QUERY_SERVER_INFORMATION)) {
         ttlv_put_bytes(call->out, TAG_VENDOR_IDENTIFICATION, km_text_bytes("keymoot"));
+        ttlv_end(call->out, ttlv_begin(call->out, TAG_SERVER_INFORMATION));
+    }
+
     return KMIP_OK;
 }
 
@@ -202,7 +206,7 @@ static enum kmip_result attempt(struct kmip_call *call, struct ttlv item, size_t
 static void finish_item(struct kmip_call *call, struct ttlv item, enum kmip_result result)
 {
     const struct operation *operation = operation_of(item);
-    const char *reason = call->error.reason;
+    const char *reason = result == KMIP_OK ? "" : call->error.reason;
 
     km_sanitize_text(call->error.reason);
     call->caller->on_result(call->caller->arg, operation ? operation->name : "Other", result,

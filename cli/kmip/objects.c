@@ -141,6 +141,12 @@ enum kmip_result kmip_locate(struct kmip_call *call)
     if (storage != 0 && !(storage & ONLINE_STORAGE))
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "archival storage is not supported");
 
+    /* Some clients wrap their conditions. To ignore those would give them the wrong key. */
+    for (struct ttlv field = {0}; ttlv_next(call->payload, TAG_ANY, &field);)
+        if (field.type == TTLV_STRUCTURE && field.tag != TAG_ATTRIBUTE)
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                             "Locate needs its Attributes directly in the payload");
+
     while (n_max == 0 || n < n_max) {
         if (km_now_ms() >= deadline_ms)
             return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "the search took too long");
