@@ -129,7 +129,8 @@ enum cli_exit cli_audit_search(void)
     bool is_summary = false;
     const struct km_option options[] = {
         {"key", KM_OPT_TEXT, &key, "KEY", .help = "a key's label, object id or fingerprint"},
-        {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME", .help = "the caller"},
+        {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME",
+         .help = "the caller, or kmip/NAME for a client of a gateway"},
         {"workload", KM_OPT_TEXT, &filter.workload, "NAME",
          .help = "a pod or job, such as shop/web-1, or issuer/NAME"},
         {"token", KM_OPT_TEXT, &filter.token, "TOKEN", .help = "a token's label or id"},
@@ -161,7 +162,7 @@ enum cli_exit cli_audit_search(void)
         !audit_parse_time("until", until, &filter.until_ms))
         return CLI_USAGE;
     if (identity && strcmp(identity, "system") != 0 && strcmp(identity, KM_ANONYMOUS) != 0 &&
-        !km_parse_who(identity, &role))
+        !km_parse_who(identity, &role) && !km_audit_is_gateway_client(identity))
         return KM_LOG_FAILURE(CLI_USAGE, "--identity must be ROLE/NAME, such as client/app");
     if (filter.request[0] != '\0' && !is_request_id(filter.request))
         return KM_LOG_FAILURE(CLI_USAGE, "--request must be 16 lowercase hexadecimal digits, as in "

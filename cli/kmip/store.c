@@ -163,6 +163,7 @@ enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new
     key_template_add_bool(&template, CKA_DECRYPT, is_aes && (key->usage_mask & KMIP_MAY_DECRYPT));
     key_template_add_bool(&template, CKA_SIGN, false);
     key_template_add_bool(&template, CKA_VERIFY, false);
+    key_template_add_bool(&template, CKA_COPYABLE, is_aes); /* see is_secret_data in the server */
 
     if (key->value.data) {
         Kmw__ObjectCreate import = KMW__OBJECT_CREATE__INIT;

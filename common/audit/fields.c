@@ -6,6 +6,7 @@
 
 #include "common/audit/line.h"
 #include "common/util/identity.h"
+#include "common/util/sanitize.h"
 
 #include <string.h>
 
@@ -70,4 +71,11 @@ uint64_t km_audit_predecessor(const char *line, size_t len)
 
     json_decref(record);
     return last < predecessor ? last : predecessor;
+}
+
+bool km_audit_is_gateway_client(const char *who)
+{
+    static const char prefix[] = "kmip/";
+
+    return strncmp(who, prefix, strlen(prefix)) == 0 && km_is_name(who + strlen(prefix));
 }

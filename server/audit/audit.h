@@ -80,6 +80,7 @@ struct km_audit_event {
     const char *workload;                  /* the pod or job */
     const uint8_t *address;                /* the connection's source; KM_ADDRESS_LEN bytes */
     uint64_t request_id;                   /* as claimed by the client, or 0 */
+    const char *on_behalf_of;              /* as claimed by the client; not verified */
     const char *program;                   /* as claimed by the client; not verified */
     uint32_t uid;                          /* as claimed by the client; not verified */
     const char *operation;                 /* such as "use.sign" */

@@ -9,6 +9,7 @@
  */
 #include "server/jobs/key_rotation.h"
 
+#include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "common/util/log_limiter.h"
@@ -168,13 +169,13 @@ static void rotate_if_due(struct round *round, const struct km_object *object,
         rotate_secret(round, object, metadata, newest);
 }
 
-/* A suspended key is not rotated, but can be overdue. */
+/* A suspended key or a KMIP key is not rotated, but can be overdue. */
 static void visit_object(struct round *round, const struct km_object *object)
 {
     struct km_store *store = round->job->env->store;
     const struct km_key_state key = km_store_key_state(store, object);
 
-    if (object->seal_len == 0 || key.stored.state > KML__KEY_STATUS__STATE__SUSPENDED ||
+    if (object->seal_len == 0 || key.effective.state > KML__KEY_STATUS__STATE__SUSPENDED ||
         key.erase_ms != 0)
         return;
 
@@ -186,7 +187,8 @@ static void visit_object(struct round *round, const struct km_object *object)
     if (!metadata)
         return;
 
-    if (key.stored.state == KML__KEY_STATUS__STATE__ACTIVE)
+    if (key.stored.state == KML__KEY_STATUS__STATE__ACTIVE &&
+        !km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
         rotate_if_due(round, object, metadata);
     round->job->n_overdue += is_overdue(round, object, metadata);
 

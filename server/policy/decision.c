@@ -392,8 +392,10 @@ static struct km_decision check_object(const struct km_policy_request *request)
                            "the key is sensitive or unextractable");
 
         /* An application that reads a key or secret needs a revoked version to decrypt old data.
-         * Revocation is permanent, so refusing that would lose the data. */
-        if (object->state >= KML__KEY_STATUS__STATE__DEACTIVATED)
+         * Revocation is permanent, so refusing that would lose the data. A KMIP client's own
+         * revocation does not count, because it must not undo a suspension. */
+        if (object->state >= KML__KEY_STATUS__STATE__DEACTIVATED &&
+            object->stored_status.state != KML__KEY_STATUS__STATE__SUSPENDED)
             return check_state(object, KM_ACTION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED);
 
         return check_state(object, KM_ACTION_EXPORT, CKR_KEY_FUNCTION_NOT_PERMITTED);
@@ -452,6 +454,10 @@ static struct km_decision check_destruction(const struct km_policy *policy,
         const struct km_effect *effect = &request->effects->items[i];
         const char *reason =
             km_action_skips_wait(effect->action, effect->is_implied, request->identity->role);
+
+        /* KMIP requires a revocation before each destruction. The key keeps its data readable. */
+        if (effect->action == KM_ACTION_REVOKE && request->operation == KM_OPERATION_OBJECT_SET)
+            continue;
 
         if (reason && effect->object &&
             (is_waiting(effect->object) ||

@@ -5,6 +5,7 @@
  */
 #include "server/policy/rules.h"
 
+#include "common/pkcs11/attr.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 
@@ -60,6 +61,13 @@ static struct km_decision check_change(const struct km_policy *policy,
     if (km_class_requires_unique(policy, request->token, draft) && (is_relabeled || loses_id))
         return REFUSE("make a copy instead; a key keeps its label and CKA_ID in the class",
                       km_class_of(policy, request->token, draft));
+
+    const struct km_key_class *class = km_class_of(policy, request->token, draft);
+    if (class && class->rotation.every_ms > 0 && km_metadata_find(draft, CKA_KEYMOOT_KMIP) &&
+        !km_metadata_find(old, CKA_KEYMOOT_KMIP))
+        return REFUSE("a KMIP key is never rotated; create it in a class without a schedule, and "
+                      "not in the class",
+                      class);
 
     return is_relabeled ? check_label(policy, request->token, draft) : KM_ALLOW;
 }

@@ -20,6 +20,7 @@
  */
 #include "server/service/pipeline.h"
 
+#include "common/audit/fields.h"
 #include "common/client/client.h"
 #include "common/crypto/mech_param.h"
 #include "common/util/clock.h"
@@ -82,6 +83,8 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
     if (call->in->version != KM_WIRE_VERSION)
         return km_call_rv(call, CKR_DEVICE_ERROR,
                           "this server does not support the request's protocol version");
+    if (call->in->on_behalf_of[0] != '\0' && !km_audit_is_gateway_client(call->in->on_behalf_of))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "on_behalf_of must have the form kmip/NAME");
 
     for (size_t i = 0; i < KM_N_OPS; i++)
         if (rows[i].op == call->in->op_case)

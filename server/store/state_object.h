@@ -16,6 +16,8 @@ struct km_record {
     atomic_bool is_removed;
     bool has_cka_id;
     bool has_label;
+    bool is_kmip;       /* it has CKA_KEYMOOT_KMIP */
+    uint8_t revocation; /* CKA_KEYMOOT_REVOCATION, or 0 */
     uint64_t cka_id_hash;
     uint64_t label_hash;
     uint64_t created_index;

@@ -20,7 +20,12 @@ struct km_key_state km_key_state(const struct km_state *state, const struct km_o
         .erase_ms = km_destruction_erase_ms(state, object->id),
     };
 
-    ret.effective = ret.stored;
+    /* A KMIP client revokes one object, whatever other keys have the same value. */
+    Kml__KeyStatus own = KML__KEY_STATUS__INIT;
+    own.state = ((const struct km_record *)object)->revocation;
+    own.may_process = true;
+
+    ret.effective = km_status_tighten(ret.stored, own);
     if (ret.erase_ms != 0) {
         ret.effective.may_process = false;
         if (ret.effective.state == ACTIVE)

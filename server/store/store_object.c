@@ -351,11 +351,16 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
     else if (state->command->origin && km_destruction_is_scheduled(state, &id, 1))
         km_refuse(ret, CKR_FUNCTION_REJECTED, "the object was destroyed concurrently");
+    else if (record->is_kmip && !old->is_kmip &&
+             km_table_get(state, KM_TABLE_VERSION_LINKS, id.data, id.len))
+        km_refuse(ret, CKR_ACTION_PROHIBITED,
+                  "the key has been rotated, and KMIP clients know no versions; create a new key");
     else if (replace_check(&old->object, &record->object, body->expect_version, ret))
         token = expect_token_of(state, record, instance, ret);
 
     const struct creation renamed = {.records = {record}, .tokens = {token}, .n = 1};
     if (!token || (body->needs_unused_id && !check_id(state, &renamed, ret)) ||
+        (body->needs_unused_label && !check_label(state, &renamed, ret)) ||
         !charge_replacement(state, old, &record, ret)) {
         km_object_unref(&record->object);
         return false;

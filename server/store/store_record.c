@@ -12,6 +12,7 @@
 #include <endian.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* Field numbers from object.proto, and lengths of their encodings */
 enum {
@@ -31,6 +32,10 @@ static void index_attr(struct km_record *record, const struct km_stored_attr *at
     } else if (attr->type == CKA_LABEL) {
         record->has_label = true;
         record->label_hash = km_name_hash(attr->value.data, attr->value.len);
+    } else if (attr->type == CKA_KEYMOOT_KMIP) {
+        record->is_kmip = true;
+    } else if (attr->type == CKA_KEYMOOT_REVOCATION && attr->value.len > 0) {
+        record->revocation = MIN(attr->value.data[0], KML__KEY_STATUS__STATE__COMPROMISED);
     }
 }
 
@@ -121,6 +126,8 @@ struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBin
     object->state_name = from->state_name;
     record->has_cka_id = old->has_cka_id;
     record->has_label = old->has_label;
+    record->is_kmip = old->is_kmip;
+    record->revocation = old->revocation;
     record->cka_id_hash = old->cka_id_hash;
     record->label_hash = old->label_hash;
     km_record_set_created(record, old->created_index);

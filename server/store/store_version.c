@@ -158,7 +158,9 @@ static bool can_be_first(const struct km_state *state, const Kml__SeriesVersion 
         if (!is_in_token(km_record_find(state, first->ids[i].data, first->ids[i].len), token) ||
             km_table_get(state, KM_TABLE_VERSION_LINKS, first->ids[i].data, first->ids[i].len))
             return false;
-    return true;
+
+    /* A gateway may have marked the key since the rotation was authorized. */
+    return !km_record_find(state, id.data, id.len)->is_kmip;
 }
 
 static bool is_well_formed(const Kml__NewVersion *version, struct km_record *const *records,

@@ -119,7 +119,8 @@ function recordTable(result) {
       ["Time (UTC)", timeCell],
       ["Record", (record) => muted(JSON.stringify([record.server, record.seq]).slice(1, -1)
         .replace(",", ":"))],
-      ["Identity", (record) => decode(record.identity).replace(/^spiffe:\/\/[^/]*\//, "")],
+      ["Identity", (record) => decode(record.identity).replace(/^spiffe:\/\/[^/]*\//, "")
+        + (record.on_behalf_of ? ` for ${decode(record.on_behalf_of)}` : "")],
       ["Operation", (record) => decode(record.op)],
       ["Outcome", outcomeCell],
       ["Details", detailsCell, "text"],

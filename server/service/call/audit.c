@@ -206,6 +206,7 @@ static void describe(const struct km_call *call, struct record *ret)
         call->is_authenticated ? km_operation_name(call->operation) : call->row->name;
     event->request_id = call->in->id;
     event->token_label = call->has_token || call->is_token_hidden ? call->token.label : NULL;
+    event->on_behalf_of = call->in->on_behalf_of;
     event->program = call->in->program;
     event->uid = call->in->uid;
 

@@ -201,6 +201,15 @@ const char *km_call_backend_for(const struct km_call *call, const char *label)
     return choice == KM_BACKEND_HSM ? "hsm" : "builtin";
 }
 
+/* KMIP's secret data may be a password, and a fingerprint would let one client test guesses at that
+ * of another. Like a named secret, it can be neither used nor copied, so it needs none. */
+static bool is_secret_data(const Kml__Metadata *key)
+{
+    return km_metadata_find(key, CKA_KEYMOOT_KMIP) && key->key_type == CKK_GENERIC_SECRET &&
+           key->lineage && key->lineage->origin == KML__LINEAGE__ORIGIN__IMPORTED &&
+           km_lineage_usages(key) == 0 && !km_metadata_bool(key, CKA_COPYABLE, true);
+}
+
 /* Takes `metadata`. */
 static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
                            const Kmw__Template *template)
@@ -212,7 +221,8 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
     call->drafts[call->n_drafts++] = metadata;
 
     /* Ask the back end for the fingerprint by which copies of a secret key are recognized. */
-    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == 0)
+    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == 0 &&
+        !is_secret_data(metadata))
         return check_memory(call,
                             km_metadata_bytes(&metadata->secret_id, "", KM_SECRET_ID_REQUESTED));
 

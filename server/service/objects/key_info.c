@@ -122,7 +122,8 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
     else if (rotation.pending.stored)
         km_error_set(ret, "version %u is prepared and waits for `keymoot key promote`",
                      pending->number);
-    else if (rotation.current.policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
+    else if (rotation.current.policy_object.state != KML__KEY_STATUS__STATE__ACTIVE &&
+             !km_metadata_find(key.policy_object.metadata, CKA_KEYMOOT_KMIP))
         km_error_set(ret, "the schedule skips a key whose current version is not active");
     else if (!km_algorithm_complies(call->policy, rotation.class,
                                     rotation.model.policy_object.metadata, now_ms, NULL))
@@ -259,6 +260,8 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     info->may_process = key->may_process;
     info->since_ms =
         key->stored_status.since_ms ? key->stored_status.since_ms : metadata->created_ms;
+    if (km_metadata_ulong(metadata, CKA_KEYMOOT_REVOCATION, 0) > key->stored_status.state)
+        info->since_ms = 0; /* only the KMIP attributes have the date */
 
     km_store_keys_since_backup(call->service->store, &backup_index, &backup_ms);
     info->is_backed_up = km_object_created_index(object) <= backup_index;

@@ -126,6 +126,12 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
     const Kml__Metadata *key = rotation->model.policy_object.metadata;
     const Kml__Series *series = rotation->series;
 
+    if (km_metadata_find(key, CKA_KEYMOOT_KMIP)) {
+        km_error_set(error, "a KMIP key keeps its value, because its clients know no versions; "
+                            "have the client change to a new key, and then revoke this one");
+        return false;
+    }
+
     /* Later versions inherit the limits of an imported one, even if they are generated. */
     if (call->operation == KM_OPERATION_VERSION_IMPORT && km_lineage_is_kek(key)) {
         km_error_set(error, "with an imported version, this key-encryption key could no longer "

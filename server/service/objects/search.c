@@ -8,7 +8,9 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
+#include "common/util/sanitize.h"
 #include "common/wire/message.h"
+#include "server/object/metadata.h"
 #include "server/service/call/call.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
@@ -26,6 +28,7 @@ struct query {
     bool has_only_keys;
     bool names_object; /* the template has an attribute that differs between versions */
     bool has_label;
+    const char *key_namespace; /* of ObjectFind, or NULL */
 };
 
 enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
@@ -102,7 +105,7 @@ static bool is_version_found(const struct km_call *call, const struct query *que
             return false;
         if (!call->in->key_list->by_key || !has_representative(store, object, &version))
             return true;
-    } else if (facts->erase_ms != 0) {
+    } else if (facts->erase_ms != 0 && !query->key_namespace) {
         return false;
     }
 
@@ -112,6 +115,15 @@ static bool is_version_found(const struct km_call *call, const struct query *que
     return km_version_is_current(&version) || query->names_object;
 }
 
+static bool is_in_namespace(const Kml__Metadata *object, const char *name)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
+    size_t len = strlen(name);
+
+    return object->class_ == CKO_SECRET_KEY && label && label->len > len &&
+           memcmp(label->data, name, len) == 0 && label->data[len] == '/';
+}
+
 static bool is_match(struct km_call *call, const struct query *query,
                      const struct km_object *object, const Kml__Metadata *metadata,
                      struct km_omission *omission)
@@ -119,6 +131,8 @@ static bool is_match(struct km_call *call, const struct query *query,
     const struct km_policy_object policy_object = km_policy_object_of(call, object, metadata);
 
     if (query->has_only_keys && (object->class == CKO_DATA || object->class == CKO_CERTIFICATE))
+        return false;
+    if (query->key_namespace && !is_in_namespace(metadata, query->key_namespace))
         return false;
     if (!is_version_found(call, query, object, &policy_object))
         return false;
@@ -196,6 +210,47 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
     return KM_FLOW_CONTINUE;
 }
 
+/* A gateway's client creates a new key if it finds none, so nothing may be left out silently. */
+static enum km_flow scan_namespace(struct km_call *call, const struct query *query,
+                                   const uint8_t *after, struct km_page *page)
+{
+    Kml__Metadata named = KML__METADATA__INIT;
+    struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,
+                                        .key = &(struct km_policy_object){.metadata = &named}};
+    bool is_valid = km_is_name(query->key_namespace);
+
+    /* With other attributes, the refusal below would reveal those of hidden keys. */
+    for (size_t i = 0; i < query->n_attrs; i++) {
+        if (query->attrs[i]->type == CKA_LABEL)
+            named.first_label = query->attrs[i]->value;
+        else
+            is_valid &= query->attrs[i]->type == CKA_ID;
+    }
+
+    if (!is_valid)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "key_namespace must be a name, and allows only CKA_LABEL and CKA_ID");
+    if (!km_call_is_user(call))
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to search a namespace");
+
+    KM_STEP(km_call_require_current(call));
+    KM_STEP(scan(call, query, after, page));
+
+    /* Refuse a label of a hidden class whether or not a key has it. */
+    struct km_decision decision = {.rule = page->omission.rule,
+                                   .is_by_policy = page->omission.rule != NULL};
+    named.has_first_label = true;
+    if (!decision.is_by_policy && query->has_label && page->n_objects == 0)
+        decision = km_call_decide(call, &request);
+    if (!decision.is_by_policy)
+        return KM_FLOW_CONTINUE;
+
+    decision.rv = CKR_ACTION_PROHIBITED;
+    decision.reason = "the policy hides keys of the namespace from this identity; ask an officer";
+    KM_STEP(km_omission_report(call, &page->omission, true /* is_empty */));
+    return km_call_deny(call, &decision);
+}
+
 enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
                        const ProtobufCBinaryData *after, size_t max, struct km_page *ret)
 {
@@ -212,6 +267,12 @@ enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
         !(template && km_attr_find(template->attrs, template->n_attrs, CKA_CLASS));
     if (template)
         build_query(template, &query);
+
+    if (call->in->op_case == KMW__REQUEST__OP_OBJECT_FIND &&
+        call->in->object_find->key_namespace[0] != '\0') {
+        query.key_namespace = call->in->object_find->key_namespace;
+        return scan_namespace(call, &query, after->len > 0 ? after->data : NULL, ret);
+    }
 
     KM_STEP(scan(call, &query, after->len > 0 ? after->data : NULL, ret));
     if (ret->n_objects == 0) /* applications create a key if they find none */

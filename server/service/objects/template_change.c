@@ -55,6 +55,30 @@ static CK_RV check_duplicates(const Kmw__Template *template, struct km_error *er
     return CKR_OK;
 }
 
+/* `draft` is a change or a copy of `old`. */
+static CK_RV check_kmip(const Kml__Metadata *old, const Kml__Metadata *draft, bool is_copy,
+                        struct km_error *error)
+{
+    const CK_ATTRIBUTE_TYPE type = CKA_KEYMOOT_REVOCATION;
+    CK_ULONG state = km_metadata_ulong(draft, type, 0);
+
+    if (!is_copy && km_metadata_find(old, CKA_KEYMOOT_KMIP) &&
+        !km_metadata_same_value(old, draft, CKA_ID))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, CKA_ID,
+                              "identifies the key to KMIP clients, and cannot be changed");
+    if (!km_metadata_find(draft, type) || km_metadata_same_value(old, draft, type))
+        return CKR_OK;
+
+    if (is_copy || draft->is_session || !km_metadata_find(draft, CKA_KEYMOOT_KMIP))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, type,
+                              "can be set only on an existing token key with CKA_KEYMOOT_KMIP");
+    if (state < km_metadata_ulong(old, type, KMW__KEY_STATE__KEY_DEACTIVATED) ||
+        state > KMW__KEY_STATE__KEY_COMPROMISED)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, type,
+                              "must be 2 (deactivated) or 3 (compromised), and cannot decrease");
+    return CKR_OK;
+}
+
 static CK_RV change(const Kml__Metadata *old, const Kmw__Template *template, unsigned allowed,
                     bool is_so, Kml__Metadata **ret_metadata, struct km_error *error)
 {
@@ -71,6 +95,8 @@ static CK_RV change(const Kml__Metadata *old, const Kmw__Template *template, uns
     km_template_read_flags(metadata);
     if (rv == CKR_OK)
         rv = km_template_check(metadata, error);
+    if (rv == CKR_OK)
+        rv = check_kmip(old, metadata, allowed & KM_AF_COPY, error);
     if (rv != CKR_OK) {
         kml__metadata__free_unpacked(metadata, NULL);
         return rv;
@@ -116,10 +142,10 @@ CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, 
     return CKR_OK;
 }
 
-/* True for attributes that only name an object and do not affect its use. */
+/* True for attributes that only name or describe an object and do not affect its use. */
 static bool is_name(CK_ATTRIBUTE_TYPE type)
 {
-    return type == CKA_LABEL || type == CKA_ID || type == CKA_SUBJECT;
+    return type == CKA_LABEL || type == CKA_ID || type == CKA_SUBJECT || type == CKA_KEYMOOT_KMIP;
 }
 
 CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,

@@ -255,6 +255,13 @@ static enum km_flow execute_state(struct km_call *call)
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
     if (call->operation == KM_OPERATION_KEY_RESUME && !plan->resumes_key) {
+        const struct km_resolved_object *key = call->n_listed > 0 ? call->listed : plan->holders;
+
+        if (key->stored && km_metadata_find(key->policy_object.metadata, CKA_KEYMOOT_REVOCATION))
+            return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                              "a KMIP client has revoked the key, which is permanent; have the "
+                              "client create a new key");
+
         KM_STEP(km_change_await_revocations(call)); /* an earlier one may have been interrupted */
         return reply_state(call, NULL);
     }

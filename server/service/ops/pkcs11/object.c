@@ -4,6 +4,7 @@
  * that may block.
  */
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
@@ -11,6 +12,8 @@
 #include "server/service/objects/local_use.h"
 #include "server/service/objects/search.h"
 #include "server/service/ops/operations.h"
+
+#include <string.h>
 
 /* Makes the record for the call's draft: with a new secret, the source object's secret, or none. */
 static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
@@ -38,6 +41,15 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
     return km_call_encode(call, &metadata->base, &ret->metadata);
 }
 
+/* True if the call's draft gives the attribute a new value. */
+static bool is_changed(const struct km_call *call, CK_ATTRIBUTE_TYPE type)
+{
+    const Kml__Metadata *old = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+
+    return km_metadata_find(call->drafts[0], type) &&
+           !km_metadata_same_value(call->drafts[0], old, type);
+}
+
 /* Commits `record` in the place of the token object that the request names. */
 static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record)
 {
@@ -49,6 +61,12 @@ static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record
     body.expect_version = old->stored->version;
     body.needs_unused_id = km_class_needs_unused_id(call->policy, &call->token,
                                                     old->policy_object.metadata, call->drafts[0]);
+
+    /* Without a login, a refusal would reveal the labels of private keys. */
+    body.needs_unused_label =
+        call->wants_unused_label && km_call_is_user(call) && is_changed(call, CKA_LABEL);
+    body.skips_lease_wait = call->changes && call->changes->n_attrs == 1 &&
+                            call->changes->attrs[0]->type == CKA_KEYMOOT_KMIP;
     return km_change_commit(call, &command);
 }
 
@@ -169,12 +187,45 @@ KM_DEFINE_OP(km_op_object_copy, km_effects_of_creation, .parse = parse_copy,
 static enum km_flow parse_set(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->object_set->key, CKR_OBJECT_HANDLE_INVALID);
+    call->wants_unused_label = call->in->object_set->needs_unused_label;
     return KM_FLOW_CONTINUE;
+}
+
+/* If another change overtakes this one later, the store refuses it, and the request runs again. */
+static enum km_flow check_version(struct km_call *call, uint64_t expected)
+{
+    const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
+
+    if (expected == 0 || expected == object->policy_object.metadata->version)
+        return KM_FLOW_CONTINUE;
+
+    /* This store may be behind, or may just have applied an earlier attempt at this request. */
+    KM_STEP(km_call_sync(call));
+    KM_STEP(km_change_replay(call));
+    if (object->stored && km_object_is_removed(object->stored))
+        return km_call_conflict(call, "the object was changed concurrently");
+
+    return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH,
+                      "the object has changed since it was read; read it again");
+}
+
+static const char *revocation_name(const struct km_call *call)
+{
+    CK_ULONG state = km_metadata_ulong(call->drafts[0], CKA_KEYMOOT_REVOCATION, 0);
+
+    return state == KMW__KEY_STATE__KEY_COMPROMISED ? "compromised" : "deactivated";
 }
 
 static enum km_flow prepare_set(struct km_call *call)
 {
-    return km_draft_update(call, call->in->object_set->template_);
+    KM_STEP(check_version(call, call->in->object_set->expect_version));
+    KM_STEP(km_draft_update(call, call->in->object_set->template_));
+
+    if (is_changed(call, CKA_KEYMOOT_REVOCATION))
+        km_call_audit_text(call, "revocation", revocation_name(call));
+    if (km_metadata_find(call->drafts[0], CKA_KEYMOOT_KMIP) && !km_call_is_user(call))
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to change a KMIP key");
+    return KM_FLOW_CONTINUE;
 }
 
 /* True if no later change can restore the object. Setting CKA_SENSITIVE counts too: it makes a key
@@ -187,6 +238,12 @@ static bool is_permanent(const Kml__Metadata *object, const Kmw__Template *chang
 
         if (row && (row->flags & (KM_AF_STICKY_TRUE | KM_AF_STICKY_FALSE | KM_AF_SEALED)) &&
             !km_attr_is(km_metadata_find(object, attr->type), &attr->value))
+            return true;
+
+        /* The mark ends a key's rotation, and lets a client revoke it despite a waiting period.
+         * Only a readable key can be replaced after that, by importing its value elsewhere. */
+        if (attr->type == CKA_KEYMOOT_KMIP && !km_metadata_find(object, attr->type) &&
+            !km_metadata_is_readable(object))
             return true;
     }
 
@@ -205,6 +262,8 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
         km_effects_add(
             effects,
             (struct km_effect){.action = KM_ACTION_DESTROY, .object = object, .is_implied = true});
+    if (is_changed(call, CKA_KEYMOOT_REVOCATION))
+        km_effects_add(effects, (struct km_effect){.action = KM_ACTION_REVOKE, .object = object});
 }
 
 static void describe_set(struct km_subject *subject)
@@ -216,6 +275,10 @@ static void describe_set(struct km_subject *subject)
     km_subject_allow_repetition(subject);
     km_subject_summarize(subject, "permanently change", object);
 
+    /* The loop binds the template. It leaves out the KMIP attributes, whose dates differ in each
+     * attempt. */
+    subject->request = &subject->call->in->object_set->key->base;
+
     for (size_t i = 0; i < changes->n_attrs; i++) {
         const Kmw__Attr *attr = changes->attrs[i];
         const char *name = km_attr_name(attr->type);
@@ -223,7 +286,15 @@ static void describe_set(struct km_subject *subject)
         if (km_attr_is(km_metadata_find(metadata, attr->type), &attr->value))
             continue;
 
-        if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
+        km_subject_bind(subject, name, strlen(name));
+        if (attr->type != CKA_KEYMOOT_KMIP)
+            km_subject_bind(subject, attr->value.data, attr->value.len);
+
+        if (attr->type == CKA_KEYMOOT_REVOCATION)
+            km_subject_say(subject, "the key is revoked: %s", revocation_name(subject->call));
+        else if (attr->type == CKA_KEYMOOT_KMIP && !km_metadata_find(metadata, attr->type))
+            km_subject_say(subject, "the key becomes a KMIP key, which is never rotated");
+        else if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
             km_subject_say(subject, "%s becomes %s", name, attr->value.data[0] ? "true" : "false");
         else
             km_subject_say(subject, "%s is overwritten", name);
@@ -368,8 +439,13 @@ static enum km_flow execute_find(struct km_call *call)
     KM_STEP(km_search(call, in->template_, &in->after, in->max, &page));
 
     KM_STEP(km_reply_objects(call, page.n_objects));
-    for (size_t i = 0; i < page.n_objects; i++)
+    for (size_t i = 0; i < page.n_objects; i++) {
         KM_STEP(km_reply_object(call, &page.objects[i].policy_object, NULL));
+        if (page.objects[i].policy_object.erase_ms != 0 && in->key_namespace[0] != '\0')
+            call->out.objects->objects[i]->state = KMW__KEY_STATE__KEY_DESTROYED;
+    }
+
+    call->out.objects->is_exhaustive = in->key_namespace[0] != '\0';
     call->out.objects->more = page.has_more;
     return km_call_rv(call, CKR_OK, NULL);
 }
