@@ -60,7 +60,6 @@ static const struct {
 } unsupported_fields[] = {
     {TAG_KEY_WRAPPING_SPECIFICATION, "key wrapping"},
     {TAG_KEY_COMPRESSION_TYPE, "key compression"},
-    {TAG_OBJECT_GROUP_MEMBER, "Object Group Member"},
     {TAG_INIT_INDICATOR, "encryption in several parts"},
     {TAG_CORRELATION_VALUE, "encryption in several parts"},
 };

@@ -20,6 +20,7 @@ enum { FORMAT_RAW = 1, FORMAT_OPAQUE };
 enum { KEY_COMPROMISE = 2, CA_COMPROMISE };
 enum { PASSWORD = 1 };
 enum { ONLINE_STORAGE = 1 };
+enum { FRESH_MEMBER = 1 };
 
 /* --- finding --- */
 
@@ -140,6 +141,10 @@ enum kmip_result kmip_locate(struct kmip_call *call)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD, "Maximum Items or Offset Items is negative");
     if (storage != 0 && !(storage & ONLINE_STORAGE))
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "archival storage is not supported");
+
+    /* Percona's client always asks for the default member of a group, and expects all of them. */
+    if (ttlv_find_number(call->payload, TAG_OBJECT_GROUP_MEMBER, 0) == FRESH_MEMBER)
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "Group Member Fresh is not supported");
 
     /* Some clients wrap their conditions. To ignore those would give them the wrong key. */
     for (struct ttlv field = {0}; ttlv_next(call->payload, TAG_ANY, &field);)
