@@ -240,12 +240,17 @@ keymoot_SOURCES = \
 	cli/keys/token_set.c \
 	cli/keys/token_unlock.c \
 	cli/kmip/attributes.c \
+	cli/kmip/ca.c \
+	cli/kmip/ca.h \
 	cli/kmip/call.h \
 	cli/kmip/cipher.c \
+	cli/kmip/client.c \
 	cli/kmip/client.h \
+	cli/kmip/client_commands.c \
 	cli/kmip/message.c \
 	cli/kmip/message.h \
 	cli/kmip/objects.c \
+	cli/kmip/setup.c \
 	cli/kmip/store.c \
 	cli/kmip/tags.def \
 	cli/kmip/ttlv.c \

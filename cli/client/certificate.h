@@ -7,7 +7,7 @@
 #ifndef KM_CLI_CLIENT_CERTIFICATE_H
 #define KM_CLI_CLIENT_CERTIFICATE_H
 
-#include "cli/client/key.h"
+#include "cli/client/key_template.h"
 #include "common/util/expiry.h"
 
 #include <openssl/x509.h>
@@ -32,6 +32,10 @@ enum cli_exit certificate_check_replacement(const char *path, const STACK_OF(X50
  * of the chain. `source` names their file in messages. */
 enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
                                       const char *source);
+
+/* Completes `template`, and creates the object in the place of `old`, which may be NULL. */
+enum cli_exit certificate_create(struct login *login, struct key_template *template,
+                                 const X509 *certificate, const Kmw__KeyInfo *old);
 
 /* Stores `chain` for the private key `version`, and removes that version's other certificates. This
  * needs a client's login. It can be repeated after an interruption. `ret_is_changed` may be NULL;

@@ -172,6 +172,11 @@ bool login_is_client(const struct login *login)
     return login->is_client;
 }
 
+const struct km_secret *login_get_pin(const struct login *login)
+{
+    return &login->pin;
+}
+
 /* --- logging in; the caller holds the lock --- */
 
 static enum cli_exit send_pin(struct login *login, struct access *access, struct km_error *error)

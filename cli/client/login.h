@@ -37,6 +37,9 @@ void login_close(struct login *login);
 /* True if the caller's certificate has the role `client`. */
 bool login_is_client(const struct login *login);
 
+/* Returns the PIN (borrowed), which may be empty. Only while no other thread uses `login`. */
+const struct km_secret *login_get_pin(const struct login *login);
+
 /* Sends `request` with the token and the login filled in. A change (`is_change`) is applied exactly
  * once. Returns CLI_OK and the reply if its result is CKR_OK. Otherwise `error` has the reason, and
  * error->rv is the result of the refusal of `request`, or CKR_USER_NOT_LOGGED_IN if the token was

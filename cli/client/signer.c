@@ -262,7 +262,8 @@ static bool verify_locally(const struct signer *signer, ProtobufCBinaryData inpu
     return is_valid;
 }
 
-enum cli_exit signer_identify(const struct signer *signer, X509_ALGOR *ret)
+/* Sets `ret` to the X.509 identifier of the mechanism. */
+static enum cli_exit identify(const struct signer *signer, X509_ALGOR *ret)
 {
     uint8_t der[IDENTIFIER_MAX];
     const uint8_t *cursor = der;
@@ -406,4 +407,53 @@ enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData inp
 
     *ret_is_valid = code == CLI_OK;
     return CLI_OK;
+}
+
+/* --- X.509 --- */
+
+/* Signs `body` and frees it. OpenSSL has no setters for the signature of a certificate, so this
+ * writes to the results of its getters. */
+static enum cli_exit sign_body(const struct signer *signer, uint8_t *body, int len,
+                               const X509_ALGOR *algorithm, const ASN1_BIT_STRING *signature)
+{
+    ASN1_BIT_STRING *bits = (ASN1_BIT_STRING *)signature;
+    uint8_t hash[EVP_MAX_MD_SIZE];
+    ProtobufCBinaryData value;
+
+    cli_check_allocation(len > 0);
+    enum cli_exit code =
+        signer_sign(signer, signer_input(signer, km_bytes(body, (size_t)len), hash), &value);
+    OPENSSL_free(body);
+
+    /* Without this flag, OpenSSL drops the signature's trailing zero bits. */
+    ASN1_STRING_set0(bits, value.data, (int)value.len);
+    bits->flags |= ASN1_STRING_FLAG_BITS_LEFT;
+
+    return code == CLI_OK ? identify(signer, (X509_ALGOR *)algorithm) : code;
+}
+
+enum cli_exit signer_sign_request(const struct signer *signer, X509_REQ *csr)
+{
+    const ASN1_BIT_STRING *signature = NULL;
+    const X509_ALGOR *algorithm = NULL;
+    uint8_t *body = NULL;
+
+    int len = i2d_re_X509_REQ_tbs(csr, &body);
+    X509_REQ_get0_signature(csr, &signature, &algorithm);
+    return sign_body(signer, body, len, algorithm, signature);
+}
+
+enum cli_exit signer_sign_certificate(const struct signer *signer, X509 *cert)
+{
+    const ASN1_BIT_STRING *signature = NULL;
+    const X509_ALGOR *algorithm = NULL;
+    uint8_t *body = NULL;
+
+    enum cli_exit code = identify(signer, (X509_ALGOR *)X509_get0_tbs_sigalg(cert));
+    if (code != CLI_OK)
+        return code;
+
+    int len = i2d_re_X509_tbs(cert, &body);
+    X509_get0_signature(&signature, &algorithm, cert);
+    return sign_body(signer, body, len, algorithm, signature);
 }

@@ -81,7 +81,8 @@ enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData inp
                             ProtobufCBinaryData signature, bool *ret_is_valid,
                             struct km_error *error);
 
-/* Sets `ret` to the X.509 identifier of the mechanism. The key must have a public key. */
-enum cli_exit signer_identify(const struct signer *signer, X509_ALGOR *ret);
+/* Let the cluster sign a new request or certificate. The key must have a public key. */
+enum cli_exit signer_sign_request(const struct signer *signer, X509_REQ *csr);
+enum cli_exit signer_sign_certificate(const struct signer *signer, X509 *cert);
 
 #endif

@@ -232,27 +232,6 @@ static X509_EXTENSION *encode_alt_names(const struct names *names)
 
 /* --- requests and certificates --- */
 
-/* Signs `body` and frees it. OpenSSL has no setters for the signature of a certificate, so this
- * writes to the results of its getters. */
-static enum cli_exit sign_body(const struct signer *signer, uint8_t *body, int len,
-                               const X509_ALGOR *algorithm, const ASN1_BIT_STRING *signature)
-{
-    ASN1_BIT_STRING *bits = (ASN1_BIT_STRING *)signature;
-    uint8_t hash[EVP_MAX_MD_SIZE];
-    ProtobufCBinaryData value;
-
-    cli_check_allocation(len > 0);
-    enum cli_exit code =
-        signer_sign(signer, signer_input(signer, km_bytes(body, (size_t)len), hash), &value);
-    OPENSSL_free(body);
-
-    /* Without this flag, OpenSSL drops the signature's trailing zero bits. */
-    ASN1_STRING_set0(bits, value.data, (int)value.len);
-    bits->flags |= ASN1_STRING_FLAG_BITS_LEFT;
-
-    return code == CLI_OK ? signer_identify(signer, (X509_ALGOR *)algorithm) : code;
-}
-
 static enum cli_exit write_request(const struct csr_options *opt, const struct signer *signer,
                                    const struct names *names)
 {
@@ -260,9 +239,6 @@ static enum cli_exit write_request(const struct csr_options *opt, const struct s
     X509_EXTENSIONS *extensions = sk_X509_EXTENSION_new_null();
     X509_EXTENSION *alt_names = encode_alt_names(names);
     BIO *pem = BIO_new(BIO_s_mem());
-    const ASN1_BIT_STRING *signature = NULL;
-    const X509_ALGOR *algorithm = NULL;
-    uint8_t *body = NULL;
 
     /* Set the version, because a new request has none and OpenSSL 3.5 refuses to verify that. */
     cli_check_allocation(csr && extensions && pem &&
@@ -273,10 +249,7 @@ static enum cli_exit write_request(const struct csr_options *opt, const struct s
         cli_check_allocation(sk_X509_EXTENSION_push(extensions, alt_names) > 0 &&
                              X509_REQ_add_extensions(csr, extensions) == 1);
 
-    int len = i2d_re_X509_REQ_tbs(csr, &body);
-    X509_REQ_get0_signature(csr, &signature, &algorithm);
-
-    enum cli_exit code = sign_body(signer, body, len, algorithm, signature);
+    enum cli_exit code = signer_sign_request(signer, csr);
     if (code == CLI_OK) {
         cli_check_allocation(PEM_write_bio_X509_REQ(pem, csr) == 1);
         code = key_write_pem(opt->out, identity_bio_bytes(pem), PEM_STRING_X509_REQ);
@@ -297,22 +270,13 @@ static enum cli_exit self_sign(const struct signer *signer, const struct names *
         {0},
     };
     X509_EXTENSION *alt_names = encode_alt_names(names);
-    const ASN1_BIT_STRING *signature = NULL;
-    const X509_ALGOR *algorithm = NULL;
-    uint8_t *body = NULL;
 
     cli_check_allocation(X509_set_subject_name(cert, names->subject) == 1 &&
                          km_issuer_fill(cert, cert, extensions, signer->public_key, days) &&
                          (!alt_names || X509_add_ext(cert, alt_names, -1) == 1));
     X509_EXTENSION_free(alt_names);
 
-    enum cli_exit code = signer_identify(signer, (X509_ALGOR *)X509_get0_tbs_sigalg(cert));
-    if (code != CLI_OK)
-        return code;
-
-    int len = i2d_re_X509_tbs(cert, &body);
-    X509_get0_signature(&signature, &algorithm, cert);
-    return sign_body(signer, body, len, algorithm, signature);
+    return signer_sign_certificate(signer, cert);
 }
 
 static bool involves_ca(const STACK_OF(X509) * list)
