@@ -247,12 +247,18 @@ keymoot_SOURCES = \
 	cli/kmip/client.c \
 	cli/kmip/client.h \
 	cli/kmip/client_commands.c \
+	cli/kmip/listener.c \
+	cli/kmip/listener.h \
 	cli/kmip/message.c \
 	cli/kmip/message.h \
+	cli/kmip/metrics.c \
+	cli/kmip/metrics.h \
 	cli/kmip/objects.c \
 	cli/kmip/setup.c \
 	cli/kmip/store.c \
 	cli/kmip/tags.def \
+	cli/kmip/tls.c \
+	cli/kmip/tls.h \
 	cli/kmip/ttlv.c \
 	cli/kmip/ttlv.h \
 	cli/main.c \

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot agent: serves a token's secrets and keys to local programs that speak Vault's API or
- * Kubernetes' KMS API. While other threads serve requests, the main thread renews the certificate
- * and, during an outage, checks whether the cluster is back.
+ * Kubernetes' KMS API, and to KMIP clients. While other threads serve requests, the main thread
+ * renews the certificate and, during an outage, checks whether the cluster is back.
  */
 #include "cli/agent/agent.h"
 #include "cli/agent/grpc_server.h"
 #include "cli/agent/kms.h"
 #include "cli/core/pin.h"
+#include "cli/kmip/listener.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/workload.h"
 
@@ -23,6 +24,7 @@
 #define DEFAULT_TIMEOUT_S 5 /* MariaDB waits 15 s */
 #define BEARER_TOKEN_MIN 16
 #define CHECK_INTERVAL_S 1
+#define CHECKS_PER_PROBE 5 /* of an available cluster, for the metrics */
 #define RENEWAL_INTERVAL_MS (10 * 60 * 1000)
 
 struct settings {
@@ -31,6 +33,7 @@ struct settings {
     bool generates;
     const char *kms_socket;
     const char *kms_key;
+    struct kmip_settings kmip;
 };
 
 static void wipe_and_free(void *memory)
@@ -71,16 +74,19 @@ static void check_cluster(struct agent *agent, struct km_error *last)
         km_log(KM_LOG_WARN, "token '%s' is unavailable: %s", agent->mount, error.reason);
         *last = error;
     }
+
+    if (agent->kmip)
+        kmip_listener_set_available(agent->kmip, !agent->is_cluster_unavailable);
 }
 
-static enum cli_exit run_until(const sigset_t *signals, struct agent *agent)
+static enum cli_exit run_until(const sigset_t *signals, struct agent *agent, bool has_metrics)
 {
     const struct timespec interval = {.tv_sec = CHECK_INTERVAL_S};
     struct km_error last_error = {0};
     int64_t checked_ms = 0;
 
     check_cluster(agent, &last_error);
-    while (sigtimedwait(signals, NULL, &interval) < 0) {
+    for (unsigned i = 1; sigtimedwait(signals, NULL, &interval) < 0; i++) {
         /* A certificate expires by the time of day, so a step of that clock also causes a check. */
         int64_t now_ms = (int64_t)km_utc_ms();
         bool is_due = llabs(now_ms - checked_ms) >= RENEWAL_INTERVAL_MS;
@@ -90,7 +96,8 @@ static enum cli_exit run_until(const sigset_t *signals, struct agent *agent)
                                   "the policy now gives this workload another name; restart the "
                                   "agent and the programs that use the module");
 
-        if (agent->is_cluster_unavailable || last_error.reason[0] != '\0')
+        if (agent->is_cluster_unavailable || last_error.reason[0] != '\0' ||
+            (has_metrics && i % CHECKS_PER_PROBE == 0))
             check_cluster(agent, &last_error);
 
         if (is_due) {
@@ -110,14 +117,16 @@ static void report_ready(const struct agent *agent, const struct settings *setti
     if (settings->kms_socket)
         printf("Serving key '%s' of token '%s' to Kubernetes at %s.\n", settings->kms_key,
                agent->mount, settings->kms_socket);
+    if (agent->kmip)
+        printf("Serving token '%s' to KMIP clients at %s.\n", agent->mount, settings->kmip.address);
 
-    km_result_set("token=%s address=%s kms_socket=%s", agent->mount, settings->address,
-                  settings->kms_socket);
+    km_result_set("token=%s address=%s kms_socket=%s kmip_address=%s", agent->mount,
+                  settings->address, settings->kms_socket, settings->kmip.address);
     km_result_close(CLI_OK);
     sd_notify(0, "READY=1");
 }
 
-static enum cli_exit serve(struct agent *agent, const struct settings *settings)
+static enum cli_exit serve(struct agent *agent, struct settings *settings)
 {
     struct kms kms = {agent->login, settings->kms_key};
     struct grpc_server *kms_server = NULL;
@@ -141,10 +150,17 @@ static enum cli_exit serve(struct agent *agent, const struct settings *settings)
                               error.reason);
     }
 
-    report_ready(agent, settings);
-    enum cli_exit code = run_until(&signals, agent);
+    enum cli_exit code = CLI_OK;
+    if (settings->kmip.certificate_file)
+        code = kmip_listener_open(agent->login, &settings->kmip, &agent->kmip);
+
+    if (code == CLI_OK) {
+        report_ready(agent, settings);
+        code = run_until(&signals, agent, settings->kmip.metrics_address != NULL);
+    }
 
     sd_notify(0, "STOPPING=1");
+    kmip_listener_close(agent->kmip);
     grpc_server_close(kms_server);
     if (settings->address)
         local_http_close(&agent->http);
@@ -158,7 +174,7 @@ enum cli_exit cli_agent(void)
     const struct km_option options[] = {
         {"bearer-file", KM_OPT_TEXT, &settings.bearer_file, "FILE",
          .help = "the bearer token that programs must send as X-Vault-Token; also env:VARIABLE",
-         .alternatives = "kms-*"},
+         .alternatives = "@(kms|kmip)-*"},
         {"generate", KM_OPT_FLAG, &settings.generates, NULL,
          .help = "if that file does not exist, create it with a random token and mode 0600"},
         {"listen", KM_OPT_TEXT, &settings.address, "HOST:PORT",
@@ -169,16 +185,23 @@ enum cli_exit cli_agent(void)
          .help = "serve Kubernetes' KMS API on this Unix socket; then --bearer-file is optional"},
         {"kms-key", KM_OPT_TEXT, &settings.kms_key, "LABEL",
          .help = "the AES key that encrypts for Kubernetes"},
+        {"kmip-certificate", KM_OPT_PATH, &settings.kmip.certificate_file, "FILE",
+         .help = "serve KMIP with this file from `kmip setup`; then --bearer-file is optional"},
+        {"kmip-listen", KM_OPT_TEXT, &settings.kmip.address, "HOST:PORT",
+         .help = "the address for KMIP (default: port 5696 on all addresses)"},
+        {"kmip-metrics", KM_OPT_TEXT, &settings.kmip.metrics_address, "HOST:PORT",
+         .help = "serve the KMIP gateway's /metrics here, over HTTP and without authentication"},
         {0},
     };
     const struct cli_usage usage = {
         options,
         "Serves the token's secrets through Vault's KV API, version 2, and its keys through "
         "the transit API. The mount is the token's label. With --kms-socket, it is the KMS v2 "
-        "plugin of Kubernetes' API server. It needs a client certificate, and renews it if it was "
-        "enrolled.\n"
+        "plugin of Kubernetes' API server. With --kmip-certificate, it is a KMIP gateway. It "
+        "needs a client certificate, and renews it if it was enrolled.\n"
         "If the cluster does not answer within --timeout, here 5 seconds by default, the agent "
-        "closes the connection without a status. It runs until SIGTERM or SIGINT.",
+        "closes an HTTP connection without a status, and gives other clients an error. It runs "
+        "until SIGTERM or SIGINT.",
         "--token db --pin-file db.pin --bearer-file db.bearer --generate",
     };
 
@@ -187,6 +210,9 @@ enum cli_exit cli_agent(void)
 
     if (!settings.kms_socket != !settings.kms_key)
         return KM_LOG_FAILURE(CLI_USAGE, "give both --kms-socket and --kms-key, or neither");
+    if ((settings.kmip.address || settings.kmip.metrics_address) && !settings.kmip.certificate_file)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--kmip-listen and --kmip-metrics need --kmip-certificate");
     if (settings.address && !settings.bearer_file)
         return KM_LOG_FAILURE(CLI_USAGE, "--listen needs --bearer-file");
     if (settings.bearer_file && !settings.address)

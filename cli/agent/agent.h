@@ -20,6 +20,7 @@ struct agent {
     const char *mount; /* the token's label */
     struct km_secret bearer_token;
     struct local_http http;
+    struct kmip_listener *kmip; /* may be NULL */
     bool decrypts_vault_format;
     atomic_bool is_cluster_unavailable; /* until agent_check_cluster succeeds */
     atomic_uint n_waiting;              /* requests that agent_mariadb_read is retrying */

@@ -194,8 +194,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
 
 /* --- opening and closing --- */
 
-/* Returns a non-blocking listening socket, or -1 with `error`. */
-static int listen_on(const char *address, struct km_error *error)
+int km_tcp_listen(const char *address, struct km_error *error)
 {
     const int on = 1;
     char host[256];
@@ -244,7 +243,7 @@ static bool is_loopback(int fd)
 
 int km_http_listen(const char *address, struct km_error *error)
 {
-    int fd = listen_on(address, error);
+    int fd = km_tcp_listen(address, error);
 
     if (fd >= 0 && !is_loopback(fd)) {
         km_error_set(error,
@@ -290,7 +289,7 @@ static struct MHD_Daemon *start_daemon(struct km_http *http, int fd)
 enum km_err km_http_open(const char *address, struct km_tls *tls, const struct km_http_page *pages,
                          void *arg, struct km_http **ret, struct km_error *error)
 {
-    int fd = listen_on(address, error);
+    int fd = km_tcp_listen(address, error);
     if (fd < 0)
         return KM_ERR_NET;
 
@@ -300,10 +299,10 @@ enum km_err km_http_open(const char *address, struct km_tls *tls, const struct k
         return km_fail(error, KM_ERR_NOMEM, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
     }
 
-    http->is_local = is_loopback(fd);
+    http->is_local = !tls || is_loopback(fd);
     http->pages = pages;
     http->arg = arg;
-    http->tls = km_tls_ref(tls);
+    http->tls = tls ? km_tls_ref(tls) : NULL;
     pthread_mutex_init(&http->lock, NULL);
 
     http->daemon = start_daemon(http, fd);

@@ -30,15 +30,17 @@ struct km_http_page {
     enum km_http_status (*write)(void *arg, const struct km_http_caller *caller, FILE *out);
 };
 
-/* Returns a non-blocking socket that listens on `address` (host:port), or -1 with `error`. Refuses
- * an address that is not a loopback address. */
+/* Returns a non-blocking socket that listens on `address` (host:port), or -1 with `error`. */
+int km_tcp_listen(const char *address, struct km_error *error);
+
+/* As km_tcp_listen, but refuses an address that is not a loopback address. */
 int km_http_listen(const char *address, struct km_error *error);
 
 struct km_http;
 
 /* Starts serving on `address` (host:port), and takes a reference to `tls`. `pages` and `arg` are
  * borrowed until km_http_close. Errors, with `error`: KM_ERR_NET (cannot listen or start),
- * KM_ERR_NOMEM. */
+ * KM_ERR_NOMEM. If `tls` is NULL, every address is treated like a loopback address. */
 enum km_err km_http_open(const char *address, struct km_tls *tls, const struct km_http_page *pages,
                          void *arg, struct km_http **ret, struct km_error *error) KM_CHECKED;
 
