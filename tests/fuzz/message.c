@@ -20,6 +20,8 @@
 
 const struct constant constants[] = {
 #include "tests/fuzz/constants.inc"
+    {"CKA_KEYMOOT_KMIP", CKA_KEYMOOT_KMIP},
+    {"CKA_KEYMOOT_REVOCATION", CKA_KEYMOOT_REVOCATION},
 };
 const size_t n_constants = ARRAY_LEN(constants);
 

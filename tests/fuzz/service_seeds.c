@@ -417,6 +417,15 @@ static void seed_objects(void)
         "}");
     send_request(user, LAST, "object_find { template { CKA_VALUE: 8 } max: 8 }");
 
+    send_request(user, CHANGE,
+                 "object_set { key { id: $id.aes } expect_version: 1 needs_unused_label: 1 "
+                 "template { CKA_LABEL: 'ceph/key' CKA_KEYMOOT_KMIP: 8 } }");
+    send_request(user, PLAIN,
+                 "object_find { key_namespace: 'ceph' template { CKA_LABEL: 'ceph/key' } }");
+    send_request(user, CHANGE | LAST,
+                 "on_behalf_of: 'kmip/ceph' "
+                 "object_set { key { id: $id.aes } template { CKA_KEYMOOT_REVOCATION: 2 } }");
+
     send_request(user, CHANGE | LAST,
                  "key_pair_generate { mechanism { type: CKM_EC_KEY_PAIR_GEN } "
                  "public_template { CKA_TOKEN: 0 " P256 "} private_template { CKA_TOKEN: 1 } }");

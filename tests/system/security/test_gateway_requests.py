@@ -1,0 +1,295 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The attributes and fields that exist for the KMIP gateway, as any client can send them."""
+
+import json
+import os
+
+from fixture import GCM, READABLE, attribute, ck, is_ok, made, mechanism, outcome, reference
+from fixture import template, wait_until, wire
+from fixture.approval import ApprovalTest, entry
+from fixture.token_case import OneTokenTest
+
+POLICY = """\
+format: 1
+tokens:
+  - {token: shared, separation: strict}
+classes:
+  kept: {label: kept/*, destruction: {wait: 7d}}
+  scheduled: {label: scheduled/*, rotation: {mode: staged, every: 1s}}
+  open: {label: open/*}
+rules:
+  - {id: all, who: [operator/*, officer/*, auditor/*, client/app], allow: all}
+  - {id: other, who: client/other, allow: [use, modify], class: open}
+"""
+
+STATES = {v.name: v.number for v in wire.Object.DESCRIPTOR.fields_by_name["state"].enum_type.values}
+MARK = {"KEYMOOT_KMIP": b"attributes"}
+SECRET_DATA = dict(MARK, KEY_TYPE=ck.CKK_GENERIC_SECRET, SIGN=False, VERIFY=False, COPYABLE=False)
+DEACTIVATED = {"KEYMOOT_REVOCATION": STATES["KEY_DEACTIVATED"]}
+COMPROMISED = {"KEYMOOT_REVOCATION": STATES["KEY_COMPROMISED"]}
+CBC = mechanism("AES_CBC_PAD", iv=bytes(16))
+
+
+def change(key, attributes, **fields):
+    return {"key": reference(key), "template": template(**attributes), **fields}
+
+
+def search(client, namespace, **attributes):
+    return client.call(object_find={"key_namespace": namespace, "template": template(**attributes)})
+
+
+def race(clients, *operations):
+    """Sends one request from each client at once. Returns the final replies."""
+    pairs = [(client, client.request(**fields)) for client, fields in zip(clients, operations)]
+    for client, request in pairs:
+        client.send(request)
+    for client in clients:
+        client.receive()
+    return [client.submit(request) for client, request in pairs]
+
+
+class GatewayTest(OneTokenTest):
+    def setUp(self):
+        self.start_with_token(POLICY)
+        self.other = self.cluster.connect("client/other", self.user.token).login()
+
+    def show(self, key):
+        return self.assert_ok(self.officer.call(key_show={"key": reference(key)})).key_show
+
+
+class Marks(GatewayTest):
+    def test_a_marked_key_keeps_its_value_and_id(self):
+        key = self.user.generate_aes(KEYMOOT_KMIP=b"")
+        imported = {"key": reference(key), "template": template(VALUE=os.urandom(32))}
+
+        for reply in (
+            self.user.rotate(key),
+            self.user.call(key_rotate={"imported": imported}),
+            self.officer.rotate(key, compromised_version=1),
+        ):
+            self.assert_refused(reply, "ACTION_PROHIBITED", "KMIP")
+
+        self.assertIn("KMIP", self.show(key).rotation_problem)
+        self.assert_refused(self.user.set(key, ID=b"other"), "ATTRIBUTE_READ_ONLY")
+
+    def test_a_key_is_either_marked_or_rotated(self):
+        key = self.user.generate_aes()
+        for version in made(self.user.rotate(key)), key:
+            self.assert_refused(self.user.set(version, **MARK), "ACTION_PROHIBITED", "rotated")
+
+        clients = [self.user, self.user.clone()]
+        for _ in range(30):
+            key = self.user.generate_aes()
+            rotation = {"key_rotate": {"key": reference(key)}}
+            replies = race(clients, {"object_set": change(key, MARK)}, rotation)
+            self.assertCountEqual(map(outcome, replies), ["OK", "ACTION_PROHIBITED"])
+
+    def test_a_mark_is_no_escape_from_a_schedule(self):
+        marked = self.user.generate_aes(LABEL=b"scheduled/marked", **MARK)
+        plain = self.user.generate_aes(LABEL=b"scheduled/plain")
+        self.assert_refused(self.user.set(plain, **MARK), "ACTION_PROHIBITED", "schedule")
+
+        wait_until(lambda: len(self.show(plain).versions) > 1, "the schedule has run")
+        self.assertRegex(self.show(marked).key.violations[0], "overdue: a KMIP key")
+        self.assertNotIn(marked.id.hex(), str(self.cluster.final_audit_records("key.rotate")))
+
+    def test_a_mark_is_no_escape_from_a_waiting_period(self):
+        key = self.user.generate_aes(LABEL=b"kept/sensitive")
+        self.assert_refused(self.user.set(key, **MARK), "ACTION_PROHIBITED", "waiting period")
+
+        key = self.user.generate_aes(LABEL=b"kept/readable", PRIVATE=False, **READABLE)
+        self.assert_refused(self.user.without_login().set(key, **MARK), "USER_NOT_LOGGED_IN")
+        self.assert_ok(self.user.set(key, **MARK))
+
+
+class Revocations(GatewayTest):
+    def test_only_marked_token_keys_are_revoked_and_for_good(self):
+        user = self.user
+        key = user.generate_aes(**MARK)
+
+        for reply in (
+            user.set(user.generate_aes(), **DEACTIVATED),
+            user.set(user.generate_aes(TOKEN=False, **MARK), **DEACTIVATED),
+            user.copy(key, **DEACTIVATED),
+            user.generate(mechanism("AES_KEY_GEN"), VALUE_LEN=32, **MARK, **DEACTIVATED),
+        ):
+            self.assert_refused(reply, "ATTRIBUTE_READ_ONLY")
+        for value in 0, 1, 4, 258, b"\2":
+            self.assert_refused(user.set(key, KEYMOOT_REVOCATION=value), "ATTRIBUTE_VALUE_INVALID")
+
+        self.assert_ok(user.set(key, **COMPROMISED))
+        self.assert_refused(user.set(key, **DEACTIVATED), "ATTRIBUTE_VALUE_INVALID")
+        self.assert_refused(self.officer.set_state("KEY_ACTIVE", key), "ACTION_PROHIBITED", "KMIP")
+
+        self.cluster.restart()
+        self.reconnect()
+        self.assertEqual(self.show(key).key.state, STATES["KEY_COMPROMISED"])
+
+    def test_revoking_needs_the_action(self):
+        key = self.user.generate_aes(LABEL=b"open/key", **MARK)
+
+        self.assert_ok(self.other.set(key, KEYMOOT_KMIP=b"changed"))
+        self.assert_refused(self.other.set(key, **DEACTIVATED), "ACTION_PROHIBITED", "revoke")
+        self.assert_ok(self.user.set(key, **DEACTIVATED))
+
+        record = self.cluster.final_audit_records("object.set")[-1]
+        self.assertEqual(record["args"], {"revocation": "deactivated"})
+
+    def test_revoking_does_not_loosen_a_suspension(self):
+        for may_process in False, True:
+            key = self.user.generate_aes(**MARK, **READABLE)
+            ciphertext = self.user.encrypt(key, GCM).use.data
+            self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, may_process=may_process))
+            self.assert_ok(self.user.set(key, **DEACTIVATED))
+
+            self.assert_refused(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED")
+            self.assertEqual(is_ok(self.user.use("DECRYPT", key, GCM, ciphertext)), may_process)
+
+            (resumed,) = self.officer.set_state("KEY_ACTIVE", key).key_list.keys
+            self.assertEqual(resumed.state, STATES["KEY_DEACTIVATED"])
+            self.assert_ok(self.user.get(key))
+
+    def test_objects_with_one_value_are_independent(self):
+        first, second = (self.user.import_secret(bytes(32), **MARK, **READABLE) for _ in range(2))
+        session_copy = made(self.user.copy(first, TOKEN=False))
+
+        self.assert_ok(self.user.set(first, **COMPROMISED))
+        self.assert_refused(self.user.encrypt(session_copy), "KEY_HANDLE_INVALID")
+        self.assert_ok(self.user.encrypt(second))
+
+        # A refusal of the second would confirm a guess at the first.
+        first, second = (
+            self.user.import_secret(b"password", LABEL=label, **SECRET_DATA, **READABLE)
+            for label in (b"kept/password", b"open/guess")
+        )
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", second))
+        self.assert_refused(self.user.get(second), "KEY_FUNCTION_NOT_PERMITTED")
+        self.assert_ok(self.user.get(first))
+
+
+class BackEnds(OneTokenTest):
+    def check_life(self, **protection):
+        user = self.user
+        key = user.generate_aes(LABEL=b"kept/key", **MARK, **protection)
+        data = user.import_secret(bytes(512), LABEL=b"kept/data", **SECRET_DATA, **protection)
+        self.assertEqual(key.needs_hsm, not protection)
+        ciphertexts = [(mech, user.encrypt(key, mech).use.data) for mech in (GCM, CBC)]
+
+        for attributes in DEACTIVATED, {"KEYMOOT_KMIP": b"changed"}, COMPROMISED:
+            for obj in key, data:
+                self.assert_ok(user.set(obj, **attributes))
+                self.assertEqual(bool(attribute(made(user.get(obj)), "VALUE")), bool(protection))
+
+            self.assert_refused(user.encrypt(key, GCM), "KEY_FUNCTION_NOT_PERMITTED", "revoked")
+            self.assert_refused(user.copy(key), "ACTION_PROHIBITED", "revoked")
+            for mech, ciphertext in ciphertexts:
+                reply = self.assert_ok(user.use("DECRYPT", key, mech, ciphertext))
+                self.assertEqual(reply.use.data, bytes(16))
+
+        for obj in key, data:
+            self.assert_ok(user.destroy_key(obj))
+
+    def test_a_revoked_key_keeps_its_data_readable(self):
+        policy = POLICY.replace("strict", "strict, backend: hsm")
+        for mode in "wrap", "native":
+            self.start_with_token(policy, hsm=True, hsm_settings=f"min_hsms = 1\nmode = {mode}")
+            self.check_life()
+            self.check_life(**READABLE)
+
+
+class Replicas(OneTokenTest):
+    def test_changes_and_searches_have_one_order(self):
+        self.start_with_token(POLICY, size=3)
+        clients = [
+            self.cluster.connect(token=self.user.token, ticket=self.user.ticket, server=server)
+            for server in self.cluster.servers
+        ]
+
+        for i in range(5):
+            label = {"LABEL": b"open/%d" % i}
+            keys = [self.user.generate_aes(**MARK) for _ in clients]
+            renames = [{"object_set": change(key, label, needs_unused_label=True)} for key in keys]
+            replies = race(clients, *renames)
+            self.assertCountEqual(map(outcome, replies), ["OK"] + 2 * ["ACTION_PROHIBITED"])
+
+            key = made(search(self.user, "open", **label))
+            update = {"object_set": change(key, MARK, expect_version=key.version)}
+            replies = race(clients, update, update, update)
+            self.assertCountEqual(map(outcome, replies), ["OK"] + 2 * ["KEYMOOT_VERSION_MISMATCH"])
+
+        # A follower's lease does not prove that it has the newest attributes.
+        follower = next(client for client in clients if client.server is not self.cluster.leader())
+        with self.cluster.commits_stalled(follower.server):
+            reply = follower.call_once(object_find={"key_namespace": "open"}, timeout_ms=300)
+        self.assertNotEqual(reply.verdict, wire.Reply.ANSWER)
+
+
+class Searches(GatewayTest):
+    def test_a_search_finds_all_secret_keys_of_the_namespace(self):
+        for label in b"kept", b"kept2/key", b"open/kept/key":
+            self.user.generate_aes(LABEL=label)
+        self.user.generate_ec(LABEL=b"kept/pair")
+        key = self.user.generate_aes(LABEL=b"kept/key", ID=b"id")
+        self.assert_ok(self.user.destroy_key(key))
+
+        reply = search(self.user, "kept")
+        self.assertTrue(reply.objects.is_exhaustive)
+        self.assertEqual((made(reply).id, made(reply).state), (key.id, STATES["KEY_DESTROYED"]))
+        self.assertFalse(self.assert_ok(search(self.other, "open", ID=b"id")).objects.objects)
+
+        self.assert_refused(search(self.user.without_login(), "kept"), "USER_NOT_LOGGED_IN")
+        self.assert_refused(search(self.user, "kept", VALUE_LEN=32), "ARGUMENTS_BAD")
+        self.assert_refused(search(self.user, "open/kept"), "ARGUMENTS_BAD")
+
+    def test_a_hidden_key_does_not_look_missing(self):
+        self.user.generate_aes(LABEL=b"kept/key", ID=b"id")
+        templates = [{}, {"ID": b"id"}, {"LABEL": b"kept/key"}, {"LABEL": b"kept/missing"}]
+        replies = [search(self.other, "kept", **attributes) for attributes in templates]
+
+        for reply in replies:
+            self.assert_refused(reply, "ACTION_PROHIBITED", replies[0].reason)
+            self.assertTrue(reply.is_policy_denial)
+
+        record = self.cluster.final_audit_records("object.find")[0]
+        self.assertEqual((record["denied"], record["objects"][0]["label"]), (1, "kept/key"))
+
+
+class Clients(ApprovalTest):
+    def test_an_approval_is_for_one_client_and_state(self):
+        self.start(entry("revoke"))
+        key = self.user.generate_aes(**MARK)
+
+        def revoke(client, state=DEACTIVATED, **attributes):
+            attributes |= dict(state, KEYMOOT_KMIP=os.urandom(8))  # as the dates in it differ
+            return self.user.call(object_set=change(key, attributes), on_behalf_of=client)
+
+        approval = self.pending(revoke("kmip/ceph", LABEL=b"a"))
+        self.approve(approval)
+        self.assertRegex(str(self.show(approval)["description"]), "deactivated.*for kmip/ceph")
+
+        self.pending(revoke("kmip/mongo", LABEL=b"a"))
+        self.pending(revoke("kmip/ceph", COMPROMISED, LABEL=b"a"))
+        self.pending(revoke("kmip/ceph", LABEL=b"b"))
+        self.assert_ok(revoke("kmip/ceph", LABEL=b"a"))
+
+    def test_the_audit_log_names_the_client(self):
+        self.start(entry("revoke"))
+        key = self.user.generate_aes(ENCRYPT=False)
+        use = {"operation": "ENCRYPT", "key": reference(key), "mechanism": GCM}
+
+        for client in "officer/ana", "kmip/", "kmip/a\nb", "kmip/" + 65 * "a":
+            self.assert_refused(self.user.call(use=use, on_behalf_of=client), "ARGUMENTS_BAD")
+
+        # These exceed the budget of 500 records, so there are summaries.
+        for client in 600 * ["kmip/ceph"] + [f"kmip/{i}" for i in range(600)]:
+            self.user.call(use=use, on_behalf_of=client)
+        self.cluster.restart()
+
+        command = ["auditor/auditor", "audit", "search", "--identity", "kmip/ceph"]
+        self.assertIn("for=kmip/ceph", self.succeeds(*command))
+        found = map(json.loads, self.succeeds(*command, "--json").splitlines())
+        self.assertEqual(sum(record.get("count", 1) for record in found), 600)
+
+        # Many names do not displace the operation and the key from the summaries.
+        records = self.cluster.final_audit_records("use.encrypt")
+        self.assertEqual(sum(record.get("count", 1) for record in records), 1200)
