@@ -162,6 +162,7 @@ keymoot_SOURCES = \
 	cli/doctor/cluster.c \
 	cli/doctor/doctor.c \
 	cli/doctor/doctor.h \
+	cli/doctor/kmip.c \
 	cli/doctor/local.c \
 	cli/doctor/probe.c \
 	cli/doctor/server_list.c \

@@ -8,6 +8,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/client/context.h"
+#include "cli/kmip/ca.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -46,6 +47,7 @@ static const struct {
     {"backup", doctor_check_backup},
     {"zones", doctor_check_zones},
     {"server-list", doctor_check_server_list},
+    {"kmip", doctor_check_kmip},
 };
 
 static const char *const status_names[] = {
@@ -233,6 +235,8 @@ static bool find_views(struct doctor *doctor)
         add_client(doctor, config, DOCTOR_ADMIN);
     if (km_file_exists(in_dir(doctor, "client.conf", path)))
         add_client(doctor, path, DOCTOR_APPLICATION);
+    else if (strcmp(doctor->dir, CLI_CONF_DIR) == 0 && access(KMIP_DIR "/client.conf", R_OK) == 0)
+        add_client(doctor, KMIP_DIR "/client.conf", DOCTOR_APPLICATION);
 
     for (size_t i = 0; i < KM_COUNT(admins); i++)
         if (access(in_dir(doctor, admins[i], path), R_OK) == 0)
@@ -291,6 +295,7 @@ enum cli_exit cli_doctor(void)
     };
 
     cli_parse(&usage);
+    cli_options.timeout_s = timeout_s;
 
     /* The libraries' warnings would repeat the results. */
     km_log_set_level(KM_LOG_ERROR);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot doctor. It first gathers facts (probe.c and `keymootd --check`), and then runs the
- * checks in the table of doctor.c, which send no request. Main thread.
+ * checks in the table of doctor.c, of which only that of KMIP sends requests. Main thread.
  */
 #ifndef KM_CLI_DOCTOR_DOCTOR_H
 #define KM_CLI_DOCTOR_DOCTOR_H
@@ -164,5 +164,9 @@ void doctor_check_hsms(struct doctor *doctor);
 void doctor_check_backup(struct doctor *doctor);
 void doctor_check_zones(struct doctor *doctor);
 void doctor_check_server_list(struct doctor *doctor);
+
+/* --- a KMIP gateway (kmip.c); likewise --- */
+
+void doctor_check_kmip(struct doctor *doctor);
 
 #endif

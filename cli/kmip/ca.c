@@ -74,7 +74,7 @@ static void create_key(void)
                                              "identity; ask an officer to allow sign for it"));
 }
 
-/* The certificate depends only on the key, so that concurrent commands make the same one. */
+/* The certificate depends only on the key, so that concurrent commands store equal ones. */
 static void create_certificate(void)
 {
     static const struct km_cert_extension extensions[] = {
@@ -86,6 +86,7 @@ static void create_certificate(void)
     EVP_PKEY *public_key = get_signer()->public_key;
     time_t start = (time_t)(ca.key->created_ms / 1000) - KM_BACKDATE_S;
     char name[KM_NAME_MAX] = "keymoot KMIP CA ";
+    struct key_template template;
     X509 *cert = X509_new();
 
     /* Trust stores find a CA by its name, so each key gets another one. */
@@ -100,8 +101,12 @@ static void create_certificate(void)
                          ASN1_TIME_adj(X509_getm_notAfter(cert), start, CA_DAYS, 0));
 
     cli_exit_on_failure(signer_sign_certificate(get_signer(), cert));
-    cli_exit_on_failure(
-        certificate_chain_store(ca.login, ca.key, ca.chain, false /* is_new_key */, NULL));
+
+    key_template_init(&template);
+    key_template_add(&template, CKA_ID, ca.key->cka_id.data, ca.key->cka_id.len);
+    key_template_add(&template, CKA_LABEL, ca.key->label.data, ca.key->label.len);
+    key_template_add_bool(&template, CKA_PRIVATE, true);
+    cli_exit_on_failure(certificate_create(ca.login, &template, cert, NULL /* old */));
     km_print(stdout, "Created the KMIP CA of token '%s'.\n", cli_options.token);
 }
 

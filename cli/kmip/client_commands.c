@@ -80,12 +80,6 @@ static void fetch_entries(struct login *login)
     qsort(entries, n_entries, sizeof(*entries), compare_entries);
 }
 
-/* Gateways do not find a certificate during its waiting period. */
-static bool is_revoked(const struct entry *entry)
-{
-    return entry->object->erase_ms != 0;
-}
-
 /* --- add --- */
 
 enum { CA_FILE, CERTIFICATE_FILE, KEY_FILE, COMBINED_FILE };
@@ -116,7 +110,7 @@ static struct {
 
 static bool is_of_this_client(const struct entry *entry)
 {
-    return !is_revoked(entry) && strcmp(entry->client.name, job.name) == 0;
+    return strcmp(entry->client.name, job.name) == 0;
 }
 
 /* Takes the key and the certificate that an interrupted command has admitted, if there are any. */
@@ -224,8 +218,7 @@ static void report_sharing(struct login *login)
     const char *last = "";
 
     EACH_ENTRY (entry) {
-        if (is_revoked(entry) || is_of_this_client(entry) ||
-            strcmp(entry->client.name_space, job.name_space) != 0 ||
+        if (is_of_this_client(entry) || strcmp(entry->client.name_space, job.name_space) != 0 ||
             strcmp(entry->client.name, last) == 0)
             continue;
 
@@ -260,8 +253,8 @@ static void print_added(void)
     EACH_ENTRY (entry)
         if (is_of_this_client(entry) && entry->cert != job.credential.cert)
             km_print(stdout,
-                     "Once it uses the new files, revoke its old certificate:\n"
-                     "  keymoot kmip revoke %s --token %s --serial %s\n",
+                     "Once it uses the new files, revoke its old certificate with "
+                     "`keymoot kmip revoke %s --token %s --serial %s`.\n",
                      job.name, cli_options.token, entry->serial);
 }
 
@@ -335,20 +328,17 @@ static bool is_selected(const struct entry *entry, const char *name, const char 
 static enum cli_exit revoke_entry(struct login *login, const struct entry *entry)
 {
     struct km_error error = {0};
-    char time[CLI_TIME_SIZE];
-    uint64_t erase_ms = 0;
+    uint64_t erase_ms = 0; /* waiting periods do not apply to certificates */
 
-    enum cli_exit code = key_request_destroy(login, key_reference(entry->object->id, 0),
-                                             false /* cancels */, &erase_ms, &error);
+    enum cli_exit code =
+        key_request_destroy(login, key_reference(entry->object->id, 0 /* version */),
+                            false /* cancels */, &erase_ms, &error);
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "cannot revoke certificate %s: %s", entry->serial,
                               error.reason);
 
-    km_result_append("revoked", "name=%s serial=%s erase_at=%s", entry->client.name, entry->serial,
-                     cli_format_time(erase_ms, time));
+    km_result_append("revoked", "name=%s serial=%s", entry->client.name, entry->serial);
     km_print(stdout, "Revoked certificate %s.\n", entry->serial);
-    if (erase_ms != 0)
-        km_print(stdout, "Its class has a waiting period, so that can be undone until %s.\n", time);
     return CLI_OK;
 }
 
@@ -381,7 +371,7 @@ enum cli_exit cli_kmip_revoke(void)
     EACH_ENTRY (entry) {
         if (is_selected(entry, name, serial))
             n_selected++;
-        else if (is_selected(entry, name, NULL /* serial */) && !is_revoked(entry))
+        else if (is_selected(entry, name, NULL /* serial */))
             n_left++;
     }
 
@@ -391,8 +381,8 @@ enum cli_exit cli_kmip_revoke(void)
                               "identity; see `keymoot kmip list`",
                               cli_options.token, serial ? "such certificate of" : "client", name);
 
-    km_print(stdout, "This revokes %zu of %zu certificates of client '%s'. Its keys are kept%s.\n",
-             n_selected, n_selected + n_left, name,
+    km_print(stdout, "Certificates of client '%s' to revoke: %zu of %zu.\nIts keys are kept%s.\n",
+             name, n_selected, n_selected + n_left,
              n_left == 0 ? ", but it can no longer fetch them" : "");
     cli_confirm_or_exit("Revoke?");
 
@@ -413,8 +403,6 @@ enum cli_exit cli_kmip_revoke(void)
 
 static const char *status_of(const struct entry *entry, const X509 *ca)
 {
-    if (is_revoked(entry))
-        return "revoked";
     if (!ca || !certificate_has_signed(ca, entry->cert))
         return "other CA";
     return certificate_status(entry->cert);

@@ -20,9 +20,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-/* The setting is a whole option, because a unit cannot omit one whose value is empty. */
-#define LISTEN_OPTION "--kmip-listen="
-
 /* This is static, so that its memory stays reachable if a step exits. */
 static struct {
     struct km_option_list hosts;
@@ -63,8 +60,6 @@ enum km_err kmip_environment_read(const char *dir, struct kmip_environment *ret,
         km_conf_read(kmip_path(dir, KMIP_ENVIRONMENT_FILE, "", path), rows, &settings, error);
 
     *ret = settings;
-    if (ret->address && strncmp(ret->address, LISTEN_OPTION, strlen(LISTEN_OPTION)) == 0)
-        ret->address += strlen(LISTEN_OPTION);
     return err;
 }
 
@@ -126,6 +121,22 @@ static void check_old_certificate(const X509 *ca)
                                 job.certificate_file, cli_options.token));
 }
 
+/* Clients that use a name which a renewal has left out refuse the gateway. */
+static void warn_of_other_names(void)
+{
+    char *old = certificate_alt_names_text(sk_X509_value(job.old, 0));
+    char *new = certificate_alt_names_text(job.credential.cert);
+
+    if (strcmp(new, old) != 0)
+        km_log(KM_LOG_WARN,
+               "the old certificate was for %s; if clients use a name that is now missing, repeat "
+               "the command with it",
+               old);
+
+    free(new);
+    free(old);
+}
+
 /* Root gives the file to the directory's owner, which is the gateway's user. */
 static void write_file(const char *path, ProtobufCBinaryData content)
 {
@@ -179,8 +190,7 @@ static void write_files(X509 *ca)
     write_file(job.certificate_file, identity_bio_bytes(job.pem));
 
     snprintf(settings, sizeof(settings), "# Written by keymoot kmip setup.\nTOKEN=%s%s%s\n",
-             cli_options.token, job.address ? "\nLISTEN=" LISTEN_OPTION : "",
-             job.address ? job.address : "");
+             cli_options.token, job.address ? "\nLISTEN=" : "", job.address ? job.address : "");
     write_file(kmip_path(job.dir, KMIP_ENVIRONMENT_FILE, "", path), km_text_bytes(settings));
 }
 
@@ -191,17 +201,19 @@ static void print_result(bool has_pin)
     pki_format_time(X509_get0_notAfter(job.credential.cert), end);
     km_result_set("token=%s certificate=%s expires=%s listen=%s", cli_options.token,
                   job.certificate_file, end, job.address);
-    km_print(stdout, "Wrote %s, valid until %.10s.\nStart or restart the gateway:\n",
+    km_print(stdout,
+             "Wrote %s, valid until %.10s.\n"
+             "A running gateway needs a restart only for a new address or token. To start it:\n",
              job.certificate_file, end);
 
     if (strcmp(job.config, KMIP_DIR "/client.conf") == 0 &&
         km_file_stamp(job.dir) == km_file_stamp(KMIP_DIR))
-        km_print(stdout, "  systemctl enable keymoot-kmip\n  systemctl restart keymoot-kmip\n");
+        km_print(stdout, "  systemctl enable --now keymoot-kmip\n");
     else
         km_print(stdout, "  keymoot agent --config %s --token %s%s%s --kmip-certificate %s%s%s\n",
                  job.config, cli_options.token, has_pin ? " --pin-file " : "",
                  has_pin ? job.pin_file : "", job.certificate_file,
-                 job.address ? " " LISTEN_OPTION : "", job.address ? job.address : "");
+                 job.address ? " --kmip-listen " : "", job.address ? job.address : "");
 
     km_print(stdout, "Admit each client once, for all gateways, with `keymoot kmip add`.\n");
 }
@@ -249,6 +261,9 @@ enum cli_exit cli_kmip_setup(void)
         write_pin(pin);
 
     write_files(kmip_ca_ensure());
+    if (job.old)
+        warn_of_other_names();
+
     print_result(pin->len > 0);
     return CLI_OK;
 }

@@ -14,13 +14,15 @@ from pathlib import Path
 import pytest
 
 from .backup_case import KEYMOOT, BackupCase, execute
-from fixture import BUILD
+from fixture import BUILD, ClusterTest
 from fixture.backup import Backup, printed_shares, take_backup, verify, wipe
 from fixture.enrollment import succeeded
 from fixture.environment import SOURCE
 from fixture.interrupt import Interruption, interruptions
 from fixture.issuer import Issuer
+from fixture.kmip import Gateway
 from fixture.pod import PodTest
+from fixture.ttlv import KmipClient
 
 COMMIT_CALLS = 4
 
@@ -197,6 +199,48 @@ class WorkloadFiles(PodTest):
                     self.assertIn(path.read_text(), (old, new))
                     succeeded(execute(command, keys))
                 self.assertEqual(path.read_text(), new)
+
+
+class KmipFiles(ClusterTest):
+    def setUp(self):
+        cluster = self.start_cluster()
+        cluster.new_token("kmip")
+        self.gateway = Gateway(self, cluster)
+        self.login = ["--config", self.gateway.config, "--pin-file", self.gateway.pin_file]
+
+    def check_add(self, runs):
+        self.gateway.start()
+        for count, run in enumerate(runs, 1):
+            with self.subTest(str(run)):
+                out = self.gateway.directory / f"client-{count}"
+                command = [KEYMOOT, "kmip", "add", out.name, "--out", out, *self.login]
+                if run(command).returncode != 0:
+                    succeeded(execute(command))
+
+                with KmipClient(self.gateway.address, out) as client:
+                    client.create()
+                self.assertEqual(self.gateway.kmip("list").count(" valid "), count)
+
+    def test_add(self):
+        self.check_add(interruptions("kill", step=9))
+
+    @pytest.mark.minutes
+    def test_add_at_every_write(self):
+        self.check_add(interruptions())
+
+    @pytest.mark.minutes
+    def test_setup_leaves_a_working_gateway(self):
+        files = self.gateway.add_client("ceph")
+        command = [KEYMOOT, "kmip", "setup", "--host", self.gateway.address[0], *self.login]
+        command += ["--dir", self.gateway.directory]
+
+        for run in interruptions():
+            with self.subTest(str(run)):
+                process = run(command)
+                with KmipClient(self.gateway.start().address, files) as client:
+                    client.create()
+                self.gateway.stop()
+        succeeded(process)
 
 
 class PkiFiles(BackupCase):

@@ -119,6 +119,7 @@ class Walk:
         self.keys()
         self.wrapped_keys()
         self.secrets_and_files()
+        self.kmip()
         self.backups()
         self.drills()
         self.monitoring()
@@ -211,6 +212,12 @@ class Walk:
         self.step("inspect data.enc", "files")
         listen = f"--listen {self.host}:6490"
         self.step(f"agent --bearer-file bearer --generate {listen} {CLIENT}", "address")
+
+    def kmip(self):
+        self.step(f"kmip setup --host kmip.example.com --dir kmip {CLIENT}", "expires listen=null")
+        self.step(f"kmip add ceph --out ceph {CLIENT}", 'namespace="ceph" serial')
+        self.step(f"kmip list {CLIENT}", "clients")
+        self.step(f"kmip revoke ceph --yes {CLIENT}", "revoked")
 
     def backups(self):
         options = f"--quorum 1 --master-key pki/master.key {OPERATOR}"

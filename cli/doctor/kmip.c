@@ -1,0 +1,154 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The check of `keymoot doctor` for a KMIP gateway. Unlike the others, it sends its own requests,
+ * because they need the gateway's login. Main thread.
+ */
+#include "cli/doctor/doctor.h"
+
+#include "cli/kmip/ca.h"
+#include "cli/kmip/tls.h"
+#include "cli/pki/pki.h"
+#include "common/client/resolver.h"
+#include "common/wire/sp.h"
+
+#include <poll.h>
+#include <sys/fsuid.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define DEFAULT_ADDRESS "127.0.0.1:5696"
+#define SETUP_REMEDY \
+    "run `keymoot kmip setup --host NAME` as the gateway's user, with all its names"
+
+/* Returns NULL unless this machine has a gateway. */
+static const char *find_dir(const struct doctor *doctor)
+{
+    char path[PATH_MAX];
+
+    if (access(kmip_path(doctor->dir, KMIP_ENVIRONMENT_FILE, "", path), F_OK) == 0)
+        return doctor->dir;
+    if (strcmp(doctor->dir, CLI_CONF_DIR) == 0 &&
+        access(KMIP_DIR "/" KMIP_ENVIRONMENT_FILE, F_OK) == 0)
+        return KMIP_DIR;
+    return NULL;
+}
+
+/* Returns true if it has added a result, which then needs a remedy. */
+static bool report_expiry(struct doctor *doctor, const X509 *cert, const char *owner)
+{
+    const char *status = certificate_status(cert);
+    char end[PKI_TIME_SIZE];
+
+    if (strcmp(status, "valid") == 0)
+        return false;
+
+    doctor_add(doctor, strcmp(status, "expiring") == 0 ? DOCTOR_WARNING : DOCTOR_ERROR,
+               "a certificate of %s is %s (its last day is %.10s)", owner, status,
+               pki_format_time(X509_get0_notAfter(cert), end));
+    return true;
+}
+
+static void check_listener(struct doctor *doctor, const char *address)
+{
+    struct km_address_list list;
+    struct km_sp sp = KM_SP_CLOSED;
+    bool is_dialing = km_resolve(address, (int)cli_options.timeout_s, &list) &&
+                      km_sp_dial(&sp, &list.items[0].any, sizeof(list.items[0])) == KM_OK;
+    struct pollfd event = {.fd = sp.fd, .events = POLLOUT};
+
+    if (!is_dialing || poll(&event, 1, (int)cli_options.timeout_s * 1000) != 1 ||
+        event.revents != POLLOUT) {
+        doctor_add(doctor, DOCTOR_ERROR, "no gateway listens at %s", address);
+        doctor_remedy(doctor, "systemctl enable --now keymoot-kmip; journalctl -u keymoot-kmip");
+    }
+
+    km_sp_close(&sp);
+}
+
+static void check_certificates(struct doctor *doctor, const struct key_list *objects, X509 *own)
+{
+    bool has_ca = false;
+
+    for (size_t i = 0; i < objects->n; i++) {
+        X509 *cert = objects->keys[i]->erase_ms == 0 ? certificate_decode(objects->keys[i]) : NULL;
+        struct kmip_client client;
+
+        if (!cert)
+            continue;
+
+        has_ca |= certificate_has_signed(cert, own);
+        if (kmip_client_of(cert, &client) && report_expiry(doctor, cert, client.name))
+            doctor_remedy(doctor, KMIP_RENEWAL_REMEDY, client.name);
+        X509_free(cert);
+    }
+
+    if (!has_ca) {
+        doctor_add(doctor, DOCTOR_ERROR, "the gateway's CA was replaced, or the policy hides it");
+        doctor_remedy(doctor, SETUP_REMEDY);
+    }
+}
+
+static void check_token(struct doctor *doctor, const char *dir, const char *token, X509 *own)
+{
+    static char config[PATH_MAX];
+    const struct key_selector selector = {.wants_certificates = true, .is_by_key = true};
+    struct km_error error = {.reason = "its configuration or its PIN file is unusable"};
+    struct key_list objects = {0};
+    struct login *login = NULL;
+    char pin_file[PATH_MAX];
+
+    /* The PIN goes only to the cluster that the unit would use. */
+    cli_options.config = kmip_path(dir, "client.conf", "", config);
+
+    if (login_open(token, kmip_path(dir, token, ".pin", pin_file), &login) == CLI_OK &&
+        key_try_find(login, &selector, &objects, &error) == CLI_OK) {
+        check_certificates(doctor, &objects, own);
+    } else {
+        doctor_add(doctor, DOCTOR_ERROR, "the gateway cannot use token '%s': %s", token,
+                   error.reason);
+        doctor_remedy(doctor, "check %s, %s and the policy", config, pin_file);
+    }
+
+    key_list_free(&objects);
+    login_close(login);
+}
+
+static void check_gateway(struct doctor *doctor, const char *dir)
+{
+    struct kmip_environment settings;
+    struct km_error error = {0};
+    char path[PATH_MAX];
+    SSL_CTX *tls = NULL;
+
+    if (kmip_environment_read(dir, &settings, &error) != KM_OK ||
+        kmip_tls_load(kmip_path(dir, KMIP_CERTIFICATE_FILE, "", path), &tls, &error) != KM_OK) {
+        doctor_add(doctor, DOCTOR_ERROR, "%s", error.reason);
+        doctor_remedy(doctor, "move the file away, and " SETUP_REMEDY);
+        return;
+    }
+
+    if (report_expiry(doctor, SSL_CTX_get0_certificate(tls), "this gateway"))
+        doctor_remedy(doctor, SETUP_REMEDY);
+    check_listener(doctor, settings.address ? settings.address : DEFAULT_ADDRESS);
+    check_token(doctor, dir, settings.token, SSL_CTX_get0_certificate(tls));
+    SSL_CTX_free(tls);
+
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK,
+                   "the gateway listens, token '%s' works, and no certificate expires soon",
+                   settings.token);
+}
+
+void doctor_check_kmip(struct doctor *doctor)
+{
+    const char *dir = find_dir(doctor);
+    struct stat st;
+
+    if (!dir || stat(dir, &st) != 0)
+        return;
+
+    /* Root reads the files as the gateway's user, who could link the PIN file to any secret. */
+    setfsuid(st.st_uid);
+    check_gateway(doctor, dir);
+    setfsuid(geteuid());
+}
