@@ -6,7 +6,7 @@ fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_te
 	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
 	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
 	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile tests/fuzz/fuzz_policy tests/fuzz/fuzz_parent \
-	tests/fuzz/fuzz_bundle tests/fuzz/fuzz_kms
+	tests/fuzz/fuzz_bundle tests/fuzz/fuzz_kms tests/fuzz/fuzz_kmip
 if HAVE_TEST_LIBS
 check_PROGRAMS += $(fuzz_programs)
 TESTS += tests/fuzz/run
@@ -93,6 +93,10 @@ tests_fuzz_fuzz_channel_LDADD = $(fuzz_libs)
 tests_fuzz_fuzz_kms_SOURCES = tests/fuzz/fuzz_kms.c cli/agent/grpc.c cli/agent/kms.c $(fuzz_main)
 nodist_tests_fuzz_fuzz_kms_SOURCES = $(kms_generated)
 tests_fuzz_fuzz_kms_LDADD = $(fuzz_libs) $(NGHTTP2_LIBS)
+tests_fuzz_fuzz_kmip_SOURCES = tests/fuzz/fuzz_kmip.c cli/kmip/attributes.c cli/kmip/cipher.c \
+	cli/kmip/message.c cli/kmip/objects.c cli/kmip/ttlv.c $(fuzz_main)
+tests_fuzz_fuzz_kmip_LDADD = $(fuzz_libs)
+tests_fuzz_fuzz_kmip_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=RAND_bytes
 tests_fuzz_fuzz_sp_SOURCES = tests/fuzz/fuzz_sp.c $(fuzz_main)
 tests_fuzz_fuzz_sp_LDADD = $(fuzz_libs)
 
