@@ -6,8 +6,8 @@ import socket
 from pathlib import Path
 from urllib.parse import urlencode
 
-from .console import Console
 from fixture import ClusterTest, wait_until
+from fixture.console import Console
 
 EXIT_FAILED, EXIT_REFUSED = 1, 4
 DATA_PATHS = ["/api/state", "/api/keys", "/api/violations", "/api/audit"]

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from .browser import VIEWS, Browser
-from .console import Console
 from fixture import BUILD, ClusterTest, ck, is_ok, mechanism, wait_until
 from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
+from fixture.console import Console
 from fixture.enrollment import wait_until_seen
 from fixture.environment import TIMEOUT_S
 from fixture.remedy import advised

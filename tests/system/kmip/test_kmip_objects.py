@@ -1,0 +1,422 @@
+# SPDX-License-Identifier: Apache-2.0
+"""KMIP objects are ordinary keys, and a failure never looks like a missing key."""
+
+import contextlib
+import json
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from fixture import SO_PIN, USER_PIN, ck, master_key, wait_until
+from fixture.agent import write_private
+from fixture.approval import ApprovalTest, entry, id_in
+from fixture.audit import Auditor
+from fixture.backup import restore, take_backup
+from fixture.console import Console
+from fixture.kmip import Gateway
+from fixture.kmip_case import PASSWORD, KmipTest, SharedGatewayTest, decrypt, encrypt
+from fixture.production_case import ProductionCase
+from fixture.ttlv import KmipClient, KmipError, attributes, creation, date, enums, operation, result
+
+ACTIVE = {"Activation Date": date(0)}
+
+CLASSES = """\
+classes:
+  kept: {label: db/kept-*, destruction: {wait: 30d}}
+  guarded: {label: db/guarded-*}
+  ruled: {label: db/ruled-*}
+  greedy: {label: greedy/*}
+"""
+
+
+def listed(cluster):
+    """The rows of `key list`, by label."""
+    return {key["label"]: key for key in json.loads(cluster.run("key", "list", "--json"))["keys"]}
+
+
+def assert_all_fail(test, connect, uid, name, reason):
+    for item in [
+        operation("LOCATE", ATTRIBUTE=attributes({"Name": name})),
+        operation("LOCATE"),
+        operation("GET", uid),
+        creation(name),
+    ]:
+        with test.fails(reason):
+            connect().send(item)
+
+
+class Objects(SharedGatewayTest, ApprovalTest):
+    def start_shared_cluster(self):
+        self.start(entry("backup", "who: officer/*"), initial_election_ms=100)
+        policy = self.policy + entry("export, destroy", "class: guarded", "guard") + "\n"
+        type(self).policy = policy.replace("classes:\n", CLASSES)
+        self.cluster.apply_policy(type(self).policy)
+        return self.cluster
+
+    def officer(self, *arguments, **options):
+        config = self.cluster.config("officer/officer")
+        if arguments[0] not in ("suspend", "resume"):
+            arguments += ("--yes",)
+        self.cluster.run("key", *arguments, "--token", "kmip", config=config, **options)
+
+    @contextlib.contextmanager
+    def policy_with(self, old, new):
+        self.cluster.apply_policy(self.policy.replace(old, new))
+        try:
+            yield
+        finally:
+            self.cluster.apply_policy(self.policy)
+
+    def forbidden(self, actions, condition):
+        rule = f"  - {{id: no, who: client/app, forbid: {actions}, {condition}}}\n"
+        return self.policy_with("rules:\n", "rules:\n" + rule)
+
+    def limited(self, fields):
+        limit = f"rate_limits: [{{id: slow, action: [export], {fields}}}]\n"
+        return self.policy_with("rules:\n", limit + "rules:\n")
+
+    def test_the_states_that_a_client_sets_are_those_of_the_key(self):
+        client = self.client
+        uid = client.create("life")
+        value = client.get(uid)
+        (key,) = self.user.find(LABEL=b"db/life").objects.objects
+
+        self.assertEqual(client.state(uid), "PRE_ACTIVE")
+        with self.fails("PERMISSION_DENIED", "not activated"):
+            encrypt(client, uid)
+
+        client.call("ACTIVATE", uid)
+        sealed = encrypt(client, uid)
+        self.assert_ok(self.user.encrypt(key))
+        with self.fails("PERMISSION_DENIED", "revoke it first"):
+            client.call("DESTROY", uid)
+
+        for reason, state in [
+            ("SUPERSEDED", "deactivated"),
+            ("KEY_COMPROMISE", "compromised"),
+            ("SUPERSEDED", "compromised"),
+        ]:
+            client.revoke(uid, reason)
+            self.assertEqual(client.state(uid), state.upper())
+            self.assertEqual(listed(self.cluster)["db/life"]["state"], f"{state}, may process")
+            self.assertEqual((client.get(uid), decrypt(client, sealed)), (value, b"text"))
+            self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
+            with self.fails("PERMISSION_DENIED"):
+                client.call("ACTIVATE", uid)
+
+        client.call("DESTROY", uid)
+        self.assertNotIn("db/life", listed(self.cluster))
+        with self.fails("ITEM_NOT_FOUND"):
+            client.get(uid)
+
+    def test_dates_change_the_state(self):
+        later = date(time.time() + 86400)
+        uid = self.client.create(None, {"Activation Date": later, "Deactivation Date": later})
+        self.assertEqual(self.client.state(uid), "PRE_ACTIVE")
+
+        for name, state in [("Activation Date", "ACTIVE"), ("Deactivation Date", "DEACTIVATED")]:
+            self.client.modify(uid, name, date(0))
+            self.assertEqual(self.client.state(uid), state)
+            with self.fails("PERMISSION_DENIED", "no longer"):
+                self.client.modify(uid, name, later)
+
+    def test_a_client_sees_the_states_that_an_officer_sets(self):
+        uid = self.client.create("revoked", ACTIVE)
+        value = self.client.get(uid)
+
+        self.officer("revoke", "db/revoked", "--deactivated", "--process")
+        self.assertEqual((self.client.state(uid), self.client.get(uid)), ("DEACTIVATED", value))
+
+        self.officer("revoke", "db/revoked")
+        self.assertEqual(self.client.locate("revoked", {"State": enums.State.COMPROMISED}), [uid])
+        with self.fails("PERMISSION_DENIED", "compromised"):
+            self.client.get(uid)
+
+    def test_a_suspended_object_is_found_but_refused(self):
+        for name, kind in [("suspended-key", None), ("suspended-secret", PASSWORD)]:
+            value = os.urandom(32)
+            uid = self.client.register(value, name, ACTIVE, kind)
+
+            self.officer("suspend", "--id", uid)
+            self.assertEqual(self.client.locate(name, {"State": enums.State.ACTIVE}), [uid])
+            with self.fails("PERMISSION_DENIED", "suspended"):
+                self.client.get(uid)
+
+            self.officer("resume", "--id", uid)
+            self.assertEqual(self.client.get(uid), value)
+
+    def test_the_policy_decides_each_operation(self):
+        client = self.client
+        uid = client.create("ruled-key", ACTIVE)
+        sealed = encrypt(client, uid)
+
+        for action, step in {
+            "create": lambda: client.create("ruled-created"),
+            "import": lambda: client.register(os.urandom(32), "ruled-imported"),
+            "export": lambda: client.get(uid),
+            "encrypt": lambda: encrypt(client, uid),
+            "decrypt": lambda: decrypt(client, sealed),
+            "modify": lambda: client.add(uid, "x-note", "text"),
+            "revoke": lambda: client.revoke(uid),
+            "destroy": lambda: client.call("DESTROY", uid),
+        }.items():
+            with self.forbidden(f"[{action}]", "class: ruled"):
+                with self.fails("PERMISSION_DENIED", "rule no"):
+                    step()
+            step()
+
+    def test_get_revoke_and_destroy_wait_for_approvals(self):
+        client = self.client
+        uid = client.create("guarded-key")
+
+        for step in (client.get, client.revoke, lambda uid: client.call("DESTROY", uid)):
+            with self.fails("PERMISSION_DENIED", "is pending") as refusal:
+                step(uid)
+            refused_at = int(time.time())
+
+            approval = id_in(str(refusal.exception))
+            self.assertIn("kmip/db", " ".join(self.show(approval)["description"]))
+            self.approve(approval)
+
+            wait_until(lambda: time.time() > refused_at + 1.1, "a request has other dates")
+            step(uid)
+
+        self.assertEqual(client.locate("guarded-key"), [])
+
+    def test_a_destroyed_key_keeps_its_name_and_can_return_during_the_waiting_period(self):
+        client = self.client
+        uid = client.create("kept-key", ACTIVE)
+        value = client.get(uid)
+        client.modify(uid, "Name", "renamed")  # it stays in its class
+
+        client.revoke(uid)
+        client.call("DESTROY", uid)
+        self.assertEqual(client.locate("renamed"), [])
+        with self.fails("ITEM_NOT_FOUND"):
+            client.get(uid)
+        with self.fails("INVALID_FIELD", "keeps its name"):
+            client.create("renamed")
+
+        self.officer("destroy", "db/renamed", "--cancel")
+        self.assertEqual(client.locate("renamed"), [uid])
+        self.assertEqual((client.get(uid), client.state(uid)), (value, "DEACTIVATED"))
+
+    def test_key_restore_brings_back_identifiers_values_and_attributes(self):
+        client, values = self.client, {"x-volume": ["a", "b"]}
+        uids = [client.create("lost-0", values), client.register(b"pw", "lost-1", values, PASSWORD)]
+        before = [(client.get(uid), client.attributes(uid)) for uid in uids]
+        backup = take_backup(self.cluster)
+
+        for n, uid in enumerate(uids):
+            client.call("DESTROY", uid)
+            options = ("--from", backup.path, "--label", f"db/lost-{n}")
+            self.officer("restore", *options, stdin=backup.shares)
+
+            self.assertEqual((client.get(uid), client.attributes(uid)), before[n])
+            self.assertEqual(client.locate(f"lost-{n}", values), [uid])
+
+    def test_the_list_the_console_and_the_audit_log_show_the_objects(self):
+        uid = self.client.create("shown")
+        self.client.register(b"password", "shown-secret", None, PASSWORD)
+        self.connect("replica", namespace="db").get(uid)
+        self.client.revoke(uid)
+
+        key = listed(self.cluster)["db/shown"]
+        self.assertEqual((key["id"], key["algorithm"]), (uid, "aes-256"))
+
+        console = Console(self, self.cluster)
+        console.source("keys")
+        labels = {row["label"] for row in console.get("keys")["rows"]}
+        self.assertLessEqual({"db/shown", "db/shown-secret"}, labels)
+
+        def history():
+            records = Auditor(self.cluster).search("--key", key["object"])
+            steps = {record["op"]: record.get("on_behalf_of") for record in records}
+            return len(steps) >= 3 and steps
+
+        self.assertEqual(
+            wait_until(history, "the records are written"),
+            {"key.generate": "kmip/db", "object.export": "kmip/replica", "object.set": "kmip/db"},
+        )
+
+    def test_a_hidden_class_or_token_is_an_error(self):
+        uid = self.client.create("ruled-hidden")
+        visible = self.client.create("visible")
+
+        with self.forbidden("all", "class: ruled"):
+            assert_all_fail(self, self.connect, uid, "ruled-hidden", "PERMISSION_DENIED")
+            self.assertEqual(self.client.locate("visible"), [visible])
+        with self.forbidden("all", "token: kmip"):
+            assert_all_fail(self, self.connect, uid, "ruled-hidden", "GENERAL_FAILURE")
+
+        self.assertEqual(self.client.locate("ruled-hidden"), [uid])
+
+    def test_a_changed_pin_is_an_error_until_the_file_has_it(self):
+        uid = self.client.create("pin")
+        officer = self.cluster.officer(self.user.token)
+        reset = {"user_type": ck.CKU_USER, "instance": self.user.token.instance}
+        self.addCleanup(self.gateway.start)  # it never sends a refused PIN again
+        self.addCleanup(self.gateway.stop)
+        self.addCleanup(self.user.login)
+        self.addCleanup(write_private, self.gateway.pin_file, USER_PIN)
+        self.addCleanup(officer.call, pin_reset=reset | {"pin": USER_PIN})
+
+        self.assert_ok(officer.call(pin_reset=reset | {"pin": b"another PIN"}))
+        assert_all_fail(self, self.connect, uid, "pin", "GENERAL_FAILURE")
+
+        write_private(self.gateway.pin_file, b"another PIN")
+        self.assertEqual(self.client.locate("pin"), [uid])
+
+    def test_a_client_never_gets_two_values_for_an_administrators_key(self):
+        for name in ("db/fetched", "db/rotated"):
+            self.gateway.keymoot("key", "create", name, "--readable")
+
+        (uid,) = self.client.locate("fetched")
+        value = self.client.get(uid)
+        with self.assertRaisesRegex(AssertionError, "a KMIP key keeps its value"):
+            self.officer("rotate", "db/fetched", "--mode", "versioned")
+        self.assertEqual((self.client.get(uid), self.client.state(uid)), (value, "ACTIVE"))
+
+        self.officer("rotate", "db/rotated", "--mode", "versioned")
+        with self.fails("PERMISSION_DENIED", "cannot mark"):
+            self.client.get(*self.client.locate("rotated"))
+
+    def test_a_client_that_exhausts_a_rate_limit_does_not_lock_out_another(self):
+        greedy = self.connect("greedy")
+        get, uid = operation("GET", greedy.create()), self.client.create()
+
+        def requests(client, item, count):
+            option = enums.BatchErrorContinuationOption.CONTINUE
+            items = client.batch(*[item] * count, BATCH_ERROR_CONTINUATION_OPTION=option)
+            return [result(each) for each in items]
+
+        with self.limited("class: greedy, rate: 2/d"):
+            self.assertEqual(requests(greedy, get, 4), ["OK"] * 2 + ["GENERAL_FAILURE"] * 2)
+            self.client.get(uid)
+
+        # Both clients count against this limit. It refills only because the greedy one is paused.
+        def is_served():
+            time.sleep(0.2)
+            is_refused = "GENERAL_FAILURE" in requests(greedy, get, 32)
+            return is_refused and requests(self.client, operation("GET", uid), 2) == ["OK"] * 2
+
+        with self.limited("rate: 2/s"):
+            wait_until(is_served, "the other client is served")
+
+
+class ThreeServers(KmipTest):
+    def setUp(self):
+        self.cluster = self.start_cluster(3)
+        self.cluster.new_token("kmip")
+        self.gateway = Gateway(self, self.cluster).start()
+        self.directory = self.gateway.add_client("db")
+
+    def connect(self, gateway=None):
+        return self.enterContext(KmipClient((gateway or self.gateway).address, self.directory))
+
+    def restart_gateway(self, **options):
+        self.gateway.kill()
+        self.gateway.start(**options)
+
+    def test_acknowledged_keys_survive_and_outages_are_errors(self):
+        cluster, value = self.cluster, os.urandom(32)
+        uid = self.connect().register(value, "durable", ACTIVE)
+        for server in cluster.servers:
+            server.kill()
+
+        def assert_intact():
+            client = self.connect()
+            self.assertEqual(client.locate("durable"), [uid])
+            self.assertEqual((client.get(uid), client.state(uid)), (value, "ACTIVE"))
+
+        cluster.start()
+        assert_intact()
+        master_key.rotate(cluster)
+        assert_intact()
+        backup = take_backup(cluster)
+
+        # The leader still has its lease at first, so it can answer a search but cannot commit.
+        self.restart_gateway(timeout_s=1)
+        leader = cluster.leader()
+        with cluster.commits_stalled(leader):
+            with self.fails("GENERAL_FAILURE"):
+                self.connect().create("uncommitted")
+
+            wait_until(lambda: cluster.status(leader).leader == 0, "the leader steps down")
+            with self.fails("GENERAL_FAILURE"):
+                self.connect().locate("absent")
+
+        cluster.stop()
+        assert_all_fail(self, self.connect, uid, "durable", "GENERAL_FAILURE")
+
+        restore(cluster, backup)
+        self.restart_gateway()
+        assert_intact()
+
+    def test_two_gateways_agree_on_names_and_lose_no_attribute(self):
+        second = Gateway(self, self.cluster, port=self.gateway.address[1] + 1).start()
+        clients = [self.connect(gateway) for gateway in (self.gateway, second) * 3]
+        pool = self.enterContext(ThreadPoolExecutor(len(clients)))
+
+        def assert_one_wins(name, items):
+            futures = [pool.submit(client.send, item) for client, item in zip(clients, items)]
+            winners = []
+            for future in futures:
+                try:
+                    winners.append(future.result()["UNIQUE_IDENTIFIER"])
+                except KmipError as error:
+                    self.assertRegex(str(error), "^INVALID_FIELD: .*exists already")
+
+            self.assertEqual(len(winners), 1)
+            self.assertEqual([client.locate(name) for client in clients[:2]], [winners] * 2)
+
+        uids = [client.create() for client in clients]
+        for n in range(4):
+            assert_one_wins(f"new-{n}", [creation(f"new-{n}")] * len(clients))
+
+            name = attributes({"Name": f"renamed-{n}"})
+            renames = [operation("MODIFY_ATTRIBUTE", uid, ATTRIBUTE=name) for uid in uids]
+            assert_one_wins(f"renamed-{n}", renames)
+
+        numbers = range(len(clients))
+        list(pool.map(lambda n: clients[n].add(uids[0], "x-host", n), numbers))
+        self.assertCountEqual(clients[0].attributes(uids[0])["x-host"], numbers)
+
+
+class Production(ProductionCase, KmipTest):
+    def test_a_sensitive_key_stays_in_the_hsm_and_others_can_be_fetched(self):
+        self.deploy("pay", "pay-admin", hsm=True, initial_election_ms=100)
+        actions = "create, import, export, modify, revoke, destroy, encrypt, decrypt, sign"
+        rule = f"  - {{id: kmip, who: client/gateway, token: kmip, allow: [{actions}]}}\n"
+        token = "  - {token: kmip, separation: strict, backend: hsm}\n"
+
+        path = self.cluster.directory / "kmip.yaml"
+        text = self.policy.decode().replace("\nrules:\n", "\nrules:\n" + rule)
+        path.write_text(text.replace("\ntokens:\n", "\ntokens:\n" + token))
+        self.command_needs_approval("officer/ana", "policy", "apply", "--yes", path)
+
+        body = {"label": "kmip", "owner": "client/gateway", "so_pin": SO_PIN, "user_pin": USER_PIN}
+        self.assert_ok(self.ana.call(token_create=body, token=None))
+        gateway = Gateway(self, self.cluster, config=self.cluster.config("client/gateway")).start()
+        client = self.enterContext(KmipClient(gateway.address, gateway.add_client("db")))
+
+        value = os.urandom(16)
+        self.assertEqual(client.get(client.register(value, "imported")), value)
+        self.assertEqual(client.get(client.register(b"pw", "secret", None, PASSWORD)), b"pw")
+        self.assertEqual(len(client.get(client.create("readable"))), 32)
+
+        uid = client.create("sensitive", {"Sensitive": True})
+        client.call("ACTIVATE", uid)
+        for iv in (None, os.urandom(12)):
+            self.assertEqual(decrypt(client, encrypt(client, uid, IV_COUNTER_NONCE=iv)), b"text")
+        with self.fails("PERMISSION_DENIED"):
+            client.get(uid)
+
+        keys = listed(self.cluster)
+        self.assertEqual(keys["db/sensitive"]["backend"], "hsm")
+        self.assertEqual(keys["db/readable"]["backend"], "builtin")
+
+        for uid in client.locate():
+            client.revoke(uid)
+            client.call("DESTROY", uid)
+        self.assertEqual(client.locate(), [])
