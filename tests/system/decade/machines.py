@@ -54,7 +54,8 @@ BOOT = """
 cd $(mktemp -d /mnt/machine.XXXXXX)
 mkdir etc work
 mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=work none /etc
-for directory in /root /run /var /etc/keymoot{,-agent} /etc/nginx/{conf.d,sites-enabled}; do
+for directory in /root /run /var /etc/keymoot{,-agent,-kmip} \
+    /etc/nginx/{conf.d,sites-enabled}; do
     mkdir -p $directory
     mount -t tmpfs -o mode=755 none $directory
 done

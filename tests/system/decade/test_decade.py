@@ -17,7 +17,7 @@ import pytest
 
 from fixture import wait_until
 
-from .applications import Agent, Files, Nginx, Pod
+from .applications import Agent, Files, Kmip, Nginx, Pod
 from .site import ADMIN, DAY_S, OFFICER, SERVER, Site
 
 pytestmark = [
@@ -43,7 +43,7 @@ class Decade(unittest.TestCase):
             5: [self.files.rewrap, self.restore],
             6: [partial(site.replace_server, "a")],
             7: [site.rotate_master_key, partial(site.destroy_and_restore, "files", "backups", 2)],
-            8: [partial(site.replace_server, "b")],
+            8: [partial(site.replace_server, "b"), self.kmip.renew],
             9: [self.files.rewrap, self.check_that_nothing_expires_yet],
             10: [site.verify_backup, self.check_the_warning_about_the_ca],
         }
@@ -59,10 +59,12 @@ class Decade(unittest.TestCase):
     def live(self, step_days, certificate_days):
         self.site = site = Site(self)
         site.deploy()
-        self.applications = [kind(site, certificate_days) for kind in (Nginx, Agent, Files, Pod)]
-        self.nginx, self.agent, self.files, self.pod = self.applications
+        kinds = (Nginx, Agent, Files, Pod, Kmip)
+        self.applications = [kind(site, certificate_days) for kind in kinds]
+        self.nginx, self.agent, self.files, self.pod, self.kmip = self.applications
         site.apply_policy(needs_approval=False)
         self.pod.start()
+        self.kmip.start()
         site.run_timers()
 
         with self.continuous_calls():
@@ -176,6 +178,7 @@ class Decade(unittest.TestCase):
         self.assertEqual(sorted(old.name for old in self.site.removed_servers), ["a", "b", "c"])
         self.nginx.web.shell("systemctl restart nginx")
         self.agent.machine.shell("systemctl restart keymoot-agent")
+        self.kmip.machine.shell("systemctl restart keymoot-kmip")
         self.call_applications()
 
     def check_that_applications_refuse_the_removed_servers(self):

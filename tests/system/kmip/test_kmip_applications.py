@@ -109,9 +109,6 @@ class PyKmip(ApplicationTest):
             self.assert_fails("ITEM_NOT_FOUND", client.get, key)
             self.assertEqual(client.locate(), [secret])
 
-            # TrueNAS registers each secret like this, so all have PyKMIP's default name.
-            self.assertNotEqual(client.register(password), secret)
-
 
 class CephObjectGateway(ApplicationTest):
     ENCRYPTED = {

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the commands in docs/kmip.md. The ten-year test also uses the real paths, user and unit."""
+
+from fixture.backup import restore, take_backup
+from fixture.cluster import BASE_PORT
+from fixture.guide import GuideTest, Result
+from fixture.kmip import Gateway
+from fixture.kms import STARTER_POLICY, merge, snippet
+from fixture.ttlv import KmipClient, KmipError
+
+
+class EnrolledGateway(Gateway):
+    """Runs with the files that `keymoot enroll` and `keymoot kmip setup` wrote to `directory`."""
+
+    def __init__(self, test, directory, port):
+        super().__init__(test, test.cluster, config=directory / "client.conf", port=port)
+        self.pin_file = directory / "kmip.pin"
+        self.certificate_file = directory / "kmip.pem"
+
+    def set_up(self):
+        """The page has done that."""
+
+
+class KmipGuide(GuideTest):
+    def run_command(self, command):
+        self.commands.append(command)
+        name = f"kmip-{self.machine}"
+        directory = self.cluster.directory / name
+
+        command = command.removeprefix("runuser -u keymoot-kmip -- ").replace("kmip-1", name)
+        command = command.replace("/etc/keymoot-kmip", str(directory))
+        command = command.replace("192.0.2.11", self.cluster.servers[0].address[0])
+
+        if command.startswith("export "):
+            self.variables = dict(word.split("=") for word in command.split()[1:])
+        elif command.startswith("systemctl "):
+            port = BASE_PORT + 90 + self.machine
+            self.gateways.append(EnrolledGateway(self, directory, port).start())
+        else:
+            return super().run_command(command)
+        return Result(0, "")
+
+    def become_officer(self):
+        self.variables = {"KEYMOOT_CONF": str(self.cluster.config("officer/officer"))}
+
+    def moves_to_the_gateway(self):
+        self.variables = {}
+
+    def adds_a_gateway(self):
+        _create_token, invite, *on_the_gateway, _add_client = self.commands
+        self.machine = 2
+        self.become_officer()
+        self.check_command(invite, "...")
+
+        self.moves_to_the_gateway()
+        for command in on_the_gateway:
+            self.check_command(command, "...")
+
+    def adds_that_class(self):
+        entry = "classes:\n  openbao: {token: kmip, label: openbao/*}\n"
+        self.cluster.apply_policy(merge(self.policy, entry))
+
+    def connect(self, name, gateway=0):
+        return self.enterContext(
+            KmipClient(self.gateways[gateway].address, self.cluster.directory / name)
+        )
+
+    def fetch(self, name, gateway=0):
+        client = self.connect(name, gateway)
+        return client.get(*client.locate("photos"))
+
+    def test_the_commands_work_as_shown(self):
+        self.policy = merge(STARTER_POLICY, snippet("policy.yaml", "kmip.md"))
+        self.cluster = self.start_cluster(policy=self.policy)
+        self.commands, self.gateways, self.machine = [], [], 1
+        self.become_officer()
+        self.run_guide("docs/kmip.md", lambda event: getattr(self, event.replace(" ", "_"))())
+
+        value = self.fetch("ceph", gateway=1)
+        self.assertEqual(self.fetch("ceph-new"), value)
+        self.assertRaisesRegex(KmipError, "revoked", self.fetch, "ceph-2")
+        self.check_command("keymoot key show ceph/photos --token kmip", "...class: kmip ...")
+
+        # A restore brings a revoked client back, as the page warns.
+        backup = take_backup(self.cluster)
+        self.gateways[0].revoke("ceph")
+        self.assertRaisesRegex(KmipError, "revoked", self.fetch, "ceph")
+        restore(self.cluster, backup)
+        self.assertEqual(self.fetch("ceph"), value)
