@@ -4,10 +4,14 @@
 import base64
 import json
 import re
+import shlex
+import threading
 import time
 
 from fixture.environment import wait_until
 from fixture.issuer import Issuer, pod, workload
+from fixture.kmip import with_kmip
+from fixture.ttlv import KmipClient
 
 from .site import DAY_S, GUIDE
 
@@ -46,6 +50,14 @@ class Application:
         self.invite(machine, name)
         machine.follow("identities.md", "keymoot enroll {}", f"{name}.invitation")
         return machine
+
+    def await_renewal(self, machine, directory):
+        half_life_s = self._certificate_days * 12 * 3600
+        command = f"openssl x509 -in {directory}/client.crt -checkend {half_life_s}"
+        wait_until(
+            lambda: "will not expire" in machine.shell(command, check=False),
+            f"the agent of {machine.name} has renewed its certificate",
+        )
 
     def create_token(self, label, machine):
         command = (
@@ -182,13 +194,8 @@ class Agent(Application):
     def call(self):
         assert self.request("data/password")["data"] == {"data": "correct horse"}
 
-    def is_renewed(self):
-        half_life_s = self._certificate_days * 12 * 3600
-        command = f"openssl x509 -in /etc/keymoot-agent/client.crt -checkend {half_life_s}"
-        return "will not expire" in self.machine.shell(command, check=False)
-
     def work(self):
-        wait_until(self.is_renewed, "the agent has renewed its certificate")
+        self.await_renewal(self.machine, "/etc/keymoot-agent")
         self.key.await_rotation()
 
         text = base64.b64encode(b"day %d" % self.site.day).decode()
@@ -288,3 +295,94 @@ class Pod(Application):
             lambda: "correct horse" in self.machine.shell(command, check=False),
             "the pod's agent serves",
         )
+
+
+class RemoteKmipClient(KmipClient):
+    """Connects from `machine` for each message, so that its clock judges the certificates."""
+
+    EXCHANGE = """
+import socket, ssl
+context = ssl.create_default_context(cafile="ca.pem")
+context.load_cert_chain("client.pem")
+host = "192.0.2.11"
+with context.wrap_socket(socket.create_connection((host, 5696)), server_hostname=host) as tls:
+    tls.sendall(bytes.fromhex(input()))
+    print(tls.recv(16384).hex())
+"""
+
+    def __init__(self, machine, directory):
+        self.version = (1, 4)
+        self._machine = machine
+        self._command = f"cd {directory} && python3 -IS -c {shlex.quote(self.EXCHANGE)}"
+
+    def exchange(self, request):
+        return bytes.fromhex(self._machine.shell(self._command, request.hex()))
+
+
+class Kmip(Application):
+    """A storage system that keeps its keys through keymoot-kmip.service."""
+
+    DIRECTORY = "/etc/keymoot-kmip"
+
+    def __init__(self, site, certificate_days):
+        super().__init__(site, certificate_days)
+        self.machine = site.machines.boot("kmip-1")
+        self.keys = []  # each has the Unique Identifier and the value; the last one is in use
+        self._client_lock = threading.Lock()
+
+        site.officer.follow(
+            "kmip.md",
+            "keymoot token create kmip --owner client/nobody --generate "
+            "--so-pin-file kmip.so-pin --pin-file kmip.pin",
+        )
+        self.invite(self.machine, "kmip-1", "--token kmip --pin-file kmip.pin")
+        self.follow(f"keymoot enroll --dir {self.DIRECTORY} <kmip-1.invitation")
+
+        policy = site.policy.replace("when: export}", "when: export, token: [web, pay, db, files]}")
+        site.policy = with_kmip(policy)
+
+    def follow(self, command, *values, **options):
+        command = f"runuser -u keymoot-kmip -- {command}"
+        return self.machine.follow("kmip.md", command, *values, **options).stdout
+
+    def certify(self, add, directory):
+        """Gives the gateway and the client new certificates. Returns the output of `add`."""
+        self.follow("keymoot kmip setup --host kmip.example.com --host 192.0.2.11")
+        output = self.follow(add, directory)
+
+        # The old certificate is revoked next, so wait for a call that still uses it.
+        with self._client_lock:
+            self.client = RemoteKmipClient(self.machine, directory)
+        return output
+
+    def start(self):
+        """The production policy must be in force."""
+        self.certify("keymoot kmip add ceph --out {}", f"{self.DIRECTORY}/ceph")
+        self.machine.follow("kmip.md", "systemctl enable --now keymoot-kmip")
+        self.change_key()
+
+    def renew(self):
+        output = self.certify("keymoot kmip add ceph --renew --out {}", f"{self.DIRECTORY}/new")
+        old = re.search(r"--serial \w+", output)[0]
+        self.follow("keymoot kmip revoke {} --yes", "ceph", options=old)
+
+    def change_key(self):
+        """The new key survives a restore only after the timers have run."""
+        uid = self.client.create(f"day-{self.site.day}")
+        self.client.call("ACTIVATE", uid)
+        if self.keys:
+            self.client.revoke(self.keys[-1][0])
+        self.keys.append((uid, self.client.get(uid)))
+
+    def call(self):
+        uid, value = self.keys[-1]
+        with self._client_lock:
+            assert self.client.get(uid) == value
+
+    def work(self):
+        self.await_renewal(self.machine, self.DIRECTORY)
+
+    def verify(self):
+        assert {uid: self.client.get(uid) for uid in self.client.locate()} == dict(self.keys)
+        states = [self.client.state(uid) for uid, _ in self.keys]
+        assert states == ["DEACTIVATED"] * (len(states) - 1) + ["ACTIVE"]

@@ -41,7 +41,8 @@ def command_of(unit):
         os.environ[name] = values[-1]
     os.chdir(*unit["WorkingDirectory"] or ["/"])
 
-    command = shlex.split(os.path.expandvars(*unit["ExecStart"]))
+    (line,) = unit["ExecStart"]
+    command = shlex.split("$".join(map(os.path.expandvars, line.split("$$"))))
     for user in unit["User"]:
         command = ["setpriv", "--reuid", user, "--regid", user, "--clear-groups", *command]
     return command

@@ -37,13 +37,13 @@ class Decade(unittest.TestCase):
         site = self.site
         return {
             1: [self.pod.replace_issuer_key],
-            2: [partial(site.replace_server, "c")],
+            2: [partial(site.replace_server, "c"), self.kmip.change_key],
             3: [site.rotate_key_set, self.files.rewrap],
             4: [partial(site.replace_officer, "ana", "dee"), site.rotate_master_key],
             5: [self.files.rewrap, self.restore],
             6: [partial(site.replace_server, "a")],
             7: [site.rotate_master_key, partial(site.destroy_and_restore, "files", "backups", 2)],
-            8: [partial(site.replace_server, "b"), self.kmip.renew],
+            8: [partial(site.replace_server, "b"), self.kmip.renew, self.kmip.change_key],
             9: [self.files.rewrap, self.check_that_nothing_expires_yet],
             10: [site.verify_backup, self.check_the_warning_about_the_ca],
         }

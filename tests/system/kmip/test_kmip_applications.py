@@ -47,7 +47,6 @@ class ApplicationTest(ClusterTest):
         self.gateway.start()
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")
 class PyKmip(ApplicationTest):
     def connect(self):
         config = self.files / "pykmip.conf"

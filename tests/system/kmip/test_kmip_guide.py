@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the commands in docs/kmip.md. The ten-year test also uses the real paths, user and unit."""
 
+from kmip.core import enums
+
 from fixture.backup import restore, take_backup
 from fixture.cluster import BASE_PORT
 from fixture.guide import GuideTest, Result
-from fixture.kmip import Gateway
-from fixture.kms import STARTER_POLICY, merge, snippet
+from fixture.kmip import Gateway, with_kmip
+from fixture.kms import merge
 from fixture.ttlv import KmipClient, KmipError
 
 
@@ -31,23 +33,22 @@ class KmipGuide(GuideTest):
         command = command.replace("/etc/keymoot-kmip", str(directory))
         command = command.replace("192.0.2.11", self.cluster.servers[0].address[0])
 
-        if command.startswith("export "):
-            self.variables = dict(word.split("=") for word in command.split()[1:])
-        elif command.startswith("systemctl "):
-            port = BASE_PORT + 90 + self.machine
-            self.gateways.append(EnrolledGateway(self, directory, port).start())
-        else:
+        if not command.startswith("systemctl "):
             return super().run_command(command)
+
+        port = BASE_PORT + 90 + self.machine
+        self.gateways.append(EnrolledGateway(self, directory, port).start())
         return Result(0, "")
 
     def become_officer(self):
         self.variables = {"KEYMOOT_CONF": str(self.cluster.config("officer/officer"))}
 
     def moves_to_the_gateway(self):
-        self.variables = {}
+        contexts = self.cluster.directory / f"contexts-{self.machine}"
+        self.variables = {"KEYMOOT_CONTEXT_DIR": str(contexts)}
 
     def adds_a_gateway(self):
-        _create_token, invite, *on_the_gateway, _add_client = self.commands
+        _create_token, invite, *on_the_gateway, _cd, _add_client = self.commands
         self.machine = 2
         self.become_officer()
         self.check_command(invite, "...")
@@ -58,7 +59,7 @@ class KmipGuide(GuideTest):
 
     def adds_that_class(self):
         entry = "classes:\n  openbao: {token: kmip, label: openbao/*}\n"
-        self.cluster.apply_policy(merge(self.policy, entry))
+        self.cluster.apply_policy(merge(with_kmip(), entry))
 
     def connect(self, name, gateway=0):
         return self.enterContext(
@@ -69,9 +70,15 @@ class KmipGuide(GuideTest):
         client = self.connect(name, gateway)
         return client.get(*client.locate("photos"))
 
+    def check_the_seal_of_openbao(self):
+        self.check_command("keymoot kmip add openbao --out openbao", "...")
+        gcm = {"BLOCK_CIPHER_MODE": enums.BlockCipherMode.GCM}
+        self.connect("openbao").call(
+            "ENCRYPT", "5ea1", CRYPTOGRAPHIC_PARAMETERS=gcm, DATA=b"key", IV_COUNTER_NONCE=bytes(12)
+        )
+
     def test_the_commands_work_as_shown(self):
-        self.policy = merge(STARTER_POLICY, snippet("policy.yaml", "kmip.md"))
-        self.cluster = self.start_cluster(policy=self.policy)
+        self.cluster = self.start_cluster(policy=with_kmip())
         self.commands, self.gateways, self.machine = [], [], 1
         self.become_officer()
         self.run_guide("docs/kmip.md", lambda event: getattr(self, event.replace(" ", "_"))())
@@ -79,7 +86,8 @@ class KmipGuide(GuideTest):
         value = self.fetch("ceph", gateway=1)
         self.assertEqual(self.fetch("ceph-new"), value)
         self.assertRaisesRegex(KmipError, "revoked", self.fetch, "ceph-2")
-        self.check_command("keymoot key show ceph/photos --token kmip", "...class: kmip ...")
+        self.check_command("keymoot key show ceph/photos", "...class: kmip-keys ...")
+        self.check_the_seal_of_openbao()
 
         # A restore brings a revoked client back, as the page warns.
         backup = take_backup(self.cluster)
