@@ -364,7 +364,7 @@ class Kmip(Application):
     def renew(self):
         output = self.certify("keymoot kmip add ceph --renew --out {}", f"{self.DIRECTORY}/new")
         old = re.search(r"--serial \w+", output)[0]
-        self.follow("keymoot kmip revoke {} --yes", "ceph", options=old)
+        self.follow("keymoot kmip revoke {} --token kmip --yes", "ceph", options=old)
 
     def change_key(self):
         """The new key survives a restore only after the timers have run."""

@@ -47,6 +47,7 @@ class ApplicationTest(ClusterTest):
         self.gateway.start()
 
 
+@pytest.mark.filterwarnings("ignore:ssl.PROTOCOL_TLS is deprecated")
 class PyKmip(ApplicationTest):
     def connect(self):
         config = self.files / "pykmip.conf"
