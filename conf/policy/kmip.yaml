@@ -14,7 +14,8 @@ classes:
   kmip-clients:
     token: kmip
     label: "kmip:client:*"
-  # To treat one namespace differently, put a class with a label such as ceph/* before this one.
+  # To treat one namespace differently, put a class with a label such as ceph/* before this one,
+  # and name it in a rule.
   kmip-keys:
     token: kmip
     label: "*/*"

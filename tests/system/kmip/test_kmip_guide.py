@@ -59,7 +59,8 @@ class KmipGuide(GuideTest):
 
     def adds_that_class(self):
         entry = "classes:\n  openbao: {token: kmip, label: openbao/*}\n"
-        self.cluster.apply_policy(merge(with_kmip(), entry))
+        policy = with_kmip().replace("class: kmip-keys,\n", "class: [openbao, kmip-keys],\n")
+        self.cluster.apply_policy(merge(policy, entry))
 
     def connect(self, name, gateway=0):
         return self.enterContext(
