@@ -389,3 +389,33 @@ tests:
         exp_samples:
           - {labels: '{alertname="KeymootPolicyAlertOpen"}', value: 1}
       - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: a KMIP gateway is down, and then has every other problem
+    interval: 1m
+    input_series:
+      - series: up{job="kmip", instance="a"}
+        values: 1x2 0x3 1x40
+      - series: keymoot_kmip_cluster_available{job="kmip", instance="a"}
+        values: 1x9 0x15 1x20
+      - series: keymoot_kmip_operations_total{job="kmip", client="ceph", result="ok"}
+        values: 0+1x45
+      - series: keymoot_kmip_operations_total{job="kmip", client="ceph", result="unavailable"}
+        values: 0x9 0+1x15 15x20
+      - series: keymoot_kmip_handshakes_failed_total{job="kmip", instance="a"}
+        values: 0x9 0+1x15 15x20
+      - series: keymoot_kmip_certificate_expiry_timestamp_seconds{job="kmip", instance="a"}
+        values: 2592600x25 9000000x20
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="KeymootKmipGatewayUnavailable"}', value: 1}
+      - expr: *firing
+        eval_time: 24m
+        exp_samples:
+          - {labels: '{alertname="KeymootKmipGatewayUnavailable"}', value: 1}
+          - {labels: '{alertname="KeymootKmipOperationsFailing"}', value: 1}
+          - {labels: '{alertname="KeymootKmipHandshakesFailing"}', value: 1}
+          - {labels: '{alertname="KeymootKmipCertificateExpiring"}', value: 1}
+      - {expr: *firing, eval_time: 40m, exp_samples: []}

@@ -207,3 +207,40 @@ groups:
         annotations:
           summary: "A rule in the policy of {{ $labels.job }} has raised an alert."
           runbook_url: docs/runbooks.md#keymootpolicyalertopen
+
+  # The name of a job of KMIP gateways must begin with "kmip".
+  - name: keymoot-kmip
+    rules:
+      - alert: KeymootKmipGatewayUnavailable
+        expr: up{job=~"kmip.*"} == 0 or keymoot_kmip_cluster_available == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The KMIP gateway {{ $labels.instance }} is down or cannot use its token."
+          runbook_url: docs/runbooks.md#keymootkmipgatewayunavailable
+
+      - alert: KeymootKmipOperationsFailing
+        expr: |
+          sum by (job, client) (
+            rate(keymoot_kmip_operations_total{result=~"denied|unavailable"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Operations of the KMIP client {{ $labels.client }} keep failing."
+          runbook_url: docs/runbooks.md#keymootkmipoperationsfailing
+
+      - alert: KeymootKmipHandshakesFailing
+        expr: rate(keymoot_kmip_handshakes_failed_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "TLS handshakes with the KMIP gateway {{ $labels.instance }} keep failing."
+          runbook_url: docs/runbooks.md#keymootkmiphandshakesfailing
+
+      - alert: KeymootKmipCertificateExpiring
+        expr: keymoot_kmip_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the KMIP gateway {{ $labels.instance }} expires soon."
+          runbook_url: docs/runbooks.md#keymootkmipcertificateexpiring

@@ -145,7 +145,8 @@ class Prometheus(MonitoringTest):
             user.encrypt(key)
             user.use("DECRYPT", key, GCM, bytes(32))
 
-        for selector in sorted(set(re.findall(r"keymoot_\w+(?:\{[^}]*\})?", RULES))):
+        # test_kmip_listener.py checks the names of the gateway's metrics.
+        for selector in sorted(set(re.findall(r"keymoot_(?!kmip)\w+(?:\{[^}]*\})?", RULES))):
             self.wait_for_data(selector, make_traffic)
 
         for panel in DASHBOARD["panels"]:
