@@ -445,6 +445,9 @@ enum cli_exit cli_kmip_list(void)
                    entry->client.name, status, entry->client.name);
     }
 
+    if (n_entries == 0)
+        km_print(stdout, "This identity sees no KMIP client in token '%s'.\n", cli_options.token);
+
     cli_table_print(table);
     cli_table_free(table);
     return CLI_OK;

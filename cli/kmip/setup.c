@@ -203,7 +203,7 @@ static void print_result(bool has_pin)
                   job.certificate_file, end, job.address);
     km_print(stdout,
              "Wrote %s, valid until %.10s.\n"
-             "A running gateway needs a restart only for a new address or token. To start it:\n",
+             "A running gateway needs a restart only for a new address or token.\nTo start it:\n",
              job.certificate_file, end);
 
     if (strcmp(job.config, KMIP_DIR "/client.conf") == 0 &&

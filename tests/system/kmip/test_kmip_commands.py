@@ -135,6 +135,18 @@ class Clients(Commands, ClusterTest):
         self.assertFalse(verifies(ca, server, "-purpose", "sslclient"))
         self.assertFalse(verifies(ca, client, "-purpose", "sslserver"))
 
+    def test_each_setup_that_finds_only_the_key_makes_the_same_ca_certificate(self):
+        cluster = self.start_cluster()
+        user = cluster.new_token("kmip")
+        first = Gateway(self, cluster)
+
+        search = {"template": template(CLASS=ck.CKO_CERTIFICATE)}
+        (certificate,) = user.call(object_find=search).objects.objects
+        self.assert_ok(user.call(object_destroy={"id": certificate.id}))
+
+        texts = (each.certificate_file.read_text() for each in (first, Gateway(self, cluster)))
+        self.assertEqual(*(text.split("-----BEGIN")[-1] for text in texts))
+
     def test_repeating_an_interrupted_add_does_not_undo_a_revocation(self):
         self.cluster = self.start_cluster()
         self.cluster.new_token("kmip")
