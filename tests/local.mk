@@ -47,7 +47,7 @@ EXTRA_DIST += tests/run tests/debian13 tests/pytest.ini tests/tsan.supp tests/su
 	tests/support/copy-tree tests/support/dev.sh tests/support/debian-root.sh \
 	tests/support/hsm-leaks.supp \
 	tests/support/fixture/policy.yaml tests/support/python-leaks.supp tests/support/start-server \
-	tests/system/deploy/boot tests/system/deploy/hosts.sh
+	tests/system/deploy/boot tests/system/deploy/hosts.sh tests/system/kmip/mongodb_field.c
 EXTRA_DIST += $(filter-out %.py %__pycache__,$(wildcard $(srcdir)/tests/protections/*))
 EXTRA_DIST += docs/faults.md contrib/hosts/README.md contrib/hosts/snippet contrib/cluster.sh \
 	contrib/quickstart
