@@ -200,7 +200,7 @@ static void put_name(struct ttlv_writer *out, ProtobufCBinaryData name)
     ttlv_end(out, attribute);
 }
 
-static bool has_flag(const struct kmip_object *object, CK_ATTRIBUTE_TYPE type)
+bool kmip_has_flag(const struct kmip_object *object, CK_ATTRIBUTE_TYPE type)
 {
     return km_attr_bool(object->key->attrs, object->key->n_attrs, type, false /* absent */);
 }
@@ -216,8 +216,8 @@ static struct ttlv describe(const struct kmip_object *object, uint8_t buffer[DES
     put_name(&out, object->name);
     put_number(&out, "Object Type", TTLV_ENUMERATION, object->type);
     put_number(&out, "State", TTLV_ENUMERATION, object->state);
-    put_number(&out, "Sensitive", TTLV_BOOLEAN, has_flag(object, CKA_SENSITIVE));
-    put_number(&out, "Extractable", TTLV_BOOLEAN, has_flag(object, CKA_EXTRACTABLE));
+    put_number(&out, "Sensitive", TTLV_BOOLEAN, kmip_has_flag(object, CKA_SENSITIVE));
+    put_number(&out, "Extractable", TTLV_BOOLEAN, kmip_has_flag(object, CKA_EXTRACTABLE));
 
     if (object->type == KMIP_SYMMETRIC_KEY) {
         put_number(&out, "Cryptographic Algorithm", TTLV_ENUMERATION, KMIP_AES);
@@ -226,8 +226,8 @@ static struct ttlv describe(const struct kmip_object *object, uint8_t buffer[DES
 
     if (!kmip_attribute(object->stored, "Cryptographic Usage Mask").tag)
         put_number(&out, "Cryptographic Usage Mask", TTLV_INTEGER,
-                   has_flag(object, CKA_ENCRYPT) * KMIP_MAY_ENCRYPT |
-                       has_flag(object, CKA_DECRYPT) * KMIP_MAY_DECRYPT);
+                   kmip_has_flag(object, CKA_ENCRYPT) * KMIP_MAY_ENCRYPT |
+                       kmip_has_flag(object, CKA_DECRYPT) * KMIP_MAY_DECRYPT);
 
     for (struct ttlv attribute = {0}; ttlv_next(object->stored, TAG_ATTRIBUTE, &attribute);)
         ttlv_put_item(&out, TAG_ATTRIBUTE, attribute);

@@ -32,7 +32,7 @@ struct kmip_object {
     int64_t bits;
     enum kmip_type type;
     enum kmip_state state;
-    struct ttlv stored; /* its CKA_KEYMOOT_KMIP; absent if no KMIP client has used it yet */
+    struct ttlv stored; /* its CKA_KEYMOOT_KMIP; absent if no KMIP client has fetched it */
 };
 
 /* The next content of a key's label and CKA_KEYMOOT_KMIP. It must not be copied. */
@@ -91,10 +91,6 @@ enum kmip_result kmip_decrypt(struct kmip_call *call);
  * if the cluster confirms that the namespace has no such key. */
 enum kmip_result kmip_load(struct kmip_call *call);
 
-/* Gives call->object a CKA_KEYMOOT_KMIP if it has none, so that it is never rotated. Clients know
- * no versions, so this must precede the first use of its value. */
-enum kmip_result kmip_adopt(struct kmip_call *call);
-
 /* --- attributes.c --- */
 
 /* Returns the value of the first Attribute in `list` that has `name`, or an absent item. */
@@ -106,6 +102,9 @@ int64_t kmip_now(struct ttlv stored);
 
 /* Checks that the Attributes in `list` are complete, and that those known have the right type. */
 enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list);
+
+/* True if the key has the CK_BBOOL attribute `type` set. */
+bool kmip_has_flag(const struct kmip_object *object, CK_ATTRIBUTE_TYPE type);
 
 /* True if `object` has all Attributes in `wanted`, by the rules of Locate (KMIP 1.4 4.9). */
 bool kmip_matches(const struct kmip_object *object, struct ttlv wanted);

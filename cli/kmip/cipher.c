@@ -121,7 +121,6 @@ enum kmip_result kmip_encrypt(struct kmip_call *call)
     body.mechanism = &mechanism;
     body.data = ttlv_find(call->payload, TAG_DATA).value;
 
-    KMIP_STEP(kmip_adopt(call));
     KMIP_STEP(kmip_store_use(call, body, &output));
 
     const bool is_complete = output.len >= body.data.len + mechanism.tag_bits / 8;
@@ -158,7 +157,6 @@ enum kmip_result kmip_decrypt(struct kmip_call *call)
     body.mechanism = &mechanism;
     body.data = km_bytes(input.data, input.len);
 
-    KMIP_STEP(kmip_adopt(call));
     KMIP_STEP(kmip_store_use(call, body, &output));
 
     ttlv_put_bytes(call->out, TAG_DATA, output);

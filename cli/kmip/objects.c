@@ -305,11 +305,14 @@ enum kmip_result kmip_register(struct kmip_call *call)
 
 /* --- reading --- */
 
-enum kmip_result kmip_adopt(struct kmip_call *call)
+/* Clients know no versions, so give the key a CKA_KEYMOOT_KMIP, which ends its rotation, before its
+ * value leaves the cluster. A key that only encrypts in the cluster can still be rotated. */
+static enum kmip_result prepare_export(struct kmip_call *call)
 {
     struct kmip_draft draft;
 
-    if (call->object.stored.tag)
+    if (call->object.stored.tag || kmip_has_flag(&call->object, CKA_SENSITIVE) ||
+        !kmip_has_flag(&call->object, CKA_EXTRACTABLE))
         return KMIP_OK;
 
     kmip_draft_copy(&call->object, &draft);
@@ -330,7 +333,7 @@ enum kmip_result kmip_get(struct kmip_call *call)
     format = ttlv_find_number(object->stored, TAG_KEY_FORMAT_TYPE, format);
     format = ttlv_find_number(call->payload, TAG_KEY_FORMAT_TYPE, format);
     KMIP_STEP(check_format(call, object->type, format));
-    KMIP_STEP(kmip_adopt(call));
+    KMIP_STEP(prepare_export(call));
 
     size_t start = ttlv_begin(out, tag_of(object->type));
     if (object->type == KMIP_SECRET_DATA)

@@ -7,7 +7,6 @@ from fixture.backup import restore, take_backup
 from fixture.cluster import BASE_PORT
 from fixture.guide import GuideTest, Result
 from fixture.kmip import Gateway, with_kmip
-from fixture.kms import merge
 from fixture.ttlv import KmipClient, KmipError
 
 
@@ -57,11 +56,6 @@ class KmipGuide(GuideTest):
         for command in on_the_gateway:
             self.check_command(command, "...")
 
-    def adds_that_class(self):
-        entry = "classes:\n  openbao: {token: kmip, label: openbao/*}\n"
-        policy = with_kmip().replace("class: kmip-keys,\n", "class: [openbao, kmip-keys],\n")
-        self.cluster.apply_policy(merge(policy, entry))
-
     def connect(self, name, gateway=0):
         return self.enterContext(
             KmipClient(self.gateways[gateway].address, self.cluster.directory / name)
@@ -73,10 +67,18 @@ class KmipGuide(GuideTest):
 
     def check_the_seal_of_openbao(self):
         self.check_command("keymoot kmip add openbao --out openbao", "...")
+        client = self.connect("openbao")
         gcm = {"BLOCK_CIPHER_MODE": enums.BlockCipherMode.GCM}
-        self.connect("openbao").call(
-            "ENCRYPT", "5ea1", CRYPTOGRAPHIC_PARAMETERS=gcm, DATA=b"key", IV_COUNTER_NONCE=bytes(12)
-        )
+        fields = {"CRYPTOGRAPHIC_PARAMETERS": gcm, "IV_COUNTER_NONCE": bytes(12)}
+        client.version = (1, 2)
+
+        sealed = client.call("ENCRYPT", "5ea1", DATA=b"key", **fields)["DATA"]
+        self.assertRaisesRegex(KmipError, "cannot leave the cluster", client.get, "5ea1")
+
+        self.become_officer()
+        self.check_command("keymoot key rotate openbao/seal --token kmip", "...")
+        self.assertNotEqual(client.call("ENCRYPT", "5ea1", DATA=b"key", **fields)["DATA"], sealed)
+        self.assertEqual(client.call("DECRYPT", "5ea1", DATA=sealed, **fields)["DATA"], b"key")
 
     def test_the_commands_work_as_shown(self):
         self.cluster = self.start_cluster(policy=with_kmip())
