@@ -37,6 +37,7 @@ const struct km_further_effect km_further_effects[] = {
     FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), EXPORT, true, "if it can reveal other keys"),
     FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), IMPORT, false, "if the result is a token key"),
     FURTHER(CLIENT, BIT(MODIFY), DESTROY, true, "if the change cannot be undone"),
+    FURTHER(CLIENT, BIT(REVOKE), DESTROY, true, "with key retire"),
     FURTHER(CLIENT, BIT(ROTATE), CREATE, false, "if it supplies a secret's value"),
     FURTHER(OFFICER, BIT(ROTATE), REVOKE, false, "with --compromised"),
     FURTHER(CLIENT, BIT(SET_PIN), RESET_PIN, true, "if C_InitPIN replaces a PIN"),
@@ -91,6 +92,10 @@ static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, c
 static const char *skips_wait(const struct km_policy *policy, const struct km_query *query,
                               enum km_role role)
 {
+    /* A KMIP key can still be revoked. km_further_effects covers `key retire`. */
+    if (query->action == KM_ACTION_REVOKE)
+        return NULL;
+
     for (size_t i = 0; i < policy->n_classes && query->class; i++)
         if (strcmp(policy->classes[i].name, query->class) == 0 &&
             policy->classes[i].destruction_wait_ms > 0)

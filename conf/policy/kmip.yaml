@@ -35,6 +35,7 @@ rules:
 
 tests:
   - {who: client/kmip-1, action: export, token: kmip, class: kmip-keys, expect: allow}
+  - {who: client/kmip-1, action: revoke, token: kmip, class: kmip-keys, expect: allow}
   - {who: client/kmip-1, action: destroy, token: kmip, class: kmip-clients, expect: allow}
   - {who: client/kmip-1, action: export, token: kmip, class: kmip-ca, expect: deny}
   - {who: client/kmip-1, action: destroy, token: kmip, class: kmip-ca, expect: deny}

@@ -312,7 +312,7 @@ class Explanations(ApprovalTest):
         erasure = {"slot": self.user.token.slot, "label": "shared", "so_pin": SO_PIN}
 
         for query, reply, expected in [
-            ("revoke --class cardholder", self.user.retire(key, 1), "Rule: +destruction"),
+            ("revoke --class cardholder", self.user.retire(key, 1), r"deny \(destruction"),
             ("modify --class cardholder", self.user.set(key, DECRYPT=False), r"deny \(destruction"),
             ("delete-token", self.user.call(token_init=erasure), "Rule: +destruction"),
         ]:

@@ -135,6 +135,13 @@ class Revocations(GatewayTest):
         record = self.cluster.final_audit_records("object.set")[-1]
         self.assertEqual(record["args"], {"revocation": "deactivated"})
 
+    def test_explain_knows_that_a_waiting_period_allows_it(self):
+        key = self.user.generate_aes(LABEL=b"kept/key", **MARK)
+        self.assert_ok(self.user.set(key, **DEACTIVATED))
+
+        command = "policy explain --who client/app --token shared --class kept --action revoke"
+        self.assertRegex(self.cluster.run(*command.split()), "Decision: +allow")
+
     def test_revoking_does_not_loosen_a_suspension(self):
         for may_process in False, True:
             key = self.user.generate_aes(**MARK, **READABLE)
