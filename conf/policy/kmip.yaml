@@ -1,5 +1,5 @@
 # KMIP gateways, named client/kmip-*, that serve the token kmip; see docs/kmip.md. Add the classes,
-# the gateways' rules and the tests to your policy. Give the token an owner that no gateway is.
+# the kmip-* rules and the tests to your policy. Give the token an owner that no gateway is.
 #
 # Each key that a client fetches is an export. Limit a general alert on exports, such as that of
 # production.yaml, to the other tokens.
@@ -14,6 +14,10 @@ classes:
   kmip-clients:
     token: kmip
     label: "kmip:client:*"
+  # MySQL destroys these and registers their names again, which a waiting period would refuse.
+  kmip-binlog:
+    token: kmip
+    label: "*/MySQLReplicationKey_*"
   # To treat one namespace differently, put a class with a label such as ceph/* before this one,
   # and name it in a rule.
   kmip-keys:
@@ -28,9 +32,11 @@ rules:
   # For `keymoot kmip`. A gateway admits only the clients whose certificates it can see.
   - {id: kmip-ca, who: client/kmip-*, class: kmip-ca, allow: [create, import, sign]}
   - {id: kmip-clients, who: client/kmip-*, class: kmip-clients, allow: [import, destroy]}
+  # With a new version of the CA's key, every client would need new files.
+  - {id: kmip-ca-stays, who: anyone, class: kmip-ca, forbid: [rotate]}
 
   # For the clients' requests.
-  - {id: kmip-keys, who: client/kmip-*, class: kmip-keys,
+  - {id: kmip-keys, who: client/kmip-*, class: [kmip-binlog, kmip-keys],
      allow: [create, import, export, modify, revoke, destroy, encrypt, decrypt]}
 
 tests:

@@ -34,7 +34,7 @@ class ApplicationTest(ClusterTest):
     def start_gateway(self, client, hsm=False):
         self.cluster = self.start_cluster(3, hsm=hsm)
         self.cluster.new_token("kmip")
-        self.gateway = Gateway(self, self.cluster).start()
+        self.gateway = Gateway.under_sample_policy(self, self.cluster).start()
         self.files = self.gateway.add_client(client)
 
     def recipe(self, name):

@@ -10,6 +10,7 @@ import uuid
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from fixture.kmip import Gateway
 from fixture.kmip_case import GCM, PASSWORD, SharedGatewayTest, decrypt, encrypt
 from fixture.ttlv import AES, SECRET_DATA, SYMMETRIC_KEY, attributes, date, enums
 from fixture.ttlv import operation, protocol_version, registration, result
@@ -21,6 +22,8 @@ AES_256 = {"Cryptographic Algorithm": AES, "Cryptographic Length": 256} | USAGE
 
 
 class Requests(SharedGatewayTest):
+    new_gateway = Gateway.under_sample_policy
+
     def setUp(self):
         """Also lets PyKMIP decode each response, which checks the order and types of its fields."""
         super().setUp()
@@ -71,7 +74,8 @@ class Requests(SharedGatewayTest):
         keys = {f"INNODBKey-{n}": os.urandom(32) for n in range(18)}
         for name, value in keys.items():
             client.call("ACTIVATE", client.register(value, name, AES_256 | group))
-        secret = client.register(b"password", "secret", group, PASSWORD)
+        index = f"MySQLReplicationKey_{uuid.uuid4()}"
+        secret = client.register(b"password", index, group, PASSWORD)
         client.register(os.urandom(32), "ungrouped", AES_256 | {"Object Group": ""})
 
         client.version = (1, 0)
@@ -84,7 +88,7 @@ class Requests(SharedGatewayTest):
         client.call("DESTROY", secret)
         default = enums.ObjectGroupMember.GROUP_MEMBER_DEFAULT
         self.assertEqual(self.pages(group, OBJECT_GROUP_MEMBER=default), found)
-        client.register(b"a new password", "secret", group, PASSWORD)
+        client.register(b"a new password", index, group, PASSWORD)
 
     def test_a_search_continues_after_a_page_of_the_cluster(self):
         group = {"Object Group": "many"}
