@@ -235,8 +235,6 @@ static bool find_views(struct doctor *doctor)
         add_client(doctor, config, DOCTOR_ADMIN);
     if (km_file_exists(in_dir(doctor, "client.conf", path)))
         add_client(doctor, path, DOCTOR_APPLICATION);
-    else if (strcmp(doctor->dir, CLI_CONF_DIR) == 0 && access(KMIP_DIR "/client.conf", R_OK) == 0)
-        add_client(doctor, KMIP_DIR "/client.conf", DOCTOR_APPLICATION);
 
     for (size_t i = 0; i < KM_COUNT(admins); i++)
         if (access(in_dir(doctor, admins[i], path), R_OK) == 0)
@@ -307,6 +305,8 @@ enum cli_exit cli_doctor(void)
         has_views = find_views(&doctor);
     }
 
+    if (!has_views && access(KMIP_DIR "/" KMIP_ENVIRONMENT_FILE, F_OK) == 0)
+        return KM_LOG_FAILURE(CLI_CONF, "to check the KMIP gateway, " KMIP_DOCTOR_REMEDY, KMIP_DIR);
     if (!has_views)
         return KM_LOG_FAILURE(
             CLI_CONF,

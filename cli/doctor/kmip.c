@@ -12,7 +12,6 @@
 #include "common/wire/sp.h"
 
 #include <poll.h>
-#include <sys/fsuid.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -33,10 +32,12 @@ static const char *find_dir(const struct doctor *doctor)
     return NULL;
 }
 
-/* Returns true if it has added a result, which then needs a remedy. */
-static bool report_expiry(struct doctor *doctor, const X509 *cert, const char *owner)
+/* `own` is the gateway's certificate. Returns true if it has added a result that needs a remedy. */
+static bool report_status(struct doctor *doctor, const X509 *cert, const char *owner,
+                          const X509 *own)
 {
-    const char *status = certificate_status(cert);
+    const char *status =
+        X509_issuer_name_cmp(cert, own) == 0 ? certificate_status(cert) : "from another CA";
     char end[PKI_TIME_SIZE];
 
     if (strcmp(status, "valid") == 0)
@@ -77,7 +78,7 @@ static void check_certificates(struct doctor *doctor, const struct key_list *obj
             continue;
 
         has_ca |= certificate_has_signed(cert, own);
-        if (kmip_client_of(cert, &client) && report_expiry(doctor, cert, client.name))
+        if (kmip_client_of(cert, &client) && report_status(doctor, cert, client.name, own))
             doctor_remedy(doctor, KMIP_RENEWAL_REMEDY, client.name);
         X509_free(cert);
     }
@@ -127,10 +128,11 @@ static void check_gateway(struct doctor *doctor, const char *dir)
         return;
     }
 
-    if (report_expiry(doctor, SSL_CTX_get0_certificate(tls), "this gateway"))
+    X509 *own = SSL_CTX_get0_certificate(tls);
+    if (report_status(doctor, own, "this gateway", own))
         doctor_remedy(doctor, SETUP_REMEDY);
     check_listener(doctor, settings.address ? settings.address : DEFAULT_ADDRESS);
-    check_token(doctor, dir, settings.token, SSL_CTX_get0_certificate(tls));
+    check_token(doctor, dir, settings.token, own);
     SSL_CTX_free(tls);
 
     if (doctor->worst == DOCTOR_OK)
@@ -147,8 +149,12 @@ void doctor_check_kmip(struct doctor *doctor)
     if (!dir || stat(dir, &st) != 0)
         return;
 
-    /* Root reads the files as the gateway's user, who could link the PIN file to any secret. */
-    setfsuid(st.st_uid);
+    /* The gateway's user could link its files to any secret of root. */
+    if (st.st_uid != geteuid()) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "only the owner of %s can check the gateway", dir);
+        doctor_remedy(doctor, KMIP_DOCTOR_REMEDY, dir);
+        return;
+    }
+
     check_gateway(doctor, dir);
-    setfsuid(geteuid());
 }

@@ -16,6 +16,9 @@
 #define KMIP_RENEWAL_REMEDY \
     "run `keymoot kmip add %s --renew --out DIR`, install the files, and revoke the old one"
 
+/* A format, which takes the gateway's directory. */
+#define KMIP_DOCTOR_REMEDY "run `runuser -u keymoot-kmip -- keymoot doctor --dir %s`"
+
 /* clang-format off */
 #define KMIP_DAYS_OPTION(target) \
     {"days", KM_OPT_NUMBER, target, "DAYS", \

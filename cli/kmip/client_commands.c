@@ -175,7 +175,7 @@ static void prepare_files(X509 *ca)
         PEM_write_bio_PKCS8PrivateKey(both, job.credential.key, NULL, NULL, 0, NULL, NULL) == 1);
 
     for (size_t i = 0; i < KM_COUNT(files); i++)
-        if (km_file_exists(kmip_path(job.out, files[i].name, "", files[i].path)) &&
+        if (access(kmip_path(job.out, files[i].name, "", files[i].path), F_OK) == 0 &&
             !setup_file_equals(files[i].path, identity_bio_bytes(files[i].pem)))
             cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "%s exists already; choose another --out",
                                     files[i].path));

@@ -395,7 +395,8 @@ static enum cli_exit write_files(const struct enrollment *job)
                  "daily.\n");
     else
         km_print(stdout,
-                 "Run `keymoot renew --config %s` from a timer, or the certificate will expire.\n",
+                 "A running agent or KMIP gateway renews the certificate. Without one, run "
+                 "`keymoot renew --config %s` daily, as that file's owner.\n",
                  job->paths[CONFIG]);
     return CLI_OK;
 }

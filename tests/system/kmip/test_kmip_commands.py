@@ -98,6 +98,7 @@ class Clients(Commands, ClusterTest):
         self.refused("add ceph --out new", "exists already; choose another name")
         self.refused("add ceph --out new --renew --namespace db", "for namespace 'storage'")
         self.refused("add cehp --out new --renew", "no client 'cehp'")
+        self.refused(f"add db --out {'x' * 256}", "cannot create the directory", status=1)
         self.refused("add a/b --out new", "invalid name", status=2)
         self.refused(f"add ceph --renew --out {old}", "choose another --out")
         self.assertEqual((contents(old), self.statuses()), (before, [("ceph", "valid")]))
@@ -260,7 +261,7 @@ class Production(Commands, ProductionCase):
 class Machine(Commands, ClusterTest):
     def doctor(self, days=0):
         """The results of the check, as text."""
-        process = self.later(days, "doctor", "--json", "--dir", self.directory)
+        process = self.later(days, "doctor", "--json", "--timeout", "30", "--dir", self.directory)
         results = [row for row in json.loads(process.stdout)["results"] if row["check"] == "kmip"]
         return "\n".join("{status}: {message}; {remedy}".format(**row) for row in results)
 
@@ -311,9 +312,25 @@ class Machine(Commands, ClusterTest):
         self.connect(Path("db")).get(uid)
 
         officer = self.cluster.config("officer/officer")
+        rotation = self.cluster.keymoot(*"key rotate kmip:ca --token kmip".split(), config=officer)
+        self.assertIn("rule kmip-ca-stays", rotation.stderr)
+
         self.cluster.run(*"key destroy kmip:ca --token kmip --yes".split(), config=officer)
         self.assertIn("error: the gateway's CA was replaced", self.doctor())
+        self.gateway.kmip("setup", "--host", host, "--force")
+        report = self.doctor()
+        self.assertIn("error: a certificate of db is from another CA", report)
+        output = self.gateway.keymoot(*advised(report, "kmip add", DIR="db-2"))
+        self.attempt(*advised(output, "kmip revoke"), "--yes")
+        self.assertRegex(self.doctor(), "^ok: ")
+
         Path("kmip.pin").write_text("wrong PIN")
         self.assertIn("error: the gateway cannot use token", self.doctor())
         Path("kmip.pem").write_text("")
         self.assertRegex(self.doctor(), "error: .*kmip.pem")
+
+        # Only root can give the directory away, and must then not trust its files.
+        with contextlib.suppress(OSError):
+            os.chown(self.directory, os.geteuid() + 1, -1)
+        if self.directory.stat().st_uid != os.geteuid():
+            self.assertRegex(self.doctor(), "^skipped: .*runuser")
