@@ -20,6 +20,9 @@
 
 #define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
 
+/* It also holds the random generators of each thread, and the agent has a thread per connection. */
+#define AGENT_SECURE_HEAP (2 * 1024 * 1024)
+
 static bool is_help(const char *word)
 {
     return strcmp(word, "--help") == 0 || strcmp(word, "-h") == 0 || strcmp(word, "help") == 0;
@@ -46,8 +49,9 @@ static enum cli_exit run_command(const struct cli_command *command, int n, char 
     /* OpenSSL calls mlock. A client command may run under an application's system call filter,
      * which can end the process for that. */
     bool may_lock = !(command->flags & CLI_TAKES_PIN) || prctl(PR_GET_SECCOMP) <= 0;
+    size_t heap_size = command->run == cli_agent ? AGENT_SECURE_HEAP : SECURE_HEAP;
 
-    if (may_lock && CRYPTO_secure_malloc_init(SECURE_HEAP, 32) == 0)
+    if (may_lock && CRYPTO_secure_malloc_init(heap_size, 32) == 0)
         return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
     return cli_run_command(command, n, words);
 }

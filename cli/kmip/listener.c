@@ -329,7 +329,7 @@ static void authenticate(struct connection *connection)
     struct km_error error = {0};
     struct kmip_client client;
 
-    enum km_err err = kmip_tls_accept(connection->ssl, &error);
+    enum km_err err = kmip_tls_accept(connection->ssl, connection->source, &error);
     X509 *certificate = SSL_get0_peer_certificate(connection->ssl);
 
     if (!err && !kmip_client_of(certificate, &client))

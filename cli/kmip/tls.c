@@ -20,6 +20,9 @@
 #define CIPHERS "ECDHE+AESGCM:ECDHE+CHACHA20:ECDHE+AES+SHA384:ECDHE+AES+SHA256"
 #define GROUPS "X25519:P-256:P-384:P-521"
 
+#define HANDSHAKE_BYTES_MAX 32768 /* from the client */
+#define N_QUEUES 251
+
 static bool configure(SSL_CTX *ctx)
 {
     SSL_CTX_set_options(ctx, SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_TICKET | SSL_OP_CLEANSE_PLAINTEXT |
@@ -81,6 +84,10 @@ static enum km_err explain_failure(const SSL *ssl, struct km_error *error)
     /* Load balancers check the port in this way. */
     if (BIO_number_read(SSL_get_rbio(ssl)) == 0)
         return KM_ERR_CLOSED;
+    if (BIO_number_read(SSL_get_rbio(ssl)) > HANDSHAKE_BYTES_MAX)
+        return km_fail(error, KM_ERR_TLS,
+                       "it sent more than %d bytes; give the client only its own certificate",
+                       HANDSHAKE_BYTES_MAX);
 
     if (SSL_get_verify_result(ssl) != X509_V_OK)
         reason = X509_verify_cert_error_string(SSL_get_verify_result(ssl));
@@ -94,24 +101,59 @@ static enum km_err explain_failure(const SSL *ssl, struct km_error *error)
     return km_fail(error, KM_ERR_TLS, "%s; %s", reason ? reason : "the connection ended", remedy);
 }
 
-enum km_err kmip_tls_accept(SSL *ssl, struct km_error *error)
+/* SSL_accept does not return while input is waiting, and it accepts megabytes of empty records. */
+static long limit_input(BIO *bio, int operation, const char *data, size_t len, int argi, long argl,
+                        int status, size_t *n_processed)
 {
-    /* Anybody can begin handshakes, so together they get no more processor time than one thread. */
+    (void)data, (void)len, (void)argi, (void)argl, (void)n_processed;
+
+    if (operation != BIO_CB_READ || BIO_number_read(bio) <= HANDSHAKE_BYTES_MAX)
+        return status;
+
+    BIO_clear_retry_flags(bio);
+    return -1;
+}
+
+/* Anybody can begin handshakes, so together they get no more processor time than one thread. Only
+ * one of each source competes for it. Returns an SSL_ERROR_ value. */
+static int continue_handshake(SSL *ssl, struct km_remote_source source)
+{
     static pthread_mutex_t computing = PTHREAD_MUTEX_INITIALIZER;
-    struct pollfd peer = {.fd = SSL_get_fd(ssl), .events = POLLIN};
+    static pthread_mutex_t queues[N_QUEUES]; /* glibc's initializer is all zeros */
+    struct pollfd hangup = {.fd = SSL_get_fd(ssl)};
+    int status = SSL_ERROR_SYSCALL;
+    unsigned queue = 0;
 
-    for (;;) {
-        (void)poll(&peer, 1, -1 /* no timeout */);
+    for (size_t i = 0; i < sizeof(source.bytes); i++)
+        queue = (queue * 256 + source.bytes[i]) % N_QUEUES;
 
+    pthread_mutex_lock(&queues[queue]);
+
+    /* Sign nothing for a connection that has ended meanwhile, but read a client's last alert. */
+    if (BIO_number_written(SSL_get_wbio(ssl)) > 0 || poll(&hangup, 1, 0 /* timeout */) <= 0) {
         pthread_mutex_lock(&computing);
-        int status = SSL_get_error(ssl, SSL_accept(ssl));
+        status = SSL_get_error(ssl, SSL_accept(ssl));
         pthread_mutex_unlock(&computing);
-
-        if (status == SSL_ERROR_NONE && fcntl(peer.fd, F_SETFL, 0) == 0)
-            return KM_OK;
-        if (status != SSL_ERROR_WANT_READ && status != SSL_ERROR_WANT_WRITE)
-            return explain_failure(ssl, error);
-
-        peer.events = status == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT;
     }
+
+    pthread_mutex_unlock(&queues[queue]);
+    return status;
+}
+
+enum km_err kmip_tls_accept(SSL *ssl, struct km_remote_source source, struct km_error *error)
+{
+    struct pollfd peer = {.fd = SSL_get_fd(ssl)};
+    int status = SSL_ERROR_WANT_READ;
+
+    BIO_set_callback_ex(SSL_get_rbio(ssl), limit_input);
+    while (status == SSL_ERROR_WANT_READ || status == SSL_ERROR_WANT_WRITE) {
+        peer.events = status == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT;
+        (void)poll(&peer, 1, -1 /* no timeout */);
+        status = continue_handshake(ssl, source);
+    }
+
+    BIO_set_callback_ex(SSL_get_rbio(ssl), NULL);
+    if (status != SSL_ERROR_NONE || fcntl(peer.fd, F_SETFL, 0) != 0)
+        return explain_failure(ssl, error);
+    return KM_OK;
 }

@@ -6,6 +6,7 @@
 #define KM_CLI_KMIP_TLS_H
 
 #include "common/util/error.h"
+#include "server/net/remote_address.h"
 
 #include <openssl/ssl.h>
 
@@ -15,6 +16,7 @@ enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *erro
 
 /* Performs the handshake on a non-blocking socket, which blocks afterwards. To end the wait, shut
  * the socket down. Errors: KM_ERR_TLS; KM_ERR_CLOSED, without `error`, if the peer sent nothing. */
-enum km_err kmip_tls_accept(SSL *ssl, struct km_error *error) KM_CHECKED;
+enum km_err kmip_tls_accept(SSL *ssl, struct km_remote_source source,
+                            struct km_error *error) KM_CHECKED;
 
 #endif

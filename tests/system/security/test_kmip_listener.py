@@ -250,6 +250,30 @@ class ListenerTest(unittest.TestCase):
         for client in pool:
             client.call("QUERY")
 
+    def test_unfinished_handshakes_leave_memory_for_a_client(self):
+        self.gateway.start()
+        sent = ssl.MemoryBIO()
+        with self.assertRaises(ssl.SSLWantReadError):
+            self.context(None).wrap_bio(ssl.MemoryBIO(), sent).do_handshake()
+        hello = sent.read()
+
+        for _ in range(300):
+            stranger = self.dial("127.0.0.3")
+            stranger.sendall(hello)
+            self.assertEqual(stranger.recv(1), hello[:1], "it is not a handshake record")
+
+        self.connect().create()
+
+    def test_a_handshake_cannot_be_prolonged_with_empty_records(self):
+        self.gateway.start()
+        empty, one_byte = b"\x16\3\1\0\0", b"\x16\3\1\0\1\0"
+        start_of_long_hello = b"\x16\3\1\0\6" + b"\1\1\xff\xff\3\3"
+
+        with contextlib.suppress(ConnectionError):
+            self.dial().sendall(start_of_long_hello + (30 * empty + one_byte) * 300)
+        wait_until(lambda: "handshake" in self.gateway.log(), "the handshake ends")
+        self.assertIn("more than 32768 bytes", self.gateway.log())
+
     def test_size_and_time_are_bounded(self):
         clock = Clock(self.gateway)
         self.gateway.start()
