@@ -16,6 +16,7 @@
 #define ATTRIBUTES_PER_LIST_MAX 64
 #define DESCRIPTION_MAX (KMIP_ATTRIBUTES_MAX + 2048) /* bytes of stored and computed attributes */
 #define NAME_IS_TEXT 1
+#define ON_REQUEST 99 /* as a version: returned only by name, because PyKMIP cannot decode it */
 
 /* The arguments for "%.*s" that print the name of `attribute`. */
 #define NAME_OF(attribute) (int)MIN(name_of(attribute).len, 64), (char *)name_of(attribute).data
@@ -51,7 +52,7 @@ static const struct rule {
     {"Deactivation Date", TTLV_DATE, UNTIL_DEACTIVATED, 0},
     {"Description", TTLV_TEXT, SINGLE, 4},
     {"Digest", TTLV_STRUCTURE, NEVER, 0},
-    {"Extractable", TTLV_BOOLEAN, PARAMETER, 4},
+    {"Extractable", TTLV_BOOLEAN, PARAMETER, ON_REQUEST},
     {"Fresh", TTLV_BOOLEAN, AT_CREATION, 1},
     {"Initial Date", TTLV_DATE, NEVER, 0},
     {"Last Change Date", TTLV_DATE, NEVER, 0},
@@ -62,7 +63,7 @@ static const struct rule {
     {"Process Start Date", TTLV_DATE, UNENFORCED, 0},
     {"Protect Stop Date", TTLV_DATE, UNENFORCED, 0},
     {"Random Number Generator", TTLV_STRUCTURE, AT_CREATION, 3},
-    {"Revocation Reason", TTLV_STRUCTURE, NEVER, 0},
+    {"Revocation Reason", TTLV_STRUCTURE, NEVER, ON_REQUEST},
     {"Sensitive", TTLV_BOOLEAN, PARAMETER, 4},
     {"State", TTLV_ENUMERATION, NEVER, 0},
     {"Unique Identifier", TTLV_TEXT, NEVER, 0},

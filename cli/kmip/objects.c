@@ -148,7 +148,9 @@ enum kmip_result kmip_locate(struct kmip_call *call)
 
     /* Some clients wrap their conditions. To ignore those would give them the wrong key. */
     for (struct ttlv field = {0}; ttlv_next(call->payload, TAG_ANY, &field);)
-        if (field.type == TTLV_STRUCTURE && field.tag != TAG_ATTRIBUTE)
+        if (field.tag != TAG_ATTRIBUTE && field.tag != TAG_MAXIMUM_ITEMS &&
+            field.tag != TAG_OFFSET_ITEMS && field.tag != TAG_STORAGE_STATUS_MASK &&
+            field.tag != TAG_OBJECT_GROUP_MEMBER)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD,
                              "Locate needs its Attributes directly in the payload");
 

@@ -3,6 +3,9 @@
 
 import os
 
+from kmip.core.messages.messages import ResponseMessage
+from kmip.core.utils import BytearrayStream
+
 from fixture.kmip_case import GCM, PASSWORD, SharedGatewayTest, decrypt, encrypt
 from fixture.ttlv import Raw, attributes, creation, date, decode, encode, enums, message
 from fixture.ttlv import operation, protocol_version, registration, result
@@ -102,6 +105,16 @@ class Messages(SharedGatewayTest):
         for version in [(0, 9), (2, 0), (1, -1)]:
             self.assert_invalid(message(QUERY, version=version), "use KMIP 1.0 to 1.4")
 
+    def test_pykmip_decodes_the_attributes_of_a_revoked_key(self):
+        uid = self.client.create(None, ACTIVE)
+        self.client.revoke(uid, "KEY_COMPROMISE")
+        self.assertEqual(len(self.client.attributes(uid, "Extractable", "Revocation Reason")), 2)
+
+        for minor in range(5):
+            request = message(operation("GET_ATTRIBUTES", uid), version=(1, minor))
+            response = BytearrayStream(self.client.exchange(request))
+            ResponseMessage().read(response, enums.KMIPVersion[f"KMIP_1_{minor}"])
+
     def test_a_batch_stops_at_a_failure_unless_it_asks_to_continue(self):
         items = [QUERY, operation("GET", "00"), creation("batch")]
         undo = {"BATCH_ERROR_CONTINUATION_OPTION": enums.BatchErrorContinuationOption.UNDO}
@@ -151,6 +164,8 @@ class Messages(SharedGatewayTest):
             self.client.call("GET", uid, KEY_FORMAT_TYPE=enums.KeyFormatType.PKCS_8)
         with self.fails("INVALID_FIELD", "directly in the payload"):
             self.client.locate(TEMPLATE_ATTRIBUTE={"ATTRIBUTE": attributes({"Name": "absent"})})
+        with self.fails("INVALID_FIELD", "directly in the payload"):
+            self.client.locate(NAME_VALUE="absent")
         with self.fails("INVALID_FIELD", "CBC cannot authenticate"):
             self.client.call("ENCRYPT", uid, **BLOCK, AUTHENTICATED_ENCRYPTION_ADDITIONAL_DATA=b"a")
         self.client.send(QUERY | {"MESSAGE_EXTENSION": {"CRITICALITY_INDICATOR": False}})
