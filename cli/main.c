@@ -50,9 +50,14 @@ static enum cli_exit run_command(const struct cli_command *command, int n, char 
      * which can end the process for that. */
     bool may_lock = !(command->flags & CLI_TAKES_PIN) || prctl(PR_GET_SECCOMP) <= 0;
     size_t heap_size = command->run == cli_agent ? AGENT_SECURE_HEAP : SECURE_HEAP;
+    int status = may_lock ? CRYPTO_secure_malloc_init(heap_size, 32) : 1;
 
-    if (may_lock && CRYPTO_secure_malloc_init(heap_size, 32) == 0)
+    if (status == 0)
         return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+    if (status == 2 /* not locked */ && command->run == cli_agent)
+        km_log(KM_LOG_WARN, "cannot lock memory, so private keys may be written to swap; raise "
+                            "`ulimit -l` to 4096");
+
     return cli_run_command(command, n, words);
 }
 

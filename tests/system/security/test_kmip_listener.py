@@ -13,6 +13,7 @@ import ssl
 import subprocess
 import time
 import unittest
+from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -263,6 +264,21 @@ class ListenerTest(unittest.TestCase):
             self.assertEqual(stranger.recv(1), hello[:1], "it is not a handshake record")
 
         self.connect().create()
+
+    @pytest.mark.no_sanitizer
+    def test_it_warns_and_serves_if_it_cannot_lock_its_private_keys(self):
+        limit = ["prlimit", "--memlock=65536"]
+        if os.geteuid() == 0:
+            limit += ["setpriv", "--bounding-set=-ipc_lock"]
+        command = self.gateway.command
+        self.gateway.command = lambda *options: limit + command(*options)
+
+        self.gateway.start()
+        self.connect().create()
+
+        # Under a system call filter, it does not try to lock them.
+        tries = "Seccomp:\t0" in Path("/proc/self/status").read_text()
+        self.assertEqual("raise `ulimit -l` to 4096" in self.gateway.log(), tries)
 
     def test_a_handshake_cannot_be_prolonged_with_empty_records(self):
         self.gateway.start()
