@@ -455,7 +455,7 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
         goto out;
     }
 
-    km_audit_share_charge(audit, event->identity, json, len);
+    km_audit_share_charge(audit, event, json, len);
 
     uint64_t position = audit->queued;
     int64_t until = is_stuck ? 0 : km_now_ms() + WAIT_MAX_MS;

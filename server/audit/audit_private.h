@@ -152,9 +152,9 @@ void km_audit_look_for_damage(struct km_audit *audit);
 bool km_audit_share_allows(struct km_audit *audit, const struct km_audit_event *event,
                            bool has_budget);
 
-/* Charges a queued record to `identity` (may be NULL). The caller holds the lock. */
-void km_audit_share_charge(struct km_audit *audit, const char *identity, const char *json,
-                           size_t len);
+/* Charges a queued record to its event's identity, if any. The caller holds the lock. */
+void km_audit_share_charge(struct km_audit *audit, const struct km_audit_event *event,
+                           const char *json, size_t len);
 
 /* Updates `unprotected_bytes`. Maintenance. */
 void km_audit_share_measure(struct km_audit *audit, uint64_t protect_ms);

@@ -23,6 +23,7 @@
 
 /* A bucket counts fractions of its size, because the log's limit varies with the disk's space. */
 #define BUCKET_UNITS (UINT64_C(1) << 32)
+#define CLIENT_UNITS (BUCKET_UNITS / 4 * 3) /* the rest is kept for the gateway's other clients */
 
 /* A record that repeats one within this distance compresses by more than this factor. */
 #define REPEAT_DISTANCE_BYTES (256 * 1024)
@@ -47,6 +48,15 @@ static struct km_rate bucket_of(const struct km_audit *audit, const char *identi
 {
     return (struct km_rate){identity, "audit bytes", BUCKET_UNITS,
                             audit->limits.protect_ms / BUCKETS_PER_PERIOD};
+}
+
+/* A gateway's client has a second bucket, within the gateway's. Invented names gain nothing, and
+ * their buckets are discarded once they have drained. */
+static struct km_rate client_bucket_of(struct km_rate gateway, const char *on_behalf_of)
+{
+    gateway.rule = on_behalf_of;
+    gateway.count = CLIENT_UNITS;
+    return gateway;
 }
 
 /* `when_full: stop` and `audit = each` both promise a record of each request. */
@@ -103,20 +113,24 @@ bool km_audit_share_allows(struct km_audit *audit, const struct km_audit_event *
     return !event->may_summarize || !allows_summaries(audit);
 }
 
-void km_audit_share_charge(struct km_audit *audit, const char *identity, const char *json,
-                           size_t len)
+void km_audit_share_charge(struct km_audit *audit, const struct km_audit_event *event,
+                           const char *json, size_t len)
 {
-    if (!identity || audit->limits.protect_ms == 0 || !is_rationed(audit))
+    if (!event->identity || audit->limits.protect_ms == 0 || !is_rationed(audit))
         return;
 
-    struct km_rate bucket = bucket_of(audit, identity);
+    struct km_rate bucket = bucket_of(audit, event->identity);
+    struct km_rate client = client_bucket_of(bucket, event->on_behalf_of);
     uint64_t bucket_bytes = audit->log->limit_bytes / BUCKETS_PER_LOG + 1;
     uint64_t units = estimate_bytes(audit, json, len) * BUCKET_UNITS / bucket_bytes + 1;
 
     km_rate_add(audit->refusals.budgets, &bucket, MIN(units, BUCKET_UNITS), km_now_ms());
+    if (event->on_behalf_of && event->on_behalf_of[0] != '\0')
+        km_rate_add(audit->refusals.budgets, &client, MIN(units, CLIENT_UNITS), km_now_ms());
 }
 
-bool km_audit_is_over_share(struct km_audit *audit, const char *identity, bool may_summarize)
+bool km_audit_is_over_share(struct km_audit *audit, const char *identity, const char *on_behalf_of,
+                            bool may_summarize)
 {
     if (!is_rationed(audit))
         return false;
@@ -126,8 +140,12 @@ bool km_audit_is_over_share(struct km_audit *audit, const char *identity, bool m
     bool is_exempt = audit->limits.protect_ms == 0 || (may_summarize && allows_summaries(audit));
     pthread_mutex_unlock(&audit->lock);
 
-    return !is_exempt &&
-           km_rate_level(audit->refusals.budgets, &bucket, km_now_ms()) >= BUCKET_UNITS;
+    if (is_exempt)
+        return false;
+
+    struct km_rate client = client_bucket_of(bucket, on_behalf_of);
+    return km_rate_level(audit->refusals.budgets, &bucket, km_now_ms()) >= BUCKET_UNITS ||
+           km_rate_level(audit->refusals.budgets, &client, km_now_ms()) >= CLIENT_UNITS;
 }
 
 void km_audit_share_measure(struct km_audit *audit, uint64_t protect_ms)

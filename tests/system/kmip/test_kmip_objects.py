@@ -4,6 +4,7 @@
 import contextlib
 import json
 import os
+import secrets
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,6 +16,7 @@ from fixture.backup import restore, take_backup
 from fixture.console import Console
 from fixture.kmip import Gateway
 from fixture.kmip_case import PASSWORD, KmipTest, SharedGatewayTest, decrypt, encrypt
+from fixture.kms import STARTER_POLICY
 from fixture.production_case import ProductionCase
 from fixture.ttlv import KmipClient, KmipError, attributes, creation, date, enums, operation, result
 
@@ -302,6 +304,40 @@ class Objects(SharedGatewayTest, ApprovalTest):
 
         with self.limited("rate: 2/s"):
             wait_until(is_served, "the other client is served")
+
+
+class AuditShare(KmipTest):
+    def setUp(self):
+        self.cluster = self.start_cluster(policy=STARTER_POLICY + "\naudit: {quota: 1MiB}\n")
+        self.cluster.new_token("kmip")
+        self.gateway = Gateway(self, self.cluster).start()
+
+    def add_client(self, name):
+        return self.enterContext(KmipClient(self.gateway.address, self.gateway.add_client(name)))
+
+    def use_up_the_share_of(self, name):
+        """Shares apply once half of the log is full. Random text does not compress."""
+        other = self.cluster.new_token(name, f"client/{name}")
+
+        for _ in range(10000):
+            reply = other.call(client_register={}, program=secrets.token_urlsafe(192))
+            if "audit-share" in reply.reason:
+                return
+        self.fail("the log did not fill")
+
+    def test_one_client_cannot_use_up_the_gateways_share(self):
+        client, greedy = self.add_client("db"), self.add_client("greedy")
+        uid, get = client.create(), operation("GET", greedy.create())
+
+        # The second identity keeps the log above one half when a segment is compressed.
+        for name in ("first", "second"):
+            self.use_up_the_share_of(name)
+
+        self.assertIn("GENERAL_FAILURE", (result(*greedy.batch(get)) for _ in range(10000)))
+        self.assertIn("audit-share", self.gateway.log())
+
+        self.assertEqual(len(client.get(uid)), 32)
+        self.gateway.revoke("greedy")
 
 
 class ThreeServers(KmipTest):
