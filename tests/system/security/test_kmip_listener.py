@@ -215,7 +215,7 @@ class ListenerTest(unittest.TestCase):
         self.gateway.command = lambda *more: ["prlimit", f"--nofile={FILES}", *command(*more)]
         self.gateway.start()
 
-        pool = [self.confirmed() for _ in range(2)]
+        pool = [self.confirmed()]  # three more follow, which keeps this client within its share
         unused = self.connect()
         unused_source = self.dial("127.0.0.2")
 
