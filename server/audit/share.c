@@ -144,8 +144,12 @@ bool km_audit_is_over_share(struct km_audit *audit, const char *identity, const 
         return false;
 
     struct km_rate client = client_bucket_of(bucket, on_behalf_of);
-    return km_rate_level(audit->refusals.budgets, &bucket, km_now_ms()) >= BUCKET_UNITS ||
-           km_rate_level(audit->refusals.budgets, &client, km_now_ms()) >= CLIENT_UNITS;
+    uint64_t limit = BUCKET_UNITS;
+
+    /* A busy client loses only the last quarter, so it is served while its gateway has room. */
+    if (km_rate_level(audit->refusals.budgets, &client, km_now_ms()) >= CLIENT_UNITS)
+        limit = CLIENT_UNITS;
+    return km_rate_level(audit->refusals.budgets, &bucket, km_now_ms()) >= limit;
 }
 
 void km_audit_share_measure(struct km_audit *audit, uint64_t protect_ms)

@@ -2,7 +2,7 @@
  *
  * Leaky buckets in a hash table under one lock. A bucket is stored as the time at which it will be
  * empty (the generic cell rate algorithm, ITU-T I.371). An identity has at most one for each rule,
- * whatever it sends. Any thread.
+ * and drained ones are removed. Any thread.
  */
 #include "server/util/rate_counters.h"
 
