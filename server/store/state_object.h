@@ -14,9 +14,9 @@ struct km_record {
     struct km_object object;
     atomic_uint refs;
     atomic_bool is_removed;
-    bool has_cka_id;
-    bool has_label;
-    bool is_kmip;       /* it has CKA_KEYMOOT_KMIP */
+    bool has_cka_id : 1; /* bits, so that these fields share eight bytes with `refs` */
+    bool has_label : 1;
+    bool is_kmip : 1;   /* it has CKA_KEYMOOT_KMIP */
     uint8_t revocation; /* CKA_KEYMOOT_REVOCATION, or 0 */
     uint64_t cka_id_hash;
     uint64_t label_hash;
