@@ -72,9 +72,11 @@ static enum km_flow skip_destroyed(struct km_call *call, struct put *put)
     if (!series)
         return KM_FLOW_CONTINUE;
 
-    for (size_t i = series->n_versions;
-         i-- > 0 && series->versions[i]->number >= series->current;) {
+    for (size_t i = series->n_versions; i-- > 0;) {
         struct km_resolved_object version;
+
+        if (series->versions[i]->number < series->current)
+            break;
 
         KM_STEP(km_resolve_version(call, put->secret.id, series->versions[i]->number, &version));
         if (version.stored && version.policy_object.erase_ms == 0) {
