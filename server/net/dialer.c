@@ -24,6 +24,9 @@
 #define RETRY_MIN_MS 10u
 #define RETRY_MAX_MS 100u
 
+/* The number of closed stream dialers that free_later keeps, at about 1.5 KiB each. */
+#define CLOSED_DIALERS_MAX 1024
+
 #define HEADER_LEN (KM_SP_LENGTH_LEN + KM_SP_ID_LEN)
 
 /* Bits of km_dialer.completed. */
@@ -325,6 +328,20 @@ static void stop_dialing(struct km_dialer *dialer)
         dialer->stream = nng_aio_get_output(dialer->dial_aio, 0);
 }
 
+/* nng 1.10 frees a stream dialer without waiting for a thread that is just completing its name
+ * lookup or connection, and offers no way to wait for that thread. So this keeps a closed stream
+ * dialer, which has no descriptor, and frees the one that was closed longest ago. */
+static void free_later(nng_stream_dialer *stream_dialer)
+{
+    static _Atomic(nng_stream_dialer *) closed[CLOSED_DIALERS_MAX];
+    static atomic_uint n_closed;
+
+    unsigned slot = atomic_fetch_add(&n_closed, 1) % CLOSED_DIALERS_MAX;
+    nng_stream_dialer *oldest = atomic_exchange(&closed[slot], stream_dialer);
+    if (oldest)
+        nng_stream_dialer_free(oldest);
+}
+
 void km_dialer_close(struct km_dialer *dialer)
 {
     if (dialer->is_closing)
@@ -345,7 +362,7 @@ void km_dialer_close(struct km_dialer *dialer)
     if (dialer->stream)
         nng_stream_free(dialer->stream);
     if (dialer->stream_dialer)
-        nng_stream_dialer_free(dialer->stream_dialer);
+        free_later(dialer->stream_dialer);
     uv_close((uv_handle_t *)&dialer->wakeup, on_wakeup_closed);
 }
 

@@ -12,8 +12,10 @@
 
 #include <arpa/inet.h>
 #include <dirent.h>
+#include <dlfcn.h>
 #include <netinet/tcp.h>
 #include <nng/protocol/reqrep0/rep.h>
+#include <stdatomic.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -347,14 +349,34 @@ static void a_connection_that_is_lost_under_load_is_released(void **state)
     WAIT_UNTIL(count_descriptors() <= n_descriptors);
 }
 
+static atomic_bool is_nng_slow;
+static _Thread_local bool is_loop_thread;
+
+/* Pauses nng's threads between their critical sections, as a busy machine does now and then. */
+__attribute__((visibility("default"))) int pthread_mutex_unlock(pthread_mutex_t *mutex)
+{
+    static _Thread_local int (*unlock)(pthread_mutex_t *);
+
+    if (!unlock)
+        *(void **)&unlock = dlsym(RTLD_NEXT, "pthread_mutex_unlock");
+
+    int result = unlock(mutex);
+    if (is_nng_slow && !is_loop_thread)
+        usleep(50);
+    return result;
+}
+
 static void close_while_dialing(const struct sockaddr_in *address)
 {
+    is_loop_thread = true;
+    is_nng_slow = true;
     for (int i = 0; i < ROUNDS; i++) {
         open_dialer(address, BODY_MAX, &receive_one);
-        usleep((useconds_t)(i % 50) * 10);
+        usleep((useconds_t)i * 40);
         km_dialer_close(dialer);
         run_until_closed();
     }
+    is_nng_slow = false;
 }
 
 static void a_dialer_can_be_closed_while_it_is_refused(void **state)
