@@ -6,14 +6,13 @@ keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFL
 keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SMARTCOLS_LIBS) \
 	$(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(NGHTTP2_LIBS) $(SODIUM_LIBS) $(SYSTEMD_LIBS) -lpthread -ldl
-EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/identities.md \
-	docs/master-key.md docs/upgrade.md
+EXTRA_DIST += conf/client.conf
 
 kms_generated = cli/agent/kms.pb-c.c cli/agent/kms.pb-c.h
 nodist_keymoot_SOURCES = $(kms_generated)
 BUILT_SOURCES += $(kms_generated)
 CLEANFILES += $(kms_generated)
-EXTRA_DIST += cli/agent/kms.proto docs/kubernetes.md
+EXTRA_DIST += cli/agent/kms.proto
 
 # The console's page is compiled into the program, as rows of {"/NAME", "CONTENT"}.
 console_files = \
@@ -29,7 +28,7 @@ console_files = \
 	cli/console/page/view_governance.js \
 	cli/console/page/view_keys.js \
 	cli/console/page/view_overview.js
-EXTRA_DIST += $(console_files) docs/console.md docs/images/console.png
+EXTRA_DIST += $(console_files)
 BUILT_SOURCES += cli/console/files.inc
 CLEANFILES += cli/console/files.inc
 cli/console/files.inc: $(console_files)

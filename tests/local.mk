@@ -49,8 +49,7 @@ EXTRA_DIST += tests/run tests/debian13 tests/pytest.ini tests/tsan.supp tests/su
 	tests/support/fixture/policy.yaml tests/support/python-leaks.supp tests/support/start-server \
 	tests/system/deploy/boot tests/system/deploy/hosts.sh tests/system/kmip/mongodb_field.c
 EXTRA_DIST += $(filter-out %.py %__pycache__,$(wildcard $(srcdir)/tests/protections/*))
-EXTRA_DIST += docs/faults.md contrib/hosts/README.md contrib/hosts/snippet contrib/cluster.sh \
-	contrib/quickstart
+EXTRA_DIST += contrib/hosts/snippet contrib/cluster.sh contrib/quickstart
 
 # The tarball and the packages.
 dist_check_SCRIPTS += tests/source/dist-files

@@ -45,7 +45,7 @@ json_t *kv_describe(uint32_t number, uint64_t created_ms);
 enum km_err kv_check_not_deleted(struct login *login, const char *name, uint32_t number,
                                  json_t **ret, struct km_error *error) KM_CHECKED;
 
-/* These serve the paths that docs/vault.md describes. Those that change a secret make one
+/* These serve the paths that docs/reference/vault.md describes. Those that change a secret make one
  * attempt, and fail with KM_ERR_EXISTS if another writer comes between. */
 agent_handler_fn kv_handle_config;
 agent_handler_fn kv_handle_metadata;

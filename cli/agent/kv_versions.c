@@ -348,12 +348,12 @@ static enum km_err check_differs(const struct change *change, uint32_t named, ui
         return km_fail(error, KM_ERR_ARG,
                        "nothing was destroyed: version %u has the same value as version %u, as "
                        "after `undelete`, and may be in use; read \"Deleting and destroying\" in "
-                       "docs/vault.md",
+                       "docs/reference/vault.md",
                        kept, named);
     if (err == KM_ERR_DENIED || err == KM_ERR_NOT_FOUND)
         return km_fail(error, KM_ERR_DENIED,
                        "nothing was destroyed: the agent cannot read both version %u and version "
-                       "%u, and one may be a copy by `undelete`; see docs/vault.md",
+                       "%u, and one may be a copy by `undelete`; see docs/reference/vault.md",
                        named, kept);
     return err;
 }
@@ -471,7 +471,7 @@ enum km_err kv_handle_destroy(struct agent *agent, const struct agent_request *r
     if (agent_is_mariadb_name(request->name))
         return km_fail(error, KM_ERR_DENIED,
                        "a secret whose name is a number is a key for MariaDB, which the agent "
-                       "never destroys; see docs/databases.md");
+                       "never destroys; see docs/reference/databases.md");
 
     *ret = json_null();
     if (strcmp(request->route->method, "DELETE") != 0)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parses a request of Vault's HTTP API. docs/vault.md lists the endpoints. No state; any
+ * Parses a request of Vault's HTTP API. docs/reference/vault.md lists the endpoints. No state; any
  * thread.
  */
 #ifndef KM_CLI_AGENT_REQUEST_H

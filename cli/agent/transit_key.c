@@ -284,7 +284,8 @@ static enum km_err choose_algorithm(const json_t *parameters, struct key_algorit
     while (i < KM_COUNT(types) && name[0] != '\0' && strcmp(types[i].name, name) != 0)
         i++;
     if (i == KM_COUNT(types))
-        return km_fail(error, KM_ERR_ARG, "`type` is not supported; docs/vault.md lists the types");
+        return km_fail(error, KM_ERR_ARG,
+                       "`type` is not supported; docs/reference/vault.md lists the types");
 
     *ret = *key_algorithm_find(types[i].algorithm);
     if (len == 0 && ret->key_type == CKK_GENERIC_SECRET)
@@ -327,7 +328,8 @@ enum km_err transit_key_create(struct agent *agent, const struct agent_request *
 
     /* Vault has more endpoints here, such as keys/NAME/config. They must not create a key. */
     if (strchr(key.label, '/'))
-        return km_fail(error, KM_ERR_NOT_FOUND, "no such path; see Transit in docs/vault.md");
+        return km_fail(error, KM_ERR_NOT_FOUND,
+                       "no such path; see Transit in docs/reference/vault.md");
 
     enum km_err err = choose_algorithm(request->parameters, &algorithm, error);
     if (!err)

@@ -216,7 +216,7 @@ bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name);
 
 #define CLUSTER_TWO_HISTORIES_ADVICE                                                             \
     "stop the servers that were founded or restored by mistake, and keep their data; see \"Two " \
-    "histories\" in docs/backup.md"
+    "histories\" in docs/reference/backup.md"
 
 /* Asks the configured servers that `status` does not list. Returns true, and describes it in
  * `ret`, if one of them serves another history. */

@@ -174,7 +174,7 @@ static enum cli_exit read_mechanisms(const char *list, struct new_key *key)
             (mech->key_type != KM_KEY_TYPE_ANY && !km_mech_accepts_key_type(mech, key->type)))
             return KM_LOG_FAILURE(CLI_USAGE,
                                   "'%.*s' is not a mechanism for this algorithm; see "
-                                  "docs/mechanisms.md",
+                                  "docs/reference/mechanisms.md",
                                   (int)len, list);
         if (key->mechanisms_len == sizeof(key->mechanisms))
             return KM_LOG_FAILURE(CLI_USAGE, "--mechanisms takes at most %d names",

@@ -112,7 +112,7 @@ static void check_zones(json_t *results, const struct cluster_report *report)
             json_sprintf("the quorum is lost: %zu of %zu voters are up", now.n_voters_up,
                          now.n_voters),
             "start the voters that are down; if they are lost for good, see "
-            "`keymoot recover` in docs/backup.md");
+            "`keymoot recover` in docs/reference/backup.md");
         return;
     }
 
@@ -153,11 +153,12 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
         return;
     }
 
-    km_error_set(&remedy,
-                 "run `systemctl start keymoot-backup` where the timer is set up "
-                 "(docs/backup.md), or on a server `keymoot backup create --out FILE --quorum 2 "
-                 "--custodians CERTIFICATES --master-key KEY_FILE --config %s`",
-                 operator_config);
+    km_error_set(
+        &remedy,
+        "run `systemctl start keymoot-backup` where the timer is set up "
+        "(docs/reference/backup.md), or on a server `keymoot backup create --out FILE --quorum 2 "
+        "--custodians CERTIFICATES --master-key KEY_FILE --config %s`",
+        operator_config);
     km_sanitize_text(remedy.reason);
     add(results, "backup", "warning", message, remedy.reason);
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot master-key status, rotate and retire (docs/master-key.md). The commands see only check
- * values, never a key. They keep no state, so an interrupted one can be repeated. Main thread.
+ * keymoot master-key status, rotate and retire (docs/reference/master-key.md). The commands see
+ * only check values, never a key. They keep no state, so an interrupted one can be repeated. Main
+ * thread.
  */
 #include "cli/client/cluster.h"
 

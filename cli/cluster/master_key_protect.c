@@ -27,7 +27,7 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
     if (!name && protection == KM_PROTECTION_NONE)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "this server has neither an HSM nor a TPM; add [hsm] to %s "
-                              "(docs/hsm.md), or enable the TPM in the firmware",
+                              "(docs/reference/hsm.md), or enable the TPM in the firmware",
                               conf->path);
 
     cli_prepare_key_file(NULL, conf->path);

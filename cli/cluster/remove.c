@@ -197,7 +197,7 @@ enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, 
     km_log(KM_LOG_WARN,
            "server %s keeps its master key, which can forge workloads' certificates whenever the "
            "policy has issuers; if you distrust that server, rotate the key and retire the old one "
-           "as docs/master-key.md describes",
+           "as docs/reference/master-key.md describes",
            server->name);
     return CLI_OK;
 }

@@ -23,7 +23,7 @@
 #define CLI_OPERATOR_CONF CLI_CONF_DIR "/admin/operator.conf"
 #define CLI_PEM_FILE_MAX (1024 * 1024)
 
-/* The exit statuses; docs/cli.md describes them. */
+/* The exit statuses; docs/reference/cli.md describes them. */
 enum cli_exit {
     CLI_PROCEED = -1, /* not an exit status: the command may proceed */
     CLI_OK = 0,

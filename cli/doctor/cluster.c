@@ -192,11 +192,12 @@ void doctor_check_health(struct doctor *doctor)
 
         if (status && status->master_key_warning[0] != '\0') {
             doctor_add(doctor, DOCTOR_ERROR, "server %s: %s", name, status->master_key_warning);
-            doctor_remedy(doctor,
-                          "do not restart server %s; put back its own copy, master.key.CHECK_VALUE "
-                          "(see `keymoot master-key status`), or see docs/master-key.md; another "
-                          "server's file works only if it is not encrypted",
-                          name);
+            doctor_remedy(
+                doctor,
+                "do not restart server %s; put back its own copy, master.key.CHECK_VALUE "
+                "(see `keymoot master-key status`), or see docs/reference/master-key.md; another "
+                "server's file works only if it is not encrypted",
+                name);
         }
     }
 
@@ -239,8 +240,9 @@ void doctor_check_warnings(struct doctor *doctor)
 
         doctor_add(doctor, DOCTOR_WARNING,
                    "the starter policy is in force, so no change needs approval");
-        doctor_remedy(doctor, "an officer writes one as in docs/governance.md, tries it in "
-                              "report-only mode, and runs `keymoot policy apply`");
+        doctor_remedy(doctor,
+                      "an officer writes one as in docs/reference/governance.md, tries it in "
+                      "report-only mode, and runs `keymoot policy apply`");
     }
 
     if (doctor->worst == DOCTOR_OK)
@@ -410,7 +412,7 @@ void doctor_check_versions(struct doctor *doctor)
                    "server %s runs release %.40s, and this machine has " PACKAGE_VERSION,
                    probe->server.name, probe->list->release);
         doctor_remedy(doctor, "upgrade the older one, and restart upgraded servers one at a time "
-                              "with `systemctl restart keymootd` (docs/upgrade.md)");
+                              "with `systemctl restart keymootd` (docs/reference/upgrade.md)");
     }
 
     if (status && cluster_common_level(status) > status->feature_level) {

@@ -34,7 +34,7 @@
 #define DISK_ERROR_BYTES (64 * MIB)
 #define DISK_WARNING_BYTES (1024 * MIB)
 
-#define NEW_CA_REMEDY "replace the CA as docs/certificates.md describes"
+#define NEW_CA_REMEDY "replace the CA as docs/reference/certificates.md describes"
 #define RENEW_REMEDY "keymoot pki renew %s --ca-dir CA_DIR"
 
 /* --- keymootd --check --- */
@@ -623,7 +623,7 @@ static void check_reported_disk(struct doctor *doctor, const char *server,
 
     for (size_t i = 0; i < audit->n_warnings; i++) {
         doctor_add(doctor, DOCTOR_WARNING, "server %s: %s", server, audit->warnings[i]);
-        doctor_remedy(doctor, "see docs/audit.md, and run `keymoot audit verify`");
+        doctor_remedy(doctor, "see docs/reference/audit.md, and run `keymoot audit verify`");
     }
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The parts of `keymoot drill`; see docs/drills.md. Call all functions on the main thread.
+ * The parts of `keymoot drill`; see docs/reference/drills.md. Call all functions on the main
+ * thread.
  */
 #ifndef KM_CLI_DRILL_DRILL_H
 #define KM_CLI_DRILL_DRILL_H

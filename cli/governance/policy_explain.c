@@ -81,7 +81,7 @@ static enum cli_exit complete_query(struct arguments *arguments)
                               "servers are not subject to the rules; name another caller");
     if (!km_parse_action(arguments->action, &query->action))
         return KM_LOG_FAILURE(CLI_USAGE, "--action: expected one action, such as sign or "
-                                         "create-token; docs/policy.md lists them");
+                                         "create-token; docs/reference/policy.md lists them");
 
     if (arguments->from && !km_parse_address(arguments->from, arguments->address))
         return KM_LOG_FAILURE(CLI_USAGE, "--source: expected one address, such as 192.0.2.7");
@@ -240,7 +240,8 @@ static void print_approval(const struct km_policy *policy, const struct km_appro
 static void print_further_effects(const json_t *rows)
 {
     if (json_array_size(rows) > 0)
-        printf("\nThe decision differs if the request also counts as (see docs/policy.md):\n");
+        printf("\nThe decision differs if the request also counts as (see "
+               "docs/reference/policy.md):\n");
 
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);

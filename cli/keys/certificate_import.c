@@ -65,7 +65,7 @@ static enum cli_exit find_version(struct job *job)
     if (!public_key)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "this build's OpenSSL lacks the key type of %s; see "
-                              "docs/install.md",
+                              "docs/reference/install.md",
                               job->file);
     return certificate_chain_order(job->chain, public_key, job->file);
 }
@@ -185,7 +185,7 @@ static enum cli_exit promote(const struct job *job)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u has no CKA_ID, so running applications would get the new "
                               "key for their old certificate; stop or switch them as in "
-                              "docs/rotation.md, and run `keymoot key promote`",
+                              "docs/reference/rotation.md, and run `keymoot key promote`",
                               previous->key_version);
 
     body.key = &key;

@@ -64,7 +64,7 @@ bool key_bundle_add_key(struct key_bundle *bundle, EVP_PKEY *pkey)
 {
     if (!pkey)
         return key_bundle_fail(bundle, "it has no intact private key of a known type; name another "
-                                       "file, or see docs/mechanisms.md");
+                                       "file, or see docs/reference/mechanisms.md");
     if (!bundle->pkey) {
         bundle->pkey = pkey;
         return true;

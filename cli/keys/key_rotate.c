@@ -201,7 +201,7 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         km_log(KM_LOG_WARN,
                "version %u has no CKA_ID, so applications cannot find it again after a promotion, "
                "not even in a new worker process; first switch them to the new version's id, or "
-               "stop them and give this version an id (see docs/rotation.md)",
+               "stop them and give this version an id (see docs/reference/rotation.md)",
                show->key->key_version);
 }
 

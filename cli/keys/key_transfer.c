@@ -50,7 +50,7 @@ Kml__Metadata *key_describe(EVP_PKEY *pkey, CK_OBJECT_CLASS class)
         return metadata;
 
     km_log(KM_LOG_ERROR,
-           "the type or curve of this %s key is not supported; see docs/mechanisms.md",
+           "the type or curve of this %s key is not supported; see docs/reference/mechanisms.md",
            EVP_PKEY_get0_type_name(pkey));
     kml__metadata__free_unpacked(metadata, NULL);
     return NULL;

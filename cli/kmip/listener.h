@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Serves KMIP over mutual TLS. docs/limits.md lists the limits. Call these from one thread.
+ * Serves KMIP over mutual TLS. docs/reference/limits.md lists the limits. Call these from one
+ * thread.
  */
 #ifndef KM_CLI_KMIP_LISTENER_H
 #define KM_CLI_KMIP_LISTENER_H

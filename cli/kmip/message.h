@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Answers the request messages of KMIP 1.0 to 1.4 (docs/kmip.md). Any thread.
+ * Answers the request messages of KMIP 1.0 to 1.4 (docs/reference/kmip.md). Any thread.
  */
 #ifndef KM_CLI_KMIP_MESSAGE_H
 #define KM_CLI_KMIP_MESSAGE_H

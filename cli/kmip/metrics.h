@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The metrics of the KMIP gateway (docs/monitoring.md). Any thread.
+ * The metrics of the KMIP gateway (docs/reference/monitoring.md). Any thread.
  */
 #ifndef KM_CLI_KMIP_METRICS_H
 #define KM_CLI_KMIP_METRICS_H

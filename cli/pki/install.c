@@ -91,7 +91,7 @@ static enum km_err write_chain(const struct job *job, X509 *cert, const char *ca
     if (pki_build_chain(ca, cert, job->answers, &pem, error) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY,
                        "%s; the CA must be in %s, and must keep the request's extensions; see "
-                       "docs/certificates.md",
+                       "docs/reference/certificates.md",
                        error->reason, ca);
 
     ProtobufCBinaryData text = identity_bio_bytes(pem);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Obtains and renews the certificate of a workload: a client whose configuration has the setting
- * `jwt` (docs/workloads.md). The functions log their errors. Main thread only.
+ * `jwt` (docs/reference/workloads.md). The functions log their errors. Main thread only.
  */
 #ifndef KM_CLI_PKI_WORKLOAD_H
 #define KM_CLI_PKI_WORKLOAD_H

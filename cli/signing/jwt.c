@@ -113,7 +113,7 @@ enum cli_exit jwt_sign(const struct signer *signer, ProtobufCBinaryData claims, 
     if (!algorithm)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "JWTs have no algorithm for %s with %s; use another key or hash, as "
-                              "docs/signing.md lists them",
+                              "docs/reference/signing.md lists them",
                               signer->version->algorithm, signer->mech->name);
     if (!payload)
         return KM_LOG_FAILURE(CLI_FAILED,

@@ -21,7 +21,7 @@
 #define KM_ATTRS_MAX 128        /* attributes in one template */
 #define KM_ATTR_VALUE_MAX 65536 /* bytes of one value */
 
-/* A vendor attribute: the back end of a private or secret key, "builtin" or "hsm" (docs/hsm.md). */
+/* A vendor attribute: the back end of a private or secret key, "builtin" or "hsm". */
 #define CKA_KEYMOOT_BACKEND (CKA_VENDOR_DEFINED | 0x4B4D0001UL)
 
 /* The KMIP attributes of a secret key, which only the gateway interprets. KMIP's clients know no

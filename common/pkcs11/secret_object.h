@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A version of a secret (docs/secrets.md) is a private data object that is labeled with the
- * secret's name. Only SecretPut sets the attributes below: attr.def has no rows for them, so no
+ * A version of a secret (docs/reference/secrets.md) is a private data object that is labeled with
+ * the secret's name. Only SecretPut sets the attributes below: attr.def has no rows for them, so no
  * template of a new or changed object can contain them.
  */
 #ifndef KM_COMMON_PKCS11_SECRET_OBJECT_H

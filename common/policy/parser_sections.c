@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The sections of a policy, in the order in which they are read. docs/policy.md describes them.
- * Nothing here may depend on the time or the machine: every server must accept the same texts. Any
- * thread.
+ * The sections of a policy, in the order in which they are read. docs/reference/policy.md describes
+ * them. Nothing here may depend on the time or the machine: every server must accept the same
+ * texts. Any thread.
  */
 #include "common/policy/parser.h"
 
@@ -126,7 +126,7 @@ static bool read_algorithm(struct km_parser *parser, const struct km_node *node,
     if (!km_algorithm_pattern_is_valid(*pattern))
         return km_parser_fail(parser, node,
                               "unknown algorithm; use default, or a name such as ec-p256, "
-                              "rsa-3072 or aes-256 (see docs/policy.md)");
+                              "rsa-3072 or aes-256 (see docs/reference/policy.md)");
 
     return true;
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A policy in parsed form. The Raft log holds the YAML text; every server and the command
- * line parse it with the same code. docs/policy.md describes the language. A policy is immutable,
- * so any thread may read it. All times are UTC, in milliseconds since 1970.
+ * line parse it with the same code. docs/reference/policy.md describes the language. A policy is
+ * immutable, so any thread may read it. All times are UTC, in milliseconds since 1970.
  */
 #ifndef KM_COMMON_POLICY_POLICY_H
 #define KM_COMMON_POLICY_POLICY_H

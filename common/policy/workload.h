@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Workloads: pods and CI jobs that prove their identity with a JWT from one of the policy's
- * `issuers` (docs/policy.md). Nothing here has state or does I/O. Any thread.
+ * `issuers` (docs/reference/policy.md). Nothing here has state or does I/O. Any thread.
  */
 #ifndef KM_COMMON_POLICY_WORKLOAD_H
 #define KM_COMMON_POLICY_WORKLOAD_H

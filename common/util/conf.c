@@ -507,7 +507,7 @@ static enum km_err set_given(struct reader *r)
             return fail_unknown(r, e);
         if (row->kind == KM_CONF_POLICY)
             return fail(r, e->line, e->section, e->name, "a setting of the cluster's policy",
-                        "none in this file; use `keymoot policy apply` (docs/policy.md)");
+                        "none in this file; use `keymoot policy apply` (docs/reference/policy.md)");
         if (is_header)
             continue;
 

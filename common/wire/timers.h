@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The limits and defaults of the cluster's timers, in milliseconds (docs/regions.md).
+ * The limits and defaults of the cluster's timers, in milliseconds (docs/reference/regions.md).
  */
 #ifndef KM_COMMON_WIRE_TIMERS_H
 #define KM_COMMON_WIRE_TIMERS_H

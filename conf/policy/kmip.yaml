@@ -1,5 +1,6 @@
-# KMIP gateways, named client/kmip-*, that serve the token kmip; see docs/kmip.md. Add the classes,
-# the kmip-* rules and the tests to your policy. Give the token an owner that no gateway is.
+# KMIP gateways, named client/kmip-*, that serve the token kmip; see docs/reference/kmip.md. Add the
+# classes, the kmip-* rules and the tests to your policy. Give the token an owner that no gateway
+# is.
 #
 # Each key that a client fetches is an export. Limit a general alert on exports, such as that of
 # production.yaml, to the other tokens.

@@ -5,7 +5,7 @@
 #   keymoot policy apply policy.yaml
 #
 # A request is denied unless a rule allows it, and forbid wins over allow. No
-# rule allows more than the role in a certificate. See docs/policy.md.
+# rule allows more than the role in a certificate. See docs/reference/policy.md.
 format: 1
 
 # Names for sets of identities, for use in "who".

@@ -14,7 +14,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A cluster has no targets in a job whose name begins with keymoot."
-          runbook_url: docs/runbooks.md#keymoottargetsmissing
+          runbook_url: docs/reference/runbooks.md#keymoottargetsmissing
 
       - alert: KeymootClusterUnavailable
         expr: |
@@ -24,7 +24,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No server of {{ $labels.job }} is reachable and healthy."
-          runbook_url: docs/runbooks.md#keymootclusterunavailable
+          runbook_url: docs/reference/runbooks.md#keymootclusterunavailable
 
       - alert: KeymootNoQuorum
         expr: max by (job) (keymoot_raft_has_quorum) == 0
@@ -32,7 +32,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no leader with a majority."
-          runbook_url: docs/runbooks.md#keymootnoquorum
+          runbook_url: docs/reference/runbooks.md#keymootnoquorum
 
       - alert: KeymootServerDown
         expr: up{job=~"keymoot.*"} == 0
@@ -40,7 +40,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          runbook_url: docs/runbooks.md#keymootserverdown
+          runbook_url: docs/reference/runbooks.md#keymootserverdown
 
       - alert: KeymootServerUnhealthy
         expr: keymoot_healthy == 0
@@ -48,7 +48,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Applications cannot use all keys on {{ $labels.instance }}."
-          runbook_url: docs/runbooks.md#keymootserverunhealthy
+          runbook_url: docs/reference/runbooks.md#keymootserverunhealthy
 
       - alert: KeymootMemberUnreachable
         expr: min by (job, member) (keymoot_member_up) == 0
@@ -56,7 +56,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A server of {{ $labels.job }} has no contact with {{ $labels.member }}."
-          runbook_url: docs/runbooks.md#keymootmemberunreachable
+          runbook_url: docs/reference/runbooks.md#keymootmemberunreachable
 
       - alert: KeymootMemberLagging
         expr: max by (job, member) (keymoot_member_lag_entries) > 1000
@@ -64,14 +64,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Server {{ $labels.member }} is {{ $value }} log entries behind."
-          runbook_url: docs/runbooks.md#keymootmemberlagging
+          runbook_url: docs/reference/runbooks.md#keymootmemberlagging
 
       - alert: KeymootFrequentElections
         expr: max by (job) (changes(keymoot_raft_term[15m])) > 4
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has held {{ $value }} elections in 15 minutes."
-          runbook_url: docs/runbooks.md#keymootfrequentelections
+          runbook_url: docs/reference/runbooks.md#keymootfrequentelections
 
       - alert: KeymootClockSkew
         expr: abs(keymoot_time_seconds - timestamp(keymoot_time_seconds)) > 15
@@ -79,7 +79,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from that of Prometheus."
-          runbook_url: docs/runbooks.md#keymootclockskew
+          runbook_url: docs/reference/runbooks.md#keymootclockskew
 
       - alert: KeymootRequestsRetried
         expr: |
@@ -89,7 +89,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} tells clients to retry over 5% of requests."
-          runbook_url: docs/runbooks.md#keymootrequestsretried
+          runbook_url: docs/reference/runbooks.md#keymootrequestsretried
 
       - alert: KeymootHighLatency
         expr: |
@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "1% of key operations on {{ $labels.instance }} take over 250 ms."
-          runbook_url: docs/runbooks.md#keymoothighlatency
+          runbook_url: docs/reference/runbooks.md#keymoothighlatency
 
       - alert: KeymootHsmDown
         expr: keymoot_hsm_up == 0
@@ -107,14 +107,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The HSM of {{ $labels.instance }} is unavailable."
-          runbook_url: docs/runbooks.md#keymoothsmdown
+          runbook_url: docs/reference/runbooks.md#keymoothsmdown
 
       - alert: KeymootHsmRestarting
         expr: increase(keymoot_hsm_restarts_total[30m]) > 2
         labels: {severity: warning}
         annotations:
           summary: "The HSM library of {{ $labels.instance }} keeps crashing or hanging."
-          runbook_url: docs/runbooks.md#keymoothsmrestarting
+          runbook_url: docs/reference/runbooks.md#keymoothsmrestarting
 
   - name: keymoot-storage
     rules:
@@ -124,7 +124,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The data disk of {{ $labels.instance }} is over 90% full."
-          runbook_url: docs/runbooks.md#keymootdatadisklow
+          runbook_url: docs/reference/runbooks.md#keymootdatadisklow
 
       - alert: KeymootAuditWarning
         expr: keymoot_audit_warnings > 0
@@ -132,14 +132,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The audit log of {{ $labels.instance }} is short of space or was damaged."
-          runbook_url: docs/runbooks.md#keymootauditwarning
+          runbook_url: docs/reference/runbooks.md#keymootauditwarning
 
       - alert: KeymootAuditRecordsDropped
         expr: increase(keymoot_audit_early_drops_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has dropped audit records before their retention ended."
-          runbook_url: docs/runbooks.md#keymootauditrecordsdropped
+          runbook_url: docs/reference/runbooks.md#keymootauditrecordsdropped
 
       - alert: KeymootBackupOld
         expr: |
@@ -151,7 +151,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has no recent backup."
-          runbook_url: docs/runbooks.md#keymootbackupold
+          runbook_url: docs/reference/runbooks.md#keymootbackupold
 
   - name: keymoot-security
     rules:
@@ -161,7 +161,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "`keymoot cluster status` has a warning about {{ $labels.topic }}."
-          runbook_url: docs/runbooks.md#keymootstatuswarning
+          runbook_url: docs/reference/runbooks.md#keymootstatuswarning
 
       - alert: KeymootKeyCertificateExpired
         # KeymootStatusWarning gives the notice. A server without a lease may have missed a renewal.
@@ -169,7 +169,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The certificate of a key in {{ $labels.job }} has expired."
-          runbook_url: docs/runbooks.md#keymootkeycertificateexpired
+          runbook_url: docs/reference/runbooks.md#keymootkeycertificateexpired
 
       - alert: KeymootRotationOverdue
         # After an election, no server has this metric until the new leader has checked all keys.
@@ -178,35 +178,35 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} keys or secrets in {{ $labels.job }} are overdue for rotation."
-          runbook_url: docs/runbooks.md#keymootrotationoverdue
+          runbook_url: docs/reference/runbooks.md#keymootrotationoverdue
 
       - alert: KeymootPinLockedOut
         expr: max by (job) (keymoot_pin_lockouts) > 0
         labels: {severity: warning}
         annotations:
           summary: "An application of {{ $labels.job }} is locked out of a PIN."
-          runbook_url: docs/runbooks.md#keymootpinlockedout
+          runbook_url: docs/reference/runbooks.md#keymootpinlockedout
 
       - alert: KeymootDecryptionsFailing
         expr: sum by (job) (increase(keymoot_decryptions_total{outcome="error"}[10m])) > 100
         labels: {severity: warning}
         annotations:
           summary: "Over 100 decryptions or unwraps have failed in {{ $labels.job }} in 10 minutes."
-          runbook_url: docs/runbooks.md#keymootdecryptionsfailing
+          runbook_url: docs/reference/runbooks.md#keymootdecryptionsfailing
 
       - alert: KeymootRequestsDenied
         expr: sum by (job) (increase(keymoot_requests_total{outcome="denied"}[10m])) > 100
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has denied over 100 requests within 10 minutes."
-          runbook_url: docs/runbooks.md#keymootrequestsdenied
+          runbook_url: docs/reference/runbooks.md#keymootrequestsdenied
 
       - alert: KeymootPolicyAlertOpen
         expr: max by (job) (keymoot_alerts_open) > 0
         labels: {severity: critical}
         annotations:
           summary: "A rule in the policy of {{ $labels.job }} has raised an alert."
-          runbook_url: docs/runbooks.md#keymootpolicyalertopen
+          runbook_url: docs/reference/runbooks.md#keymootpolicyalertopen
 
   # The name of a job of KMIP gateways must begin with "kmip".
   - name: keymoot-kmip
@@ -217,7 +217,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The KMIP gateway {{ $labels.instance }} is down or cannot use its token."
-          runbook_url: docs/runbooks.md#keymootkmipgatewayunavailable
+          runbook_url: docs/reference/runbooks.md#keymootkmipgatewayunavailable
 
       - alert: KeymootKmipOperationsFailing
         expr: |
@@ -227,7 +227,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Operations of the KMIP client {{ $labels.client }} keep failing."
-          runbook_url: docs/runbooks.md#keymootkmipoperationsfailing
+          runbook_url: docs/reference/runbooks.md#keymootkmipoperationsfailing
 
       - alert: KeymootKmipHandshakesFailing
         expr: rate(keymoot_kmip_handshakes_failed_total[5m]) > 0
@@ -235,7 +235,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "TLS handshakes with the KMIP gateway {{ $labels.instance }} keep failing."
-          runbook_url: docs/runbooks.md#keymootkmiphandshakesfailing
+          runbook_url: docs/reference/runbooks.md#keymootkmiphandshakesfailing
 
       - alert: KeymootKmipCertificateExpiring
         expr: keymoot_kmip_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
@@ -243,4 +243,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of the KMIP gateway {{ $labels.instance }} expires soon."
-          runbook_url: docs/runbooks.md#keymootkmipcertificateexpiring
+          runbook_url: docs/reference/runbooks.md#keymootkmipcertificateexpiring

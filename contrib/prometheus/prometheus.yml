@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-# A Prometheus configuration that scrapes a keymoot cluster over TLS; see docs/monitoring.md.
-# Change the targets. Relative paths begin at the directory of this file.
+# A Prometheus configuration that scrapes a keymoot cluster over TLS; see
+# docs/reference/monitoring.md. Change the targets. Relative paths begin at the directory of this
+# file.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -13,7 +13,7 @@ man_tools = docs/man/generate docs/man/help.awk docs/man/conf.awk docs/man/roff.
 $(man_MANS): %: %.in $(man_tools) Makefile
 	$(AM_V_GEN)$(MKDIR_P) $(@D) && $(srcdir)/docs/man/generate $< >$@.tmp && \
 		$(substitute) $@.tmp >$@ && rm $@.tmp
-docs/man/keymoot.1: keymoot$(EXEEXT) docs/cli.md
+docs/man/keymoot.1: keymoot$(EXEEXT) docs/reference/cli.md
 docs/man/keymootd.8: keymootd$(EXEEXT)
 docs/man/keymoot-backup.conf.5: conf/backup.conf
 docs/man/keymoot-client.conf.5: conf/client.conf
@@ -23,7 +23,7 @@ EXTRA_DIST += $(man_MANS:=.in) $(man_tools)
 
 # The manual pages refer to the guides. Each file keeps its path, so that relative links work.
 guides = $(patsubst $(srcdir)/%,%,$(wildcard $(addprefix $(srcdir)/, \
-	docs/*.md docs/images/* docs/internals/*.md conf/*.conf conf/policy/*.yaml)))
+	docs/*.md docs/*/*.md docs/images/* conf/*.conf conf/policy/*.yaml)))
 nobase_dist_doc_DATA = $(guides) ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md PROTOCOL.md \
 	README.md SECURITY.md common/pkcs11/mech.def contrib/hosts/README.md \
 	tests/system/cluster/faults.def tests/fuzz/README.md

@@ -249,7 +249,7 @@ CK_RV km_mechanism_find(const CK_MECHANISM *mechanism, CK_FLAGS function,
     if (!mech || !(mech->flags & function))
         return KM_REFUSAL(
             CKR_MECHANISM_INVALID,
-            "mechanism 0x%lx is not supported for this function; see docs/mechanisms.md",
+            "mechanism 0x%lx is not supported for this function; see docs/reference/mechanisms.md",
             mechanism->mechanism);
 
     *ret = mech;

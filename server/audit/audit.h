@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * This server's append-only audit log. Records are JSON lines, each chained to the previous one
- * by a SHA-256 hash. docs/audit.md describes the records, their storage and the detection of
- * damage. A record never contains a PIN, a secret or a plaintext.
+ * by a SHA-256 hash. docs/reference/audit.md describes the records, their storage and the detection
+ * of damage. A record never contains a PIN, a secret or a plaintext.
  *
  * All functions may run on any thread, unless they say otherwise. km_audit_close must not run
  * concurrently with another one.

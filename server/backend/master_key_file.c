@@ -80,7 +80,7 @@ static enum km_err files_open(char *const sources[KM_KEY_FILES], struct files *r
             !km_source_path(sources[i], i == 0 ? ret->current : ret->next))
             return km_fail(error, KM_ERR_CONF,
                            "keymoot does not write to %s; first change to a file: source "
-                           "(docs/master-key.md)",
+                           "(docs/reference/master-key.md)",
                            sources[i]);
 
     const char *directory = dirname(strcpy(text, ret->current));

@@ -104,8 +104,9 @@ enum km_err km_protection_choose(const char *name, const char *config, bool has_
         return km_fail(error, KM_ERR_ARG, "invalid --protection '%s': expected hsm, tpm or none",
                        name);
     if (named == KM_PROTECTION_HSM && !has_hsm)
-        return km_fail(error, KM_ERR_ARG,
-                       "--protection hsm: this server has no HSM; configure one (docs/hsm.md)");
+        return km_fail(
+            error, KM_ERR_ARG,
+            "--protection hsm: this server has no HSM; configure one (docs/reference/hsm.md)");
     if (named == KM_PROTECTION_TPM && !has_tpm(config))
         return km_fail(error, KM_ERR_ARG,
                        "--protection tpm needs /dev/tpmrm0 and a server that runs as "

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Copies this server's audit log to two other members, and with it the copies that this server has
- * of former members' logs (docs/audit.md). One thread at a time.
+ * of former members' logs (docs/reference/audit.md). One thread at a time.
  */
 #ifndef KM_JOBS_AUDIT_COPIER_H
 #define KM_JOBS_AUDIT_COPIER_H

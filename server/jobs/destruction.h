@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The job that erases keys and secrets at the end of their waiting period (docs/keys.md).
+ * The job that erases keys and secrets at the end of their waiting period (docs/reference/keys.md).
  */
 #ifndef KM_JOBS_DESTRUCTION_H
 #define KM_JOBS_DESTRUCTION_H

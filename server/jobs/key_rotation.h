@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The job that rotates keys and generated secrets on the schedule of their class
- * (docs/rotation.md).
+ * (docs/reference/rotation.md).
  */
 #ifndef KM_JOBS_KEY_ROTATION_H
 #define KM_JOBS_KEY_ROTATION_H

@@ -179,15 +179,15 @@ const char *km_hello_reason(enum km_hello_verdict verdict)
         [KM_HELLO_REVOKED] = "revoked certificate of a removed server; a successor needs a new key",
         [KM_HELLO_OTHER_ORIGIN] =
             "different history: the servers were not restored from the same backup; keep the data "
-            "of each until you know which has the keys (docs/backup.md)",
+            "of each until you know which has the keys (docs/reference/backup.md)",
         [KM_HELLO_OTHER_HISTORY] =
             "different history: the data directories come from different runs of `cluster init` or "
-            "`restore`; keep each until you know which has the keys (docs/backup.md)",
+            "`restore`; keep each until you know which has the keys (docs/reference/backup.md)",
         [KM_HELLO_OTHER_KEY] = "the id is bound to another member key; a new data directory needs "
                                "a new id (`keymoot cluster remove`, `invite` and `join`)",
         [KM_HELLO_OTHER_FIRST_KEY] =
             "the server was added with a certificate for another key; see `cluster add` in "
-            "docs/cli.md",
+            "docs/reference/cli.md",
     };
 
     return reasons[verdict];

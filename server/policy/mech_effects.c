@@ -216,11 +216,13 @@ static const char *advise(const struct km_policy_request *request, unsigned expo
         return "signing raw or long input with RSA can decrypt, unlike signing a hash with "
                "CKM_RSA_PKCS or CKM_RSA_PKCS_PSS";
     if (request->mech->scheme == KM_MS_RAW)
-        return "raw RSA can sign; use CKM_RSA_PKCS_OAEP, or see raw_use_until in docs/policy.md";
+        return "raw RSA can sign; use CKM_RSA_PKCS_OAEP, or see raw_use_until in "
+               "docs/reference/policy.md";
     if (exposed == ROOT)
         return "PKCS #1 v1.5 decryption can compute any RSA operation, unlike CKM_RSA_PKCS_OAEP";
     if (request->operation == KM_OPERATION_VERIFY)
-        return "this can compute MACs; verify whole ones, or see raw_use_until in docs/policy.md";
+        return "this can compute MACs; verify whole ones, or see raw_use_until in "
+               "docs/reference/policy.md";
     if ((exposed & ~WHOLE_MESSAGES) && (request->mech->flags & CKF_ENCRYPT))
         return "this cipher mode can compute other uses of the key, unlike CKM_AES_GCM with a "
                "generated IV and a full tag";

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Which rotation modes are safe for a key, and when a rotation is due. See docs/rotation.md. No
- * state; any thread.
+ * Which rotation modes are safe for a key, and when a rotation is due. See
+ * docs/reference/rotation.md. No state; any thread.
  */
 #ifndef KM_POLICY_ROTATION_H
 #define KM_POLICY_ROTATION_H

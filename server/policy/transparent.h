@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys with transparent rotation (docs/rotation.md). Applications see only the object of version 1,
- * the handle, whose attributes govern all versions. No state; any thread.
+ * Keys with transparent rotation (docs/reference/rotation.md). Applications see only the object of
+ * version 1, the handle, whose attributes govern all versions. No state; any thread.
  */
 #ifndef KM_POLICY_TRANSPARENT_H
 #define KM_POLICY_TRANSPARENT_H

@@ -319,7 +319,7 @@ const struct km_preflight_check km_preflight_checks[] = {
     {"master-key", KM_PREFLIGHT_SERVICE, compare_master_key,
      "keep that file, and install the cluster's key (another server's file works only if it is not "
      "encrypted); if it was rotated while this server was stopped, just start the server"},
-    {"master-key", KM_PREFLIGHT_ADVICE, check_protection, "see docs/master-key.md"},
+    {"master-key", KM_PREFLIGHT_ADVICE, check_protection, "see docs/reference/master-key.md"},
     {"data", KM_PREFLIGHT_ADVICE, km_preflight_watermark,
      "create watermark_dir with mode 0700, owned by the server's user"},
     {"addresses", KM_PREFLIGHT_START, check_addresses, "correct the address in server.conf"},

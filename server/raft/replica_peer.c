@@ -482,7 +482,7 @@ static void stop_at_conflict(struct km_replica *replica)
     replica->is_superseded = true;
     km_replica_fatal(replica, "the leader's log lacks an entry that this server has committed; "
                               "keep this data directory, which may have newer keys "
-                              "(docs/backup.md)");
+                              "(docs/reference/backup.md)");
 }
 
 /* Passes on a Raft message or a snapshot chunk. */
@@ -687,7 +687,7 @@ static void on_superseded(void *arg, uint64_t id)
 
     snprintf(message, sizeof(message),
              "`keymoot recover` on server %llu has replaced this cluster's history; keep "
-             "this data directory, which may have newer keys (docs/backup.md)",
+             "this data directory, which may have newer keys (docs/reference/backup.md)",
              (unsigned long long)id);
     replica->is_superseded = true;
     km_replica_fatal(replica, message);

@@ -243,7 +243,7 @@ static enum km_err fail_superseded(struct km_data_dir *dir, const char *marker)
         km_fail(&dir->error, KM_ERR_CONF,
                 "%s: this server must stay stopped: %s. `keymoot recover --dry-run` shows what it "
                 "has; move the data to a safe place before you join with a new id",
-                dir->conf->data_dir, has_reason ? (char *)reason : "see docs/backup.md");
+                dir->conf->data_dir, has_reason ? (char *)reason : "see docs/reference/backup.md");
     free(reason);
     return err;
 }

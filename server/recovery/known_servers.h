@@ -14,8 +14,9 @@
 #define KM_REPLACE_SERVER_ADVICE                                                                  \
     "if only this server's data is lost, replace it with `keymoot cluster remove`, `invite` and " \
     "`join`"
-#define KM_DAMAGED_DATA_ADVICE \
-    "keep the data directory; " KM_REPLACE_SERVER_ADVICE "; otherwise see docs/backup.md"
+#define KM_DAMAGED_DATA_ADVICE                                              \
+    "keep the data directory; " KM_REPLACE_SERVER_ADVICE "; otherwise see " \
+                                                         "docs/reference/backup.md"
 
 /* Begins zeroed, and needs no cleanup. */
 struct km_known_servers {

@@ -2,7 +2,7 @@
  *
  * The commands `restore`, `backup verify`, `drill restore` and `recover`, for which keymoot
  * executes keymootd. They run on the main thread without a server, use the standard streams, and
- * log their own errors. See docs/backup.md.
+ * log their own errors. See docs/reference/backup.md.
  */
 #ifndef KM_RECOVERY_RECOVERY_H
 #define KM_RECOVERY_RECOVERY_H

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects that wait to be erased (docs/keys.md). Such an object is unchanged, and has an entry in
- * the table DESTRUCTIONS. Removing that entry therefore restores it. Any thread.
+ * Objects that wait to be erased (docs/reference/keys.md). Such an object is unchanged, and has an
+ * entry in the table DESTRUCTIONS. Removing that entry therefore restores it. Any thread.
  */
 #ifndef KM_STORE_STORE_DESTRUCTION_H
 #define KM_STORE_STORE_DESTRUCTION_H

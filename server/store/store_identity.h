@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The table of identities: which are revoked, which keys are enrolled, and which certificates have
- * been seen. docs/identities.md describes the rules. These functions read; they take
+ * been seen. docs/reference/identities.md describes the rules. These functions read; they take
  * microseconds. Any thread.
  */
 #ifndef KM_STORE_STORE_IDENTITY_H

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The operator's side of the key set ceremonies (docs/hsm.md): files, prompts and instructions.
- * The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is requested from
- * the running server, with that server's own certificate. One thread.
+ * The operator's side of the key set ceremonies (docs/reference/hsm.md): files, prompts and
+ * instructions. The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is
+ * requested from the running server, with that server's own certificate. One thread.
  */
 #include "server/backend/master_key_file.h"
 #include "server/config/conf.h"
@@ -518,7 +518,8 @@ int km_ceremony_run(const struct km_offline_options *options)
 
     int code;
     if (!w.conf.hsm.is_there)
-        code = failed("%s has no [hsm] section; see docs/hsm.md for examples", options->config);
+        code = failed("%s has no [hsm] section; see docs/reference/hsm.md for examples",
+                      options->config);
     else
         code = run_command(&w, run);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * `keymoot hsm check` (docs/hsm.md): hsm_check.c runs the ceremonies and prints the report, and
- * hsm_check_keys.c tests keys through the back end that a server uses. Main thread.
+ * `keymoot hsm check` (docs/reference/hsm.md): hsm_check.c runs the ceremonies and prints the
+ * report, and hsm_check_keys.c tests keys through the back end that a server uses. Main thread.
  */
 #ifndef KM_TOOLS_HSM_CHECK_H
 #define KM_TOOLS_HSM_CHECK_H

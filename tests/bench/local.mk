@@ -45,7 +45,7 @@ bench: bench-programs
 	$(run_test)/bench/envelope
 	$(run_test)/bench/overload
 
-# The figures of docs/sizing.md.
+# The figures of docs/reference/sizing.md.
 bench-capacity: bench-programs
 	$(run_test)/bench/capacity
 

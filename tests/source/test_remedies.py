@@ -93,7 +93,8 @@ def test_commands_and_their_options_exist():
 
 def test_documents_show_only_options_that_the_help_shows():
     faults = set()
-    for path in SOURCE / "README.md", *SOURCE.glob("docs/*.md"):
+    pages = set(SOURCE.glob("docs/**/*.md")) - set(SOURCE.glob("docs/internals/*"))
+    for path in SOURCE / "README.md", *pages:
         text = re.sub(r"\\\n>?", " ", path.read_text())
         for line in re.findall(r"\bkeymoot ((?:(?! -- |\$\()[^\n`|;#])*)", text):
             found = faults_in(f"`keymoot {re.sub('[][()=]', ' ', line)}`")

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //
 // Decides whether anything is wrong. The verdict is good only if every source that the caller may
-// read has a current result. docs/console.md lists the checks.
+// read has a current result. docs/reference/console.md lists the checks.
 //
 // The console cuts long lists, so a check uses a total or a metric. Rows only serve as examples.
 

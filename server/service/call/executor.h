@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Runs the requests that do not finish on a network thread. It limits the threads, queue entries
- * and memory that each identity occupies (docs/limits.md). Background jobs do not run here; see
- * jobs/scheduler.h.
+ * and memory that each identity occupies (docs/reference/limits.md). Background jobs do not run
+ * here; see jobs/scheduler.h.
  */
 #ifndef KM_SERVICE_CALL_EXECUTOR_H
 #define KM_SERVICE_CALL_EXECUTOR_H

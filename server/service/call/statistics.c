@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Labels with a fixed set of values are atomic counters. Tokens, identities and rules are in tables
- * of limited size (server/util/named_counters.h). docs/monitoring.md describes the metrics.
+ * of limited size (server/util/named_counters.h). docs/reference/monitoring.md describes the
+ * metrics.
  */
 #include "server/service/call/statistics.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Applies the policy's `alerts` to calls; see docs/alerts.md. No function blocks.
+ * Applies the policy's `alerts` to calls; see docs/reference/alerts.md. No function blocks.
  */
 #ifndef KM_SERVICE_GOVERNANCE_ALERT_RULES_H
 #define KM_SERVICE_GOVERNANCE_ALERT_RULES_H

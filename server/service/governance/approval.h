@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The pipeline's stage for m-of-n approval (docs/approvals.md).
+ * The pipeline's stage for m-of-n approval (docs/reference/approvals.md).
  */
 #ifndef KM_SERVICE_GOVERNANCE_APPROVAL_H
 #define KM_SERVICE_GOVERNANCE_APPROVAL_H

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The policy's `local_use`: whether the module may encrypt and decrypt with its own copy of a key.
- * See docs/policy.md. Runs on the call's thread.
+ * See docs/reference/policy.md. Runs on the call's thread.
  */
 #ifndef KM_SERVICE_OBJECTS_LOCAL_USE_H
 #define KM_SERVICE_OBJECTS_LOCAL_USE_H

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Decides whether and how a key can get a new version (docs/rotation.md). Runs on the call's
- * thread.
+ * Decides whether and how a key can get a new version (docs/reference/rotation.md). Runs on the
+ * call's thread.
  */
 #ifndef KM_SERVICE_OBJECTS_ROTATION_PLAN_H
 #define KM_SERVICE_OBJECTS_ROTATION_PLAN_H

@@ -2,7 +2,7 @@
  *
  * Asks the other servers about their HSMs: whether they work, which key sets they have, and
  * whether they can use a new key. A key that only one HSM can use would be lost with it, so
- * other servers check a new key before its record is written (docs/hsm.md).
+ * other servers check a new key before its record is written (docs/reference/hsm.md).
  */
 #ifndef KM_SERVICE_STATE_PEER_HSM_CHECK_H
 #define KM_SERVICE_STATE_PEER_HSM_CHECK_H

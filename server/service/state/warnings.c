@@ -25,7 +25,8 @@
 #define FIND_WAITING "find them with `keymoot key list --versions` and `keymoot secret list`; "
 
 static const struct km_warning topics[KM_WARNING_TOPICS] = {
-    [KM_WARNING_CA] = {"ca", .remedy = "replace the CA as docs/certificates.md describes"},
+    [KM_WARNING_CA] = {"ca",
+                       .remedy = "replace the CA as docs/reference/certificates.md describes"},
     [KM_WARNING_SERVER_CERTIFICATE] = {"server-certificate",
                                        .remedy =
                                            "renew it with `keymoot pki renew` or, through your CA, "
@@ -49,9 +50,9 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
     [KM_WARNING_POLICY] = {"policy",
                            .remedy = "an officer replaces any revoked approvers, corrects the file "
                                      "until `keymoot policy check` has no warning, and applies it"},
-    [KM_WARNING_HISTORY] = {"history",
-                            .remedy =
-                                "its log names them; follow \"Two histories\" in docs/backup.md"},
+    [KM_WARNING_HISTORY] =
+        {"history",
+         .remedy = "its log names them; follow \"Two histories\" in docs/reference/backup.md"},
 };
 
 /* --- certificates --- */

@@ -207,7 +207,8 @@ class SigningRequests(AuthorityTest):
 
 
 class NewAuthority(AuthorityTest):
-    """Follows "With a new CA" in docs/certificates.md. All processes share one CA file."""
+    """Follows "With a new CA" in docs/reference/certificates.md. All processes share one CA
+    file."""
 
     def setUp(self):
         self.start(3)

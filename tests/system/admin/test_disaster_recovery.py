@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The procedures of docs/backup.md for a cluster from `cluster create` and `cluster join`."""
+"""The procedures of docs/reference/backup.md for a cluster from `cluster create` and `cluster
+join`."""
 
 import shutil
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands in docs/encryption.md and compares their output with the page."""
+"""Runs the commands in docs/reference/encryption.md and compares their output with the page."""
 
 from fixture import USER_PIN
 from fixture.backup import take_backup
@@ -17,4 +17,4 @@ class EncryptionGuide(GuideTest):
 
         config = self.cluster.config("client/app")
         self.variables = {"KEYMOOT_CONF": str(config), "KEYMOOT_PIN_FILE": str(pin_file)}
-        self.run_guide("docs/encryption.md", lambda _: take_backup(self.cluster))
+        self.run_guide("docs/reference/encryption.md", lambda _: take_backup(self.cluster))

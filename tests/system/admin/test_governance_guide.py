@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands in docs/governance.md on the quickstart's cluster, and checks their output."""
+"""Runs the commands in docs/reference/governance.md on the quickstart's cluster, and checks their
+output."""
 
 import json
 import os
@@ -34,5 +35,5 @@ class GovernanceGuide(GuideTest):
         self.variables = {"KEYMOOT_CONTEXT_DIR": str(self.cluster.directory / "contexts")}
         self.events = []
 
-        self.run_guide("docs/governance.md", self.cause)
+        self.run_guide("docs/reference/governance.md", self.cause)
         self.assertEqual(self.events, ["kills the leader", "starts the former leader"])

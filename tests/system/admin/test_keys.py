@@ -588,7 +588,7 @@ class LastUse(KeyTest):
 
 class Guide(KeyTest, GuideTest):
     def test_the_commands_work_as_shown(self):
-        page = (SOURCE / "docs/keys.md").read_text()
+        page = (SOURCE / "docs/reference/keys.md").read_text()
         policy = POLICY + textwrap.dedent(re.search(r"^    classes:\n(    .*\n)+", page, re.M)[0])
         retiring = "algorithms: {retiring: [{name: rsa-2048, until: 2099-12-31}]}\n"
 
@@ -599,4 +599,6 @@ class Guide(KeyTest, GuideTest):
         }
         self.cluster.config("auditor/auditor").replace(self.cluster.directory / "auditor.conf")
 
-        self.run_guide("docs/keys.md", lambda event: self.cluster.apply_policy(policy + retiring))
+        self.run_guide(
+            "docs/reference/keys.md", lambda event: self.cluster.apply_policy(policy + retiring)
+        )

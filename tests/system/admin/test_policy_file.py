@@ -46,7 +46,7 @@ class Offline(ClusterTest):
         texts.append(re.sub(r"(?m)^( *)#(?=[a-z-]|  [a-z-])(?!  keymoot)", r"\1", starter))
         self.assertIn("\ntests:", texts[-1])
 
-        reference = (SOURCE / "docs" / "policy.md").read_text()
+        reference = (SOURCE / "docs/reference/policy.md").read_text()
         texts.append(textwrap.dedent(re.search(r"    format: 1\n(    .*\n)+", reference)[0]))
 
         for text in texts:
@@ -55,7 +55,7 @@ class Offline(ClusterTest):
             self.assertNotRegex(process.stderr, "warning: (?!.* has expired)")
 
     def test_the_reference_has_the_roles_of_each_action(self):
-        reference = (SOURCE / "docs" / "policy.md").read_text()
+        reference = (SOURCE / "docs/reference/policy.md").read_text()
         table = reference.split("### Actions")[1].split("\n## ")[0]
         definitions = (SOURCE / "common/policy/actions.def").read_text()
         rows = re.findall(r"(?m)^\| (`.*?) \|.*\| (.*) \|$", table)

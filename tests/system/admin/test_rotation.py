@@ -499,7 +499,7 @@ class Guide(GuideTest):
             "KEYMOOT_PIN_FILE": str(write_pin_file(self.cluster)),
         }
 
-        self.run_guide("docs/rotation.md")
+        self.run_guide("docs/reference/rotation.md")
 
 
 class WrongClock(RotationTest):

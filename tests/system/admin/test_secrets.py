@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""keymoot secret and keymoot exec, and the commands in docs/secrets.md."""
+"""keymoot secret and keymoot exec, and the commands in docs/reference/secrets.md."""
 
 import json
 import os
@@ -153,7 +153,7 @@ class SecretCommandTest(GuideTest):
 class Commands(SecretCommandTest):
     def test_the_commands_in_the_documentation_work_as_shown(self):
         self.start(3)
-        self.run_guide("docs/secrets.md")
+        self.run_guide("docs/reference/secrets.md")
 
     def test_values_are_stored_exactly_and_mistakes_store_nothing(self):
         self.start()

@@ -311,4 +311,4 @@ class Guide(KeyTest, GuideTest):
             "KEYMOOT_PIN_FILE": str(self.pin),
             "KEYMOOT_TOKEN": "pay",
         }
-        self.run_guide("docs/signing.md")
+        self.run_guide("docs/reference/signing.md")

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An unchanged application under the recipe for transparent rotation in docs/rotation.md."""
+"""An unchanged application under the recipe for transparent rotation in
+docs/reference/rotation.md."""
 
 import re
 
@@ -20,7 +21,7 @@ class EncryptingApplication(Application):
 
 def read_recipe():
     """Returns the policy's classes, and the scripts that create and rotate the keys."""
-    page = (SOURCE / "docs/rotation.md").read_text()
+    page = (SOURCE / "docs/reference/rotation.md").read_text()
     section = page.partition("### Recipe for an unchanged application")[2]
     return re.findall(r"(?ms)^```\w+\n(.*?)^```$", section)[:3]
 

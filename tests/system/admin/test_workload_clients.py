@@ -449,7 +449,7 @@ class Sidecar(ClientTest):
 
 
 def examples(section, language):
-    text = (SOURCE / "docs/workloads.md").read_text().split(f"\n## {section}\n")[1]
+    text = (SOURCE / "docs/reference/workloads.md").read_text().split(f"\n## {section}\n")[1]
     return re.findall(rf"(?s)```{language}\n(.*?)```", text.split("\n## ")[0])
 
 

@@ -2,4 +2,4 @@
 # The keymoot command.
 dist_check_SCRIPTS += tests/system/cli/test_cli.sh tests/system/cli/test_members.sh \
 	tests/system/cli/test_drill.sh
-EXTRA_DIST += docs/drills.md tests/system/cli/drill.sh tests/system/cli/drill_all
+EXTRA_DIST += tests/system/cli/drill.sh tests/system/cli/drill_all

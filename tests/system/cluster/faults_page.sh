@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2154 # sourced by tests/system/cluster/faults
-# Prints docs/faults.md from faults.def and the latest results. A fault that did not run keeps its
-# result from the existing page.
-page=$here/../../../docs/faults.md
+# Prints docs/internals/faults.md from faults.def and the latest results. A fault that did not run
+# keeps its result from the existing page.
+page=$here/../../../docs/internals/faults.md
 results=${KEYMOOT_BUILD:-$here/../../../build}/faults.results
 [ -e "$results" ] || results=/dev/null
 
@@ -18,7 +18,7 @@ cat <<END
 
 This page lists the faults that are injected into a running cluster, and their effect on
 applications. \`make check-faults\` generates it. It injects each fault in
-[faults.def](../tests/system/cluster/faults.def) into three servers in network namespaces,
+[faults.def](../../tests/system/cluster/faults.def) into three servers in network namespaces,
 while three processes generate load. \`FAULTS="kill-leader loss-leader"\` selects faults, and
 \`PAIRS=600\` also injects random pairs of faults for 600 seconds.
 

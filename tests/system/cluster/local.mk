@@ -42,11 +42,13 @@ tests/system/security/intruder.so: tests/system/security/intruder.c
 	$(AM_V_CC)mkdir -p $(@D) && $(CC) $(CFLAGS) -fPIC -shared -o $@ $<
 
 phony_targets += check-faults check-upgrade
-# Injects each fault (or those in FAULTS), then pairs for PAIRS seconds. Updates docs/faults.md.
+# Injects each fault (or those in FAULTS), then pairs for PAIRS seconds. Updates
+# docs/internals/faults.md.
 check-faults: test-programs
 	$(run_test)/system/cluster/faults $(FAULTS); rc=$$?; \
 	test -z "$(PAIRS)" || $(run_test)/system/cluster/faults pairs $(PAIRS) || rc=1; \
-	$(run_test)/system/cluster/faults page >faults.md && mv faults.md $(srcdir)/docs/ && exit $$rc
+	$(run_test)/system/cluster/faults page >faults.md && \
+	mv faults.md $(srcdir)/docs/internals/ && exit $$rc
 
 # A rolling upgrade and downgrade. Nothing is released yet, so the newer server is this source,
 # built to announce the next feature level.

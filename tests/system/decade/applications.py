@@ -32,7 +32,7 @@ class Application:
         """Does a day's work, after the timers have run."""
 
     def after_restore(self):
-        """Does what docs/backup.md demands of such an application."""
+        """Does what docs/reference/backup.md demands of such an application."""
 
     def verify(self):
         """Reads everything that it has ever stored."""

@@ -80,13 +80,15 @@ def _in_one_line(text):
 
 @functools.cache
 def page(name):
-    return (SOURCE / "docs" / name).read_text()
+    """Returns a page below docs/. A name without a directory is that of a reference page."""
+    return (SOURCE / ("docs" if "/" in name else "docs/reference") / name).read_text()
 
 
 @functools.cache
 def _is_documented(name, command):
     pattern = r"\S+".join(map(re.escape, _in_one_line(command).split("{}")))
-    return re.search(pattern + r"(?![\w-])", _in_one_line(page(name)))
+    guides = "".join(path.read_text() for path in SOURCE.glob("docs/guides/*.md"))
+    return re.search(pattern + r"(?![\w-])", _in_one_line(page(name) + guides))
 
 
 class Machines:
@@ -161,12 +163,12 @@ class Machine:
         return process
 
     def follow(self, name, command, *values, options="", stdin="", check=True):
-        """Runs a command as root, and fails unless the page docs/NAME shows it.
+        """Runs a command as root, and fails unless the page `name` or a guide shows it.
 
         Each {} stands for a word of the page that the reader replaces, here with one of `values`.
         `options` are appended, and must be in the page or in cli.md. Returns the finished process.
         """
-        assert _is_documented(name, command), f"docs/{name} does not show: {command}"
+        assert _is_documented(name, command), f"{name} does not show: {command}"
         for option in re.findall(r"--[\w-]+", options):
             assert _is_documented(name, option) or _is_documented("cli.md", option), option
 

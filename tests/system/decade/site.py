@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The deployment of docs/deployment.md under conf/policy/production.yaml, and its administration.
+"""The deployment of docs/reference/deployment.md under conf/policy/production.yaml, and its
+administration.
 
 The machines a, b and c are servers with SoftHSMv2, and a also has the operator's files and the
 backups. The CA's key is on the machine `safe`, which it leaves only for a server's invitation. Each

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands of docs/deployment.md with the packages, on hosts that run systemd."""
+"""Runs the commands of docs/reference/deployment.md with the packages, on hosts that run
+systemd."""
 
 import os
 import re
@@ -14,7 +15,7 @@ import pytest
 from fixture.environment import SOURCE
 from fixture.guide import FINGERPRINT, HOST_STEP, Result
 
-GUIDE = (SOURCE / "docs/deployment.md").read_text()
+GUIDE = (SOURCE / "docs/reference/deployment.md").read_text()
 SERVERS = ["a", "b", "c"]
 BOOTSTRAP_COMMANDS_MAX = 9
 

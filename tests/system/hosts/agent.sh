@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/system/hosts/run
 # Shared by the tests of the programs that use `keymoot agent`. Commands and configurations are the
-# blocks of docs/databases.md.
+# blocks of docs/reference/databases.md.
 agent_dir=$scratch/agent
 agent_address=127.0.0.1:$((web + 8))
 
 agent_snip() {
-    SNIPPET_PAGE=$src/docs/databases.md "$src/contrib/hosts/snippet" "$@" IDENTITY=app \
+    SNIPPET_PAGE=$src/docs/reference/databases.md "$src/contrib/hosts/snippet" "$@" IDENTITY=app \
         ADDRESS="$agent_address"
 }
 

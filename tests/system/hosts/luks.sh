@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/system/hosts/run
-# The recipe for PostgreSQL's volume in docs/databases.md. The volume is a file that is never
-# mapped, so the kernel needs no device-mapper.
+# The recipe for PostgreSQL's volume in docs/reference/databases.md. The volume is a file that is
+# never mapped, so the kernel needs no device-mapper.
 luks=$scratch/luks
 
 needs_luks() {
@@ -11,7 +11,7 @@ needs_luks() {
 
 # luks_block NAME [WORD=VALUE]...: prints a block of the recipe.
 luks_block() {
-    SNIPPET_PAGE=$src/docs/databases.md snip "$1" DIR="$luks/etc" DEVICE="$luks/volume" \
+    SNIPPET_PAGE=$src/docs/reference/databases.md snip "$1" DIR="$luks/etc" DEVICE="$luks/volume" \
         KEY="$luks_key" ID="$luks_id" URI_ID="$(uri_bytes "$luks_id")" "${@:2}"
 }
 

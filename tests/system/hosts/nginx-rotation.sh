@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/system/hosts/run
-# The recipe for nginx in docs/rotation.md, under continuous handshakes. It uses nginx.sh.
+# The recipe for nginx in docs/reference/rotation.md, under continuous handshakes. It uses nginx.sh.
 site_ca=$scratch/site-ca
 
 # with_guide DIR COMMAND...: as with_provider, but with the packages' openssl.cnf as in
-# docs/deployment.md. It has no PIN, so the key files must name the PIN file.
+# docs/reference/deployment.md. It has no PIN, so the key files must name the PIN file.
 with_guide() {
     env KEYMOOT_CONF="$1/client.conf" OPENSSL_CONF="$1/openssl-guide.cnf" "${@:2}"
 }
@@ -24,7 +24,8 @@ site_configure() {
 rotation_step() {
     local commands d=$scratch/nginx
 
-    commands=$(SNIPPET_PAGE=$src/docs/rotation.md snip "$@" DIR="$scratch/etc" KEY="$site_key" \
+    commands=$(SNIPPET_PAGE=$src/docs/reference/rotation.md \
+        snip "$@" DIR="$scratch/etc" KEY="$site_key" \
         PIN_FILE="$scratch/etc/pin")
     commands=${commands//--login/--login --pin $PIN}
     commands=${commands//nginx -/nginx -c $d/nginx.conf -e $d/error.log -}

@@ -138,8 +138,8 @@ class ApiServer(ClusterTest):
         self.assertIn("violates PodSecurity", self.kube.request("POST", f"{SHOP}/pods", pod)[1])
 
     def trust_issuer(self):
-        """Follows docs/workloads.md."""
-        page = (SOURCE / "docs/workloads.md").read_text()
+        """Follows docs/reference/workloads.md."""
+        page = (SOURCE / "docs/reference/workloads.md").read_text()
         policy = self.cluster.directory / "issuer.yaml"
         jwks = self.cluster.directory / "jwks.json"
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The recipes of docs/vault.md for the vault command, Vault's seal and cosign."""
+"""The recipes of docs/reference/vault.md for the vault command, Vault's seal and cosign."""
 
 import os
 import re

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent's KV, sys and auth paths answer like Vault's, except as docs/vault.md lists."""
+"""The agent's KV, sys and auth paths answer like Vault's, except as docs/reference/vault.md
+lists."""
 
 import pytest
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Unchanged KMIP clients, configured as in docs/kmip.md, keep their keys through failures."""
+"""Unchanged KMIP clients, configured as in docs/reference/kmip.md, keep their keys through
+failures."""
 
 import contextlib
 import os
@@ -39,7 +40,7 @@ class ApplicationTest(ClusterTest):
 
     def recipe(self, name):
         host, port = self.gateway.address
-        text = snippet(name, "kmip.md").replace("5696", str(port))
+        text = snippet(name, "reference/kmip.md").replace("5696", str(port))
         return text.replace("kmip.example.com", host).replace("/etc/kmip", str(self.files))
 
     def restart_gateway(self):

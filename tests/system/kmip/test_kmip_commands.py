@@ -223,7 +223,8 @@ class Production(Commands, ProductionCase):
         client.revoke(gone)
         client.call("DESTROY", gone)
 
-        guide = (SOURCE / "docs/cli.md").read_text().partition("### Replacing the KMIP CA")[2]
+        page = (SOURCE / "docs/reference/cli.md").read_text()
+        guide = page.partition("### Replacing the KMIP CA")[2]
         first, *others = re.findall("(?m)^    keymoot (.*)", guide.partition("\n## ")[0])
         self.succeeds("officer/ana", *first.split(), "--yes")
         for line in others:

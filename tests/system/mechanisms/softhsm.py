@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a token with SoftHSMv2 must list, and how it explains the keys that it refuses.
 
-docs/hsm.md describes the same limits.
+docs/reference/hsm.md describes the same limits.
 """
 
 import re

@@ -19,8 +19,8 @@ from .keys import pattern
 OK = "OK"
 ANY = "any result"
 
-# The refusals that an HSM may give instead, with a reason in the module's log. docs/hsm.md lists
-# these limits of SoftHSMv2.
+# The refusals that an HSM may give instead, with a reason in the module's log.
+# docs/reference/hsm.md lists these limits of SoftHSMv2.
 PARAMETER_LIMIT = "MECHANISM_PARAM_INVALID"
 KEY_LIMIT = "TEMPLATE_INCONSISTENT"
 

@@ -49,11 +49,11 @@ MODE_DEPENDENT = "OAEP|ECDH"
 
 
 def documented_mechanisms():
-    """Maps each mechanism in docs/mechanisms.md to whether it needs OpenSSL 3.5."""
+    """Maps each mechanism in docs/reference/mechanisms.md to whether it needs OpenSSL 3.5."""
     known = names("CKM_")
-    text = (SOURCE / "docs/mechanisms.md").read_text()
+    text = (SOURCE / "docs/reference/mechanisms.md").read_text()
     rows = re.findall(r"^\| (CKM_\w+) .*\| ([\d, ]+) \|$", text, re.MULTILINE)
-    assert rows, "docs/mechanisms.md has no table of mechanisms"
+    assert rows, "docs/reference/mechanisms.md has no table of mechanisms"
     return {known[getattr(ck, name)]: debian == "13" for name, debian in rows}
 
 

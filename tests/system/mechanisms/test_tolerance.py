@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The module accepts what SoftHSMv2 accepts. Otherwise docs/migration.md and its log say so."""
+"""The module accepts what SoftHSMv2 accepts. Otherwise docs/reference/migration.md and its log say
+so."""
 
 import os
 import re
@@ -17,7 +18,7 @@ from fixture.environment import SOURCE
 from .tolerance import REFUSED, TOLERATED, Probes
 
 SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
-GUIDE = " ".join((SOURCE / "docs/migration.md").read_text().split())
+GUIDE = " ".join((SOURCE / "docs/reference/migration.md").read_text().split())
 
 # PyKCS11 uses the 2.40 interface, and raises KeyError for a value that it does not know.
 LIST_WITH_PYKCS11 = f"""

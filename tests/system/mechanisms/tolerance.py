@@ -98,7 +98,8 @@ TOLERATED = {
     ),
 }
 
-# Only SoftHSMv2 accepts these: words of docs/migration.md, words of the warning, and the call.
+# Only SoftHSMv2 accepts these: words of docs/reference/migration.md, words of the warning, and the
+# call.
 REFUSED = [
     ("MD5", "0x210", lambda s: s.call("DigestInit", mechanism("MD5"))),
     ("3DES", "0x131", lambda s: s.generate("DES3_KEY_GEN", {})),

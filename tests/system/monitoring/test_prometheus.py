@@ -33,13 +33,14 @@ def promtool(test, *arguments, stdin=None):
 
 class Rules(unittest.TestCase):
     def test_each_alert_links_to_its_runbook_and_has_a_unit_test(self):
-        runbooks = re.findall(r"^## (\w+)$", (SOURCE / "docs/runbooks.md").read_text(), re.M)
+        page = (SOURCE / "docs/reference/runbooks.md").read_text()
+        runbooks = re.findall(r"^## (\w+)$", page, re.M)
         links = re.findall(r"runbook_url: (\S+)", RULES)
         tested = re.findall(r'alertname="(\w+)"', (CONTRIB / "keymoot.rules.test.yml").read_text())
 
         self.assertTrue(ALERTS)
         self.assertEqual(runbooks, ALERTS)
-        self.assertEqual(links, [f"docs/runbooks.md#{alert.lower()}" for alert in ALERTS])
+        self.assertEqual(links, [f"docs/reference/runbooks.md#{alert.lower()}" for alert in ALERTS])
         self.assertEqual(set(tested), set(ALERTS))
 
     def test_the_limits_are_those_of_doctor_and_the_console(self):
@@ -130,7 +131,7 @@ class Prometheus(MonitoringTest):
         series = [line.rpartition(" ")[0] for line in page.splitlines() if line[0] != "#"]
         self.assertEqual(len(series), len(set(series)))
 
-        document = (SOURCE / "docs/monitoring.md").read_text().partition("## /metrics")[2]
+        document = (SOURCE / "docs/reference/monitoring.md").read_text().partition("## /metrics")[2]
         documented = re.findall(r"^\| `(\w+)` \|", document, re.M)
         self.assertCountEqual(re.findall(r"^# TYPE keymoot_(\w+)", page, re.M), documented)
 

@@ -72,7 +72,8 @@ class Server(ClusterTest):
 
         # A new volume of Kubernetes, and the guide's init container.
         self.volume.chmod(0o777)
-        script = re.search(r"`(chown 65532.*)`", (SOURCE / "docs/install.md").read_text())[1]
+        page = (SOURCE / "docs/reference/install.md").read_text()
+        script = re.search(r"`(chown 65532.*)`", page)[1]
         subprocess.check_call(["sh", "-ec", script.replace(VOLUME, str(self.volume))])
 
     def container(self, *command):
@@ -82,7 +83,7 @@ class Server(ClusterTest):
         return self.container("sh", "-ec", script).output()
 
     def create(self, options=""):
-        page = (SOURCE / "docs/install.md").read_text().replace("\\\n", "")
+        page = (SOURCE / "docs/reference/install.md").read_text().replace("\\\n", "")
         command = re.search(r"keymoot cluster create .*--dir.*", page)[0]
         host, port = self.address
         ports = f"--port {port} --peer-port {port + 1}"

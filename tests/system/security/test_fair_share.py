@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Threads, buffers and connections are divided between identities (docs/limits.md)."""
+"""Threads, buffers and connections are divided between identities (docs/reference/limits.md)."""
 
 import os
 import resource

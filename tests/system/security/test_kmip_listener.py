@@ -401,7 +401,7 @@ class ListenerTest(unittest.TestCase):
 
         served = names(self.gateway.metrics_text())
         rules = (SOURCE / "contrib/prometheus/keymoot.rules.yml").read_text()
-        self.assertEqual(names((SOURCE / "docs/monitoring.md").read_text()), served)
+        self.assertEqual(names((SOURCE / "docs/reference/monitoring.md").read_text()), served)
         self.assertLessEqual(names(rules), served)
 
     @pytest.mark.root

@@ -100,7 +100,7 @@ class Mechanisms(GrantsTest):
         self.assert_ok(self.user.rotate(key, "STAGED"))
         self.assert_ok(self.user.promote(key, 2))
         self.assert_ok(self.user.retire(key, 1))
-        self.assert_refused(decrypt(), DENIED, "raw_use_until in docs/policy.md")
+        self.assert_refused(decrypt(), DENIED, "raw_use_until in docs/reference/policy.md")
         allow_until("2020-01-01")
         self.assert_refused(decrypt(), DENIED, "key-state")
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Ceremonies: the operator's procedures that generate, transfer and rotate key sets (docs/hsm.md).
- * Each function loads the library in a sandboxed child process, logs in, and closes it again. A
- * server may be using the HSM at the same time. One thread.
+ * Ceremonies: the operator's procedures that generate, transfer and rotate key sets
+ * (docs/reference/hsm.md). Each function loads the library in a sandboxed child process, logs in,
+ * and closes it again. A server may be using the HSM at the same time. One thread.
  *
  * `so_pin` is a PIN source like conf->pin, and is required if conf->quirks.has_trusted. Errors:
  * KM_ERR_CONF (library, token or PIN), KM_ERR_EXISTS, KM_ERR_NOT_FOUND, KM_ERR_DENIED, KM_ERR_FULL,

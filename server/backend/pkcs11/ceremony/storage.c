@@ -139,7 +139,8 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
             error, KM_ERR_UNSUPPORTED,
             "the HSM refuses C_DecryptInit for RSA-OAEP with %s, which this file needs regardless "
             "of oaep_hash; restart no server; permit it in the HSM again and run `keymoot "
-            "master-key protect --protection hsm`, or see \"Lost hardware\" in docs/master-key.md",
+            "master-key protect --protection hsm`, or see \"Lost hardware\" in "
+            "docs/reference/master-key.md",
             input->data[0] ? "SHA-1" : "SHA-256");
 
     /* Only a wrong key must be reported as such, because the remedy for that is drastic.
@@ -151,7 +152,7 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
 
     return km_fail(error, KM_ERR_NOT_FOUND,
                    "no key in the token decrypts it (%s); restart no server; connect the HSM that "
-                   "encrypted it, or see \"Lost hardware\" in docs/master-key.md",
+                   "encrypted it, or see \"Lost hardware\" in docs/reference/master-key.md",
                    job->keys.n > 0 ? km_fault_text(rv, rv_text) : "there is no such key");
 }
 

@@ -421,7 +421,7 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
         {CKR_KEY_TYPE_INCONSISTENT, "keymoot does not support this key type or curve"},
         {CKR_FUNCTION_REJECTED, "keys with CKA_ALWAYS_AUTHENTICATE are not supported"},
         {CKR_KEY_FUNCTION_NOT_PERMITTED,
-         "the key permits no operation that identifies it; see docs/hsm.md"},
+         "the key permits no operation that identifies it; see docs/reference/hsm.md"},
         {CKR_KEY_NEEDED, "the HSM has no supported public key or certificate for it; store one "
                          "there, or use --public-key"},
         {CKR_ACTION_PROHIBITED, "it is a copy of a key in this cluster's key set"},

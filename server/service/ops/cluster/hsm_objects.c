@@ -74,8 +74,9 @@ enum km_flow km_call_require_hsm(struct km_call *call)
 {
     if (km_router_hsm(call->service->backend))
         return KM_FLOW_CONTINUE;
-    return km_call_rv(call, CKR_FUNCTION_FAILED,
-                      "this server has no HSM; restart it with an [hsm] section (docs/hsm.md)");
+    return km_call_rv(
+        call, CKR_FUNCTION_FAILED,
+        "this server has no HSM; restart it with an [hsm] section (docs/reference/hsm.md)");
 }
 
 enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The operator's requests about the master key (docs/master-key.md). Each step names its key by
- * check value and can be repeated. Runs on a thread that may block.
+ * The operator's requests about the master key (docs/reference/master-key.md). Each step names its
+ * key by check value and can be repeated. Runs on a thread that may block.
  */
 #include "common/util/array.h"
 #include "common/wire/message.h"

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads audit logs, signs checkpoints and accepts copies from other servers (docs/audit.md).
- * Reading needs a lease, because the reader may have been revoked, but neither a leader nor a
- * writable audit log. Runs on a thread that may block.
+ * Reads audit logs, signs checkpoints and accepts copies from other servers
+ * (docs/reference/audit.md). Reading needs a lease, because the reader may have been revoked, but
+ * neither a leader nor a writable audit log. Runs on a thread that may block.
  */
 #include "common/audit/checkpoint.h"
 #include "common/audit/page.h"

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * KeyRotate, KeyPromote and KeyRetire (docs/rotation.md). A request can name a key by any of its
- * objects, so `prepare` replaces the call's key with the secret or private key that the policy has
- * to decide on. Each request is one log entry. Runs on a thread that may block.
+ * KeyRotate, KeyPromote and KeyRetire (docs/reference/rotation.md). A request can name a key by any
+ * of its objects, so `prepare` replaces the call's key with the secret or private key that the
+ * policy has to decide on. Each request is one log entry. Runs on a thread that may block.
  */
 #include "common/wire/message.h"
 #include "server/policy/lineage.h"

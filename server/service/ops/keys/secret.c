@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * SecretPut: creates a secret or adds a version (docs/secrets.md). The request is authorized
- * against the newest version that this server has. If another one is added meanwhile, the store
- * reports a conflict and the request is decided again. The value never enters a template or a
- * draft, so no audit record or approval can show it. Runs on a thread that may block.
+ * SecretPut: creates a secret or adds a version (docs/reference/secrets.md). The request is
+ * authorized against the newest version that this server has. If another one is added meanwhile,
+ * the store reports a conflict and the request is decided again. The value never enters a template
+ * or a draft, so no audit record or approval can show it. Runs on a thread that may block.
  */
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
