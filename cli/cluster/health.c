@@ -112,7 +112,7 @@ static void check_zones(json_t *results, const struct cluster_report *report)
             json_sprintf("the quorum is lost: %zu of %zu voters are up", now.n_voters_up,
                          now.n_voters),
             "start the voters that are down; if they are lost for good, see "
-            "`keymoot recover` in docs/reference/backup.md");
+            "`keymoot recover` in docs/guides/recover.md");
         return;
     }
 
@@ -156,7 +156,7 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
     km_error_set(
         &remedy,
         "run `systemctl start keymoot-backup` where the timer is set up "
-        "(docs/reference/backup.md), or on a server `keymoot backup create --out FILE --quorum 2 "
+        "(docs/guides/back-up.md), or on a server `keymoot backup create --out FILE --quorum 2 "
         "--custodians CERTIFICATES --master-key KEY_FILE --config %s`",
         operator_config);
     km_sanitize_text(remedy.reason);

@@ -412,7 +412,7 @@ void doctor_check_versions(struct doctor *doctor)
                    "server %s runs release %.40s, and this machine has " PACKAGE_VERSION,
                    probe->server.name, probe->list->release);
         doctor_remedy(doctor, "upgrade the older one, and restart upgraded servers one at a time "
-                              "with `systemctl restart keymootd` (docs/reference/upgrade.md)");
+                              "with `systemctl restart keymootd` (docs/guides/upgrade.md)");
     }
 
     if (status && cluster_common_level(status) > status->feature_level) {

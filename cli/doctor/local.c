@@ -34,7 +34,7 @@
 #define DISK_ERROR_BYTES (64 * MIB)
 #define DISK_WARNING_BYTES (1024 * MIB)
 
-#define NEW_CA_REMEDY "replace the CA as docs/reference/certificates.md describes"
+#define NEW_CA_REMEDY "replace the CA as docs/guides/replace-the-ca.md describes"
 #define RENEW_REMEDY "keymoot pki renew %s --ca-dir CA_DIR"
 
 /* --- keymootd --check --- */

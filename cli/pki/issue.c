@@ -106,7 +106,7 @@ static enum km_err choose_days(const struct km_issuer *ca, enum km_role role, un
                        days_left);
     return km_fail(error, KM_ERR_CONF,
                    "the CA is valid only until %s; create a new one with `keymoot pki init CLUSTER "
-                   "--ca-dir NEW_DIR`, and install it as docs/reference/certificates.md describes",
+                   "--ca-dir NEW_DIR`, and install it as docs/guides/replace-the-ca.md describes",
                    expiry);
 }
 

@@ -375,7 +375,7 @@ enum cli_exit setup_refuse_server(const char *path, const char *what)
                           "%s %s; nothing was changed; if its server.conf was lost, put a copy "
                           "back or write it after the sample, and start the server; another "
                           "server needs directories of its own for configuration and data; to "
-                          "restore a backup, follow docs/reference/backup.md",
+                          "restore a backup, follow docs/guides/restore.md",
                           path, what);
 }
 

@@ -25,8 +25,7 @@
 #define FIND_WAITING "find them with `keymoot key list --versions` and `keymoot secret list`; "
 
 static const struct km_warning topics[KM_WARNING_TOPICS] = {
-    [KM_WARNING_CA] = {"ca",
-                       .remedy = "replace the CA as docs/reference/certificates.md describes"},
+    [KM_WARNING_CA] = {"ca", .remedy = "replace the CA as docs/guides/replace-the-ca.md describes"},
     [KM_WARNING_SERVER_CERTIFICATE] = {"server-certificate",
                                        .remedy =
                                            "renew it with `keymoot pki renew` or, through your CA, "

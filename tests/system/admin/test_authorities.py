@@ -207,8 +207,7 @@ class SigningRequests(AuthorityTest):
 
 
 class NewAuthority(AuthorityTest):
-    """Follows "With a new CA" in docs/reference/certificates.md. All processes share one CA
-    file."""
+    """Follows docs/guides/replace-the-ca.md. All processes share one CA file."""
 
     def setUp(self):
         self.start(3)

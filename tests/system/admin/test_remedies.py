@@ -35,7 +35,7 @@ ADDITIONS = {
 
 class RemedyTest(BootstrapTest):
     def deploy(self, size):
-        """Sets the cluster up as docs/reference/deployment.md does, with HSMs that encrypt the
+        """Sets the cluster up as docs/guides/deploy.md does, with HSMs that encrypt the
         master key."""
         del self.cluster.servers[size:]
         self.directory = self.cluster.directory

@@ -32,7 +32,7 @@ class Application:
         """Does a day's work, after the timers have run."""
 
     def after_restore(self):
-        """Does what docs/reference/backup.md demands of such an application."""
+        """Does what docs/guides/restore.md demands of such an application."""
 
     def verify(self):
         """Reads everything that it has ever stored."""
@@ -104,7 +104,7 @@ class Nginx(Application):
 
         # pkcs11-provider would load the module with RTLD_DEEPBIND, which bypasses libfaketime.
         self.web.variables["LD_PRELOAD"] += ":/usr/lib/keymoot/keymoot-pkcs11.so"
-        site.follow_guide("nginx")
+        site.follow_guide("guides/nginx.md")
 
         # The cluster would warn of the guide's trial certificate, which lasts a month.
         self.certify(self.web, "www.csr", "answer.crt")

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The deployment of docs/reference/deployment.md under conf/policy/production.yaml, and its
-administration.
+"""The guides' deployment under conf/policy/production.yaml, and its administration.
 
 The machines a, b and c are servers with SoftHSMv2, and a also has the operator's files and the
 backups. The CA's key is on the machine `safe`, which it leaves only for a server's invitation. Each
@@ -13,11 +12,11 @@ import json
 import re
 
 from fixture.environment import SOURCE, wait_until
-from fixture.guide import FINGERPRINT, HOST_STEP
+from fixture.guide import FINGERPRINT, host_steps, hosts_of
 
-from .machines import Machines, page
+from .machines import Machines
 
-GUIDE = "deployment.md"
+GUIDE = "guides/deploy.md"
 ADMIN = "/etc/keymoot/admin"
 OPERATOR = f"{ADMIN}/operator.conf"
 OFFICER = "$KEYMOOT_CONF"
@@ -27,12 +26,11 @@ TIMERS = sorted(path.stem for path in (SOURCE / "contrib/systemd").glob("*.timer
 DAY_S = 24 * 3600
 
 
-def guide_steps(section):
-    """Yields the machines' names and the command for each step in a section of the guide."""
-    text = re.search(rf"(?ms)^## {section}\n.*?^## ", page(GUIDE))[0]
-    for step in HOST_STEP.finditer(text):
+def guide_steps(guide):
+    """Yields the machines' names and the command for each step of a guide."""
+    for step in host_steps(guide):
         if not step["command"].startswith("apt "):
-            yield step["prompt"].removesuffix("# ").split(","), step["command"]
+            yield hosts_of(step), step["command"]
 
 
 class Site:
@@ -70,9 +68,9 @@ class Site:
 
     # --- the first day ---
 
-    def follow_guide(self, section):
+    def follow_guide(self, guide):
         fingerprints = {}
-        for names, command in guide_steps(section):
+        for names, command in guide_steps(guide):
             for name in names:
                 if variable := re.fullmatch(r"export (\w+)=(\S+)\n", command):
                     self.machines[name].variables[variable[1]] = variable[2]
@@ -90,8 +88,8 @@ class Site:
     def deploy(self):
         for name in (*self.addresses, "web"):
             self.machines.boot(name)
-        self.follow_guide("To the first signature")
-        self.follow_guide("Keeping keys in an HSM")
+        self.follow_guide(GUIDE)
+        self.follow_guide("guides/use-hsms.md")
 
         self.safe = self.machines.boot("safe")
         self.a.shell(f"scp -rp {ADMIN}/pki safe: && rm -r {ADMIN}/pki {ADMIN}/officer.*")
@@ -103,13 +101,13 @@ class Site:
     def add_person(self, role, name):
         """Returns a new machine with NAME.key, NAME.crt, ca.crt and any NAME.conf in ADMIN."""
         machine = self.machines.boot(name)
-        guide = "certificates.md"
+        guide = "guides/add-a-person.md"
         request = "keymoot pki request {} --cluster prod --dir {}"
         machine.follow(guide, request, f"{role}/{name}", ADMIN)
         machine.shell(f"scp {ADMIN}/{name}.csr safe:")
 
-        issue = "keymoot pki issue {}/{} --ca-dir pki --csr {}.csr"
-        self.safe.follow(guide, issue, role, name, name)
+        issue = "keymoot pki issue {}/{} --ca-dir {} --csr {}.csr"
+        self.safe.follow(guide, issue, role, name, "pki", name)
         machine.shell(f"scp safe:pki/{name}.crt safe:pki/ca.crt .")
 
         install = "keymoot pki install {}.crt --dir {} --ca ca.crt --server a={}:7000"
@@ -120,10 +118,11 @@ class Site:
     def configure_backups(self):
         for custodian in self.custodians:
             custodian.shell(f"scp {custodian.name}.crt a:")
-        copy = "install -D -m 644 -t /etc/keymoot/custodians alice.crt bob.crt carol.crt"
-        self.a.follow("install.md", copy)
-        self.a.follow("install.md", "cp /usr/share/doc/keymoot/examples/backup.conf /etc/keymoot")
-        self.a.follow("install.md", f"mkdir -m 700 {BACKUPS}")
+        guide = "guides/back-up.md"
+        copy = "install -D -m 644 -t /etc/keymoot/custodians {}"
+        self.a.follow(guide, copy, "alice.crt bob.crt carol.crt")
+        self.a.follow(guide, "cp /usr/share/doc/keymoot/examples/backup.conf /etc/keymoot")
+        self.a.follow(guide, f"mkdir -m 700 {BACKUPS}")
 
     # --- the policy and its officers ---
 
@@ -323,7 +322,7 @@ class Site:
 
         new = self.machines.boot(name)
         self.addresses[name] = next(self._free_addresses)
-        for _, command in guide_steps("Keeping keys in an HSM"):
+        for _, command in guide_steps("guides/use-hsms.md"):
             if SERVER in command:
                 break
             new.follow(GUIDE, command)

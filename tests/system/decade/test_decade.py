@@ -130,7 +130,7 @@ class Decade(unittest.TestCase):
 
     def doctor(self, machine):
         """Returns what it says about certificates that expire. It must find no error."""
-        output = machine.follow("deployment.md", "keymoot doctor", check=False).stdout
+        output = machine.follow("guides/troubleshoot.md", "keymoot doctor", check=False).stdout
         self.assertIn("errors: 0,", output, machine.name)
         return "\n".join(re.findall(r"(?m)^warning +certificates .*", output))
 

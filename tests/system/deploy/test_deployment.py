@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands of docs/reference/deployment.md with the packages, on hosts that run
-systemd."""
+"""Follows the guides to a deployment with the packages, on hosts that run systemd."""
 
 import os
 import re
@@ -13,9 +12,19 @@ from unittest import mock
 import pytest
 
 from fixture.environment import SOURCE
-from fixture.guide import FINGERPRINT, HOST_STEP, Result
+from fixture.guide import FINGERPRINT, Result, host_steps, hosts_of
 
-GUIDE = (SOURCE / "docs/reference/deployment.md").read_text()
+STEPS = host_steps(
+    "guides/install.md",
+    "guides/deploy.md",
+    "guides/use-hsms.md",
+    "guides/nginx.md",
+    "guides/prometheus.md",
+    "guides/back-up.md",
+    "guides/troubleshoot.md",
+    "guides/run-a-drill.md",
+    "guides/replace-a-server.md",
+)
 SERVERS = ["a", "b", "c"]
 BOOTSTRAP_COMMANDS_MAX = 9
 
@@ -98,11 +107,7 @@ def run(host, command, stdin=""):
 
 
 def find_step(start):
-    return next(step for step in HOST_STEP.finditer(GUIDE) if step["command"].startswith(start))
-
-
-def hosts_of(step):
-    return step["prompt"].removesuffix("# ").split(",")
+    return next(step for step in STEPS if step["command"].startswith(start))
 
 
 class Deployment(unittest.TestCase):
@@ -139,10 +144,9 @@ class Deployment(unittest.TestCase):
             self.fingerprints[host] = fingerprint[0]
 
     def test_the_first_signature_takes_few_commands(self):
-        section = re.search(r"^## To the first signature\n.*?^## ", GUIDE, re.M | re.S)[0]
         commands = [
             command.replace("\\\n", "").split()
-            for step in HOST_STEP.finditer(section)
+            for step in host_steps("guides/deploy.md")
             for command in re.split(r"\||&&|;", step["command"]) * len(hosts_of(step))
         ]
 
@@ -161,7 +165,7 @@ class Deployment(unittest.TestCase):
     @pytest.mark.program("debootstrap", "systemd-nspawn", "ssh-keygen")
     def test_the_commands_work_as_shown(self):
         self.boot_hosts()
-        for step in HOST_STEP.finditer(GUIDE):
+        for step in STEPS:
             for host in hosts_of(step):
                 self.check(host, step["command"], step["output"])
 
@@ -224,7 +228,7 @@ class Deployment(unittest.TestCase):
         self.wait_for_servers(3)
 
     def check_that_repeated_commands_keep_the_hsm(self):
-        for step in HOST_STEP.finditer(GUIDE):
+        for step in STEPS:
             if re.search("openssl rand|--init-token", step["command"]):
                 run("c", step["command"])
 

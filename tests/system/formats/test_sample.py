@@ -21,7 +21,7 @@ pytestmark = pytest.mark.program("softhsm2-util")
 ADVICE = """\
 This build cannot read tests/system/formats/sample as it was written. If you meant to change a
 format, run `make -C build regenerate-formats` and commit the result;
-see docs/reference/upgrade.md."""
+see docs/internals/tests.md."""
 
 COMMANDS_NOT_IN_THE_SAMPLE = {
     "feature_level",  # only a new cluster writes these two, before its first snapshot

@@ -4,7 +4,7 @@
 site_ca=$scratch/site-ca
 
 # with_guide DIR COMMAND...: as with_provider, but with the packages' openssl.cnf as in
-# docs/reference/deployment.md. It has no PIN, so the key files must name the PIN file.
+# docs/guides/deploy.md. It has no PIN, so the key files must name the PIN file.
 with_guide() {
     env KEYMOOT_CONF="$1/client.conf" OPENSSL_CONF="$1/openssl-guide.cnf" "${@:2}"
 }

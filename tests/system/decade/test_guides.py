@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Follows the operators' guides that tests/system/deploy leaves out, all on one cluster."""
+
+import re
+import unittest
+
+import pytest
+
+from fixture import wait_until
+from fixture.guide import Result, host_steps, hosts_of
+
+from .site import ADMIN, BACKUPS, Site
+
+pytestmark = [
+    pytest.mark.namespaces,
+    pytest.mark.no_sanitizer,
+    pytest.mark.program("nginx", "systemd-sysusers"),
+]
+
+ENDS_A_CA_STEP = re.compile(r"new-ca.crt >*/etc/keymoot/ca.crt|pki install new-pki")
+
+
+class Guides(unittest.TestCase):
+    def follow(self, guide, start=""):
+        """Runs a guide from the command that begins with `start`, and compares the output."""
+        steps = host_steps(guide)
+        while not steps[0]["command"].startswith(start):
+            del steps[0]
+
+        for step in steps:
+            for host in hosts_of(step):
+                self.check(host, guide, step["command"], step["output"])
+
+    def check(self, host, guide, command, expected):
+        machine = self.site.machines[host]
+        if command.startswith("apt install"):
+            machine.shell("systemctl restart keymootd")
+            self.wait_until_serving()
+            return
+
+        # These machines have no journal, so a unit prints to the terminal.
+        if command.startswith("systemctl"):
+            expected = "..."
+
+        def run():
+            return machine.follow(guide, command, stdin=self.shares).stdout
+
+        if command.startswith("keymoot cluster status"):
+            wait_until(lambda: Result(0, run()).matches(expected), f"the status has {expected}")
+            return
+
+        output = run()
+        self.assertTrue(Result(0, output).matches(expected), f"{host}# {command}{output}")
+        if command.startswith("keymoot backup share"):
+            self.shares += output
+        if ENDS_A_CA_STEP.search(command):
+            self.wait_for_reload()
+
+    def wait_for_reload(self):
+        self.reloads += 1
+        for server in self.site.servers:
+            count = "grep -c 'reloaded the certificates' /var/log/keymootd.log"
+            wait_until(lambda: int(server.shell(count, check=False)) >= self.reloads, count)
+
+    def wait_until_serving(self):
+        wait_until(
+            lambda: [s["serving"] for s in self.site.status().get("servers", [])] == [True] * 3,
+            "all servers serve",
+        )
+
+    def check_that_the_key_signs(self):
+        self.wait_until_serving()
+        self.follow("guides/deploy.md", start="keymoot key csr")
+
+    def hand_out_the_backup(self):
+        self.site.a.shell(f"cp {BACKUPS}/*.kmb monday.kmb")
+        for name in ("alice", "bob"):
+            files = f"a:monday.kmb a:{ADMIN}/ca.crt mon:custodians/{name}.key"
+            self.site.machines.boot(name).shell(f"scp -p {files} .")
+
+    def test_the_commands_work_as_shown(self):
+        self.site = site = Site(self)
+        self.shares = ""
+        self.reloads = 0
+        for name in ("a", "b", "c", "web", "mon", "dora"):
+            site.machines.boot(name)
+
+        self.follow("guides/deploy.md")
+        site.a.variables["backup"] = f"{BACKUPS}/*.kmb"  # no variable outlasts its command here
+        self.follow("guides/back-up.md")
+        self.hand_out_the_backup()
+        self.follow("guides/add-a-person.md")
+
+        destroy = "keymoot key destroy {} --token {}"
+        site.machines["dora"].follow("keys.md", destroy, "first", "web", options="--yes")
+        self.follow("guides/restore-a-key.md")
+        self.check_that_the_key_signs()
+
+        self.follow("guides/restore.md")
+        self.check_that_the_key_signs()
+
+        self.follow("guides/recover.md")
+        self.follow("guides/restore.md", start="mv /var/lib/keymoot/* /etc/keymoot/server")
+        self.check_that_the_key_signs()
+
+        self.follow("guides/rotate-master-key.md")
+        self.follow("guides/upgrade.md")
+        self.follow("guides/regions.md")
+        self.follow("guides/replace-the-ca.md")
+        self.check_that_the_key_signs()
