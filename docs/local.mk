@@ -6,6 +6,8 @@ docs_print_mechanisms_SOURCES = docs/print-mechanisms.c
 docs: docs/print-mechanisms
 	docs/print-mechanisms >$(srcdir)/docs/reference/mechanisms.md
 
+EXTRA_DIST += docs/build-site docs/site.css docs/site.yml
+
 dist_check_SCRIPTS += docs/check docs/check-links
 if SERVER
 TESTS += docs/check

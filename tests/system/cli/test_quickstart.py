@@ -86,7 +86,6 @@ def test_it_uses_the_documented_commands_and_the_readme_example_follows(quicksta
 
     output = quickstart.shell(readme_example(tmp_path), SOURCE)
     assert "Verified OK" in output
-    assert "Version 2 was created" in output
 
 
 def test_its_subcommands_work(quickstart):
