@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The client configuration of all pods in a namespace; see docs/reference/workloads.md. It holds no
+# The client configuration of all pods in a namespace; see docs/guides/pods.md. It holds no
 # secret. Fill in the cluster's name, its servers and its CA certificate.
 apiVersion: v1
 kind: ConfigMap

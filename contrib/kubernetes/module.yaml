@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# An application that loads /usr/lib/keymoot/keymoot-pkcs11.so; see docs/reference/workloads.md.
+# An application that loads /usr/lib/keymoot/keymoot-pkcs11.so; see docs/guides/pods.md.
 # The module connects to the servers itself, with the certificate that the sidecar renews.
 apiVersion: apps/v1
 kind: Deployment

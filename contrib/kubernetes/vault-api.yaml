@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # An application that speaks Vault's API, with the agent as a sidecar; see
-# docs/reference/workloads.md. The application gets the agent's bearer token, but neither the JWT
+# docs/guides/pods.md. The application gets the agent's bearer token, but neither the JWT
 # nor the certificate's key.
 apiVersion: apps/v1
 kind: Deployment

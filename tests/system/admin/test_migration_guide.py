@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands in docs/reference/migration.md on a SoftHSMv2 token that is older than the
+"""Runs the commands in docs/guides/migrate.md on a SoftHSMv2 token that is older than the
 cluster."""
 
 import pytest
@@ -51,4 +51,4 @@ class MigrationGuide(GuideTest):
         self.assertEqual(result.status, 0, result.output)
 
         self.cluster.start()
-        self.run_guide("docs/reference/migration.md")
+        self.run_guide("docs/guides/migrate.md")

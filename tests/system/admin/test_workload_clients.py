@@ -448,9 +448,11 @@ class Sidecar(ClientTest):
             wait_until(started.result().serves, "the agent serves")
 
 
-def examples(section, language):
-    text = (SOURCE / "docs/reference/workloads.md").read_text().split(f"\n## {section}\n")[1]
-    return re.findall(rf"(?s)```{language}\n(.*?)```", text.split("\n## ")[0])
+PODS, GITHUB, GITLAB = "guides/pods.md", "guides/github-actions.md", "guides/gitlab.md"
+
+
+def examples(guide, language):
+    return re.findall(rf"(?s)```{language}\n(.*?)```", (SOURCE / "docs" / guide).read_text())
 
 
 class Guide(ClusterTest):
@@ -467,15 +469,14 @@ class Guide(ClusterTest):
         command = ["bash", "-ec", script.replace("/dev/shm", str(self.directory))]
         return subprocess.check_output(command, cwd=self.directory, env=variables, text=True)
 
-    def admit(self, *sections):
-        """Does the officer's part, and returns a JWT that the last section's policy admits."""
-        addition = examples(sections[-1], "yaml")[0]
+    def admit(self, guide, blocks):
+        """Runs the officer's commands, and returns a JWT that the guide's policy admits."""
+        addition = examples(guide, "yaml")[0]
         ((name, entry),) = yaml.safe_load(addition)["issuers"].items()
         issuer = Issuer(name, entry["url"], "RS256")
         (self.directory / "policy.yaml").write_text(merge(STARTER_POLICY, addition))
 
-        script = "".join(block for section in sections for block in examples(section, "sh"))
-        script = re.sub(r"(curl|kubectl) .*\|", 'echo "$JWKS" |', script)
+        script = re.sub(r"(curl|kubectl) .*\|", 'echo "$JWKS" |', "".join(blocks))
         self.shell(
             script.replace("policy apply", "policy apply --yes"),
             JWKS=json.dumps(issuer.jwks()),
@@ -483,29 +484,29 @@ class Guide(ClusterTest):
         )
         return issuer.token(**{"sub": "job"} | entry["workloads"][0]["claims"])
 
-    def job(self, section):
-        """Fills in the repository's client.conf, and returns the section's job."""
-        (text,) = examples("CI jobs", "ini")
+    def job(self, guide):
+        """Fills in the repository's client.conf, and returns the guide's job."""
+        (text,) = examples(GITHUB, "ini")
         real = self.cluster.config("client/app").read_text()
         for pattern in r"cluster = .*", r"(?s)\[servers].*":
             text = re.sub(pattern, re.search(pattern, real)[0], text)
 
         (self.directory / "client.conf").write_text(text)
-        return yaml.safe_load(examples(section, "yaml")[-1])
+        return yaml.safe_load(examples(guide, "yaml")[-1])
 
     def test_kubernetes(self):
         output = self.shell(
             "keymoot enroll --jwt env:JWT --ca ca.crt --dir pod --server a=$ADDRESS\n"
             "keymoot sign ca.crt --key signer --out signature\n"
             "keymoot secret get password",
-            JWT=self.admit("Kubernetes"),
+            JWT=self.admit(PODS, examples(PODS, "sh")[:-1]),
             ADDRESS="%s:%d" % self.cluster.servers[0].address,
             KEYMOOT_CONF="pod/client.conf",
         )
         self.assertRegex(output, r"\n[0-9a-f]{64}$")
 
     def test_github_actions(self):
-        body = json.dumps({"value": self.admit("CI jobs", "GitHub Actions")}).encode()
+        body = json.dumps({"value": self.admit(GITHUB, examples(GITHUB, "sh"))}).encode()
 
         class TokenService(http.server.BaseHTTPRequestHandler):
             def do_GET(self):
@@ -518,7 +519,7 @@ class Guide(ClusterTest):
         (self.directory / "release.tar").write_text("release")
 
         self.shell(
-            self.job("GitHub Actions")["jobs"]["sign"]["steps"][-1]["run"],
+            self.job(GITHUB)["jobs"]["sign"]["steps"][-1]["run"],
             RUNNER_TEMP=self.directory,
             ACTIONS_ID_TOKEN_REQUEST_TOKEN="job",
             ACTIONS_ID_TOKEN_REQUEST_URL=f"http://127.0.0.1:{service.server_port}/?version=2",
@@ -526,11 +527,11 @@ class Guide(ClusterTest):
         self.assertTrue((self.directory / "release.sig").read_bytes())
 
     def test_gitlab(self):
-        jwt = self.admit("CI jobs", "GitLab")
+        jwt = self.admit(GITLAB, examples(GITHUB, "sh")[:1] + examples(GITLAB, "sh"))
         deploy = self.directory / "deploy"
         deploy.write_text('#!/bin/sh\ncat "$PASSWORD"; echo ", ${JWT:-no JWT}"')
         deploy.chmod(0o755)
 
-        output = self.shell(self.job("GitLab")["deploy"]["script"], JWT=jwt)
+        output = self.shell(self.job(GITLAB)["deploy"]["script"], JWT=jwt)
         self.assertRegex(output, "^[0-9a-f]{64}, no JWT")
         self.assertEqual(list(self.directory.rglob("client.key")), [])

@@ -214,7 +214,7 @@ class Files(Application):
         self.machine = self.enroll("archive", "files")
         self.contents = {}
         self.create_token("files", self.machine)
-        self.follow("keymoot key create backups --token files --algorithm aes-256")
+        self.follow("keymoot key create backups --algorithm aes-256")
         self.key = ScheduledKey(site, "files", "backups")
         site.extend_policy(
             classes="files: {token: files, "
@@ -224,10 +224,11 @@ class Files(Application):
         self.work()
 
     def follow(self, *command, **options):
+        options["options"] = "--token files"
         return self.machine.follow("encryption.md", *command, **options).stdout
 
     def check(self, name):
-        assert self.follow("keymoot decrypt --token files {}", name) == self.contents[name], name
+        assert self.follow("keymoot decrypt {}", name) == self.contents[name], name
 
     def call(self):
         self.check("day-0.enc")
@@ -236,12 +237,12 @@ class Files(Application):
         self.key.await_rotation()
         name = f"day-{self.site.day}.enc"
         self.contents[name] = text = f"the records of day {self.site.day}\n" * 100
-        self.follow("keymoot encrypt --token files --key backups >{}", name, stdin=text)
+        self.follow("keymoot encrypt --key backups >{}", name, stdin=text)
 
     def rewrap(self):
         """Moves every other file to the current version, so that old versions stay in use."""
         names = " ".join(list(self.contents)[1::2])
-        assert "moved to version" in self.follow("keymoot rewrap --token files {}", names)
+        assert "moved to version" in self.follow("keymoot rewrap {}", names)
 
     def verify(self):
         for name in self.contents:

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/system/hosts/run
 # Shared by the tests of the programs that use `keymoot agent`. Commands and configurations are the
-# blocks of docs/reference/databases.md.
+# blocks of their guides.
 agent_dir=$scratch/agent
 agent_address=127.0.0.1:$((web + 8))
 
 agent_snip() {
-    SNIPPET_PAGE=$src/docs/reference/databases.md "$src/contrib/hosts/snippet" "$@" IDENTITY=app \
-        ADDRESS="$agent_address"
+    SNIPPET_PAGE=$(page_with "$1" guides/vault-clients.md guides/mariadb.md guides/sops.md) \
+        snip "$@" | sed -E "s/127.0.0.1:8200?/$agent_address/; s|client/shop-1|client/app|"
 }
 
 # agent_recipe client|officer NAME [WORD=VALUE]...: runs a block of commands in $agent_dir.
@@ -28,7 +28,7 @@ agent_start() {
     agent_stop
     (
         cd "$agent_dir" || exit
-        PATH=$bin:$PATH bash -euc "$(agent_snip agent-start.sh)" >>log 2>&1 &
+        PATH=$bin:$PATH bash -euc "exec $(agent_snip agent-start.sh)" >>log 2>&1 &
         echo $! >pid
     )
     wait_until is_listening "${agent_address#*:}"

@@ -240,3 +240,9 @@ leader_dies() {
     cluster_start "$scratch/c" "$leader"
     cluster_wait "$scratch/c"
 }
+
+# page_with NAME PAGE...: prints the path of the page below docs/ that has the block NAME.
+page_with() {
+    local pages=("${@:2}")
+    grep -lFx "<!-- $1 -->" "${pages[@]/#/$src/docs/}"
+}

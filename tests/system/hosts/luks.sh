@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/system/hosts/run
-# The recipe for PostgreSQL's volume in docs/reference/databases.md. The volume is a file that is
+# The recipe for PostgreSQL's volume in its guide and the reference. The volume is a file that is
 # never mapped, so the kernel needs no device-mapper.
 luks=$scratch/luks
 
@@ -9,10 +9,13 @@ needs_luks() {
     needs systemd-cryptsetup systemd-cryptenroll
 }
 
-# luks_block NAME [WORD=VALUE]...: prints a block of the recipe.
+# luks_block NAME: prints a block of the recipe, with the test's names and paths.
 luks_block() {
-    SNIPPET_PAGE=$src/docs/reference/databases.md snip "$1" DIR="$luks/etc" DEVICE="$luks/volume" \
-        KEY="$luks_key" ID="$luks_id" URI_ID="$(uri_bytes "$luks_id")" "${@:2}"
+    SNIPPET_PAGE=$(page_with "$1" guides/postgresql-volume.md reference/databases.md) \
+        snip "$1" DEVICE="$luks/volume" URI_ID=%01 |
+        sed -E -e "s/shop\.pin/pin/; s/([ =])shop/\1shared/; s/disk-key/$luks_key/" \
+            -e "s/--id 01/--id $luks_id/; s/id=%01/id=$(uri_bytes "$luks_id")/" \
+            -e "s|/etc/keymoot|$luks/etc|; s|/usr/lib/keymoot/keymoot-pkcs11.so|$module|"
 }
 
 # luks_shell COMMANDS: runs them with the module as the only one that p11-kit knows. The variables
@@ -126,7 +129,7 @@ luks_unlocks_at_every_stage_of_a_rotation() {
     [ "$(luks_slots)" = "pkcs11 recovery" ] || fail "the key slots are: $(luks_slots)"
     luks_unlock
 
-    luks_run luks-promote.sh OLD_VERSION=1
+    luks_run luks-promote.sh
     luks_unlock
     luks_open <"$luks/recovery"
 

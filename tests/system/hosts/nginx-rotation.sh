@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/system/hosts/run
-# The recipe for nginx in docs/reference/rotation.md, under continuous handshakes. It uses nginx.sh.
+# The documented ways to replace nginx's key, under continuous handshakes. It uses nginx.sh.
 site_ca=$scratch/site-ca
 
 # with_guide DIR COMMAND...: as with_provider, but with the packages' openssl.cnf as in
@@ -22,11 +22,14 @@ site_configure() {
 
 # rotation_step NAME [WORD=VALUE]...: runs a block of the recipe.
 rotation_step() {
-    local commands d=$scratch/nginx
+    local page commands d=$scratch/nginx
 
-    commands=$(SNIPPET_PAGE=$src/docs/reference/rotation.md \
-        snip "$@" DIR="$scratch/etc" KEY="$site_key" \
-        PIN_FILE="$scratch/etc/pin")
+    page=$(page_with "$1" guides/renew-a-tls-key.md reference/rotation.md)
+    commands=$(SNIPPET_PAGE=$page snip "$@")
+    commands=${commands// web/ shared}
+    commands=${commands//www/$site_key}
+    commands=${commands//\/etc\/nginx/$scratch/etc}
+    commands=${commands//\/etc\/keymoot\/web.pin/$scratch/etc/pin}
     commands=${commands//--login/--login --pin $PIN}
     commands=${commands//nginx -/nginx -c $d/nginx.conf -e $d/error.log -}
 
@@ -156,7 +159,7 @@ site_retire() {
     # Without a CKA_ID, a version that is not current cannot be found.
     old_id=$(version_id "$site_key" 1) || old_id=
     [ -z "$old_id" ] || site_version_signs 1 || fail_with_log "$scratch/step" "version 1 fails"
-    rotation_step nginx-retire.sh OLD_VERSION=1
+    rotation_step nginx-retire.sh
     [ -z "$old_id" ] || not site_version_signs 1 || fail "the retired version still signs"
 
     site_survives new

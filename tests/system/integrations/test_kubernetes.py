@@ -80,7 +80,8 @@ class ApiServer(ClusterTest):
 
     def count_versions(self):
         """Returns the number of objects that etcd has under each version."""
-        lines = re.findall(r"(\d+) \w+:v(\d+)", self.kube.shell(snippet("count.sh")))
+        output = self.kube.shell(snippet("count.sh", "reference/kubernetes.md"))
+        lines = re.findall(r"(\d+) \w+:v(\d+)", output)
         return {int(version): int(count) for count, version in lines}
 
     def store_until_counted(self, names, counts):
@@ -95,7 +96,8 @@ class ApiServer(ClusterTest):
     def revoke_first_version(self):
         """The API server has been restarted since the rotation."""
         self.assertEqual(self.count_versions(), {1: 1, 2: 3})
-        self.store_until_counted(self.values, {2: 4})
+        self.kube.shell(snippet("store-again.sh"))
+        self.assertEqual(self.count_versions(), {2: 4})
         self.agent.as_officer("keymoot key revoke etcd --token kubernetes --version 1 --yes")
 
     def restart_without_agent(self):
@@ -117,34 +119,27 @@ class ApiServer(ClusterTest):
 
     def create_pods(self):
         """Applies the samples, and creates a pod of each Deployment, as its controller would."""
-        collections = {
-            "ConfigMap": f"{SHOP}/configmaps",
-            "Deployment": "/apis/apps/v1/namespaces/shop/deployments",
-        }
-        for account in "web", "other":
-            self.kube.call("POST", f"{SHOP}/serviceaccounts", {"metadata": {"name": account}})
+        self.kube.shell(snippet("start.sh", "guides/pods.md"))
+        self.kube.shell("kubectl -n shop create serviceaccount other")
 
-        for path in sorted((SOURCE / "contrib/kubernetes").glob("*.yaml")):
-            text = path.read_text()
-            kind = re.search(r"(?m)^kind: (\w+)", text)[1]
-            created = self.kube.call("POST", collections[kind] + "?fieldValidation=Strict", text)
+        for name in "module", "vault-api":
+            created = json.loads(self.kube.shell(f"kubectl -n shop apply -o json -f {name}.yaml"))
 
             # The security level is enforced only for pods.
-            if kind == "Deployment":
-                pod = created["spec"]["template"] | {"metadata": {"name": path.stem}}
-                self.kube.call("POST", f"{SHOP}/pods", pod)
+            pod = created["spec"]["template"] | {"metadata": {"name": name}}
+            self.kube.call("POST", f"{SHOP}/pods", pod)
 
         del pod["spec"]["securityContext"]
         self.assertIn("violates PodSecurity", self.kube.request("POST", f"{SHOP}/pods", pod)[1])
 
     def trust_issuer(self):
-        """Follows docs/reference/workloads.md."""
-        page = (SOURCE / "docs/reference/workloads.md").read_text()
+        """Follows docs/guides/pods.md."""
+        page = (SOURCE / "docs/guides/pods.md").read_text()
         policy = self.cluster.directory / "issuer.yaml"
         jwks = self.cluster.directory / "jwks.json"
 
         policy.write_text(merge(with_kms(), re.search(r"(?s)```yaml\n(.*?)```", page)[1]))
-        jwks.write_text(self.kube.request("GET", "/openid/v1/jwks")[1])
+        jwks.write_text(self.kube.shell(re.search(r"kubectl get --raw \S+", page)[0]))
         self.cluster.run_offline("policy", "set-keys", policy, "--issuer", "k8s", "--jwks", jwks)
         self.cluster.apply_policy(policy.read_text())
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The recipes of docs/reference/vault.md for the vault command, Vault's seal and cosign."""
+"""The guides for the vault command, Vault's seal and cosign."""
 
 import os
 import re
@@ -10,8 +10,8 @@ from fixture import BUILD, ClusterTest, conda, wait_until
 from fixture.agent import Agent, VaultApi
 from fixture.backup import restore, take_backup
 from fixture.cluster import BASE_PORT
-from fixture.environment import SOURCE, TIMEOUT_S
-from fixture.vault import PAGE
+from fixture.environment import TIMEOUT_S
+from fixture.vault import recipe
 
 pytestmark = [pytest.mark.conda, pytest.mark.minutes]
 
@@ -65,7 +65,7 @@ class Recipes(ClusterTest):
     HSM = False
 
     def set_up(self, actions, *blocks):
-        """Starts an agent that has only `actions`, and returns the named blocks of the page."""
+        """Starts an agent that has only `actions`, and returns the named blocks of the guides."""
         self.cluster = self.start_cluster(3, hsm=self.HSM)
         self.cluster.new_token("db")
         self.cluster.apply_policy(POLICY % actions)
@@ -83,9 +83,7 @@ class Recipes(ClusterTest):
         }
         self.shell = {"cwd": self.directory, "env": self.variables, "stdin": subprocess.DEVNULL}
 
-        snippet = f"SNIPPET_PAGE={PAGE} {SOURCE}/contrib/hosts/snippet"
-        address = "ADDRESS=%s:%d" % self.agent.address
-        return [self.sh(f"{snippet} {name} {address}") for name in blocks]
+        return [recipe(name, self.agent) for name in blocks]
 
     def point_clients_at_agent(self):
         self.variables["VAULT_ADDR"] = "http://%s:%d" % self.agent.address

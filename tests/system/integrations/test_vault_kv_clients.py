@@ -13,9 +13,9 @@ from fixture import SO_PIN, USER_PIN, conda
 from fixture.agent import Agent
 from fixture.approval import entry, id_in
 from fixture.backup import restore, take_backup
-from fixture.environment import SOURCE, TIMEOUT_S
+from fixture.environment import TIMEOUT_S
 from fixture.production_case import ProductionCase
-from fixture.vault import PAGE
+from fixture.vault import recipe
 
 POLICY = """
 format: 1
@@ -74,8 +74,7 @@ class KvClients(ProductionCase):
         return process.stderr if status else process.stdout
 
     def recipe(self, name):
-        address = "ADDRESS=%s:%d" % self.agent.address
-        return self.execute(SOURCE / "contrib/hosts/snippet", name, address, SNIPPET_PAGE=PAGE)
+        return recipe(name, self.agent)
 
     @pytest.mark.conda
     @pytest.mark.minutes

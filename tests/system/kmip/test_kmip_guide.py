@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands in docs/reference/kmip.md. The ten-year test also uses the real paths, user and
-unit."""
+"""Runs the documented KMIP commands. The ten-year test also uses the real paths, user and unit."""
 
 from kmip.core import enums
 
@@ -86,8 +85,9 @@ class KmipGuide(GuideTest):
         self.commands, self.gateways, self.machine = [], [], 1
         self.become_officer()
         self.run_guide(
-            "docs/reference/kmip.md", lambda event: getattr(self, event.replace(" ", "_"))()
+            "docs/guides/kmip-gateway.md", lambda event: getattr(self, event.replace(" ", "_"))()
         )
+        self.run_guide("docs/reference/kmip.md")
 
         value = self.fetch("ceph", gateway=1)
         self.assertEqual(self.fetch("ceph-new"), value)
