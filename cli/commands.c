@@ -59,7 +59,7 @@ static const char overview[] =
     "  policy             Check, explain and apply the rules for who may do what\n"
     "  approval           Vote on changes that need several officers\n"
     "  alerts             List and clear alerts about unusual use\n"
-    "  audit              Search, export and verify the audit log\n"
+    "  audit              Search, export and verify the audit log; write a report\n"
     "\n"
     "Run a cluster:\n"
     "  cluster            Found a cluster; invite, inspect and remove servers\n"

@@ -79,7 +79,14 @@ keymoot_SOURCES = \
 	cli/audit/export.c \
 	cli/audit/file.c \
 	cli/audit/file.h \
+	cli/audit/keys.c \
+	cli/audit/keys.h \
+	cli/audit/report.c \
 	cli/audit/search.c \
+	cli/audit/selection.c \
+	cli/audit/selection.h \
+	cli/audit/signature.c \
+	cli/audit/signature.h \
 	cli/audit/stream.c \
 	cli/audit/stream.h \
 	cli/audit/summary.c \

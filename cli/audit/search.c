@@ -97,13 +97,14 @@ static void follow_key(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
                "too many objects have this label or are copies; records may be missed");
 }
 
-static void print_matches(struct audit_cluster *cluster, Kmw__AuditFilter *filter, bool is_json)
+static void print_matches(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
+                          const struct audit_selection *selection)
 {
     struct audit_merge merge = audit_merge_of(cluster, filter);
     const struct audit_record *record;
 
-    while (!ferror(km_result_stream()) && (record = audit_merge_next(&merge)))
-        audit_print(record, is_json);
+    while (!ferror(km_result_stream()) && (record = audit_selection_next(selection, &merge)))
+        audit_print(record, cli_options.is_json);
     audit_merge_fini(&merge);
 }
 
@@ -118,6 +119,7 @@ enum cli_exit cli_audit_search(void)
 {
     struct audit_cluster cluster = {0};
     Kmw__AuditFilter filter = KMW__AUDIT_FILTER__INIT;
+    struct audit_selection selection = {0};
     char *keys[KM_AUDIT_FILTER_VALUES_MAX] = {NULL};
     char *identity = NULL;
     enum km_role role;
@@ -131,6 +133,12 @@ enum cli_exit cli_audit_search(void)
         {"key", KM_OPT_TEXT, &key, "KEY", .help = "a key's label, object id or fingerprint"},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME",
          .help = "the caller, or kmip/NAME for a client of a gateway"},
+        {"role", KM_OPT_TEXT, &selection.roles, "LIST",
+         .help = "the caller's role, such as officer,operator; or system"},
+        {"operation", KM_OPT_TEXT, &selection.operations, "LIST",
+         .help = "such as key.rotate, or a part of a name: policy,destroy"},
+        {"changes", KM_OPT_FLAG, &selection.wants_changes, NULL,
+         .help = "leave out reads, logins and uses of keys"},
         {"workload", KM_OPT_TEXT, &filter.workload, "NAME",
          .help = "a pod or job, such as shop/web-1, or issuer/NAME"},
         {"token", KM_OPT_TEXT, &filter.token, "TOKEN", .help = "a token's label or id"},
@@ -149,17 +157,17 @@ enum cli_exit cli_audit_search(void)
     };
     const struct cli_usage usage = {
         options,
-        "Prints the records of all servers that match all options. TIME is a date (2027-01-15), a "
-        "UTC time (2027-01-15T18:00:00Z) or an age (30m, 7d). --key also finds the key's copies, "
-        "what it did under other labels, and the deletion of its token.\n"
+        "Prints the records of all servers that match all options. TIME is a date (2027-01-15, "
+        "today, yesterday), a UTC time (2027-01-15T18:00:00Z) or an age (30m, 7d). --key also "
+        "finds the key's copies, what it did under other labels, and the deletion of its token.\n"
         "With --key, --summary shows who used the key, and what else they touched. The exit status "
         "is 3 if records are missing.",
         "--context prod-auditor --key card-1 --since 7d --summary",
     };
 
     cli_parse(&usage);
-    if (!audit_parse_time("since", since, &filter.since_ms) ||
-        !audit_parse_time("until", until, &filter.until_ms))
+    if (!audit_parse_period(since, until, &filter.since_ms, &filter.until_ms) ||
+        !audit_selection_check(&selection))
         return CLI_USAGE;
     if (identity && strcmp(identity, "system") != 0 && strcmp(identity, KM_ANONYMOUS) != 0 &&
         !km_parse_who(identity, &role) && !km_audit_is_gateway_client(identity))
@@ -181,9 +189,9 @@ enum cli_exit cli_audit_search(void)
         follow_key(&cluster, &filter);
 
     if (code == CLI_OK && is_summary)
-        audit_summarize(&cluster, &filter);
+        audit_summarize(&cluster, &filter, &selection);
     else if (code == CLI_OK)
-        print_matches(&cluster, &filter, cli_options.is_json);
+        print_matches(&cluster, &filter, &selection);
 
     for (size_t i = 0; i < filter.n_keys; i++)
         free(keys[i]);

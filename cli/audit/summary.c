@@ -5,6 +5,8 @@
  */
 #include "cli/audit/summary.h"
 
+#include "cli/audit/keys.h"
+
 #include "common/audit/fields.h"
 #include "common/audit/page.h"
 #include "common/util/hash_table.h"
@@ -23,7 +25,7 @@ static const struct cli_column columns[] = {
     {"OPERATION", "operation"}, {"COUNT", "count"},
     {"DENIED", "denied"},       {"FAILED", "failed"},
     {"PROPOSED", "proposed"},   {"FIRST", "first"},
-    {"LAST", "last"},           {NULL, "key_id"},
+    {"LAST", "last"},           {"OBJECT", "key_id"},
     {NULL, "serial"},           {0},
 };
 
@@ -53,6 +55,8 @@ struct row {
 struct summary {
     const Kmw__AuditFilter *keys; /* the keys that were asked about */
     bool is_about_others;         /* the rows are for everything except these keys */
+    struct audit_selection selection;
+    struct audit_keys *known;
     struct row *rows;
     uint64_t n_records;
     bool has_overflowed;
@@ -90,8 +94,9 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
     /* Group only by what is shown, so that no two rows look the same. */
     if (cli_options.is_json)
         km_audit_field_text(record, "serial", key.serial, sizeof(key.serial));
-    if (cli_options.is_json || key.label[0] == '\0')
-        km_audit_field_text(object, "id", key.id, sizeof(key.id));
+
+    km_audit_field_text(object, "id", key.id, sizeof(key.id));
+    audit_keys_resolve(summary->known, key.id);
 
     HASH_FIND(hh, summary->rows, &key, sizeof(key), row);
     if (row || HASH_COUNT(summary->rows) == ROWS_MAX)
@@ -147,6 +152,7 @@ static void count_record(struct summary *summary, const struct audit_record *rec
     json_t *members = km_audit_fields_parse(record->line, record->len);
     const json_t *objects = json_object_get(members, "objects");
 
+    audit_keys_learn(summary->known, members);
     summary->n_records++;
     for (size_t i = 0; i < MAX(json_array_size(objects), 1); i++)
         count_object(summary, members, json_array_get(objects, i), record->link.time_ms);
@@ -160,7 +166,8 @@ static void count_records(struct summary *summary, struct audit_cluster *cluster
     KM_WAITING_FOR("the audit logs");
     struct audit_merge merge = audit_merge_of(cluster, filter);
 
-    for (const struct audit_record *record; (record = audit_merge_next(&merge));)
+    for (const struct audit_record *record;
+         (record = audit_selection_next(&summary->selection, &merge));)
         count_record(summary, record);
     audit_merge_fini(&merge);
 }
@@ -192,6 +199,16 @@ static int compare_rows(const struct row *a, const struct row *b)
     return memcmp(&a->key, &b->key, sizeof(a->key));
 }
 
+static void merge_rows(struct row *sum, const struct row *row)
+{
+    sum->count += row->count;
+    sum->denied += row->denied;
+    sum->failed += row->failed;
+    sum->proposed += row->proposed;
+    sum->first_ms = MIN(sum->first_ms, row->first_ms);
+    sum->last_ms = MAX(sum->last_ms, row->last_ms);
+}
+
 static void add_row(struct cli_table *table, const struct row *row)
 {
     const struct row_key *key = &row->key;
@@ -208,7 +225,7 @@ static void add_row(struct cli_table *table, const struct row *row)
     cli_table_number(table, (json_int_t)row->proposed);
     cli_table_time(table, row->first_ms);
     cli_table_time(table, row->last_ms);
-    cli_table_cell(table, "%s", key->id);
+    cli_table_cell(table, cli_options.is_json ? "%s" : "%.8s", key->id);
     cli_table_cell(table, "%s", key->serial);
 }
 
@@ -218,6 +235,10 @@ static struct cli_table *take_table(struct summary *summary)
     struct cli_table *table = cli_table_new("", columns, cli_options.is_json);
 
     cli_table_set_optional(table, "FIRST,LAST,FAILED,ADDRESS");
+
+    /* A later record may have shown that two rows are about one key. */
+    for (struct row *row = summary->rows; row; row = row->hh.next)
+        audit_keys_resolve(summary->known, row->key.id);
     HASH_SORT(summary->rows, compare_rows);
 
     /* HASH_CLEAR frees only the index. The rows stay linked in their sorted order. */
@@ -227,7 +248,10 @@ static struct cli_table *take_table(struct summary *summary)
     while (row) {
         struct row *next = row->hh.next;
 
-        add_row(table, row);
+        if (next && compare_rows(row, next) == 0)
+            merge_rows(next, row);
+        else
+            add_row(table, row);
         free(row);
         row = next;
     }
@@ -235,10 +259,12 @@ static struct cli_table *take_table(struct summary *summary)
     return table;
 }
 
-void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
+void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
+                     const struct audit_selection *selection)
 {
-    struct summary matches = {.keys = filter};
-    struct summary others = {.keys = filter, .is_about_others = true};
+    struct audit_keys known = {.parents = json_object(), .owners = json_object()};
+    struct summary matches = {.keys = filter, .selection = *selection, .known = &known};
+    struct summary others = {.keys = filter, .is_about_others = true, .known = &known};
 
     count_records(&matches, cluster, filter);
     if (filter->n_keys > 0)
@@ -269,4 +295,6 @@ void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
 
     cli_table_free(first);
     cli_table_free(second);
+    json_decref(known.parents);
+    json_decref(known.owners);
 }

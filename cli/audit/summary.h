@@ -6,11 +6,12 @@
 #ifndef KM_CLI_AUDIT_SUMMARY_H
 #define KM_CLI_AUDIT_SUMMARY_H
 
-#include "cli/audit/stream.h"
+#include "cli/audit/selection.h"
 
-/* Prints a summary of the records that `filter` selects. If it names keys, a second table shows
- * what else the same identities did in the same period. */
-void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter);
+/* Prints a summary of the records that match both conditions. If `filter` names keys, a second
+ * table shows what else the same identities did in the same period. */
+void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
+                     const struct audit_selection *selection);
 
 /* Adds a copy of `value` to a filter's list of identities or keys, which has room for
  * KM_AUDIT_FILTER_VALUES_MAX, unless it is there. Returns false if the list is full. */

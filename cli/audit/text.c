@@ -184,3 +184,15 @@ bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms)
     return KM_LOG_FAILURE(
         false, "--%s must be an age such as 30m or 7d, today, yesterday, " KM_TIME_SYNTAX, name);
 }
+
+bool audit_parse_period(const char *since, const char *until, uint64_t *ret_since_ms,
+                        uint64_t *ret_until_ms)
+{
+    if (!audit_parse_time("since", since, ret_since_ms) ||
+        !audit_parse_time("until", until, ret_until_ms))
+        return false;
+    if (until && *ret_until_ms <= *ret_since_ms)
+        return KM_LOG_FAILURE(false, "--until must be later than --since; for one day, use "
+                                     "--since yesterday --until today");
+    return true;
+}

@@ -14,4 +14,8 @@ void audit_print(const struct audit_record *record, bool is_json);
  * unchanged. Logs the error and returns false if it is invalid. */
 bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms);
 
+/* As audit_parse_time for --since and --until. A period that is empty is an error too. */
+bool audit_parse_period(const char *since, const char *until, uint64_t *ret_since_ms,
+                        uint64_t *ret_until_ms);
+
 #endif

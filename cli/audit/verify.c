@@ -4,6 +4,7 @@
  * cluster against the heads that all servers report. Main thread.
  */
 #include "cli/audit/file.h"
+#include "cli/audit/signature.h"
 #include "cli/audit/stream.h"
 #include "cli/audit/text.h"
 
@@ -32,6 +33,7 @@ static const struct cli_column columns[] = {
 };
 
 struct verification {
+    const char *report;
     const char *export;
     const char *checkpoints;
     const char *ca;
@@ -327,6 +329,11 @@ static void verify_cluster(struct verification *run, struct audit_cluster *clust
 
 static enum cli_exit verify(struct verification *run, struct audit_cluster *cluster)
 {
+    if (run->report) {
+        cli_exit_on_failure(load_ca(run));
+        return audit_report_verify(run->report, run->trusted, run->cluster);
+    }
+
     enum cli_exit code = run->checkpoints ? load_checkpoints(run) : CLI_OK;
 
     if (code == CLI_OK)
@@ -352,8 +359,10 @@ enum cli_exit cli_audit_verify(void)
          .help = "verify this export offline: a file, a directory of .jsonl files, or -"},
         {"checkpoints", KM_OPT_TEXT, &run.checkpoints, "PATH",
          .help = "the file or directory that `keymoot audit checkpoint` wrote"},
+        {"report", KM_OPT_PATH, &run.report, "FILE",
+         .help = "instead check the signature of this `keymoot audit report`, offline"},
         {"ca", KM_OPT_TEXT, &run.ca, "FILE",
-         .help = "the CA certificates that the checkpoints need (default: ca in client.conf)"},
+         .help = "the CA certificates of the signers (default: ca in client.conf)"},
         {"since", KM_OPT_TEXT, &since, "TIME",
          .help = "accept that the export leaves out records from before this time"},
         {"until", KM_OPT_TEXT, &until, "TIME",
@@ -373,7 +382,9 @@ enum cli_exit cli_audit_verify(void)
     };
 
     cli_parse(&usage);
-    if (!run.checkpoints && (run.export || run.ca || until))
+    if (run.report && (run.export || run.checkpoints || until))
+        return KM_LOG_FAILURE(CLI_USAGE, "--report takes only --ca; verify the log separately");
+    if (!run.report && !run.checkpoints && (run.export || run.ca || until))
         return KM_LOG_FAILURE(CLI_USAGE, "--export, --ca and --until need --checkpoints");
     if (since && !run.export)
         return KM_LOG_FAILURE(CLI_USAGE, "--since needs --export");

@@ -24,10 +24,26 @@ static const struct cli_column violation_columns[] = {
     {0},
 };
 
+static const struct cli_column rotation_columns[] = {
+    {"TOKEN", "token"},
+    {"LABEL", "label"},
+    {"ALGORITHM", "algorithm"},
+    {"VERSION", "version"},
+    {"POLICY CLASS", "policy_class"},
+    {"STATE", "state"},
+    {"BACK END", "backend"},
+    {"CREATED", "created"},
+    {"ROTATION DUE", "next_rotation"},
+    {"BACKED UP", "backed_up"},
+    {"OBJECT", "object"},
+    {0},
+};
+
 struct listing {
     struct key_selector selector;
     bool has_all_versions;
     bool is_noncompliant;
+    bool shows_rotation;
     bool is_json_lines;
 
     const char *token; /* the label of the one that is being listed */
@@ -56,10 +72,32 @@ static void add_violations(struct cli_table *table, const char *token, const Kmw
     key_hex_cell(table, &key->id);
 }
 
+static void add_rotation(struct cli_table *table, const char *token, const Kmw__KeyInfo *key)
+{
+    cli_table_cell(table, "%s", token);
+    cli_table_label(table, key->label.data, key->label.len);
+    cli_table_cell(table, "%s", key->algorithm);
+    cli_table_number(table, key->key_version);
+    cli_table_cell(table, "%s", key->key_class);
+    key_state_cell(table, key);
+    cli_table_cell(table, "%s", key->backend);
+    cli_table_time(table, key->created_ms);
+    cli_table_time(table, key->next_rotation_ms);
+    cli_table_bool(table, key->is_backed_up);
+    key_hex_cell(table, &key->id);
+}
+
 static struct cli_table *new_table(const struct listing *listing)
 {
     if (listing->is_noncompliant)
         return cli_table_new("keys", violation_columns, cli_options.is_json);
+
+    if (listing->shows_rotation) {
+        struct cli_table *table = cli_table_new("keys", rotation_columns, cli_options.is_json);
+
+        cli_table_set_optional(table, "OBJECT,BACK END,POLICY CLASS,ALGORITHM,STATE");
+        return table;
+    }
 
     struct cli_table *table = key_table_new(shows_tokens(), cli_options.is_json);
     cli_table_set_optional(table, "FINGERPRINT,OBJECT,KEY SET,SINCE,ID,BACK END,POLICY CLASS");
@@ -91,6 +129,8 @@ static void add_row(struct listing *listing, const Kmw__KeyInfo *key)
 {
     if (listing->is_noncompliant)
         add_violations(listing->table, listing->token, key);
+    else if (listing->shows_rotation)
+        add_rotation(listing->table, listing->token, key);
     else
         key_table_add(listing->table, shows_tokens() ? listing->token : NULL, key,
                       cli_options.is_json);
@@ -259,6 +299,8 @@ enum cli_exit cli_key_list(void)
         KEY_FILTER_OPTIONS(&listing.selector, NULL /* the label is optional */),
         {"versions", KM_OPT_FLAG, &listing.has_all_versions, NULL,
          .help = "list every version, not only the current one"},
+        {"rotation", KM_OPT_FLAG, &listing.shows_rotation, NULL,
+         .help = "show when keys were created and are due, and if they are backed up"},
         {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,
          .help = "list only keys and secrets that violate the policy"},
         {"json-lines", KM_OPT_FLAG, &listing.is_json_lines, NULL,

@@ -1,0 +1,145 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A record that might match is selected: one that is malformed, and a summary of mixed requests,
+ * whose operation or identity is "*".
+ */
+#include "cli/audit/selection.h"
+
+#include "common/audit/fields.h"
+#include "common/util/log.h"
+
+#include <string.h>
+
+/* Any other operation counts as a change, so that a new one is not overlooked. */
+#define NOT_CHANGES                                                                              \
+    "use,login,see,list,get,find,show,inspect,status,export,wrap,register,exchange,read,heads,"  \
+    "audit.copy,survey,check,backup,backup-done,metrics,progress,random,batch,malformed,derive," \
+    "encapsulate,decapsulate,count-failure,reset-failures"
+
+static const char *const requests[] = {
+#define KM_OPERATION_TYPE(identifier, name, roles, action, function) name,
+#include "common/policy/operations.def"
+#undef KM_OPERATION_TYPE
+    /* Requests that were refused before their operation was known. */
+    "malformed", "key.state", "secret.put", "master-key.change", "cluster.backup-done", NULL};
+
+/* What the servers record besides requests. */
+/* clang-format off */
+static const char *const events[] = {
+    "alert.raise", "approval.request", "approval.use", "audit.damage", "audit.drop", "audit.open",
+    "audit.settings", "cluster.init", "cluster.recover", "cluster.restore", "hsm.add-key-set",
+    "key.erase", "key.rewrap", "master-key.finish", "pin.count-failure", "pin.reset-failures", NULL};
+/* clang-format on */
+
+#define ROLE_WORD(name, text) text,
+static const char *const roles[] = {KM_ROLES(ROLE_WORD) "system", KM_ANONYMOUS, NULL};
+
+/* Copies the first item of `*list`, and advances the list. Returns false after the last item. */
+static bool take_item(const char **list, char ret[KM_AUDIT_FIELD_MAX])
+{
+    if (!*list)
+        return false;
+
+    const char *comma = strchr(*list, ',');
+    snprintf(ret, KM_AUDIT_FIELD_MAX, "%.*s", (int)strcspn(*list, ","), *list);
+    *list = comma ? comma + 1 : NULL;
+    return true;
+}
+
+static bool covers(const char *list, const char *name)
+{
+    size_t group_len = strcspn(name, "./");
+    const char *verb = name[group_len] == '.' ? name + group_len + 1 : name;
+
+    for (char item[KM_AUDIT_FIELD_MAX]; take_item(&list, item);) {
+        bool is_group = strlen(item) == group_len && strncmp(item, name, group_len) == 0;
+
+        /* "use" means the uses of keys, and not approval.use. */
+        if (is_group || strcmp(item, name) == 0 ||
+            (strcmp(item, verb) == 0 && strcmp(item, "use") != 0))
+            return true;
+    }
+
+    return false;
+}
+
+static bool covers_any(const char *list, const char *const *names)
+{
+    while (*names && !covers(list, *names))
+        names++;
+    return *names != NULL;
+}
+
+static bool fail_operation(const char *typed)
+{
+    for (const char *const *name = requests; *name; name++)
+        if (km_is_typo_of(typed, strlen(typed), *name))
+            return KM_LOG_FAILURE(false, "unknown operation '%s'; did you mean %s?", typed, *name);
+
+    return KM_LOG_FAILURE(false,
+                          "unknown operation '%s'; give a name such as key.rotate, key or sign, "
+                          "or use --summary to see the recorded ones",
+                          typed);
+}
+
+bool audit_selection_check(const struct audit_selection *selection)
+{
+    char item[KM_AUDIT_FIELD_MAX];
+
+    for (const char *list = selection->operations; take_item(&list, item);)
+        if (!covers_any(item, requests) && !covers_any(item, events))
+            return fail_operation(item);
+
+    for (const char *list = selection->roles; take_item(&list, item);)
+        if (!covers_any(item, roles))
+            return KM_LOG_FAILURE(
+                false,
+                "unknown role '%s'; use client, officer, operator, auditor, server or system",
+                item);
+
+    return true;
+}
+
+bool audit_has_operation(const json_t *record, const char *list)
+{
+    char operation[KM_AUDIT_FIELD_MAX];
+
+    return covers(list, km_audit_field_text(record, "op", operation, sizeof(operation)));
+}
+
+static bool is_selected(const struct audit_selection *selection, const json_t *record)
+{
+    char who[KM_AUDIT_FIELD_MAX];
+
+    /* A server's records about its log have no identity. */
+    if (km_audit_field_who(record, who)[0] == '\0')
+        strcpy(who, "system");
+    if (selection->roles && strcmp(who, "*") != 0 && !covers(selection->roles, who))
+        return false;
+
+    /* A derivation is a change only if it stores its key, which takes a session. */
+    if (selection->wants_changes && audit_has_operation(record, NOT_CHANGES) &&
+        !(audit_has_operation(record, "key") && json_object_get(record, "session")))
+        return false;
+
+    return !selection->operations || audit_has_operation(record, selection->operations) ||
+           (audit_has_operation(record, "*") && covers_any(selection->operations, requests));
+}
+
+const struct audit_record *audit_selection_next(const struct audit_selection *selection,
+                                                struct audit_merge *merge)
+{
+    if (!selection->operations && !selection->roles && !selection->wants_changes)
+        return audit_merge_next(merge);
+
+    for (const struct audit_record *record; (record = audit_merge_next(merge));) {
+        json_t *members = km_audit_fields_parse(record->line, record->len);
+        bool is_match = !members || is_selected(selection, members);
+
+        json_decref(members);
+        if (is_match)
+            return record;
+    }
+
+    return NULL;
+}
