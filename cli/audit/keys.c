@@ -8,7 +8,6 @@
 #include "cli/audit/selection.h"
 
 #include "common/audit/fields.h"
-#include "common/pkcs11/cryptoki.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
 
@@ -79,7 +78,7 @@ static void look_up_series(struct audit_keys *keys, const char *token, const cha
 
     /* Repeated timeouts would take long, and repeated denials could raise an alert. */
     enum cli_exit code = cluster_try_call(cluster_connect(), &request, &reply, &error);
-    if (code == CLI_UNREACHABLE || error.rv == CKR_FUNCTION_REJECTED)
+    if (code == CLI_UNREACHABLE || strstr(error.reason, "rule "))
         keys->n_lookups = LOOKUPS_MAX;
     if (code != CLI_OK || !reply->key_show->key || reply->key_show->key->series.len != ID_LEN)
         return;
@@ -110,6 +109,7 @@ void audit_keys_learn(struct audit_keys *keys, json_t *record)
     const json_t *first = json_array_get(objects, 0);
     bool is_one_key =
         audit_has_operation(record, OF_ONE_KEY) && km_audit_field_number(record, "rv") == 0;
+    bool is_mixed = false;
     char token[ID_SIZE] = "";
     char first_id[ID_SIZE];
 
@@ -127,11 +127,15 @@ void audit_keys_learn(struct audit_keys *keys, json_t *record)
         km_audit_field_text(object, "id", id, sizeof(id));
         km_audit_field_text(object, "role", role, sizeof(role));
 
-        bool is_version = strcmp(role, "version") == 0;
-        if (is_version || is_one_key)
+        /* Copies follow the named keys, and the record does not say of which one they are. */
+        const json_t *fingerprint = json_object_get(object, "fingerprint");
+        is_mixed |= fingerprint && !json_equal(fingerprint, json_object_get(first, "fingerprint"));
+
+        bool is_implied = strcmp(role, "version") == 0 || (strcmp(role, "copy") == 0 && !is_mixed);
+        if (is_implied || is_one_key)
             join(keys, first_id, id);
         learn_object(keys, token, object, id);
-        if (is_version)
+        if (is_implied)
             json_object_set(object, "label", json_object_get(first, "label"));
     }
 }

@@ -15,7 +15,7 @@ struct audit_keys {
     unsigned n_lookups;
 };
 
-/* Learns from the objects of `record`, and gives unlabeled versions in it their key's label. It may
+/* Learns from the objects of `record`, and gives versions and copies their key's label. It may
  * ask the cluster. Objects that it cannot relate remain separate keys. */
 void audit_keys_learn(struct audit_keys *keys, json_t *record);
 

@@ -24,6 +24,7 @@
 #include <sys/param.h>
 
 #define WORDS_MAX 4 /* of a section's command */
+#define CLOCK_SKEW_MS 60000
 
 /* From the best to the worst, which decides the exit status. */
 enum result { INCLUDED, WARNINGS, FINDINGS, INCOMPLETE, FAILED };
@@ -39,7 +40,7 @@ static const struct {
 
 static const struct section {
     const char *title;
-    enum { STATE, RECORDS, RESTORES, DRILLS, VERIFICATION } kind;
+    enum { STATE, RECORDS, RESTORES, DRILLS, VERIFICATION, DENIALS } kind;
     const char *words[WORDS_MAX + 1];
 } sections[] = {
     {"Servers and last backup", STATE, {"cluster", "status"}},
@@ -61,6 +62,10 @@ static const struct section {
     {"Restores", RESTORES, {"audit", "search", "--operation=cluster.restore"}},
     {"Drills", DRILLS, {NULL}},
     {"Verification of the audit log", VERIFICATION, {"audit", "verify"}},
+    /* A list does not say that the policy has hidden something, but the audit log does. */
+    {"Hidden from the signer",
+     DENIALS,
+     {"audit", "search", "--denied", "--operation=list,inspect"}},
     {"Checkpoints signed by the servers", STATE, {"audit", "checkpoint"}},
 };
 
@@ -76,6 +81,7 @@ struct report {
     const char *drills;
     const char *checkpoints;
     const struct km_identity *signer;
+    char start[CLI_TIME_SIZE]; /* of this command, by a slow clock */
     char since[CLI_TIME_SIZE];
     char until[CLI_TIME_SIZE]; /* empty: no limit */
     FILE *body;
@@ -144,6 +150,9 @@ static int run_command(const struct report *report, const struct section *sectio
     memcpy(arguments + 1, section->words, sizeof(section->words));
     if (section->kind == VERIFICATION) {
         add_option(arguments, "--checkpoints", report->checkpoints);
+    } else if (section->kind == DENIALS) {
+        add_option(arguments, "--identity", report->signer->who);
+        add_option(arguments, "--since", report->start);
     } else if (section->kind != STATE) {
         add_option(arguments, "--since", report->since);
 
@@ -180,6 +189,12 @@ static enum result add_command(const struct report *report, const struct section
               report->body);
     if (section->kind == RESTORES && has_output) {
         fputs("\nThe records from before a restore may be missing in all sections.\n",
+              report->body);
+        return INCOMPLETE;
+    }
+
+    if (section->kind == DENIALS && has_output) {
+        fputs("\nThe lists above may lack entries. Allow the signer to inspect them.\n",
               report->body);
         return INCOMPLETE;
     }
@@ -375,6 +390,7 @@ enum cli_exit cli_audit_report(void)
     if (!audit_parse_period(since, until, &since_ms, &until_ms))
         return CLI_USAGE;
 
+    cli_format_time(km_utc_ms() - CLOCK_SKEW_MS, report.start);
     cli_format_time(MAX(since_ms, 1), report.since);
     if (until_ms < km_utc_ms())
         cli_format_time(until_ms, report.until);

@@ -20,6 +20,12 @@ GUIDES = [
     "docs/guides/keep-audit-evidence.md",
     "docs/guides/report-to-an-auditor.md",
 ]
+HIDING_POLICY = """\
+format: 1
+rules:
+  - {id: all, who: anyone, allow: all}
+  - {id: hide, who: auditor/*, forbid: [inspect], token: shared}
+"""
 
 
 class Questions(ProductionCase, GuideTest):
@@ -49,7 +55,7 @@ class Questions(ProductionCase, GuideTest):
         return dict(re.findall(r"(?m)^ ?\d+\. (.*?) +([A-Z]+)$", self.path.read_text()))
 
     def save_drill(self, **changes):
-        drill = {"drill": "kill-leader", "cluster": "test", "outcome": "passed"}
+        drill = {"drill": "kill-leader", "cluster": "quickstart", "outcome": "passed"}
         drill["time"] = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         (self.drills / "all.json").write_text(json.dumps({"drills": [drill | changes]}))
 
@@ -154,11 +160,18 @@ class Questions(ProductionCase, GuideTest):
         rows = self.auditor.run("search", "--summary", "--operation=encrypt").stdout.splitlines()
         self.assertEqual(len({row.split()[-1] for row in rows[1:]}), 2)
 
+        # The record of a suspension names the public key as a copy, without a label.
+        for verb in "create --algorithm ec-p256", "suspend":
+            self.shell(f"keymoot key {verb} pair --token shared --config officer.conf")
+        wait_until(lambda: self.counts("pair", "--operation=suspend") == [1], "there is one row")
+
         restore(self.cluster, take_backup(self.cluster))
+        self.cluster.apply_policy(HIDING_POLICY)
         self.auditor.wait_for_copies()
         leader = self.cluster.leader()
         next(server for server in self.cluster.servers if server is not leader).stop()
         marked = self.report(status=3)
         self.assertEqual(marked["Verification of the audit log"], "INCOMPLETE")
         self.assertEqual(marked["Restores"], "INCOMPLETE")
+        self.assertIn("may lack entries", self.path.read_text())
         self.assertIn("before a restore may be missing", self.path.read_text())
