@@ -8,7 +8,7 @@ docs: docs/print-mechanisms
 
 EXTRA_DIST += docs/build-site docs/site.css docs/site.yml
 
-dist_check_SCRIPTS += docs/check docs/check-links
+dist_check_SCRIPTS += docs/check docs/check-links docs/check-pages
 if SERVER
 TESTS += docs/check
 endif
