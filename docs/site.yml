@@ -21,6 +21,7 @@ theme:
       toggle: {icon: material/weather-sunny, name: Use the light theme}
 
 markdown_extensions:
+  - meta
   - pymdownx.highlight
   - pymdownx.superfences
   - toc:
