@@ -23,6 +23,7 @@ enum {
     LOCKED = CLI_NEEDS_LOCKS,
     USE = CLI_ONLY_USES_KEYS,
     RENEW = CLI_RENEWS_FIRST,
+    WAIT = CLI_TAKES_WAIT,
 };
 
 const struct cli_command cli_commands[] = {

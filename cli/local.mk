@@ -95,6 +95,8 @@ keymoot_SOURCES = \
 	cli/audit/text.c \
 	cli/audit/text.h \
 	cli/audit/verify.c \
+	cli/client/approval_wait.c \
+	cli/client/approval_wait.h \
 	cli/client/certificate.c \
 	cli/client/certificate.h \
 	cli/client/cluster.c \

@@ -5,7 +5,10 @@
  */
 #include "server/metrics.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
+#include "common/util/hex.h"
+#include "common/util/sha256.h"
 #include "config.h"
 
 #include "server/audit/audit.h"
@@ -16,16 +19,22 @@
 #include "server/service/state/health.h"
 #include "server/service/state/warnings.h"
 #include "server/store/store_alerts.h"
+#include "server/store/store_approval.h"
 #include "server/store/store_identity.h"
+#include "server/store/store_policy.h"
 #include "server/store/store_table.h"
 #include "common/wire/message.h"
 
+#include <inttypes.h>
 #include <raft.h>
 #include <string.h>
 #include <sys/param.h>
 #include <sys/statvfs.h>
 
 #define EXPIRIES_MAX 32 /* identities that are named: so many valid ones, and so many expired */
+
+/* Each named approval is a new series and a notification, so applications get only a few. */
+#define CLIENT_APPROVALS_MAX 8
 
 /* A server whose certificate seems invalid reaches nobody, so only these pages can report it. */
 static bool check_health(const struct km_metrics *metrics, struct km_error *error)
@@ -256,6 +265,77 @@ static void collect_client_certificates(const struct km_metrics *metrics, struct
     collect_expiries(&survey.expired, out);
 }
 
+/* --- the policy and approvals --- */
+
+static void collect_policy(const struct km_metrics *metrics, struct km_samples *out)
+{
+    Kml__Policy *policy = km_store_current_policy(metrics->store);
+    uint8_t hash[KM_SHA256_LEN];
+    char hex[KM_HEX_SIZE(sizeof(hash))];
+
+    if (policy)
+        km_sha256(policy->text.data, policy->text.len, hash);
+    else
+        km_sha256(km_starter_policy, strlen(km_starter_policy), hash);
+
+    km_hex_encode(hash, sizeof(hash), hex, sizeof(hex));
+    km_samples_begin(out, "policy_version", "gauge", "Version and hash of the policy in force");
+    km_samples_add(out, KM_LABELS("sha256", hex), policy ? (double)policy->version : 0);
+    kml__policy__free_unpacked(policy, NULL);
+}
+
+struct approval_survey {
+    uint64_t policy_version;
+    uint64_t now_ms;
+    uint64_t ids[3 * KM_APPROVALS_PER_ROLE]; /* of clients, operators and officers */
+    size_t n;
+};
+
+/* Runs under the store's lock, so the caller checks for revocations afterwards. */
+static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct approval_survey *survey = arg;
+    const Kml__Approval *approval = value;
+
+    (void)key;
+    if (km_approval_is_open(approval, survey->policy_version, survey->now_ms))
+        survey->ids[survey->n++] = approval->id;
+    return survey->n < KM_COUNT(survey->ids);
+}
+
+static void collect_approvals(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct approval_survey survey = {.policy_version = km_store_policy_version(metrics->store),
+                                     .now_ms = km_replica_time_ms(metrics->replica)};
+    unsigned n_pending = 0;
+    unsigned n_of_clients = 0;
+
+    km_store_table_each(metrics->store, KM_TABLE_APPROVALS, survey_approval, &survey);
+    km_samples_begin(out, "approval_expiry_timestamp_seconds", "gauge",
+                     "When a pending approval expires, as a Unix time");
+
+    for (size_t i = 0; i < survey.n; i++) {
+        Kml__Approval *approval = km_store_approval(metrics->store, survey.ids[i]);
+        char id[KM_HEX_SIZE(sizeof(approval->id))];
+
+        if (approval && !km_approval_final_state(metrics->store, approval, survey.policy_version,
+                                                 survey.now_ms)) {
+            bool is_of_client = strncmp(approval->requester, "client/", strlen("client/")) == 0;
+
+            n_pending++;
+            snprintf(id, sizeof(id), "%016" PRIx64, approval->id);
+            if (!is_of_client || n_of_clients++ < CLIENT_APPROVALS_MAX)
+                km_samples_add(out, KM_LABELS("approval", id, "requester", approval->requester),
+                               (double)approval->expires_ms / 1e3);
+        }
+
+        kml__approval__free_unpacked(approval, NULL);
+    }
+
+    km_samples_gauge(out, "approvals_pending", "Changes that wait for votes or for their requester",
+                     n_pending);
+}
+
 /* --- disks, connections and alerts --- */
 
 static void collect_data_disk(const struct km_metrics *metrics, struct km_samples *out)
@@ -357,6 +437,8 @@ void km_metrics_collect(void *metrics, struct km_samples *samples)
     collect_key_certificates(metrics, samples);
     collect_backup(metrics, samples);
     collect_client_certificates(metrics, samples);
+    collect_policy(metrics, samples);
+    collect_approvals(metrics, samples);
     collect_data_disk(metrics, samples);
     collect_audit(metrics, samples);
     collect_connections(metrics, samples);

@@ -50,6 +50,7 @@ enum cli_flag {
     CLI_NEEDS_LOCKS = 1 << 7,    /* it may hold a master or backup key, so memory must be locked */
     CLI_ONLY_USES_KEYS = 1 << 8, /* it finds its keys without the leader */
     CLI_RENEWS_FIRST = 1 << 9,   /* it tries a JWT at once, as later failures reach only syslog */
+    CLI_TAKES_WAIT = 1 << 10,    /* --wait, because the policy can demand approval for it */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */
@@ -91,6 +92,7 @@ extern struct cli_options {
     bool is_token_given; /* on the command line */
     const char *pin_file;
     bool is_json;
+    bool waits_for_approval;
     struct km_confirm_options confirm;
 } cli_options;
 

@@ -3,7 +3,7 @@
  * keymoot approval list, show, approve and reject. The server writes the description of a change,
  * and it never changes, so a vote is for exactly what was shown. Main thread.
  */
-#include "cli/client/cluster.h"
+#include "cli/client/approval_wait.h"
 #include "cli/core/diff.h"
 
 #include "common/util/log.h"
@@ -90,20 +90,6 @@ static bool is_open(const Kmw__ApprovalInfo *approval)
     return approval->n_quorums > 0;
 }
 
-static unsigned votes_missing(const Kmw__ApprovalInfo *approval)
-{
-    unsigned most = 0;
-
-    for (size_t i = 0; i < approval->n_quorums; i++) {
-        const Kmw__ApprovalQuorum *quorum = approval->quorums[i];
-
-        if (quorum->need > quorum->n_approved_by + most)
-            most = quorum->need - (unsigned)quorum->n_approved_by;
-    }
-
-    return most;
-}
-
 static struct cli_table *table_of(Kmw__ApprovalInfo *const *approvals, size_t n, bool is_json)
 {
     static const struct cli_column columns[] = {
@@ -126,7 +112,7 @@ static struct cli_table *table_of(Kmw__ApprovalInfo *const *approvals, size_t n,
 
         cli_table_cell(table, ID_FORMAT, approval->id);
         cli_table_cell(table, "%s", approval->state);
-        cli_table_number(table, votes_missing(approval));
+        cli_table_number(table, approval_votes_missing(approval));
         cli_table_cell(table, "%s", approval->requester);
         cli_table_time(table, approval->created_ms);
         cli_table_cell(table, "%s", approval->n_description > 0 ? approval->description[0] : "");
@@ -269,7 +255,7 @@ enum cli_exit cli_approval_list(void)
         options,
         "A command or PKCS#11 call that the policy makes subject to approval is refused and "
         "appears here. MISSING is the number of votes that it still needs. Once it is approved, "
-        "the requester repeats it.",
+        "the requester repeats it; a command with --wait does so by itself.",
         "--context prod-officer",
     };
 
@@ -319,14 +305,15 @@ static enum cli_exit approve(uint64_t id)
     CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id);
 
     const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
-    unsigned missing = votes_missing(approval);
+    unsigned missing = approval_votes_missing(approval);
 
     print_json(reply->approvals->approvals[0]);
     printf("\napproval " ID_FORMAT " is %s", id, approval->state);
     if (missing > 0)
         printf("; it needs %u more vote%s", missing, missing == 1 ? "" : "s");
     else if (is_open(approval))
-        printf("; %s can now repeat the change", approval->requester);
+        printf(".\nA command with --wait continues; otherwise %s can now repeat the change",
+               approval->requester);
     putchar('\n');
 
     return CLI_OK;
@@ -340,7 +327,7 @@ enum cli_exit cli_approval_approve(void)
         options,
         "The command shows the change and asks for confirmation. It requires the certificate key "
         "that the policy pins under `approvers`. The last vote does not make the change: the "
-        "requester repeats the command or call.",
+        "requester repeats the command or call, unless it is waiting with --wait.",
         "5f0c2a91d3e8b746 --context prod-officer",
     };
 

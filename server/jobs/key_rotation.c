@@ -5,7 +5,8 @@
  *
  * The job keeps no state about single keys. It visits all objects at an interval that depends on
  * the shortest schedule, and rotates those that would be overdue at the next visit. A key that
- * cannot be rotated is therefore tried once in each interval. Runs on a job thread.
+ * cannot be rotated is therefore tried once in each interval. The same visit counts the
+ * noncompliant keys for the metrics. Runs on a job thread.
  */
 #include "server/jobs/key_rotation.h"
 
@@ -14,6 +15,7 @@
 #include "common/util/hex.h"
 #include "common/util/log_limiter.h"
 #include "common/wire/message.h"
+#include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rotation.h"
 #include "server/service/call/statistics.h"
@@ -142,20 +144,32 @@ static void rotate_secret(struct round *round, const struct km_object *object,
     send_request(round, object, &request);
 }
 
-/* Agrees with `keymoot key list --noncompliant`. */
-static bool is_overdue(const struct round *round, const struct km_object *object,
-                       const Kml__Metadata *metadata)
+static bool is_overdue(const struct round *round, const struct km_key_class *class,
+                       const struct km_object *object, const Kml__Metadata *metadata)
 {
     const struct km_job_env *env = round->job->env;
-    const struct km_key_class *class = km_class_of(round->policy, round->token, metadata);
     uint64_t now_ms = round->job->pass_ms;
     uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms, now_ms);
 
-    if (due_ms == 0 || due_ms > now_ms || km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
+    if (due_ms == 0 || due_ms > now_ms)
         return false;
 
     uint64_t base_ms = km_schedule_base_ms(env->store, object, metadata->created_ms);
     return km_rotation_due_ms(class, base_ms, now_ms) <= now_ms;
+}
+
+/* Agrees with `keymoot key list --noncompliant`. */
+static void count_violations(struct round *round, const struct km_object *object,
+                             const Kml__Metadata *metadata)
+{
+    const struct km_key_class *class = km_class_of(round->policy, round->token, metadata);
+    struct km_key_rotation *job = round->job;
+
+    job->counts.n_overdue += is_overdue(round, class, object, metadata);
+    if (km_algorithm_is_retiring(round->policy, class, metadata, job->pass_ms))
+        job->counts.n_retiring++;
+    else if (!km_algorithm_complies(round->policy, class, metadata, job->pass_ms, NULL))
+        job->counts.n_disallowed++;
 }
 
 static void rotate_if_due(struct round *round, const struct km_object *object,
@@ -190,16 +204,17 @@ static void visit_object(struct round *round, const struct km_object *object)
     if (key.stored.state == KML__KEY_STATUS__STATE__ACTIVE &&
         !km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
         rotate_if_due(round, object, metadata);
-    round->job->n_overdue += is_overdue(round, object, metadata);
+    if (!km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
+        count_violations(round, object, metadata);
 
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
 /* --- passes --- */
 
-static void report_overdue(const struct km_key_rotation *job, long long n)
+static void report_counts(const struct km_key_rotation *job)
 {
-    km_statistics_set_overdue(km_service_statistics(job->env->service), n);
+    km_statistics_set_noncompliance(km_service_statistics(job->env->service), job->counts);
 }
 
 static bool has_budget(const struct round *round)
@@ -254,21 +269,20 @@ static void continue_pass(struct round *round)
 
     job->is_in_pass = !is_complete;
     if (is_complete)
-        report_overdue(job, job->n_overdue);
+        report_counts(job);
     free(tokens);
 }
 
-/* Returns the time from the start of one pass to the next, or 0 if no class has a schedule. */
+/* Returns the time from the start of one pass to the next. */
 static uint64_t interval_of(const struct km_policy *policy)
 {
-    uint64_t interval_ms = 0;
+    uint64_t interval_ms = INTERVAL_MAX_MS;
 
     for (size_t i = 0; i < policy->n_classes; i++) {
         uint64_t every_ms = policy->classes[i].rotation.every_ms;
-        uint64_t wanted_ms = MIN(MAX(every_ms / PASSES_PER_PERIOD, IDLE_MS), INTERVAL_MAX_MS);
 
-        if (every_ms > 0 && (interval_ms == 0 || wanted_ms < interval_ms))
-            interval_ms = wanted_ms;
+        if (every_ms > 0)
+            interval_ms = MIN(interval_ms, MAX(every_ms / PASSES_PER_PERIOD, IDLE_MS));
     }
 
     return interval_ms;
@@ -282,18 +296,12 @@ static void run_round(struct km_key_rotation *job, const struct km_policies *pol
     bool needs_pass = now_ms >= job->pass_ms + wait_ms || now_ms < job->pass_ms ||
                       policies->version != job->policy_version;
 
-    if (interval_ms == 0) {
-        job->is_in_pass = false;
-        report_overdue(job, 0);
-        return;
-    }
-
     if (!job->is_in_pass && needs_pass) {
         job->is_in_pass = true;
         job->pass_ms = now_ms;
         job->policy_version = policies->version;
         job->must_retry = false;
-        job->n_overdue = 0;
+        job->counts = (struct km_noncompliance){0};
         job->slot = 0;
         job->has_last_id = false;
     }
@@ -316,7 +324,8 @@ unsigned km_job_rotate_keys(void *arg)
     if (!km_replica_is_leader(env->replica)) {
         job->is_in_pass = false;
         job->pass_ms = 0;
-        report_overdue(job, -1 /* unknown */);
+        job->counts.n_overdue = -1; /* unknown */
+        report_counts(job);
         return IDLE_MS;
     }
 

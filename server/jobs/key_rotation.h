@@ -7,6 +7,7 @@
 #define KM_JOBS_KEY_ROTATION_H
 
 #include "server/jobs/environment.h"
+#include "server/service/call/statistics.h"
 
 #include <stdatomic.h>
 
@@ -17,10 +18,10 @@ struct km_key_rotation {
 
     /* A pass visits all objects, in as many rounds as it needs. */
     bool is_in_pass;
-    uint64_t pass_ms;        /* when the latest pass began; 0: none has on this leader */
-    uint64_t policy_version; /* at that time */
-    bool must_retry;         /* a rotation in that pass failed for a temporary reason */
-    long long n_overdue;     /* keys that remained overdue in that pass */
+    uint64_t pass_ms;               /* when the latest pass began; 0: none has on this leader */
+    uint64_t policy_version;        /* at that time */
+    bool must_retry;                /* a rotation in that pass failed for a temporary reason */
+    struct km_noncompliance counts; /* of that pass */
 
     /* Where the pass continues: */
     uint64_t slot;

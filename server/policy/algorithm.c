@@ -229,6 +229,18 @@ void km_algorithm_limit_mechanism(const struct km_policy *policy, const struct k
 
 /* --- compliance --- */
 
+bool km_algorithm_is_retiring(const struct km_policy *policy, const struct km_key_class *class,
+                              const Kml__Metadata *key, uint64_t now_ms)
+{
+    const struct km_algorithm *algorithm = algorithm_of(key);
+
+    if (!algorithm || !class_allows(class, algorithm))
+        return false;
+
+    const struct km_retiring_algorithm *retiring = find_retiring(policy, algorithm);
+    return retiring && now_ms < retiring->until_ms;
+}
+
 bool km_algorithm_complies(const struct km_policy *policy, const struct km_key_class *class,
                            const Kml__Metadata *key, uint64_t now_ms, struct km_error *error)
 {

@@ -8,6 +8,7 @@
 
 #include "server/store/store_policy.h"
 #include "server/store/state_cluster.h"
+#include "server/store/store_identity.h"
 
 #include <endian.h>
 #include <string.h>
@@ -16,6 +17,24 @@ bool km_approval_is_open(const Kml__Approval *approval, uint64_t policy_version,
 {
     return approval->rejected_by[0] == '\0' && approval->policy_version == policy_version &&
            now_ms < approval->expires_ms;
+}
+
+const char *km_approval_final_state(struct km_store *store, const Kml__Approval *approval,
+                                    uint64_t policy_version, uint64_t now_ms)
+{
+    if (approval->is_used)
+        return "used";
+    if (approval->rejected_by[0] != '\0')
+        return "rejected";
+    if (now_ms >= approval->expires_ms)
+        return "expired";
+    if (approval->requester_key.len == KM_TLS_KEY_LEN &&
+        km_store_is_revoked(store, approval->requester, approval->requester_key.data))
+        return "void";
+    if (km_store_is_revoked(store, approval->issuer, NULL /* key */))
+        return "void";
+
+    return approval->policy_version != policy_version ? "void" : NULL;
 }
 
 bool km_approval_is_from(const Kml__Approval *approval, const char *who, ProtobufCBinaryData key)

@@ -19,6 +19,10 @@
 /* True if the approval is neither rejected, expired nor void. It may have been used. */
 bool km_approval_is_open(const Kml__Approval *approval, uint64_t policy_version, uint64_t now_ms);
 
+/* Returns "used", "rejected", "expired" or "void", or NULL if the approval still takes votes. */
+const char *km_approval_final_state(struct km_store *store, const Kml__Approval *approval,
+                                    uint64_t policy_version, uint64_t now_ms);
+
 /* True if `who` (ROLE/NAME) requested the approval, with the key that has the fingerprint `key`. */
 bool km_approval_is_from(const Kml__Approval *approval, const char *who, ProtobufCBinaryData key);
 

@@ -54,6 +54,8 @@ struct km_statistics {
     atomic_ullong requested_rotations;
     atomic_ullong scheduled_rotations;
     atomic_llong overdue_rotations;
+    atomic_llong disallowed_keys;
+    atomic_llong retiring_keys;
     struct km_named_counters *tokens;
     struct km_named_counters *identities;
     struct km_named_counters *denying_rules;
@@ -170,9 +172,12 @@ void km_statistics_count(struct km_statistics *statistics, const struct km_call 
     }
 }
 
-void km_statistics_set_overdue(struct km_statistics *statistics, long long n)
+void km_statistics_set_noncompliance(struct km_statistics *statistics,
+                                     struct km_noncompliance counts)
 {
-    statistics->overdue_rotations = n;
+    statistics->disallowed_keys = counts.n_disallowed;
+    statistics->retiring_keys = counts.n_retiring;
+    statistics->overdue_rotations = counts.n_overdue;
 }
 
 /* --- collecting --- */
@@ -279,10 +284,17 @@ static void collect_rotations(struct km_statistics *statistics, struct km_sample
     km_samples_add(samples, KM_LABELS("trigger", "schedule"),
                    (double)statistics->scheduled_rotations);
 
-    if (overdue >= 0)
-        km_samples_gauge(samples, "rotations_overdue",
-                         "Keys and secrets that were overdue after the leader's latest check",
-                         (double)overdue);
+    if (overdue < 0)
+        return;
+
+    km_samples_gauge(samples, "rotations_overdue",
+                     "Keys and secrets that were overdue after the leader's latest check",
+                     (double)overdue);
+
+    km_samples_begin(samples, "keys_noncompliant", "gauge",
+                     "Keys whose algorithm was noncompliant in the leader's latest check");
+    km_samples_add(samples, KM_LABELS("reason", "disallowed"), (double)statistics->disallowed_keys);
+    km_samples_add(samples, KM_LABELS("reason", "retiring"), (double)statistics->retiring_keys);
 }
 
 /* Adds the statistics to `samples`. */

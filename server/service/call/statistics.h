@@ -20,9 +20,16 @@ void km_statistics_free(struct km_statistics *statistics);
 /* Counts a decoded call that has its final result. `op` is its index in dispatch.def. */
 void km_statistics_count(struct km_statistics *statistics, const struct km_call *call, unsigned op);
 
-/* Records how many keys and secrets are overdue for rotation. A negative `n` means that this server
- * does not know. */
-void km_statistics_set_overdue(struct km_statistics *statistics, long long n);
+/* How many keys and secrets `keymoot key list --noncompliant` lists, by reason. */
+struct km_noncompliance {
+    long long n_overdue;
+    long long n_disallowed; /* the algorithm is not allowed, or was retired */
+    long long n_retiring;
+};
+
+/* Records the counts. A negative `n_overdue` means that this server knows none of them. */
+void km_statistics_set_noncompliance(struct km_statistics *statistics,
+                                     struct km_noncompliance counts);
 
 /* Adds all metrics of this server to `samples`. Any thread. */
 void km_service_collect_metrics(struct km_service *service, struct km_samples *samples);

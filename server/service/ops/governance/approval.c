@@ -176,25 +176,6 @@ static bool put_quorums(struct km_call *call, const Kml__Approval *approval, boo
     return true;
 }
 
-/* Returns the state of an approval that no longer takes votes, or NULL. */
-static const char *final_state(const struct km_call *call, const Kml__Approval *approval)
-{
-    if (approval->is_used)
-        return "used";
-    if (approval->rejected_by[0] != '\0')
-        return "rejected";
-    if (km_replica_time_ms(call->service->replica) >= approval->expires_ms)
-        return "expired";
-    if (approval->requester_key.len == KM_TLS_KEY_LEN &&
-        km_store_is_revoked(call->service->store, approval->requester,
-                            approval->requester_key.data))
-        return "void";
-    if (km_store_is_revoked(call->service->store, approval->issuer, NULL /* key */))
-        return "void";
-
-    return approval->policy_version != call->policies->version ? "void" : NULL;
-}
-
 /* False: out of memory. */
 static bool put_old_policy(struct km_call *call, uint64_t version, Kmw__ApprovalInfo *info)
 {
@@ -231,7 +212,9 @@ static Kmw__ApprovalInfo *info_of(struct km_call *call, const Kml__Approval *app
     for (; has_details && info->n_voters < approval->n_voters; info->n_voters++)
         voters[info->n_voters] = approval->voters[info->n_voters]->who;
 
-    info->state = (char *)final_state(call, approval);
+    info->state =
+        (char *)km_approval_final_state(call->service->store, approval, call->policies->version,
+                                        km_replica_time_ms(call->service->replica));
     if (!info->state && !put_quorums(call, approval, has_details, info))
         return NULL;
     if (info->new_policy.len > 0 && !put_old_policy(call, approval->policy_version, info))

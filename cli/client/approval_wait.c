@@ -1,0 +1,167 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Waits for the votes on an approval. It polls the approval instead of repeating the request, which
+ * would be audited each time, and would open a new approval after a rejection. The requester's vote
+ * is an ordinary one, so the servers alone decide whether it counts. Main thread.
+ */
+#include "cli/client/approval_wait.h"
+
+#include "common/util/clock.h"
+#include "common/util/log.h"
+
+#include <inttypes.h>
+#include <string.h>
+#include <unistd.h>
+
+#define POLL_S 1
+#define ID_FORMAT "%016" PRIx64
+
+struct waiter {
+    struct km_client *client;
+    uint64_t id;
+    uint64_t expires_ms; /* UINT64_MAX until it is known */
+    bool has_tried_vote;
+    unsigned n_missing; /* as last reported */
+};
+
+unsigned approval_votes_missing(const Kmw__ApprovalInfo *approval)
+{
+    unsigned most = 0;
+
+    for (size_t i = 0; i < approval->n_quorums; i++) {
+        const Kmw__ApprovalQuorum *quorum = approval->quorums[i];
+
+        if (quorum->need > quorum->n_approved_by + most)
+            most = quorum->need - (unsigned)quorum->n_approved_by;
+    }
+
+    return most;
+}
+
+static enum cli_exit send_vote(struct km_client *client, Kmw__Request__OpCase op, uint64_t id,
+                               struct km_error *error)
+{
+    Kmw__ApprovalVote body = KMW__APPROVAL_VOTE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    body.id = id;
+    request.op_case = op;
+    request.approval_approve = &body; /* approval_reject has the same type and place */
+    return cluster_try_call(client, &request, NULL, error);
+}
+
+void approval_withdraw(struct km_client *client, uint64_t id)
+{
+    send_vote(client, KMW__REQUEST__OP_APPROVAL_REJECT, id, NULL);
+}
+
+/* True if the caller is the requester, and an approver who has not voted. */
+static bool lacks_own_vote(struct km_client *client, const Kmw__ApprovalInfo *approval)
+{
+    struct km_tls *tls = km_client_tls(client);
+    bool is_own = tls && strcmp(km_tls_self(tls)->who, approval->requester) == 0;
+
+    km_tls_unref(tls);
+    for (size_t i = 0; is_own && i < approval->n_quorums; i++)
+        for (size_t k = 0; k < approval->quorums[i]->n_may_approve; k++)
+            if (strcmp(approval->quorums[i]->may_approve[k], approval->requester) == 0)
+                return true;
+
+    return false;
+}
+
+/* A refused vote does not end the wait, because the other approvers may be enough. */
+static void cast_own_vote(struct waiter *waiter)
+{
+    struct km_error error = {0};
+    enum cli_exit code =
+        send_vote(waiter->client, KMW__REQUEST__OP_APPROVAL_APPROVE, waiter->id, &error);
+
+    waiter->has_tried_vote = code != CLI_UNREACHABLE;
+    if (code == CLI_OK)
+        fputs("Your own vote is counted.\n", stderr);
+    else
+        km_log(KM_LOG_WARN, "cannot cast your own vote: %s", error.reason);
+}
+
+static void report_progress(struct waiter *waiter, unsigned n_missing)
+{
+    char time[CLI_TIME_SIZE];
+
+    if (n_missing != waiter->n_missing)
+        km_print(stderr, "Waiting for %u more vote%s, until %s.\n", n_missing,
+                 n_missing == 1 ? "" : "s", cli_format_time(waiter->expires_ms, time));
+    if (waiter->n_missing == 0)
+        km_print(stderr,
+                 "If this command is interrupted, repeat it unchanged. Each approver runs:\n"
+                 "  keymoot approval approve " ID_FORMAT "\n",
+                 waiter->id);
+
+    waiter->n_missing = n_missing;
+}
+
+static enum cli_exit describe_end(const Kmw__ApprovalInfo *approval, struct km_error *error)
+{
+    if (strcmp(approval->state, "used") == 0)
+        km_error_set(error, "was used by another command; check whether that made the change");
+    else if (strcmp(approval->state, "rejected") == 0)
+        km_error_set(error, "was rejected by %s; repeat the command to ask again",
+                     approval->rejected_by);
+    else if (strcmp(approval->state, "expired") == 0)
+        km_error_set(error, "has expired; repeat the command to ask again");
+    else
+        km_error_set(error, "is void because the policy has changed; repeat the command");
+
+    km_error_set(error, "approval " ID_FORMAT " %s", approval->id, error->reason);
+    return CLI_REFUSED;
+}
+
+/* Returns CLI_PROCEED if the wait continues. */
+static enum cli_exit poll_approval(struct waiter *waiter, struct km_error *error)
+{
+    Kmw__ApprovalList body = KMW__APPROVAL_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+
+    body.id = waiter->id;
+
+    /* An approval is replicated, so it outlasts an outage. */
+    enum cli_exit code = cluster_try_call(waiter->client, &request, &reply, error);
+    if (code == CLI_UNREACHABLE && (uint64_t)km_utc_ms() < waiter->expires_ms)
+        return CLI_PROCEED;
+    if (code != CLI_OK)
+        return code;
+    if (reply->approvals->n_approvals != 1) {
+        km_error_set(error, CLUSTER_MALFORMED_REPLY);
+        return CLI_FAILED;
+    }
+
+    const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
+    if (strcmp(approval->state, "approved") == 0)
+        return CLI_OK;
+    if (strcmp(approval->state, "pending") != 0)
+        return describe_end(approval, error);
+
+    waiter->expires_ms = approval->expires_ms;
+    if (!waiter->has_tried_vote && lacks_own_vote(waiter->client, approval))
+        cast_own_vote(waiter);
+    else
+        report_progress(waiter, approval_votes_missing(approval));
+    return CLI_PROCEED;
+}
+
+enum cli_exit approval_wait(struct km_client *client, uint64_t id, struct km_error *error)
+{
+    struct waiter waiter = {.client = client, .id = id, .expires_ms = UINT64_MAX};
+    struct km_error cause = {0};
+    enum cli_exit code;
+
+    fflush(stdout);
+    while ((code = poll_approval(&waiter, &cause)) == CLI_PROCEED)
+        sleep(POLL_S);
+
+    /* `error` keeps the code of the request's own refusal, which callers may interpret. */
+    if (code != CLI_OK)
+        km_error_set(error, "%s", cause.reason);
+    return code;
+}
