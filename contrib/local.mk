@@ -19,14 +19,16 @@ dist_policyexamples_DATA = conf/policy/kmip.yaml conf/policy/migration.yaml \
 	conf/policy/production.yaml conf/policy/starter.yaml conf/policy/workloads.yaml
 dist_grafanaexamples_DATA = contrib/grafana/keymoot.json
 dist_prometheusexamples_DATA = contrib/prometheus/keymoot.rules.test.yml \
-	contrib/prometheus/keymoot.rules.yml contrib/prometheus/prometheus.yml
+	contrib/prometheus/keymoot.rules.yml contrib/prometheus/prometheus.yml \
+	contrib/prometheus/alertmanager.yml
 
 if TOOLS
 systemdunit_DATA = contrib/systemd/keymoot-agent.service contrib/systemd/keymoot-backup.service \
 	contrib/systemd/keymoot-kmip.service contrib/systemd/keymoot-kms.service \
-	contrib/systemd/keymoot-renew.service
-dist_systemdunit_DATA = contrib/systemd/keymoot-backup.timer contrib/systemd/keymoot-renew.timer
-dist_pkglibexec_SCRIPTS = contrib/systemd/scheduled-backup
+	contrib/systemd/keymoot-renew.service contrib/systemd/keymoot-siem.service
+dist_systemdunit_DATA = contrib/systemd/keymoot-backup.timer contrib/systemd/keymoot-renew.timer \
+	contrib/systemd/keymoot-siem.timer
+dist_pkglibexec_SCRIPTS = contrib/systemd/scheduled-backup contrib/systemd/ship-audit-log
 dist_sysusers_DATA = contrib/systemd/sysusers.d/keymoot-tools.conf
 dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/keymoot-tools.conf
 dist_completion_DATA = contrib/completion/keymoot

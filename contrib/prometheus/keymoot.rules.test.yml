@@ -336,6 +336,61 @@ tests:
           - {labels: '{alertname="KeymootRotationOverdue"}', value: 1}
       - {expr: *firing, eval_time: 153m, exp_samples: []}
 
+  - name: an algorithm retires, and its key stays noncompliant during an election
+    interval: 1m
+    input_series:
+      - series: keymoot_keys_noncompliant{job="keymoot", reason="retiring"}
+        values: 1x5 0x20
+      - series: keymoot_keys_noncompliant{job="keymoot", reason="disallowed"}
+        values: 0x5 1x2 stale _x5 0x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="KeymootKeysNoncompliant"}', value: 1}
+      - {expr: *firing, eval_time: 18m, exp_samples: []}
+
+  - name: an approval ends, which a server that is cut off does not learn
+    interval: 1m
+    input_series:
+      - series: keymoot_approval_expiry_timestamp_seconds{job="keymoot", instance="a"}
+        values: _x3 9000x5 stale
+      - series: keymoot_approval_expiry_timestamp_seconds{job="keymoot", instance="b"}
+        values: _x3 9000x20
+      - series: keymoot_raft_has_quorum{job="keymoot", instance="a"}
+        values: 1x20
+      - series: keymoot_raft_has_quorum{job="keymoot", instance="b"}
+        values: 1x5 0x15
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="KeymootApprovalPending"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: the policy drifts and is then reviewed, while one server keeps the old one
+    interval: 1m
+    input_series:
+      - series: keymoot_policy_version{job="keymoot", instance="a", sha256="new"}
+        values: _x5 2x40
+      - series: keymoot_policy_version{job="keymoot", instance="b", sha256="old"}
+        values: 1x45
+      - series: keymoot_policy_version{job="keymoot-unreviewed", sha256="any"}
+        values: 3x45
+      - series: keymoot:policy_expected{job="keymoot", sha256="old"}
+        values: 1x29 stale
+      - series: keymoot:policy_expected{job="keymoot", sha256="new"}
+        values: _x30 1x15
+    promql_expr_test:
+      - {expr: *firing, eval_time: 18m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="KeymootPolicyDrift"}', value: 1}
+      - {expr: *firing, eval_time: 35m, exp_samples: []}
+
   - name: a PIN is locked
     interval: 1m
     input_series:

@@ -180,6 +180,38 @@ groups:
           summary: "{{ $value }} keys or secrets in {{ $labels.job }} are overdue for rotation."
           runbook_url: docs/reference/runbooks.md#keymootrotationoverdue
 
+      - alert: KeymootKeysNoncompliant
+        expr: |
+          last_over_time((max by (job) (keymoot_keys_noncompliant{reason="disallowed"}))[1h:1m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The policy of {{ $labels.job }} disallows the algorithms of {{ $value }} keys."
+          runbook_url: docs/reference/runbooks.md#keymootkeysnoncompliant
+
+      - alert: KeymootApprovalPending
+        # A server that is cut off does not learn that an approval has ended.
+        expr: |
+          group by (job, approval, requester) (keymoot_approval_expiry_timestamp_seconds
+            and on (job, instance) max_over_time(keymoot_raft_has_quorum[1m]) == 1)
+        labels: {severity: info}
+        annotations:
+          summary: >-
+            {{ $labels.requester }} asks for a change in {{ $labels.job }}:
+            keymoot approval approve {{ $labels.approval }}
+          runbook_url: docs/reference/runbooks.md#keymootapprovalpending
+
+      - alert: KeymootPolicyDrift
+        # You record keymoot:policy_expected; see docs/guides/get-notified.md.
+        expr: |
+          group by (job) (topk by (job) (1, keymoot_policy_version)
+            unless on (job, sha256) keymoot:policy_expected)
+          and on (job) keymoot:policy_expected
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The policy in force in {{ $labels.job }} is not the reviewed one."
+          runbook_url: docs/reference/runbooks.md#keymootpolicydrift
+
       - alert: KeymootPinLockedOut
         expr: max by (job) (keymoot_pin_lockouts) > 0
         labels: {severity: warning}

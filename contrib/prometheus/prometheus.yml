@@ -8,6 +8,14 @@ global:
 
 rule_files:
   - keymoot.rules.yml
+  # The hash of the reviewed policy, if there is one; see docs/guides/get-notified.md.
+  - keymoot.policy*.yml
+
+alerting:
+  alertmanagers:
+    - static_configs:
+        - targets:
+            - localhost:9093
 
 scrape_configs:
   # One job for each cluster. The rules and the dashboard expect its name to begin with "keymoot".

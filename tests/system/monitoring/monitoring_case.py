@@ -2,8 +2,10 @@
 """Reads a server's metrics, through the Metrics request or over HTTPS."""
 
 import http.client
+import http.server
 import socket
 import ssl
+import threading
 
 from fixture.case import ClusterTest
 from fixture.client import require_ok
@@ -30,6 +32,32 @@ def total(client, name, **labels):
 def https_address(server):
     """The server listens on all addresses, so its port must differ from other clusters' too."""
     return (server.address[0], server.https_port)
+
+
+class _Post(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.body = self.rfile.read(int(self.headers["Content-Length"]))
+        status = self.server.answer()
+
+        if status == 200:
+            self.server.accepted.append(self)
+        if status:
+            self.send_response_only(status)
+            self.end_headers()
+
+
+class Receiver(http.server.ThreadingHTTPServer):
+    """A webhook or a SIEM. answer() returns the status, or None to close the connection."""
+
+    def __init__(self, test):
+        super().__init__(("127.0.0.1", 0), _Post)
+        self.url = "http://%s:%d" % self.server_address
+        self.accepted = []
+        self.answer = lambda: 200
+
+        threading.Thread(target=self.serve_forever).start()
+        test.addCleanup(self.server_close)
+        test.addCleanup(self.shutdown)
 
 
 class MonitoringTest(ClusterTest):

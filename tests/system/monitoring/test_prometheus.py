@@ -4,6 +4,7 @@
 import json
 import re
 import shutil
+import signal
 import subprocess
 import unittest
 import urllib.error
@@ -12,9 +13,11 @@ import urllib.request
 
 import pytest
 
+from fixture.approval import ApprovalTest, entry, id_in
 from fixture.environment import SOURCE, TIMEOUT_S, wait_until
+from fixture.guide import GuideTest, Result
 from fixture.messages import GCM
-from .monitoring_case import MonitoringTest, https_address
+from .monitoring_case import MonitoringTest, Receiver, https_address, samples, total
 
 CONTRIB = SOURCE / "contrib/prometheus"
 RULES = (CONTRIB / "keymoot.rules.yml").read_text()
@@ -61,7 +64,15 @@ class Rules(unittest.TestCase):
 
 
 @pytest.mark.program("prometheus", "promtool")
-class Prometheus(MonitoringTest):
+class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
+    variables = {"no_proxy": "*"}
+
+    def start_daemon(self, *command):
+        process = subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command, "--log.level=error"])
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        return process
+
     def start_prometheus(self):
         """Runs the sample configuration. Only its targets and intervals are changed."""
         directory = self.cluster.directory / "prometheus"
@@ -73,14 +84,37 @@ class Prometheus(MonitoringTest):
         targets = ["%s:%d" % https_address(server) for server in self.cluster.servers]
         config = directory / "prometheus.yml"
         text = re.sub(r"targets: .*", f"targets: {json.dumps(targets)}", config.read_text())
-        config.write_text(text.replace("15s", "2s"))
+        self.alertmanager = f"{self.cluster.servers[0].address[0]}:9093"
+        config.write_text(text.replace("15s", "2s").replace("localhost:9093", self.alertmanager))
+        rules = RULES.replace("for: 15m", "for: 0s").replace("[1h:1m]", "[1m:1s]")
+        (directory / "keymoot.rules.yml").write_text(rules)
 
         self.address = f"{self.cluster.servers[0].address[0]}:{PORT}"
-        command = ["setpriv", "--pdeathsig", "KILL", "prometheus", "--log.level=error"]
-        command += [f"--config.file={config}", f"--storage.tsdb.path={directory}/data"]
-        process = subprocess.Popen([*command, f"--web.listen-address={self.address}"])
-        self.addCleanup(process.wait)
-        self.addCleanup(process.kill)
+        command = ["prometheus", f"--config.file={config}", f"--storage.tsdb.path={directory}/data"]
+        command += ["--rules.alert.resend-delay=1s", f"--web.listen-address={self.address}"]
+        self.prometheus = self.start_daemon(*command)
+
+    def run_command(self, command):
+        """Runs a command of the guide, and stands in for systemd."""
+        directory = self.cluster.directory / "prometheus"
+
+        if command == "systemctl reload prometheus\n":
+            self.prometheus.send_signal(signal.SIGHUP)
+        elif command == "systemctl restart prometheus-alertmanager\n":
+            self.start_daemon(
+                "prometheus-alertmanager",
+                f"--config.file={directory}/alertmanager.yml",
+                f"--storage.path={directory}/alerts",
+                f"--web.listen-address={self.alertmanager}",
+                "--cluster.listen-address=",
+            )
+            probe = "curl -f http://localhost:9093/-/ready"
+            wait_until(lambda: self.run_command(probe).status == 0, "Alertmanager is ready")
+        else:
+            command = command.replace("localhost:9093", self.alertmanager)
+            return super().run_command(command.replace("/etc/prometheus", str(directory)))
+
+        return Result(0, "")
 
     def query(self, expression):
         """Returns the series, or None until Prometheus is ready."""
@@ -147,7 +181,8 @@ class Prometheus(MonitoringTest):
             user.use("DECRYPT", key, GCM, bytes(32))
 
         # test_kmip_listener.py checks the names of the gateway's metrics.
-        for selector in sorted(set(re.findall(r"keymoot_(?!kmip)\w+(?:\{[^}]*\})?", RULES))):
+        pattern = r"keymoot_(?!kmip|approval_)\w+(?:\{[^}]*\})?"
+        for selector in sorted(set(re.findall(pattern, RULES))):
             self.wait_for_data(selector, make_traffic)
 
         for panel in DASHBOARD["panels"]:
@@ -164,3 +199,54 @@ class Prometheus(MonitoringTest):
         officer = self.cluster.config("officer/officer")
         self.cluster.run("token", "unlock", "shared", "--all", config=officer)
         wait_until(lambda: self.query(firing) == [], "the alert clears")
+
+    @pytest.mark.program("prometheus-alertmanager", "amtool")
+    def test_officers_are_notified_of_approvals_noncompliant_keys_and_drift(self):
+        self.start_with_https()
+        self.demand(entry("invite, destroy"))
+        self.user = self.cluster.new_token()
+        self.start_prometheus()
+        self.wait_for_data("keymoot_policy_version == 1")
+
+        hook = Receiver(self)
+        text = re.sub(r"15s|1m", "1s", (CONTRIB / "alertmanager.yml").read_text())
+        text = text.replace("https://hooks.example.com", hook.url)
+        (self.cluster.directory / "alertmanager.yml").write_text(text)
+
+        def notified(path, name, status="firing"):
+            def find():
+                for post in hook.accepted:
+                    call = json.loads(post.body)
+                    if (call["groupLabels"]["alertname"], call["status"]) == (name, status):
+                        self.assertEqual(post.path, path)
+                        return call["alerts"][0]
+
+            return wait_until(find, f"the webhook hears that {name} is {status}")["annotations"]
+
+        self.run_guide("docs/guides/get-notified.md")
+        notified("/operators", "Test")
+        self.wait_for_data("keymoot_policy_version and on (job, sha256) keymoot:policy_expected")
+
+        keys = [self.user.generate_aes(VALUE_LEN=size) for size in [16, 24, 24] + [32] * 6]
+        retiring = "[{name: aes-128, until: 2020-01-01}, {name: aes-192, until: 2099-01-01}]"
+        self.cluster.apply_policy(f"{self.policy}algorithms: {{retiring: {retiring}}}\n")
+        invite = "identity", "invite", "client/new", "--out", self.cluster.directory / "invitation"
+        approval = id_in(self.keymoot("officer/ana", *invite).stderr)
+
+        notified("/officers", "KeymootPolicyDrift")
+        self.assertIn(" 1 keys", notified("/officers", "KeymootKeysNoncompliant")["summary"])
+        self.wait_for_data('keymoot_keys_noncompliant{reason="retiring"} == 2')
+        self.assertEqual(
+            notified("/officers", "KeymootApprovalPending")["summary"],
+            f"officer/ana asks for a change in keymoot: keymoot approval approve {approval}",
+        )
+
+        self.approve(approval)
+        self.succeeds("officer/ana", *invite)
+        notified("/officers", "KeymootApprovalPending", "resolved")
+
+        auditor = self.cluster.auditor()
+        for key in keys:
+            self.pending(self.user.destroy(key))
+        self.assertEqual(total(auditor, "approvals_pending"), 9)
+        self.assertEqual(len(samples(auditor, "approval_expiry_timestamp_seconds")), 8)
