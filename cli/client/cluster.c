@@ -352,7 +352,7 @@ static enum cli_exit send_when_approved(struct km_client *client, Kmw__Request *
         approval_withdraw(client, pending);
         km_error_set(error,
                      "approval %016" PRIx64 " no longer applies, because its objects have changed "
-                                            "or it has just ended; repeat the command to ask again",
+                     "or it has just ended; repeat the command to ask again",
                      approval);
     }
 
