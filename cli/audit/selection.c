@@ -28,7 +28,8 @@ static const char *const requests[] = {
 static const char *const events[] = {
     "alert.raise", "approval.request", "approval.use", "audit.damage", "audit.drop", "audit.open",
     "audit.settings", "cluster.init", "cluster.recover", "cluster.restore", "hsm.add-key-set",
-    "key.erase", "key.rewrap", "master-key.finish", "pin.count-failure", "pin.reset-failures", NULL};
+    "key.erase", "key.rewrap", "master-key.finish", "pin.count-failure", "pin.reset-failures",
+    NULL};
 /* clang-format on */
 
 #define ROLE_WORD(name, text) text,

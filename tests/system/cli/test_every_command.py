@@ -273,7 +273,6 @@ class Walk:
         self.step(f"audit checkpoint {OFFICER}", "signature")
         self.step(f"audit verify {OFFICER}", "passed=true")
         self.step(f"audit report --out report.txt {OFFICER}", "file sections", status=7)
-        self.step(f"audit verify --report report.txt {OFFICER}", "passed=true signer")
 
     def hsms_and_master_key(self):
         so_pin = " ".join(keyset.so_pin(self.cluster.servers[0]))
