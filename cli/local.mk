@@ -17,6 +17,7 @@ EXTRA_DIST += cli/agent/kms.proto
 # The console's page is compiled into the program, as rows of {"/NAME", "CONTENT"}.
 console_files = \
 	cli/console/page/charts.js \
+	cli/console/page/diff.js \
 	cli/console/page/dom.js \
 	cli/console/page/icon.svg \
 	cli/console/page/index.html \
@@ -25,6 +26,7 @@ console_files = \
 	cli/console/page/style.css \
 	cli/console/page/traffic.js \
 	cli/console/page/view_audit.js \
+	cli/console/page/view_details.js \
 	cli/console/page/view_governance.js \
 	cli/console/page/view_keys.js \
 	cli/console/page/view_overview.js
@@ -37,6 +39,13 @@ cli/console/files.inc: $(console_files)
 		od -An -v -to1 $(srcdir)/$$file | sed 's/ /\\/g; s/.*/"&"/'; \
 		echo "},"; \
 	done >$@.tmp && mv $@.tmp $@
+
+# So is its style sheet, as one string, for the drills' reports.
+BUILT_SOURCES += cli/drill/style.inc
+CLEANFILES += cli/drill/style.inc
+cli/drill/style.inc: cli/console/page/style.css
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && od -An -v -to1 $(srcdir)/cli/console/page/style.css | \
+		sed 's/ /\\/g; s/.*/"&"/' >$@.tmp && mv $@.tmp $@
 
 # So are the drills' shell functions, as rows of {"NAME", "BODY"}.
 EXTRA_DIST += cli/drill/faults.sh
@@ -144,12 +153,12 @@ keymoot_SOURCES = \
 	cli/commands.c \
 	cli/commands.h \
 	cli/complete.c \
-	cli/console/audit.c \
 	cli/console/command.c \
 	cli/console/console.c \
 	cli/console/console.h \
 	cli/console/http.c \
 	cli/console/keys.c \
+	cli/console/query.c \
 	cli/console/sources.c \
 	cli/core/cli.h \
 	cli/core/commands.def \
@@ -213,6 +222,7 @@ keymoot_SOURCES = \
 	cli/governance/policy_show.c \
 	cli/keys/certificate_import.c \
 	cli/keys/certificate_show.c \
+	cli/keys/certificate_show.h \
 	cli/keys/exec.c \
 	cli/keys/exec_files.c \
 	cli/keys/exec_files.h \

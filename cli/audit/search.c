@@ -108,6 +108,21 @@ static void print_matches(struct audit_cluster *cluster, Kmw__AuditFilter *filte
     audit_merge_fini(&merge);
 }
 
+/* Returns false unless `list` has ids, separated by commas, that fit into the filter. */
+static bool add_objects(Kmw__AuditFilter *filter, const char *list)
+{
+    char id[33];
+
+    for (;; list += sizeof(id)) {
+        snprintf(id, sizeof(id), "%.32s", list);
+        if (strspn(id, "0123456789abcdef") != sizeof(id) - 1 ||
+            !audit_values_add(filter->keys, &filter->n_keys, id))
+            return false;
+        if (list[sizeof(id) - 1] != ',')
+            return list[sizeof(id) - 1] == '\0';
+    }
+}
+
 static bool is_request_id(const char *text)
 {
     const size_t len = 2 * sizeof(uint64_t);
@@ -124,6 +139,7 @@ enum cli_exit cli_audit_search(void)
     char *identity = NULL;
     enum km_role role;
     const char *key = NULL;
+    const char *objects = NULL;
     const char *since = NULL;
     const char *until = NULL;
     bool is_denied = false;
@@ -131,6 +147,8 @@ enum cli_exit cli_audit_search(void)
     bool is_summary = false;
     const struct km_option options[] = {
         {"key", KM_OPT_TEXT, &key, "KEY", .help = "a key's label, object id or fingerprint"},
+        {"objects", KM_OPT_TEXT, &objects, "LIST",
+         .help = "exactly these object ids or fingerprints; faster than --key"},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME",
          .help = "the caller, or kmip/NAME for a client of a gateway"},
         {"role", KM_OPT_TEXT, &selection.roles, "LIST",
@@ -184,12 +202,18 @@ enum cli_exit cli_audit_search(void)
     if (key)
         audit_values_add(keys, &filter.n_keys, key);
 
+    if (objects && (key || !add_objects(&filter, objects)))
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE,
+                                "--objects takes up to %d ids of 32 lowercase hexadecimal digits, "
+                                "and excludes --key",
+                                KM_AUDIT_FILTER_VALUES_MAX));
+
     enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK && key)
         follow_key(&cluster, &filter);
 
     if (code == CLI_OK && is_summary)
-        audit_summarize(&cluster, &filter, &selection);
+        audit_summarize(&cluster, &filter, &selection, key != NULL /* shows_others */);
     else if (code == CLI_OK)
         print_matches(&cluster, &filter, &selection);
 

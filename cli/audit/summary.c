@@ -260,14 +260,14 @@ static struct cli_table *take_table(struct summary *summary)
 }
 
 void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
-                     const struct audit_selection *selection)
+                     const struct audit_selection *selection, bool shows_others)
 {
     struct audit_keys known = {.parents = json_object(), .owners = json_object()};
     struct summary matches = {.keys = filter, .selection = *selection, .known = &known};
     struct summary others = {.keys = filter, .is_about_others = true, .known = &known};
 
     count_records(&matches, cluster, filter);
-    if (filter->n_keys > 0)
+    if (shows_others)
         count_others(&others, &matches, cluster);
 
     if (matches.has_overflowed || others.has_overflowed) {

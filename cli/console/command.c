@@ -23,7 +23,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#define LINE_LEN_MAX ((size_t)256 * 1024)
+#define LINE_LEN_MAX ((size_t)1024 * 1024) /* a policy is one line of JSON */
 
 /* The command's standard output or standard error. */
 struct output {

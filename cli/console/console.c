@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot console: serves a read-only web page on loopback. The main thread only waits for the
- * signal to stop.
+ * keymoot console: serves a read-only web page on loopback. The main thread samples the metrics
+ * until the signal to stop.
  */
 #include "cli/client/cluster.h"
 #include "cli/console/console.h"
@@ -102,7 +102,6 @@ static enum cli_exit serve(struct console *console, const char *address)
 {
     struct km_error error = {0};
     sigset_t signals;
-    int received;
 
     signal(SIGPIPE, SIG_IGN);
     signal(SIGCHLD, SIG_DFL); /* if it were ignored, the commands would have no exit status */
@@ -119,8 +118,12 @@ static enum cli_exit serve(struct console *console, const char *address)
 
     enum km_err err = console_http_open(console, address, &error);
     if (!err) {
-        if (print_address(console))
-            sigwait(&signals, &received);
+        bool is_serving = print_address(console);
+
+        while (is_serving) {
+            console_sources_sample(console);
+            is_serving = sigtimedwait(&signals, NULL, &(struct timespec){CONSOLE_SAMPLE_S, 0}) < 0;
+        }
 
         (void)eventfd_write(console->stop_fd, 1);
         local_http_close(&console->http);
@@ -148,8 +151,9 @@ enum cli_exit cli_console(void)
     };
     const struct cli_usage usage = {
         options,
-        "The page shows problems with their remedies, the servers, traffic, keys, the policy, "
-        "approvals, alerts and the audit log. It cannot change anything. An auditor's or officer's "
+        "The page shows problems with their remedies, the servers, traffic, keys, secrets, "
+        "certificates, identities, the policy, approvals, alerts and the audit log. It cannot "
+        "change anything. An auditor's or officer's "
         "certificate shows all of this, and an operator's all but the audit log.\n"
         "The command prints an address with a random access token, and runs until SIGTERM or "
         "SIGINT.",

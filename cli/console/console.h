@@ -35,7 +35,7 @@ enum km_err console_http_open(struct console *console, const char *address,
 
 /* --- running commands (command.c) --- */
 
-#define CONSOLE_ARGUMENTS_MAX 12
+#define CONSOLE_ARGUMENTS_MAX 16
 
 /* Receives a line of output without its newline. Returning false ends the command. */
 typedef bool console_line_fn(void *arg, const char *line, size_t len);
@@ -56,6 +56,14 @@ json_t *console_result(const struct console_outcome *outcome, json_t *data);
 
 /* --- the cached results of commands (sources.c) --- */
 
+/* As console_run, for a command that prints one JSON document. Returns that, or NULL. */
+json_t *console_fetch_document(const struct console *console, const char *const *arguments,
+                               unsigned limit_s, struct console_outcome *ret_outcome);
+
+/* Cuts each long list in `document`, which may be NULL, and adds the member "omitted" with the
+ * numbers of their other rows. The page must not conclude from a cut list that nothing is wrong. */
+void console_limit_rows(json_t *document, size_t rows_max);
+
 /* Sets console->sources. Free it with console_sources_close. */
 void console_sources_open(struct console *console);
 
@@ -63,14 +71,23 @@ void console_sources_open(struct console *console);
 void console_sources_close(struct console *console);
 
 /* Returns a new object with the last result of each source, and starts the commands that are due.
- * `refresh` is NULL, or names a source, or "all", to run before it is due. Does not block. */
-json_t *console_sources_poll(struct console *console, const char *refresh);
+ * `refresh` is NULL, or names a source, or "all", to run before it is due. `shown` is NULL, or
+ * names the list that the page shows. Does not block. */
+json_t *console_sources_poll(struct console *console, const char *refresh, const char *shown);
+
+#define CONSOLE_SAMPLE_S 10
+
+/* Keeps the last metrics for the charts, and reads them again. Call it every CONSOLE_SAMPLE_S. */
+void console_sources_sample(struct console *console);
+
+/* Returns a new object with `now_ms` and the kept `samples`: {finished_ms, text}, oldest first. */
+json_t *console_sources_history(struct console *console);
 
 /* Returns console_keys_page for the source `name`, or NULL unless that has a list of keys. */
 json_t *console_sources_page(struct console *console, const char *name,
                              struct MHD_Connection *request);
 
-/* --- lists of keys (keys.c) --- */
+/* --- lists of keys, secrets, certificates or identities (keys.c) --- */
 
 struct console_keys;
 
@@ -79,6 +96,9 @@ struct console_keys *console_keys_new(void);
 
 /* A console_line_fn that adds a line of `keymoot key list --json-lines` to the list `keys`. */
 bool console_keys_add(void *keys, const char *line, size_t len);
+
+/* Adds a row of `keymoot identity list --json`, and gives it a label. */
+void console_keys_add_identity(struct console_keys *keys, json_t *identity);
 
 /* Sorts the list, and returns a new object with its counts. */
 json_t *console_keys_finish(struct console_keys *keys);
@@ -89,14 +109,18 @@ json_t *console_keys_page(const struct console_keys *keys, struct MHD_Connection
 /* Frees the list. NULL is fine. */
 void console_keys_free(struct console_keys *keys);
 
-/* --- the audit log (audit.c) --- */
+/* --- commands on request (query.c) --- */
 
 /* Returns true, with the reason in `ret`, if the caller's role can never read the audit log. Asking
  * the cluster would add denials to the log, and might raise an alert. */
 bool console_audit_is_forbidden(const struct console *console, struct console_outcome *ret);
 
-/* Returns a console_result with the newest records that match the parameters of `request`, or NULL
- * if another search is running. Blocks. */
-json_t *console_audit_search(const struct console *console, struct MHD_Connection *request);
+/* Returns the query with this name (static), or NULL. */
+const struct console_query *console_query_find(const char *name);
+
+/* Returns the console_result for the parameters of `request`, or NULL if the query must wait for
+ * another one. Blocks. */
+json_t *console_query_run(const struct console *console, const struct console_query *query,
+                          struct MHD_Connection *request);
 
 #endif

@@ -132,13 +132,14 @@ static enum MHD_Result send_file(const struct console *console, struct MHD_Conne
     return refuse(request, MHD_HTTP_NOT_FOUND, "no such page\n");
 }
 
-static json_t *state_json(struct console *console, const char *refresh)
+static json_t *state_json(struct console *console, struct MHD_Connection *request)
 {
     /* clang-format off */
     return json_pack("{s:s, s:s, s:o}",
         "cluster", console->identity.cluster,
         "identity", console->identity.who,
-        "sources", console_sources_poll(console, refresh));
+        "sources", console_sources_poll(console, console_parameter(request, "refresh"),
+                                        console_parameter(request, "shown")));
     /* clang-format on */
 }
 
@@ -146,10 +147,13 @@ static enum MHD_Result send_data(struct console *console, struct MHD_Connection 
                                  const char *name)
 {
     if (strcmp(name, "state") == 0)
-        return send_json(request, state_json(console, console_parameter(request, "refresh")));
+        return send_json(request, state_json(console, request));
+    if (strcmp(name, "history") == 0)
+        return send_json(request, console_sources_history(console));
 
-    if (strcmp(name, "audit") == 0) {
-        json_t *result = console_audit_search(console, request);
+    const struct console_query *query = console_query_find(name);
+    if (query) {
+        json_t *result = console_query_run(console, query, request);
 
         if (!result)
             return refuse(request, MHD_HTTP_TOO_MANY_REQUESTS,

@@ -2,6 +2,7 @@
  *
  * The result of one scan of the keys. All keys are counted, and those that fit into BYTES_MAX are
  * kept for searching and paging. A list does not change after console_keys_finish.
+ * Secrets, certificates and identities are listed like keys.
  */
 #include "config.h"
 
@@ -13,7 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define BYTES_MAX ((size_t)64 * 1024 * 1024) /* about 300,000 keys */
+#define BYTES_MAX ((size_t)64 * 1024 * 1024) /* about 250,000 keys */
 #define VALUES_MAX 100                       /* that are counted separately in one field */
 #define PAGE_ROWS 50
 #define DAY_MS (24 * 3600 * 1000ULL)
@@ -32,6 +33,11 @@ enum field {
     FIELD_VERSION,
     FIELD_NEXT_ROTATION,
     FIELD_ERASE_AT,
+    FIELD_LAST_USE,
+    FIELD_SUBJECT,
+    FIELD_EXPIRES,
+    FIELD_STATUS,
+    FIELD_SERIES,
     N_FIELDS,
 };
 
@@ -41,7 +47,9 @@ static const char *const field_names[N_FIELDS] = {
     [FIELD_ROTATION] = "rotation", [FIELD_LABEL] = "label",
     [FIELD_OBJECT] = "object",     [FIELD_VERSION] = "version",
     [FIELD_ERASE_AT] = "erase_at", [FIELD_NEXT_ROTATION] = "next_rotation",
-    [FIELD_REASON] = "reason",
+    [FIELD_REASON] = "reason",     [FIELD_LAST_USE] = "last_use",
+    [FIELD_SUBJECT] = "subject",   [FIELD_EXPIRES] = "expires",
+    [FIELD_STATUS] = "status",     [FIELD_SERIES] = "series",
 };
 
 /* The values of FIELD_ROTATION: due within so many days. */
@@ -188,11 +196,17 @@ bool console_keys_add(void *keys, const char *line, size_t len)
     return true;
 }
 
+void console_keys_add_identity(struct console_keys *keys, json_t *identity)
+{
+    json_object_set(identity, "label", json_object_get(identity, "identity"));
+    add_key(keys, identity);
+}
+
 /* The keys that rotate next come first. */
 static int compare_rows(const void *first, const void *second)
 {
     static const enum field sort_fields[] = {FIELD_NEXT_ROTATION, FIELD_TOKEN, FIELD_LABEL,
-                                             FIELD_OBJECT};
+                                             FIELD_EXPIRES, FIELD_OBJECT};
     const struct key_row *a = *(struct key_row *const *)first;
     const struct key_row *b = *(struct key_row *const *)second;
     int order =
@@ -223,7 +237,7 @@ json_t *console_keys_finish(struct console_keys *keys)
 
 struct key_filter {
     const char *values[N_COUNTED]; /* NULL: any. An empty value selects keys without the field. */
-    const char *search;            /* a part of the label, or the object id; may be NULL */
+    const char *search;            /* a part of the label or subject, or an id; may be NULL */
 };
 
 static bool matches(const struct key_row *row, const struct key_filter *filter)
@@ -233,6 +247,8 @@ static bool matches(const struct key_row *row, const struct key_filter *filter)
             return false;
 
     return !filter->search || strcasestr(row->fields[FIELD_LABEL], filter->search) ||
+           strcasestr(row->fields[FIELD_SUBJECT], filter->search) ||
+           strcmp(row->fields[FIELD_SERIES], filter->search) == 0 ||
            strcasecmp(row->fields[FIELD_OBJECT], filter->search) == 0;
 }
 

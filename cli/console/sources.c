@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The commands whose results the page shows. A command runs only while a page polls, on a thread of
- * its own, and never twice at a time. Requests get the last result, so neither the number of pages
- * nor their polling adds load to the cluster.
+ * The commands whose results the page shows. A command runs on a thread of its own, never twice at
+ * a time and, apart from the samples for the charts, only while a page polls. Requests get the last
+ * result, so neither the number of pages nor their polling adds load to the cluster.
  */
 #include "cli/console/console.h"
 
@@ -15,6 +15,7 @@
 
 #define DOCUMENT_MAX ((size_t)16 * 1024 * 1024)
 #define ROWS_MAX 200 /* of a list in a document */
+#define SAMPLES_MAX (300 / CONSOLE_SAMPLE_S)
 
 /* A refusal is recorded in the audit log, and frequent ones can raise an alert. */
 #define REFUSED_INTERVAL_S 600
@@ -22,9 +23,11 @@
 #define SCAN_PAUSE_FACTOR 10 /* after a scan, pause for this many times its duration */
 
 enum {
-    SCAN = 1,  /* its work grows with the number of keys or records */
-    KEYS = 2,  /* it prints a line for each key */
-    AUDIT = 4, /* it reads the audit log */
+    SCAN = 1,       /* its work grows with the number of keys or records */
+    KEYS = 2,       /* it prints a line for each key */
+    AUDIT = 4,      /* it reads the audit log */
+    IDENTITIES = 8, /* it prints a document with all identities */
+    IF_SHOWN = 16,  /* the verdict does not need it, so it runs only while a page shows it */
 };
 
 static const struct source_row {
@@ -35,7 +38,7 @@ static const struct source_row {
     unsigned limit_s;
     unsigned flags;
 } rows[] = {
-    /* The others run only while the first one succeeds. */
+    /* The others run only while the first one succeeds. The second one is sampled. */
     {"status", {"cluster", "status", "--json"}, 3, 3, 120, 0},
     {"metrics",
      {"cluster", "metrics", "--json", "keymoot_time_seconds", "keymoot_requests_total",
@@ -51,6 +54,14 @@ static const struct source_row {
     {"keys", {"key", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
     {"violations", {"key", "list", "--noncompliant", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
     {"verification", {"audit", "verify", "--json"}, 3600, 60, 900, SCAN | AUDIT},
+    {"secrets", {"key", "list", "--secrets", "--json-lines"}, 300, 10, 900, SCAN | KEYS | IF_SHOWN},
+    {"certificates",
+     {"key", "list", "--certificates", "--json-lines"},
+     300,
+     10,
+     900,
+     SCAN | KEYS | IF_SHOWN},
+    {"identities", {"identity", "list", "--json"}, 60, 10, 900, SCAN | IDENTITIES | IF_SHOWN},
 };
 #define N_SOURCES KM_COUNT(rows)
 
@@ -74,6 +85,7 @@ struct console_sources {
     struct source list[N_SOURCES];
     size_t n_serving;     /* servers, according to the last status */
     int64_t recovered_ms; /* when that number last rose */
+    json_t *samples;      /* as text, which takes a tenth of the memory */
 };
 
 /* --- running a command --- */
@@ -84,9 +96,7 @@ static bool append_line(void *stream, const char *line, size_t len)
     return (size_t)ftell(stream) + len < DOCUMENT_MAX && fwrite(line, 1, len, stream) == len;
 }
 
-/* Cuts each long list, and adds the member "omitted" with the numbers of their other rows. The
- * page must not conclude from such a list that nothing is wrong. */
-static void limit_rows(json_t *document)
+void console_limit_rows(json_t *document, size_t rows_max)
 {
     json_t *omitted = json_object();
     const char *name;
@@ -96,32 +106,30 @@ static void limit_rows(json_t *document)
     {
         size_t n = json_array_size(list);
 
-        if (n > ROWS_MAX)
-            json_object_set_new(omitted, name, json_integer((json_int_t)(n - ROWS_MAX)));
-        while (n > ROWS_MAX)
+        if (n > rows_max)
+            json_object_set_new(omitted, name, json_integer((json_int_t)(n - rows_max)));
+        while (n > rows_max)
             json_array_remove(list, --n);
     }
 
     json_object_set_new(document, "omitted", omitted);
 }
 
-static json_t *fetch_document(const struct source *source, struct console_outcome *ret_outcome)
+json_t *console_fetch_document(const struct console *console, const char *const *arguments,
+                               unsigned limit_s, struct console_outcome *ret_outcome)
 {
     char *text = NULL;
     size_t len = 0;
     FILE *stream = open_memstream(&text, &len);
 
     cli_check_allocation(stream != NULL);
-    *ret_outcome = console_run(source->console, source->row->arguments, source->row->limit_s,
-                               append_line, stream);
+    *ret_outcome = console_run(console, arguments, limit_s, append_line, stream);
     cli_check_allocation(fclose(stream) == 0);
 
     json_t *document = json_loadb(text, len, 0, NULL);
     free(text);
 
-    if (document)
-        limit_rows(document);
-    else if (ret_outcome->code == CLI_OK)
+    if (!document && ret_outcome->code == CLI_OK)
         *ret_outcome = (struct console_outcome){CLI_FAILED, {.reason = "the result is malformed"}};
     return document;
 }
@@ -168,8 +176,19 @@ static void *run_source(void *arg)
         outcome =
             console_run(source->console, row->arguments, row->limit_s, console_keys_add, keys);
         data = console_keys_finish(keys);
+    } else if (row->flags & IDENTITIES) {
+        json_t *all =
+            console_fetch_document(source->console, row->arguments, row->limit_s, &outcome);
+        const json_t *list = json_object_get(all, "identities");
+
+        keys = console_keys_new();
+        for (size_t i = 0; i < json_array_size(list); i++)
+            console_keys_add_identity(keys, json_array_get(list, i));
+        data = console_keys_finish(keys);
+        json_decref(all);
     } else if (!(row->flags & AUDIT) || !console_audit_is_forbidden(source->console, &outcome)) {
-        data = fetch_document(source, &outcome);
+        data = console_fetch_document(source->console, row->arguments, row->limit_s, &outcome);
+        console_limit_rows(data, ROWS_MAX);
     }
 
     pthread_mutex_lock(&sources->lock);
@@ -240,7 +259,7 @@ static json_t *describe(const struct source *source)
     return object;
 }
 
-json_t *console_sources_poll(struct console *console, const char *refresh)
+json_t *console_sources_poll(struct console *console, const char *refresh, const char *shown)
 {
     struct console_sources *sources = console->sources;
     json_t *all = json_object();
@@ -249,12 +268,42 @@ json_t *console_sources_poll(struct console *console, const char *refresh)
     for (size_t i = 0; i < N_SOURCES; i++) {
         struct source *source = &sources->list[i];
 
-        start_if_due(source, refresh);
+        if (!(rows[i].flags & IF_SHOWN) || (shown && strcmp(shown, rows[i].name) == 0))
+            start_if_due(source, refresh);
         cli_check_allocation(json_object_set_new(all, rows[i].name, describe(source)) == 0);
     }
 
     pthread_mutex_unlock(&sources->lock);
     return all;
+}
+
+void console_sources_sample(struct console *console)
+{
+    struct console_sources *sources = console->sources;
+    struct source *metrics = &sources->list[1];
+
+    pthread_mutex_lock(&sources->lock);
+    char *text = json_dumps(json_object_get(metrics->result, "data"), JSON_COMPACT);
+    if (text)
+        json_array_append_new(
+            sources->samples,
+            json_pack("{s:I, s:s}", "finished_ms", (json_int_t)metrics->finished_ms, "text", text));
+    if (json_array_size(sources->samples) > SAMPLES_MAX)
+        json_array_remove(sources->samples, 0);
+
+    start_if_due(&sources->list[0], NULL /* refresh */);
+    start_if_due(metrics, NULL /* refresh */);
+    pthread_mutex_unlock(&sources->lock);
+    free(text);
+}
+
+json_t *console_sources_history(struct console *console)
+{
+    pthread_mutex_lock(&console->sources->lock);
+    json_t *samples = json_copy(console->sources->samples);
+    pthread_mutex_unlock(&console->sources->lock);
+
+    return json_pack("{s:I, s:o}", "now_ms", (json_int_t)km_boot_ms(), "samples", samples);
 }
 
 json_t *console_sources_page(struct console *console, const char *name,
@@ -278,7 +327,8 @@ void console_sources_open(struct console *console)
 
     cli_check_allocation(sources != NULL);
     *sources = (struct console_sources){.lock = PTHREAD_MUTEX_INITIALIZER,
-                                        .has_finished = PTHREAD_COND_INITIALIZER};
+                                        .has_finished = PTHREAD_COND_INITIALIZER,
+                                        .samples = json_array()};
 
     for (size_t i = 0; i < N_SOURCES; i++)
         sources->list[i] = (struct source){.row = &rows[i], .console = console};
@@ -299,5 +349,6 @@ void console_sources_close(struct console *console)
     }
 
     pthread_mutex_unlock(&sources->lock);
+    json_decref(sources->samples);
     free(sources);
 }

@@ -3,6 +3,8 @@
  * Writes the report on one or all drills as an HTML page. It has no scripts and refers to no other
  * file, so that it can be mailed and archived. Main thread.
  */
+#include "config.h"
+
 #include "cli/drill/report.h"
 
 #include "common/util/array.h"
@@ -10,6 +12,8 @@
 
 #include <errno.h>
 #include <libgen.h>
+#include <pwd.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 #include <sys/stat.h>
@@ -21,38 +25,12 @@
 enum { LEFT = 70, WIDTH = 860, RIGHT = 20, HEIGHT = 140, BOTTOM = 44, ROW = 18 };
 enum { GAP_ROW = 1, ELECTION_ROW = 3, ELECTION_ROWS_MAX = 4 };
 
-static const char style[] =
-    ":root{color-scheme:light dark;--ok:#18794e;--no:#c62828;--fault:#a85a00;--vote:#7b3fc4}"
-    "@media(prefers-color-scheme:dark){:root{--ok:#5bd69a;--no:#ff8a80;--fault:#f0b060;"
-    "--vote:#c9a5ff}}"
-    "body{font:15px/1.5 system-ui,sans-serif;max-width:62em;margin:2em auto;padding:0 1em}"
-    "h1,h2{margin-bottom:0}"
-    "h2{margin-top:1.6em;padding-top:1em;border-top:1px solid #8886}"
-    "h3{font-size:1em;margin:1.2em 0 0}"
-    "small,.skipped{opacity:.7;font-weight:400}"
-    "table{border-collapse:collapse;margin:1em 0}"
-    "td,th{padding:.2em 1.4em .2em .4em;text-align:left;vertical-align:top}"
-    "td:first-child,th{white-space:nowrap}"
-    "td{overflow-wrap:break-word}"
-    "thead th{border-bottom:1px solid #8886}"
-    ".numbers td+td,.numbers th+th{text-align:right}"
-    ".passed b{color:var(--ok)}"
-    ".FAILED b{color:var(--no);white-space:nowrap}"
-    "tr.FAILED,p.FAILED{background:#d32f2f1c}"
-    "p.passed{background:#18794e1c}"
-    "p.passed,p.FAILED{padding:.6em .8em;border-radius:4px}"
-    "svg{width:100%;height:auto}"
-    "text{font-size:12px;fill:currentColor}"
-    ".grid{stroke:#8884}"
-    ".succeeded{fill:#4c86c6}"
-    ".failed{fill:#d32f2f}"
-    "rect.fault{fill:#f0a030;opacity:.18}"
-    "text.fault{fill:var(--fault);font-weight:600}"
-    "path.election{stroke:var(--vote);stroke-width:2;stroke-dasharray:5 3}"
-    "text.election{fill:var(--vote);font-weight:600}"
-    "path.gap{stroke:currentColor;stroke-width:2;fill:none}"
-    "path.missed{stroke:var(--no)}"
-    "text.missed{fill:var(--no);font-weight:600}";
+/* The console's style sheet, and its classes for the outcomes. */
+static const char style[] = {
+#include "cli/drill/style.inc"
+};
+static const char *const tones[] = {
+    [DRILL_PASSED] = "good", [DRILL_FAILED] = "critical", [DRILL_SKIPPED] = "neutral"};
 
 /* Writes `markup` as it is, followed by the escaped `text`. */
 static void put(FILE *out, const char *markup, const char *text)
@@ -240,7 +218,10 @@ static void draw_chart(FILE *out, const struct drill_result *result, enum drill_
     const struct drill_stats *stats = &result->kinds[kind];
     struct chart chart = {out, result, kind, stats, .top = n_rows * ROW + 6};
 
-    fprintf(out, "<h3>%s per second <small>(each bar is the average of %g s%s)</small></h3>\n",
+    fprintf(out,
+            "<section class='card'><h2>%s per second "
+            "<span class='muted'>each bar is the average of %g s%s</span></h2>\n"
+            "<div class='scroll' tabindex='0'>",
             drill_kind_names[kind], stats->bar_ms / 1000.0,
             stats->errors > 0 ? "; failed calls are red" : "");
     fprintf(out, "<svg viewBox='0 0 %d %d' role='img' aria-label='%s per second'>\n",
@@ -257,69 +238,75 @@ static void draw_chart(FILE *out, const struct drill_result *result, enum drill_
     for (size_t i = 0; i < result->n_elections; i++)
         draw_election(&chart, &result->elections[i], ELECTION_ROW + (int)(i % ELECTION_ROWS_MAX));
     draw_gap(&chart, GAP_ROW);
-    fputs("</svg>\n", out);
+    fputs("</svg></div></section>\n", out);
 }
 
 /* --- tables --- */
 
 static void put_objectives(FILE *out, const struct drill_result *result)
 {
-    fputs("<table><thead><tr><th>Objective<th>Result<th>Limit<th>Measured<tbody>\n", out);
+    fputs("<section class='card'><h2>Objectives</h2>"
+          "<table><thead><tr><th>Objective<th>Result<th>Limit<th>Measured<tbody>\n",
+          out);
     for (size_t i = 0; i < result->n_objectives; i++) {
         const struct drill_objective *objective = &result->objectives[i];
 
-        fprintf(out, "<tr class='%s'><td>%s<td><b>%s</b>",
-                drill_outcome_names[objective->is_met ? DRILL_PASSED : DRILL_FAILED],
-                objective->name, objective->is_met ? "met" : "NOT MET");
-        put(out, "<td>", objective->limit);
-        put(out, "<td>", objective->measured);
+        fprintf(out, "<tr class='%s'><td>%s<td data-label='Result'><b class='badge'>%s</b>",
+                tones[objective->is_met ? DRILL_PASSED : DRILL_FAILED], objective->name,
+                objective->is_met ? "met" : "NOT MET");
+        put(out, "<td data-label='Limit'>", objective->limit);
+        put(out, "<td data-label='Measured' class='text wide'>", objective->measured);
         fputc('\n', out);
     }
-    fputs("</table>\n", out);
+    fputs("</table></section>\n", out);
 }
 
 static void put_facts(FILE *out, const struct drill_result *result)
 {
-    fputs("<table>\n", out);
+    fputs("<section class='card'><h2>What happened</h2><dl class='facts'>\n", out);
+    put(out, "<dt>Scenario<dd>", result->description);
     for (size_t i = 0; i < result->n_facts; i++) {
-        put(out, "<tr><th>", result->facts[i].name);
-        put(out, "<td>", result->facts[i].text);
+        put(out, "<dt>", result->facts[i].name);
+        put(out, "<dd>", result->facts[i].text);
         fputc('\n', out);
     }
-    fputs("</table>\n", out);
+    fputs("</dl></section>\n", out);
 }
 
 static void put_stats(FILE *out, const struct drill_result *result)
 {
-    fputs("<table class='numbers'><thead><tr><th><th>Calls<th>Failed<th>Longest time without a "
-          "success<th>Slowest call<th>Median<tbody>\n",
+    fputs("<section class='card'><h2>Calls</h2><table><thead><tr><th>Kind<th>Calls<th>Failed"
+          "<th>Longest time without a success<th>Slowest call<th>Median<tbody>\n",
           out);
     for (int kind = 0; kind < DRILL_KINDS; kind++) {
         const struct drill_stats *stats = &result->kinds[kind];
 
-        fprintf(out, "<tr><td>%s<td>%lu<td>%lu<td>%.0f ms<td>%.0f ms<td>%.2f ms\n",
+        fprintf(out,
+                "<tr><td>%s<td data-label='Calls'>%lu<td data-label='Failed'>%lu"
+                "<td data-label='Longest gap'>%.0f ms<td data-label='Slowest call'>%.0f ms"
+                "<td data-label='Median'>%.2f ms\n",
                 drill_kind_names[kind], stats->calls, stats->errors, stats->gap_ms,
                 stats->longest_ms, stats->p50_ms);
     }
-    fputs("</table>\n", out);
+    fputs("</table></section>\n", out);
 }
 
 /* --- the page --- */
 
 static void put_verdict(FILE *out, enum drill_outcome outcome, const char *text)
 {
-    fprintf(out, "<p class='%s'><b>%s</b> &mdash; ", drill_outcome_names[outcome],
-            outcome == DRILL_PASSED ? "Passed" : "FAILED");
-    put(out, "", text);
-    fputs("</p>\n", out);
+    const bool has_passed = outcome == DRILL_PASSED;
+
+    fprintf(out, "<div class='verdict %s'><span class='symbol'>%s</span><div><strong>%s</strong>",
+            tones[outcome], has_passed ? "&check;" : "!", has_passed ? "Passed" : "FAILED");
+    put(out, "<p>", text);
+    fputs("</p></div></div>\n", out);
 }
 
 static void put_result(FILE *out, const struct drill_result *result)
 {
     char text[DRILL_TEXT_SIZE];
 
-    put(out, "<p>Scenario: ", result->description);
-    fputs(".</p>\n", out);
     put_verdict(out, drill_outcome_of(result), drill_explain(result, text));
     put_facts(out, result);
     put_objectives(out, result);
@@ -339,23 +326,41 @@ static void put_all(FILE *out, const struct drill_report *report)
     put_verdict(out, drill_report_is_met(report) ? DRILL_PASSED : DRILL_FAILED,
                 drill_report_totals(report, text));
 
-    fputs("<table><thead><tr><th>Drill<th>Result<th>Servers<th>Details<tbody>\n", out);
+    fputs("<section class='card'>"
+          "<table><thead><tr><th>Drill<th>Result<th>Servers<th>Details<tbody>\n",
+          out);
     for (const struct drill_result *at = report->results; at < end; at++) {
-        const char *outcome = drill_outcome_names[drill_outcome_of(at)];
+        const enum drill_outcome outcome = drill_outcome_of(at);
 
-        fprintf(out, "<tr class='%s'><td>%s<td><b>%s</b>", outcome, at->drill, outcome);
-        put(out, "<td>", at->targets);
-        put(out, "<td>", drill_explain(at, text));
+        fprintf(out, "<tr class='%s'><td>%s<td data-label='Result'><b class='badge'>%s</b>",
+                tones[outcome], at->drill, drill_outcome_names[outcome]);
+        put(out, "<td data-label='Servers'>", at->targets);
+        put(out, "<td data-label='Details' class='text wide'>", drill_explain(at, text));
         fputc('\n', out);
     }
-    fputs("</table>\n", out);
+    fputs("</table></section>\n", out);
 
     for (const struct drill_result *at = report->results; at < end; at++) {
         if (drill_outcome_of(at) != DRILL_SKIPPED) {
-            fprintf(out, "<h2>%s</h2>\n", at->drill);
+            fprintf(out, "<h2 class='heading'>%s</h2>\n", at->drill);
             put_result(out, at);
         }
     }
+}
+
+/* Names the account, because a restore drill needs no identity in the cluster. */
+static void put_author(FILE *out)
+{
+    const struct passwd *account = getpwuid(getuid());
+    const char *sudo_user = getenv("SUDO_USER");
+    char host[256] = "";
+
+    (void)gethostname(host, sizeof(host) - 1);
+    put(out, "Run by ", account ? account->pw_name : "an unnamed account");
+    if (sudo_user)
+        put(out, " for ", sudo_user);
+    put(out, " on ", host);
+    put(out, " with keymoot ", PACKAGE_VERSION);
 }
 
 bool drill_may_write_page(const char *path)
@@ -396,17 +401,22 @@ bool drill_write_page(const struct drill_report *report, const char *path)
             DOCTYPE "<html lang='en'><meta charset='utf-8'>"
                     "<meta name='viewport' content='width=device-width'>"
                     "<title>keymoot drill %s</title><style>%s</style>\n"
-                    "<h1>keymoot drill %s</h1>\n<small>%s",
-            name, style, name, cli_format_time(first->time_ms, time));
-    if (first->cluster[0] != '\0')
-        put(out, ", cluster ", first->cluster);
-    fputs("</small>\n", out);
+                    "<body class='report'><header><div class='masthead'>"
+                    "<span class='product'>keymoot</span>",
+            name, style);
+    put(out, "<span id='cluster-name'>", first->cluster);
+    fputs("</span><span id='identity'>", out);
+    put_author(out);
+    fprintf(out,
+            "</span></div></header>\n<main><div class='heading'><h1>Drill: %s</h1>"
+            "<span class='muted'>%s</span></div>\n",
+            name, cli_format_time(first->time_ms, time));
 
     if (report->is_all)
         put_all(out, report);
     else
         put_result(out, first);
-    fputs("</html>\n", out);
+    fputs("</main></html>\n", out);
 
     bool has_failed = ferror(out);
     if (fclose(out) != 0 || has_failed)

@@ -162,6 +162,7 @@ static void print_json(Kmw__ApprovalInfo *approval)
                                 "voters", json_of_texts(approval->voters, approval->n_voters),
                                 "quorums", quorums, "policy", json_of_policy(approval->new_policy));
 
+    json_object_set_new(details, "old_policy", json_of_policy(approval->old_policy));
     cli_check_allocation(json_object_update(object, details) == 0);
     json_decref(details);
     cli_table_free(table);

@@ -2,8 +2,9 @@
  *
  * keymoot certificate show, export and list. Main thread.
  */
-#include "cli/client/certificate.h"
+#include "cli/keys/certificate_show.h"
 
+#include "cli/client/certificate.h"
 #include "common/crypto/cert.h"
 #include "common/util/log.h"
 
@@ -24,9 +25,10 @@ static const struct cli_column properties[] = {
 };
 
 static const struct cli_column list_columns[] = {
-    {"LABEL", "label"},     {"VERSION", "version"}, {"POSITION", "position"},
-    {"SUBJECT", "subject"}, {"ISSUER", "issuer"},   {"EXPIRES", "expires"},
-    {"STATUS", "status"},   {NULL, "id"},           {0},
+    {"TOKEN", "token"},     {"LABEL", "label"},   {"VERSION", "version"}, {"POSITION", "position"},
+    {"SUBJECT", "subject"}, {"ISSUER", "issuer"}, {"EXPIRES", "expires"}, {"STATUS", "status"},
+    {NULL, "valid_from"},   {NULL, "names"},      {NULL, "serial"},       {NULL, "sha256"},
+    {NULL, "id"},           {NULL, "object"},     {NULL, "series"},       {0},
 };
 
 /* Adds the subject, issuer, expiry and status. */
@@ -166,8 +168,26 @@ static bool has_key(const Kmw__KeyInfo *object)
     return !km_bytes_equal(object->series, object->id);
 }
 
-static void add_row(struct cli_table *table, const Kmw__KeyInfo *object, const X509 *certificate)
+struct cli_table *certificate_table_new(bool has_tokens)
 {
+    struct cli_table *table = cli_table_new(
+        "certificates", has_tokens ? list_columns : &list_columns[1], cli_options.is_json);
+
+    cli_table_set_optional(table, "ISSUER,SUBJECT");
+    return table;
+}
+
+bool certificate_table_add(struct cli_table *table, const char *token, const Kmw__KeyInfo *object)
+{
+    if (has_key(object) && km_cert_issuer_key(object->cka_id))
+        return false;
+
+    X509 *certificate = certificate_decode(object);
+    if (!certificate)
+        return false;
+
+    if (token)
+        cli_table_cell(table, "%s", token);
     cli_table_label(table, object->label.data, object->label.len);
     if (has_key(object))
         cli_table_number(table, object->key_version);
@@ -179,8 +199,12 @@ static void add_row(struct cli_table *table, const Kmw__KeyInfo *object, const X
     else
         cli_table_cell(table, "%s", has_key(object) ? key_position_name(object) : "no key");
 
-    summary_cells(table, certificate);
+    add_properties(table, certificate);
     key_hex_cell(table, &object->cka_id);
+    key_hex_cell(table, &object->id);
+    key_hex_cell(table, &object->series);
+    X509_free(certificate);
+    return true;
 }
 
 enum cli_exit cli_certificate_list(void)
@@ -199,20 +223,11 @@ enum cli_exit cli_certificate_list(void)
     cli_exit_on_failure(key_find_with_login(login_connect(), &selector, &list));
     key_list_sort(&list);
 
-    struct cli_table *table = cli_table_new("certificates", list_columns, cli_options.is_json);
+    struct cli_table *table = certificate_table_new(false /* has_tokens */);
 
-    for (size_t i = 0; i < list.n; i++) {
-        X509 *certificate = certificate_decode(list.keys[i]);
-        bool is_issuer = has_key(list.keys[i]) && km_cert_issuer_key(list.keys[i]->cka_id);
+    for (size_t i = 0; i < list.n; i++)
+        n_rows += certificate_table_add(table, NULL /* token */, list.keys[i]);
 
-        if (certificate && !is_issuer) {
-            add_row(table, list.keys[i], certificate);
-            n_rows++;
-        }
-        X509_free(certificate);
-    }
-
-    cli_table_set_optional(table, "ISSUER,SUBJECT");
     if (n_rows > 0 || cli_options.is_json)
         cli_table_print(table);
     else

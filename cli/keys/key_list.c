@@ -3,6 +3,7 @@
  * keymoot key list: prints the keys of one token or of all, or those that do not comply with the
  * policy. The servers decide on compliance. Main thread.
  */
+#include "cli/keys/certificate_show.h"
 #include "cli/keys/key_sorter.h"
 
 #include "common/pkcs11/cryptoki.h"
@@ -99,6 +100,9 @@ static struct cli_table *new_table(const struct listing *listing)
         return table;
     }
 
+    if (listing->selector.wants_certificates)
+        return certificate_table_new(shows_tokens());
+
     struct cli_table *table = key_table_new(shows_tokens(), cli_options.is_json);
     cli_table_set_optional(table, "FINGERPRINT,OBJECT,KEY SET,SINCE,ID,BACK END,POLICY CLASS");
     return table;
@@ -127,13 +131,16 @@ static void print_rows(struct listing *listing)
 
 static void add_row(struct listing *listing, const Kmw__KeyInfo *key)
 {
+    const char *token = shows_tokens() ? listing->token : NULL;
+
     if (listing->is_noncompliant)
         add_violations(listing->table, listing->token, key);
     else if (listing->shows_rotation)
         add_rotation(listing->table, listing->token, key);
-    else
-        key_table_add(listing->table, shows_tokens() ? listing->token : NULL, key,
-                      cli_options.is_json);
+    else if (!listing->selector.wants_certificates)
+        key_table_add(listing->table, token, key, cli_options.is_json);
+    else if (!certificate_table_add(listing->table, token, key))
+        return;
 
     if (++listing->n_rows % PART_ROWS == 0 || listing->is_json_lines)
         print_rows(listing);
@@ -257,6 +264,10 @@ static void print_table(struct listing *listing, enum cli_exit code)
         print_rows(listing);
     else if (code == CLI_OK && cli_options.is_json)
         cli_table_print(listing->table);
+    else if (code == CLI_OK && listing->selector.wants_secrets)
+        puts("no secrets");
+    else if (code == CLI_OK && listing->selector.wants_certificates)
+        puts("no certificates");
     else if (code == CLI_OK && !listing->is_noncompliant && listing->selector.label)
         printf("no keys with the label '%s'\n", listing->selector.label);
     else if (code == CLI_OK)
@@ -267,7 +278,8 @@ static void print_table(struct listing *listing, enum cli_exit code)
 
 static enum cli_exit run(struct listing *listing)
 {
-    listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object;
+    listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object &&
+                                  !listing->selector.wants_certificates;
     cli_options.is_json |= listing->is_json_lines;
     listing->table = new_table(listing);
 
@@ -303,6 +315,10 @@ enum cli_exit cli_key_list(void)
          .help = "show when keys were created and are due, and if they are backed up"},
         {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,
          .help = "list only keys and secrets that violate the policy"},
+        {"secrets", KM_OPT_FLAG, &listing.selector.wants_secrets, NULL,
+         .help = "list secrets instead, without their values"},
+        {"certificates", KM_OPT_FLAG, &listing.selector.wants_certificates, NULL,
+         .help = "list certificates instead"},
         {"json-lines", KM_OPT_FLAG, &listing.is_json_lines, NULL,
          .help = "print a line of JSON for each key as it arrives, unsorted"},
         {0},
@@ -317,6 +333,11 @@ enum cli_exit cli_key_list(void)
     };
 
     cli_parse(&usage);
+    if (listing.is_noncompliant + listing.selector.wants_secrets +
+            listing.selector.wants_certificates >
+        1)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "give only one of --noncompliant, --secrets and --certificates");
 
     /* A default token must not narrow an administrator's check of all keys. */
     if (!cli_options.is_token_given && !cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))

@@ -250,6 +250,8 @@ enum cli_exit cli_key_show(void)
     struct key_selector selector = {0};
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&selector),
+        {"secrets", KM_OPT_FLAG, &selector.wants_secrets, NULL,
+         .help = "select among secrets instead; no value is shown"},
         {0},
     };
     const struct cli_usage usage = {

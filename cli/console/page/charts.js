@@ -7,17 +7,19 @@ import { GAP_MS, WINDOW_MS, current, points, rounded } from "./traffic.js";
 
 const MINUTE_MS = 60 * 1000;
 
-// Each series is [label, member of a point, color, fill].
+// Each series is [label, member of a point, CSS variables for its line and its fill].
 const CHARTS = {
   "traffic-chart": [
-    ["All", "requests", "#2457c5", "#2457c518"],
-    ["Failed or denied", "failures", "#b3261e"],
+    ["Succeeded", "successes", "--accent", "--accent-tint"],
+    ["Failed or denied", "failures", "--red"],
   ],
   "latency-chart": [
-    ["Median", "median", "#2457c5"],
-    ["99th percentile", "p99", "#7a8494"],
+    ["Median", "median", "--accent"],
+    ["99th percentile", "p99", "--muted"],
   ],
 };
+
+const colorOf = (name) => getComputedStyle(document.body).getPropertyValue(name).trim();
 
 // The x axis has the seconds before now.
 function timeLabel(seconds) {
@@ -26,17 +28,20 @@ function timeLabel(seconds) {
 }
 
 function createChart(canvas, series) {
-  const datasets = series.map(([label, , color, fill]) => ({
+  const datasets = series.map(([label, , color, fill], i) => ({
     label,
     data: [],
-    borderColor: color,
-    backgroundColor: fill ?? color,
+    order: -i, // draws the failures on top
+    borderColor: colorOf(color),
+    backgroundColor: colorOf(fill ?? color),
     fill: Boolean(fill),
     borderWidth: 2,
     pointRadius: 1,
     spanGaps: false,
   }));
 
+  Chart.defaults.color = colorOf("--muted");
+  Chart.defaults.borderColor = colorOf("--faint");
   Chart.defaults.font.family = getComputedStyle(document.body).fontFamily;
   return new Chart(canvas, {
     type: "line",
@@ -47,10 +52,10 @@ function createChart(canvas, series) {
       interaction: { mode: "index", intersect: false },
       scales: {
         x: { type: "linear", max: 0, grid: { display: false }, ticks: { callback: timeLabel } },
-        y: { min: 0, suggestedMax: 1, grid: { color: "#eef0f4" }, ticks: { maxTicksLimit: 5 } },
+        y: { min: 0, suggestedMax: 1, ticks: { maxTicksLimit: 5 } },
       },
       plugins: {
-        legend: { align: "end", labels: { boxWidth: 12, boxHeight: 1 } },
+        legend: { align: "end", reverse: true, labels: { boxWidth: 12, boxHeight: 1 } },
         tooltip: { callbacks: { title: ([item]) => timeLabel(item.parsed.x) } },
       },
     },
@@ -79,6 +84,14 @@ function drawChart(canvas, series) {
   chart.update();
   canvas.setAttribute("aria-label", current() ? series.map(describe).join(", ") : "No data");
 }
+
+// A canvas does not follow the theme by itself.
+matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
+  for (const [id, series] of window.Chart ? Object.entries(CHARTS) : []) {
+    Chart.getChart(id)?.destroy();
+    drawChart(document.getElementById(id), series);
+  }
+});
 
 export function drawCharts(metrics) {
   const hasData = metrics.data?.servers.length > 0 || metrics.state === "pending";

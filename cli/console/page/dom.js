@@ -95,7 +95,16 @@ export function sentence(text) {
 
 // --- components; a tone is good, warning, critical, info or neutral ---
 
+const STATE_TONES = new Map(Object.entries({
+  good: ["active", "valid", "in force", "approved"],
+  info: ["invited", "pending", "report-only"],
+  warning: ["suspended", "expiring", "not yet valid"],
+  critical: ["compromised", "expired", "revoked"],
+}).flatMap(([tone, states]) => states.map((state) => [state, tone])));
+
 export const badge = (tone, text) => element("span", { class: `badge ${tone}` }, text);
+export const stateBadge = (state) => badge(STATE_TONES.get(state) ?? "neutral", state);
+export const anchor = (href, text) => element("a", { href }, text);
 export const muted = (text) => element("span", { class: "muted" }, text);
 export const code = (text) => element("code", {}, text);
 export const empty = (text) => element("p", { class: "empty" }, prose(text));
@@ -117,11 +126,30 @@ export function tile({ label, value, note, tone, href }) {
     element("span", {}, note));
 }
 
-/** Each column is [heading, function from a row to its cell, optional "text" or "number"]. */
+/** Lists the names and values of an object, except for those without a value. */
+export function facts(object, kind = "") {
+  return element("dl", { class: `facts ${kind}` }, Object.entries(object).map(
+    ([name, value]) => Boolean(value) && [element("dt", {}, name), element("dd", {}, value)]));
+}
+
+/** Each choice is [text, address, whether it is selected]. */
+export function tabs(choices) {
+  return element("span", { class: "tabs" }, choices.map(([text, href, isSelected]) =>
+    element("a", { href, "aria-current": isSelected && "true" }, text)));
+}
+
+/**
+ * Each column is [heading, function from a row to its cell, optional classes]. The classes are
+ * "text", "number" and, for phones, "wide" (on a line of its own) and "minor" (left out).
+ */
 export function table(label, columnList, rows) {
   const heading = ([title, , kind]) => element("th", { scope: "col", class: kind }, title);
-  const line = (row) => element("tr", {}, columnList.map(
-    ([, cell, kind]) => element("td", { class: kind }, cell(row) || muted("–"))));
+  const line = (row) => element("tr", {}, columnList.map(([title, cell, kind = ""]) => {
+    const content = cell(row);
+
+    return element("td", { class: content ? kind : `${kind} minor`, "data-label": title },
+      content || muted("–"));
+  }));
 
   return element("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": label },
     element("table", {},
@@ -134,6 +162,13 @@ export function link(view, parameters = {}) {
   const query = new URLSearchParams(Object.entries(parameters).filter(([, v]) => v !== null));
 
   return `#${view}?${query}`.replace(/\?$/, "");
+}
+
+export const identityLink = (name) => name && anchor(link("identity", { name }), name);
+
+/** Links to the page of a key, or of any other object whose kind is not known. */
+export function keyLink(token, object, label, view = "key") {
+  return token && object ? anchor(link(view, { token, object }), label || object) : label || object;
 }
 
 /** Shows the position in a list that has pages, with links to the adjacent ones. */

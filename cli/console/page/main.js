@@ -3,19 +3,27 @@
 // Polls the console, and shows the view that the address names: #VIEW?PARAMETERS. A timer also
 // draws the page, so that its data goes out of date even if a request hangs.
 
-import { badge, duration, element, link, number, prose, sentence, total, update } from "./dom.js";
+import {
+  anchor, badge, duration, element, link, muted, number, prose, sentence, total, update,
+} from "./dom.js";
 import { assess } from "./problems.js";
 import { record } from "./traffic.js";
 import { showAudit } from "./view_audit.js";
-import { showAlerts, showApprovals, showPolicy } from "./view_governance.js";
-import { showKeys } from "./view_keys.js";
+import { certificatePage, identityPage, keyPage } from "./view_details.js";
+import {
+  approvalPage, policyPage, showAlerts, showApprovals, showPolicy,
+} from "./view_governance.js";
+import { showKeys, showList } from "./view_keys.js";
 import { showCluster, showOverview } from "./view_overview.js";
 
 const POLL_MS = 1000;
 const SILENCE_MS = 8000; // without a reply, the console counts as unreachable
 const OVERDUE_MS = 15000; // a source whose next result is this late is stale
 const SCAN_OVERDUE_MS = 120000;
-const SCANS = new Set(["keys", "violations", "verification"]);
+const QUERY_MS = 60000;
+const LISTS = ["keys", "secrets", "certificates", "identities"];
+const SCANS = new Set([...LISTS, "violations", "verification"]);
+const AUDIT_QUERIES = new Set(["audit", "tail", "summary"]);
 const SYMBOLS = { good: "✓", warning: "!", critical: "!", neutral: "?" };
 
 // Each view has a title, a function, the source that "Check again" reads, and a number for its tab.
@@ -23,17 +31,33 @@ const VIEWS = new Map([
   ["overview", ["Overview", showOverview, "all"]],
   ["cluster", ["Cluster", showCluster, "status"]],
   ["keys", ["Keys", showKeys, "keys"]],
+  ["secrets", ["Secrets", showList, "secrets"]],
+  ["certificates", ["Certificates", showList, "certificates"]],
+  ["identities", ["Identities", showList, "identities"]],
   ["policy", ["Policy", showPolicy, "all", ({ violations }) => violations.data?.total]],
   ["approvals", ["Approvals", showApprovals, "approvals", (s) => total(s.approvals, "approvals")]],
   ["alerts", ["Alerts", showAlerts, "alerts", ({ status }) => status.data.open_alerts]],
   ["audit", ["Audit", showAudit, "verification"]],
 ]);
 
+// Pages that are read once, on request. Each has a tab, and a function that returns its content and
+// optionally a title and another tab.
+const PAGES = new Map([
+  ["key", ["keys", keyPage]],
+  ["secret", ["secrets", keyPage]],
+  ["certificate", ["certificates", certificatePage]],
+  ["identity", ["identities", identityPage]],
+  ["approval", ["approvals", approvalPage]],
+  ["policy", ["policy", policyPage]],
+]);
+
 let state = null; // the last reply to /api/state
 let receivedAt = Date.now();
 let failure = null; // of the last poll
 let page = {}; // of keys: {key, value}
-let search = {}; // of the audit log: {key, value, isRunning}
+let hasHistory = false;
+let visit = null; // of the current address: {subject, tab, title, results, startedAt, drawn}
+const running = new Set(); // "audit" and "other": the console runs one query of each at a time
 
 // --- requests ---
 
@@ -56,11 +80,24 @@ async function get(name, parameters, timeoutMs) {
   throw Object.assign(new Error((await response.text()).trim()), { status: response.status });
 }
 
+async function loadHistory() {
+  const { now_ms: now, samples } = await get("history", {}, SILENCE_MS);
+
+  for (const sample of hasHistory ? [] : samples) {
+    record({ ...sample, data: JSON.parse(sample.text), age_ms: now - sample.finished_ms });
+  }
+  hasHistory = true;
+}
+
 async function poll(parameters = {}) {
   const sentAt = Date.now();
 
   try {
-    state = await get("state", parameters, SILENCE_MS);
+    if (!hasHistory) await loadHistory();
+
+    // The pages of a secret and an identity do not need their lists.
+    const shown = visit.tab === "certificates" ? visit.tab : route().view;
+    state = await get("state", { ...parameters, shown }, SILENCE_MS);
     receivedAt = sentAt;
     failure = null;
   } catch (error) {
@@ -96,31 +133,34 @@ function pageOf(name) {
   return page.value;
 }
 
-/** Returns the result of the search in the address, or null while it runs. */
-function searchAudit() {
-  const { outcome, ...parameters } = route().parameters;
-  const key = location.hash;
+/** Returns the result of a query, which is pending at first. Draws the page when it arrives. */
+function query(name, parameters) {
+  const key = link(name, parameters);
+  const kind = AUDIT_QUERIES.has(name) ? "audit" : "other";
+  const { results } = visit;
 
-  if (search.key !== key && !search.isRunning) {
-    search = { key, isRunning: true };
-    get("audit", outcome ? { ...parameters, [outcome]: 1 } : parameters, 60000)
-      .catch((error) => ({ state: "failed", message: error.message }))
-      .then((value) => {
-        Object.assign(search, { value, isRunning: false });
-        render();
-      });
+  if (!results.has(key) && !running.has(kind)) {
+    running.add(kind);
+    get(name, parameters, QUERY_MS).then((value) => results.set(key, value), (error) => {
+      // If another tab's query is running, the next poll tries again.
+      if (error.status !== 429) results.set(key, { state: "failed", message: error.message });
+    }).then(() => {
+      running.delete(kind);
+      visit.drawn = null;
+      if (results.has(key)) render();
+    });
   }
-  return search.key === key ? search.value : null;
+  return results.get(key) ?? { state: "pending" };
 }
 
 // --- drawing ---
 
 function route() {
-  const [, name, query] = /^#?([^?]*)\??(.*)$/.exec(location.hash);
+  const [, name, search] = /^#?([^?]*)\??(.*)$/.exec(location.hash);
 
   return {
-    view: VIEWS.has(name) ? name : "overview",
-    parameters: Object.fromEntries(new URLSearchParams(query)),
+    view: VIEWS.has(name) || PAGES.has(name) ? name : "overview",
+    parameters: Object.fromEntries(new URLSearchParams(search)),
   };
 }
 
@@ -165,18 +205,21 @@ function showFrame(view, { sources, isKnown, verdict }) {
   update("navigation", [...VIEWS].map(([name, [title, , , counter]]) => {
     const n = isKnown && counter?.(sources);
 
-    return element("a", { href: `#${name}`, "aria-current": name === view && "page" },
+    return element("a", { href: `#${name}`, "aria-current": name === visit.tab && "page" },
       title, n > 0 && badge("neutral", number(n)));
   }));
 
   const isChecking = isKnown && [...SCANS].some((name) => sources[name].running);
   const isBad = verdict.tone === "critical" || verdict.tone === "warning";
 
-  update("title", VIEWS.get(view)[0]);
+  const [title] = VIEWS.get(visit.tab);
+  const ageMs = VIEWS.has(view) ? sources?.status.age_ms : Date.now() - visit.startedAt;
+
+  update("title", VIEWS.has(view) ? title
+    : [anchor(`#${visit.tab}`, title), muted(" / "), visit.title]);
   update("cluster-name", state?.cluster);
   update("identity", state && [state.identity, " ", badge("neutral", "read-only")]);
-  update("updated", isChecking ? "Checking…"
-    : isKnown && `Updated ${duration(sources.status.age_ms / 1000)} ago`);
+  update("updated", isChecking ? "Checking…" : isKnown && `Updated ${duration(ageMs / 1000)} ago`);
   document.title = `${isBad ? "(!) " : ""}${state?.cluster ?? "console"} · keymoot`;
 
   if (view === "overview" || !isKnown) showVerdict(verdict, false);
@@ -190,14 +233,29 @@ function showFrame(view, { sources, isKnown, verdict }) {
   }
 }
 
+/** The results of queries are too large to draw for each poll, so this waits for new input. */
+function showDetails(context) {
+  const { alerts, certificates, policy, status } = context.sources;
+  const contacts = status.data.servers.map(({ up }) => up);
+  const input = JSON.stringify([alerts.data, certificates.state, policy.data, contacts]);
+
+  if (input === visit.drawn) return;
+
+  const { content, ...heading } = PAGES.get(context.view)[1](context);
+  Object.assign(visit, heading, { drawn: input });
+  update("details", content);
+}
+
 function render() {
   const { view, parameters } = route();
 
   try {
     const assessment = assessConsole();
+    const context = { ...assessment, view, parameters, pageOf, query };
 
+    if (assessment.isKnown && PAGES.has(view)) showDetails(context);
     showFrame(view, assessment);
-    if (assessment.isKnown) VIEWS.get(view)[1]({ ...assessment, parameters, pageOf, searchAudit });
+    if (assessment.isKnown) VIEWS.get(view)?.[1](context);
   } catch (error) {
     showVerdict({ tone: "critical", title: "The page failed", text: sentence(error.message) });
     throw error;
@@ -215,33 +273,49 @@ function fillForm(id, parameters) {
   }
 }
 
+function startVisit() {
+  const { view, parameters } = route();
+  const subject = link(view, { ...parameters, since: null });
+  const tab = PAGES.get(view)?.[0] ?? view;
+
+  visit = { subject, tab, results: new Map(), startedAt: Date.now() };
+  update("details");
+  render();
+}
+
 function onAddressChange() {
   takeToken();
 
   const { view, parameters } = route();
-  if (view === "keys") fillForm("key-search", parameters);
+  if (LISTS.includes(view)) fillForm("key-search", parameters);
   if (view === "audit") fillForm("audit-search", parameters);
-  else search.key = null;
-  render();
+
+  // Keep the rest of a page, and so the scroll position, if only its period changes.
+  const isSame = PAGES.has(view) && visit?.subject === link(view, { ...parameters, since: null });
+  if (isSame) {
+    visit.drawn = null;
+    render();
+  } else {
+    startVisit();
+  }
 }
 
-function onSubmit(id, view, keptParameters) {
+function onSubmit(id, keptParameters) {
   document.getElementById(id).addEventListener("submit", (event) => {
     const fields = [...new FormData(event.target)].map(([name, text]) => [name, text || null]);
-    const hash = link(view, { ...keptParameters(), ...Object.fromEntries(fields) });
+    const hash = link(route().view, { ...keptParameters(), ...Object.fromEntries(fields) });
 
     event.preventDefault();
-    search.key = null;
-    if (hash === location.hash) render();
+    if (hash === location.hash) startVisit();
     else location.hash = hash;
   });
 }
 
-onSubmit("key-search", "keys", () => ({ ...route().parameters, offset: null }));
-onSubmit("audit-search", "audit", () => ({}));
+onSubmit("key-search", () => ({ ...route().parameters, offset: null }));
+onSubmit("audit-search", () => ({}));
 document.getElementById("refresh").addEventListener("click", () => {
-  search.key = null;
-  poll({ refresh: VIEWS.get(route().view)[2] });
+  startVisit();
+  poll({ refresh: VIEWS.get(route().view)?.[2] ?? "status" });
 });
 window.addEventListener("hashchange", onAddressChange);
 document.addEventListener("visibilitychange", render);

@@ -196,7 +196,7 @@ function verdictWithoutStatus(status) {
   if (status.state === "unreachable") {
     return {
       tone: "critical",
-      title: "The cluster is unreachable",
+      title: "Possible outage: the cluster is unreachable",
       text: "No server answers this console. Check the network and the addresses in its " +
         "configuration file, and run `systemctl status keymootd` on the servers.",
     };
@@ -225,6 +225,15 @@ function verdictOf(problems, sources) {
     refused && `Not checked, because this identity lacks permission: ${refused}.`,
   ].join(" ");
 
+  if (serving === 0) {
+    const cause = up < needed ? `${up} of ${voters.length} voters are in contact.` : "";
+    return {
+      tone: "critical",
+      title: "Outage: no server is serving keys",
+      text: `Applications' requests fail. ${cause}`,
+    };
+  }
+  if (up < needed) return { tone: "critical", title: "Outage: the cluster has no quorum", text };
   if (n > 0) {
     const title = `${count(n, "problem needs", "problems need")} attention`;
     return { tone: problems[0].tone, title, text };

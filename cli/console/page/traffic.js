@@ -11,7 +11,7 @@ const IGNORED_GROUPS = new Set([
   "alert", "approval", "audit", "batch", "cluster", "hsm", "identity", "master-key", "metrics",
   "policy", "progress", "server",
 ]);
-const IGNORED_OPERATIONS = new Set(["key.list", "token.list"]);
+const IGNORED_OPERATIONS = new Set(["key.inspect", "key.list", "key.show", "token.list"]);
 
 /** The points, oldest first: {time, all, servers}. Their values are results of summarize(). */
 export const points = [];
@@ -79,6 +79,7 @@ function summarize(differences) {
   for (const [bound, n] of differences.flatMap((each) => each.buckets)) addTo(buckets, bound, n);
   return {
     requests: sum("requests"),
+    successes: Math.max(sum("requests") - sum("failures"), 0),
     failures: sum("failures"),
     median: percentile(buckets, 0.5),
     p99: percentile(buckets, 0.99),

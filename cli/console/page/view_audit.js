@@ -4,8 +4,8 @@
 // have its usual type.
 
 import {
-  badge, card, count, duration, element, empty, footnote, muted, notice, number, omissionNote,
-  sentence, sourceNotice, table, time, update,
+  badge, card, count, duration, element, empty, footnote, identityLink, keyLink, muted, notice,
+  number, omissionNote, sentence, sourceNotice, table, time, update,
 } from "./dom.js";
 
 const FAILURES = new Set(["changed", "missing", "misplaced", "damaged"]);
@@ -81,57 +81,91 @@ function outcomeCell(record) {
   return record.rv ? badge("warning", "failed") : badge("good", "ok");
 }
 
-function timeCell(record) {
-  const date = new Date(typeof record.time_ms === "number" ? record.time_ms : NaN);
+const timeOf = (ms) => time(new Date(typeof ms === "number" ? ms : NaN).toJSON());
 
-  return time(date.toJSON());
-}
-
-function detailsCell(record) {
-  const objects = Array.isArray(record.objects) ? record.objects : [];
-  const names = [record.token_label, objects[0]?.label ?? objects[0]?.id].map(decode);
-  const text = [
-    names.filter(Boolean).join(" / "),
-    decode(record.reason),
-    Number.isInteger(record.count) && `${number(record.count)} times`,
-  ].filter(Boolean);
-  const lines = JSON.stringify(record, null, 2).split("\n");
-
-  return element("details", {},
-    element("summary", {}, text.length ? text.map((part, i) => [i > 0 && " · ", part]) : "Record"),
-    element("pre", {}, lines.map((line) => [decode(line), element("br", {})])));
-}
-
-function recordTable(result) {
-  if (!result) return empty("Searching…");
-
-  const { state, message, data } = result;
-  const records = data?.records ?? [];
-
-  if (state !== "ok" && records.length === 0) return sourceNotice(result, "the records");
-  if (records.length === 0) return empty("No record matches.");
-
-  return [
-    state !== "ok" && notice("warning", "Records may be missing.",
-      `${sentence(message)} If the search took too long, choose a shorter period.`),
-    state === "ok" && message && notice("neutral", "Note:", sentence(message)),
-    table("Audit records", [
-      ["Time (UTC)", timeCell],
-      ["Record", (record) => muted(JSON.stringify([record.server, record.seq]).slice(1, -1)
-        .replace(",", ":"))],
-      ["Identity", (record) => decode(record.identity).replace(/^spiffe:\/\/[^/]*\//, "")
-        + (record.on_behalf_of ? ` for ${decode(record.on_behalf_of)}` : "")],
-      ["Operation", (record) => decode(record.op)],
-      ["Outcome", outcomeCell],
-      ["Details", detailsCell, "text"],
-    ], records),
-    footnote(data.matches > records.length
-      ? `The newest ${records.length} of ${number(data.matches)} matches. Use Until for older ones.`
-      : `${count(records.length, "record")}, newest first.`),
+function repeatCell({ record, count: n, first_ms: firstMs }) {
+  return n > 1 && [
+    badge("info", `${number(n)} times`),
+    record.time_ms > firstMs &&
+      muted(` in ${duration(Math.ceil((record.time_ms - firstMs) / 1000))}`),
   ];
 }
 
-export function showAudit({ sources: { verification }, searchAudit }) {
+function identityCell({ record }) {
+  const name = decode(record.identity).replace(/^spiffe:\/\/[^/]*\//, "");
+  const client = decode(record.on_behalf_of);
+
+  return name && [identityLink(name), client && [" for ", identityLink(client)]];
+}
+
+function objectCell({ record }) {
+  const objects = Array.isArray(record.objects) ? record.objects : [];
+  const token = decode(record.token_label);
+
+  // Name a pair, or the versions of a key, once.
+  const byName = new Map(objects.map((each) => [decode(each?.label ?? each?.id), each]));
+  const links = [...byName].slice(0, 2).map(
+    ([name, object], i) => [i > 0 && ", ", keyLink(token, decode(object?.id), name)]);
+
+  if (links.length === 0) return token && muted(token);
+  return [token && muted(`${token} / `), links, byName.size > 2 && ` and ${byName.size - 2} more`];
+}
+
+function detailsCell({ record }) {
+  const lines = JSON.stringify(record, null, 2).split("\n");
+
+  return element("details", {},
+    element("summary", {}, decode(record.reason) || muted("Record")),
+    element("pre", {}, lines.map((line) => [decode(line), element("br", {})])));
+}
+
+/** Missing records must never look as if nothing happened. */
+export function incompleteNotice({ state, message }) {
+  if (state === "ok") return message && notice("neutral", "Note:", sentence(message));
+
+  return notice("warning", "Records may be missing.",
+    `${sentence(message)} If the search took too long, choose a shorter period.`);
+}
+
+/** Leaves out the proposal of each change whose success is listed too. */
+function withoutProposals(groups) {
+  const changeOf = ({ record: { server, identity, op, session, number: n, request, objects } }) =>
+    JSON.stringify([server, identity, op, session, n, request, objects?.[0]?.id]);
+  const completed = new Set(
+    groups.filter(({ record }) => record.outcome === "answer" && !record.rv).map(changeOf));
+
+  return groups.filter(
+    (group) => group.record.outcome !== "proposed" || !completed.has(changeOf(group)));
+}
+
+/** Shows the result of the query "audit" or "tail". */
+export function recordTable(result) {
+  const { state, data } = result;
+  const groups = withoutProposals(data?.groups ?? []);
+
+  if (state !== "ok" && groups.length === 0) return sourceNotice(result, "the records");
+  if (groups.length === 0) return [incompleteNotice(result), empty("No record matches.")];
+
+  return [
+    incompleteNotice(result),
+    table("Audit records", [
+      ["Last time (UTC)", ({ record }) => timeOf(record.time_ms)],
+      ["Identity", identityCell, "text"],
+      ["Operation", ({ record }) => decode(record.op)],
+      ["Object", objectCell, "text"],
+      ["Outcome", ({ record }) => outcomeCell(record)],
+      ["Repeated", repeatCell],
+      ["Details", detailsCell, "text wide"],
+    ], groups),
+    footnote([
+      `Read ${count(data.matches, "record")}. Repeated ones share a row.`,
+      data.has_more && `These are the newest ${groups.length} rows; use Until in Audit for others.`,
+      data.has_overflowed && "Too many records differ, so a row may lack its older repetitions.",
+    ].filter(Boolean).join(" ")),
+  ];
+}
+
+export function showAudit({ sources: { verification }, parameters, query }) {
   const isRefused = verification.state === "refused";
 
   update("verification", verification.data ? verificationCard(verification)
@@ -140,8 +174,11 @@ export function showAudit({ sources: { verification }, searchAudit }) {
   document.getElementById("audit-list").hidden = isRefused;
   if (isRefused) return;
 
+  const { outcome, ...filter } = parameters;
+  const name = Object.keys(parameters).length > 0 ? "audit" : "tail";
+  const result = query(name, outcome ? { ...filter, [outcome]: 1 } : filter);
+
   // The table is too large to build again for each poll.
-  const result = searchAudit();
-  if (!result || result !== shownResult) update("audit-records", recordTable(result));
+  if (result !== shownResult) update("audit-records", recordTable(result));
   shownResult = result;
 }

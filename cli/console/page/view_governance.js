@@ -2,20 +2,23 @@
 //
 // The views Policy, Approvals and Alerts.
 
+import { diff, listing } from "./diff.js";
 import {
-  badge, card, code, count, element, empty, footnote, link, muted, number, omissionNote, pager,
-  sourceNotice, table, time, update,
+  anchor, badge, card, code, count, element, empty, facts, footnote, identityLink, keyLink, link,
+  muted, number, omissionNote, pager, sourceNotice, stateBadge, table, tabs, time, update,
 } from "./dom.js";
 import { rotationCell, scanNote } from "./view_keys.js";
 
-const POLICY_TONES = new Map([["in force", "good"], ["report-only", "info"]]);
+// The policy in report-only mode has no number.
+const idOf = ({ version }) => String(version ?? "report-only");
+const titleOf = ({ version }) => (version === null ? "Report-only" : `Version ${version}`);
 
 function versionTable(policies) {
   return table("Versions of the policy", [
-    ["Version", (policy) => policy.version?.toString()],
-    ["State", (policy) => badge(POLICY_TONES.get(policy.state) ?? "neutral", policy.state)],
+    ["Version", (policy) => anchor(link("policy", { version: idOf(policy) }), titleOf(policy))],
+    ["State", (policy) => stateBadge(policy.state)],
     ["Applied (UTC)", (policy) => time(policy.applied)],
-    ["By", (policy) => policy.author],
+    ["By", (policy) => identityLink(policy.author)],
     ["SHA-256", (policy) => policy.sha256 && code(policy.sha256.slice(0, 12))],
     ["Comment", (policy) => policy.comment, "text"],
   ], [...policies].reverse());
@@ -26,12 +29,12 @@ function violationTable(page, parameters) {
 
   return [
     table("Violations", [
-      ["Label", (key) => key.label, "text"],
+      ["Label", (key) => keyLink(key.token, key.object, key.label), "text"],
       ["Token", (key) => key.token],
       ["Class", (key) => key.policy_class],
       ["Algorithm", (key) => key.algorithm],
       ["Rotation due (UTC)", rotationCell],
-      ["Reason", (key) => key.reason, "text"],
+      ["Reason", (key) => key.reason, "text wide"],
     ], page.rows),
     pager("policy", parameters, page),
   ];
@@ -45,10 +48,70 @@ export function showPolicy({ sources: { policy, violations }, parameters, pageOf
       sourceNotice(violations, "the policy violations"),
       n > 0 && violationTable(pageOf("violations"), parameters),
       n === 0 && violations.state === "ok" && empty("No key violates the policy.")),
-    card("Versions",
+    card("History",
       sourceNotice(policy, "the policy"),
-      policy.data && versionTable(policy.data.policies),
-      footnote("`keymoot policy show` prints the policy in force.")));
+      policy.data && element("div", { class: "history" }, versionTable(policy.data.policies))));
+}
+
+/** The text of the selected version, or what it changed. It follows the cards of showPolicy. */
+export function policyPage({ sources, parameters, query }) {
+  const policies = sources.policy.data?.policies ?? [];
+  const inForce = policies.find(({ state }) => state === "in force");
+  const policy = policies.find((each) => idOf(each) === parameters.version) ?? inForce;
+  if (!policy) return {};
+
+  const previous = policy.version === null ? inForce
+    : policies.find(({ version }) => version === policy.version - 1);
+  const showsDiff = Boolean(previous && parameters.diff);
+  const results = (showsDiff ? [previous, policy] : [policy]).map(({ version, sha256 }) =>
+    query("policy", version === null ? { "report-only": sha256 } : { version }));
+  const missing = results.find(({ state }) => state !== "ok");
+  const draw = showsDiff ? diff : listing;
+
+  const choices = previous && tabs([
+    ["Text", link("policy", { version: idOf(policy) }), !showsDiff],
+    [`Changes from version ${previous.version}`,
+      link("policy", { version: idOf(policy), diff: 1 }), showsDiff],
+  ]);
+  return {
+    content: card([titleOf(policy), muted(policy.state), choices],
+      missing ? sourceNotice(missing, "its text")
+        : draw(...results.map(({ data }) => data.policy))),
+  };
+}
+
+export function approvalPage({ parameters: { id }, query }) {
+  const result = query("approval", { id });
+  if (result.state === "refused") return { title: id, content: empty(result.message) };
+  if (result.state !== "ok") return { title: id, content: sourceNotice(result, "the approval") };
+
+  const approval = result.data;
+  const names = (list) =>
+    list.length > 0 && list.map((name, i) => [i > 0 && ", ", identityLink(name)]);
+
+  const content = [
+    card("Request", facts({
+      "Change": approval.description.map((line) => element("p", {}, line)),
+      "State": stateBadge(approval.state),
+      "Requester": [identityLink(approval.requester), muted(` from ${approval.source}`)],
+      "Requested": time(approval.requested),
+      "Expires": time(approval.expires),
+      "Approved by": approval.quorums.length === 0 && names(approval.voters),
+      "Rejected by": identityLink(approval.rejected_by),
+    })),
+    approval.policy && card("Changes to the policy",
+      diff(approval.old_policy ?? "", approval.policy)),
+    approval.quorums.length > 0 && card("Votes",
+      table("Votes", [
+        ["Rule", (quorum) => quorum.rule],
+        ["Votes", (quorum) => `${quorum.approved_by.length} of ${quorum.need}`],
+        ["Approved by", (quorum) => names(quorum.approved_by), "text"],
+        ["May approve", (quorum) => names(quorum.may_approve), "text wide"],
+      ], approval.quorums),
+      footnote(`To vote, run \`keymoot approval approve ${approval.id}\`.`)),
+  ];
+
+  return { title: approval.id, content };
 }
 
 export function showApprovals({ sources: { approvals } }) {
@@ -61,23 +124,22 @@ export function showApprovals({ sources: { approvals } }) {
     rows?.length === 0 && empty("No approval is pending."),
     rows?.length > 0 && [
       table("Approvals", [
-        ["Id", (approval) => code(approval.id)],
-        ["Change", (approval) => approval.change, "text"],
+        ["Id", (approval) => anchor(link("approval", { id: approval.id }), code(approval.id))],
+        ["Change", (approval) => approval.change, "text wide"],
         ["State", state],
-        ["Requester", (approval) => approval.requester],
+        ["Requester", (approval) => identityLink(approval.requester)],
         ["Requested (UTC)", (approval) => time(approval.requested)],
         ["Expires (UTC)", (approval) => time(approval.expires)],
       ], rows),
       omissionNote(approvals, "approvals", "approval list"),
-      footnote("`keymoot approval show ID` shows exactly what a change would do, and " +
-        "`keymoot approval approve ID` votes for it. The requester then repeats the change."),
+      footnote("Select an id to see exactly what the change would do."),
     ]));
 }
 
 export function showAlerts({ sources: { alerts } }) {
   const rows = alerts.data?.alerts;
   const identityCell = ({ identity, first, blocked }) => [
-    element("a", { href: link("audit", { identity, since: first }) }, identity),
+    anchor(link("identity", { name: identity, since: first }), identity),
     blocked && [" ", badge("critical", "blocked")],
   ];
 
@@ -94,10 +156,10 @@ export function showAlerts({ sources: { alerts } }) {
         ["Last event (UTC)", (alert) => time(alert.last)],
         ["Source", (alert) => alert.source],
         ["Token", (alert) => alert.token],
-        ["Key", (alert) => alert.key_label, "text"],
+        ["Key", (alert) => keyLink(alert.token, alert.key, alert.key_label), "text"],
       ], rows),
       omissionNote(alerts, "alerts", "alerts"),
-      footnote("An identity links to its audit records. An officer closes an alert with " +
+      footnote("An identity links to its activity. An officer closes an alert with " +
         "`keymoot alerts clear ID`, which also ends its block."),
     ]));
 }

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //
-// The view Keys. The console counts, filters and pages; the page never has more than one page.
+// The lists of keys, secrets, certificates and identities. The console counts, filters and pages;
+// the browser never has more than one page.
 
 import {
-  badge, card, code, columns, count, duration, element, empty, footnote, link, muted, number,
-  omissionNote, pager, sourceNotice, table, time, update,
+  badge, card, columns, count, duration, element, empty, footnote, identityLink, keyLink, link,
+  muted, number, omissionNote, pager, sourceNotice, stateBadge, table, time, update,
 } from "./dom.js";
 
 const GROUPS = {
@@ -23,9 +24,44 @@ const PERIODS = new Map([
   ["", "Not scheduled"],
 ]);
 
-const STATE_TONES = new Map([
-  ["active", "good"], ["suspended", "warning"], ["compromised", "critical"],
-]);
+const labelColumn = (view) =>
+  ["Label", (row) => keyLink(row.token, row.object, row.label, view), "text"];
+
+// Each list has the name of one row, and its columns.
+const LISTS = {
+  keys: ["key", [
+    labelColumn("key"),
+    ["State", stateCell],
+    ["Token", (key) => key.token],
+    ["Class", (key) => key.policy_class],
+    ["Algorithm", (key) => key.algorithm],
+    ["Version", (key) => key.version, "number minor"],
+    ["Last use (UTC)", (key) => time(key.last_use)],
+    ["Rotation due (UTC)", rotationCell],
+  ]],
+  secrets: ["secret", [
+    labelColumn("secret"),
+    ["State", stateCell],
+    ["Token", (secret) => secret.token],
+    ["Class", (secret) => secret.policy_class],
+    ["Version", (secret) => secret.version],
+    ["Rotation due (UTC)", rotationCell],
+  ]],
+  certificates: ["certificate", [
+    labelColumn("certificate"),
+    ["Status", (row) => stateBadge(row.status)],
+    ["Token", (row) => row.token],
+    ["Key version", (row) => Number(row.version)],
+    ["Expires (UTC)", (row) => time(row.expires)],
+    ["Subject", (row) => row.subject, "text wide"],
+  ]],
+  identities: ["identity", [
+    ["Identity", (row) => identityLink(row.label), "text"],
+    ["State", stateCell],
+    ["Expires (UTC)", (row) => time(row.expires)],
+    ["Reason for revocation", (row) => row.reason, "text wide"],
+  ]],
+};
 
 function nameOf(group, value) {
   if (group === "rotation") return PERIODS.get(value);
@@ -53,18 +89,18 @@ function countsCard(group, summary, parameters) {
     others > 0 && footnote(`${number(others)} in others`));
 }
 
-function filterLinks(parameters) {
+function filterLinks(view, parameters) {
   return Object.keys(GROUPS).filter((group) => group in parameters).map((group) =>
     element("a", {
       class: "badge info",
-      href: link("keys", { ...parameters, [group]: null, offset: null }),
+      href: link(view, { ...parameters, [group]: null, offset: null }),
       title: "Remove this filter",
     }, `${GROUPS[group]}: ${nameOf(group, parameters[group])} ×`));
 }
 
 function stateCell(key) {
   return [
-    badge(STATE_TONES.get(key.state) ?? "neutral", key.state),
+    stateBadge(key.state),
     key.erase_at && muted(` erased on ${key.erase_at.slice(0, 10)}`),
   ];
 }
@@ -74,23 +110,20 @@ export function rotationCell(key) {
     : time(key.next_rotation);
 }
 
-function keyTable(page, parameters) {
-  if (!page) return empty("Loading…");
-  if (page.matches === 0) return empty("No key matches.");
+function listTable(view, page, parameters) {
+  const [noun, columnList] = LISTS[view];
 
-  return [
-    table("Keys", [
-      ["Label", (key) => key.label, "text"],
-      ["Token", (key) => key.token],
-      ["Class", (key) => key.policy_class],
-      ["Algorithm", (key) => key.algorithm],
-      ["Version", (key) => key.version, "number"],
-      ["State", stateCell],
-      ["Rotation due (UTC)", rotationCell],
-      ["Object id", (key) => code(key.object)],
-    ], page.rows),
-    pager("keys", parameters, page),
-  ];
+  if (!page) return empty("Loading…");
+  if (page.matches === 0) return empty(`No ${noun} matches.`);
+  return [table(view, columnList, page.rows), pager(view, parameters, page)];
+}
+
+function showRows({ view, sources, parameters, pageOf }) {
+  const hasRows = sources[view].data?.total > 0;
+
+  document.getElementById("key-list").hidden = !hasRows;
+  update("key-filters", filterLinks(view, parameters));
+  update("key-page", hasRows && listTable(view, pageOf(view), parameters));
 }
 
 function tokenTable(source) {
@@ -104,7 +137,7 @@ function tokenTable(source) {
   return [
     table("Tokens", [
       ["Label", (token) => token.label, "text"],
-      ["Owner", (token) => token.owner],
+      ["Owner", (token) => identityLink(token.owner)],
       ["Objects", (token) => number(token.objects), "number"],
       ["User PIN", (token) => pin(token.user_pin)],
       ["SO PIN", (token) => pin(token.so_pin)],
@@ -122,7 +155,18 @@ export function scanNote(source) {
     (kept < total ? ` Only ${number(kept)} of them can be listed here.` : "");
 }
 
-export function showKeys({ sources: { keys, tokens }, parameters, pageOf }) {
+export function showList(context) {
+  const { view, sources: { [view]: source } } = context;
+
+  update("key-summary", sourceNotice(source, `the ${view}`),
+    source.state === "ok" && source.data.total === 0 &&
+      element("section", { class: "card" }, empty(`There are no ${view}.`)));
+  showRows(context);
+  update("tokens", source.data?.total > 0 && footnote(scanNote(source)));
+}
+
+export function showKeys(context) {
+  const { sources: { keys, tokens }, parameters } = context;
   const summary = keys.data;
   const hasKeys = summary?.total > 0;
 
@@ -136,8 +180,6 @@ export function showKeys({ sources: { keys, tokens }, parameters, pageOf }) {
       columns("narrow", Object.keys(GROUPS).map((group) => countsCard(group, summary, parameters))),
     ]);
 
-  document.getElementById("key-list").hidden = !hasKeys;
-  update("key-filters", filterLinks(parameters));
-  update("key-page", hasKeys && keyTable(pageOf("keys"), parameters));
+  showRows(context);
   update("tokens", card("Tokens", sourceNotice(tokens, "the tokens"), tokenTable(tokens)));
 }

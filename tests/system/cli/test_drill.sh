@@ -52,7 +52,7 @@ kill_server_is_planned_for_a_follower() {
 # plotted_calls KIND: prints the area under the chart of that kind, which is a number of calls.
 plotted_calls() {
     awk -v kind="$1" '
-        /^<h3>/ { is_wanted = index($0, kind); sub(/.*average of /, ""); bar_s = $1 }
+        /each bar is/ { is_wanted = index($0, kind); sub(/.*average of /, ""); bar_s = $1 }
         is_wanted && /per second succeeded/ { sub(/.* s: /, ""); calls += $1 * bar_s }
         END { printf "%.0f\n", calls }' "$page"
 }
@@ -83,7 +83,7 @@ a_missed_objective_fails_the_drill() {
     [ "$(grep "NOT MET" "$report" | cut -c3-18)" = "Delay of changes" ] ||
         fail_with_log "$report" "the report does not name the objective"
     grep -q "became the leader" "$report" || fail_with_log "$report" "no election is reported"
-    [ "$(grep -o "<td>[^<]*<td><b>NOT MET" "$page" | cut -c5-20)" = "Delay of changes" ] ||
+    [ "$(grep -o "<td>[^<]*<td[^>]*><b[^>]*>NOT MET" "$page" | cut -c5-20)" = "Delay of changes" ] ||
         fail "the page does not mark the objective"
 }
 

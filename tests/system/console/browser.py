@@ -4,7 +4,6 @@
 import os
 import shutil
 import time
-from pathlib import Path
 
 from fixture import wait_until
 from fixture.environment import TIMEOUT_S
@@ -25,6 +24,17 @@ ARGUMENTS = [
     "--disable-dev-shm-usage",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 ]
+
+CLICK = """
+const link = [...document.querySelectorAll("#content a")]
+  .find((each) => each.offsetParent && each.innerText.includes(arguments[0]));
+link?.click();
+return Boolean(link);
+"""
+
+HAS_CUT_TABLE = """
+return [...document.querySelectorAll(":has(> table)")].some((e) => e.scrollWidth > e.clientWidth);
+"""
 
 
 class Browser:
@@ -90,6 +100,16 @@ class Browser:
         self.wait_for(view.capitalize(), within="h1")
         self.wait_for(*parts)
 
+    def follow(self, text, *parts):
+        """Selects the first link that has `text`, and waits until its page is complete."""
+        wait_until(lambda: self.run(CLICK, text), f"there is a link to {text}")
+        self.wait_for(*parts)
+        wait_until(lambda: "…" not in self.text("#content"), "the page is complete")
+
+    def set_theme(self, theme):
+        features = [{"name": "prefers-color-scheme", "value": theme}]
+        self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
+
     def submit(self, form, **fields):
         for name, value in fields.items():
             field = self.find(f"#{form} [name={name}]")
@@ -110,8 +130,14 @@ class Browser:
                 f"{name} fits into {width} pixels",
             )
 
+            if width == NARROW:
+                self.test.assertFalse(self.run(HAS_CUT_TABLE), name)
+
             if directory := os.environ.get("KEYMOOT_SCREENSHOTS"):
                 self.resize(width, min(self.run("return document.body.scrollHeight"), 1600))
-                self.driver.save_screenshot(str(Path(directory) / f"{name}-{width}.png"))
+                for theme in "dark", "light":
+                    self.set_theme(theme)
+                    time.sleep(PAUSE_S)
+                    self.driver.save_screenshot(f"{directory}/{name}-{theme}-{width}.png")
 
         self.resize(WIDE)

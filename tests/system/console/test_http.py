@@ -6,11 +6,11 @@ import socket
 from pathlib import Path
 from urllib.parse import urlencode
 
-from fixture import ClusterTest, wait_until
+from fixture import ClusterTest, mechanism, wait_until
 from fixture.console import Console
 
 EXIT_FAILED, EXIT_REFUSED = 1, 4
-DATA_PATHS = ["/api/state", "/api/keys", "/api/violations", "/api/audit"]
+DATA_PATHS = ["/api/state", "/api/keys", "/api/violations", "/api/audit", "/api/history"]
 
 
 class Http(ClusterTest):
@@ -109,6 +109,8 @@ class Http(ClusterTest):
         self.assertIn("too long", search(key="x" * 5000)["message"])
         self.assertIn("--since must be", search(since=b"\xff")["message"])
         self.assertIn("ROLE/NAME", search(identity="nobody")["message"])
+        for query in "identity?name=--help", "approval?id=--config=/none", "approval":
+            self.assertIn("invalid", console.get(query)["message"])
 
         console.source("keys")
         for query in "offset=-1", "offset=99999999999999999999", "search=%ff", "state=%00":
@@ -149,12 +151,30 @@ class Http(ClusterTest):
 
         self.assertEqual(console.source("keys")["state"], "ok")
         self.assertEqual(console.source("verification")["state"], "refused")
-        self.assertEqual(console.get("audit")["state"], "refused")
+        for query in "audit", "tail", "summary":
+            self.assertEqual(console.get(query)["state"], "refused")
 
         console.stop()
         self.cluster.stop()
         records = self.cluster.servers[0].audit_records()
         self.assertEqual([record for record in records if record.get("denied")], [])
+
+    def test_many_different_records_are_cut_but_still_counted(self):
+        key = self.user.generate_aes()
+        use = {"operation": "ENCRYPT", "key": {"id": key.id}, "mechanism": mechanism("AES_ECB")}
+        for i in range(2100):
+            self.user.call(use=use | {"data": bytes(16)}, program=str(i))
+
+        console = Console(self, self.cluster)
+        query = f"objects={key.id.hex()}&operation=encrypt"
+        wait_until(
+            lambda: console.get(f"summary?{query}")["data"]["matches"][0]["count"] == 2100,
+            "all uses are counted",
+        )
+        data = console.get(f"audit?{query}")["data"]
+        programs = [int(group["record"]["program"]) for group in data["groups"]]
+        self.assertEqual(programs, list(range(2099, 1999, -1)))
+        self.assertTrue(data["has_more"] and data["has_overflowed"])
 
     def test_the_commands_that_it_uses(self):
         for _ in range(600):

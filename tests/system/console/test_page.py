@@ -105,6 +105,10 @@ class Page(ClusterTest):
             page.wait_for("requests/s")
             self.check_all_views("healthy")
 
+        # Chart.js draws the series with the lowest order on top.
+        series = "Chart.getChart('traffic-chart').data.datasets"
+        self.assertTrue(page.run(f"return {series}[1].order < {series}[0].order"))
+
     def test_the_verdict_follows_the_servers(self):
         self.cluster = self.start_cluster(3, initial_election_ms=3000)
         self.open()
@@ -131,9 +135,10 @@ class Page(ClusterTest):
 
         self.cluster.servers[2].kill()
         self.cluster.servers[1].kill()
-        page.wait_for("The quorum is lost")
+        page.wait_for("Outage: no server is serving keys", "The quorum is lost")
+        page.check_layout("outage")
         self.cluster.servers[0].kill()
-        page.wait_for("The cluster is unreachable")
+        page.wait_for("Possible outage: the cluster is unreachable")
         self.assertNotIn("Serving", page.text())
         page.check_layout("unreachable")
 
@@ -208,6 +213,10 @@ alerts: [{{id: leak, when: export}}]
         page.open("keys", *HOSTILE_LABELS.values(), "<b>&amp;</b>", "__proto__")
         page.find("#key-summary a[href*='__proto__']").click()
         page.wait_for("1–1 of 1")
+        page.open("keys")
+        page.follow("a?[2J???b", "Keys / a?[2J???b", "key.generate", "client/app")
+        page.follow("client/app", "is open", "evil???gnp.exe", "<img src=x onerror=alert(1)>")
+        page.check_layout("hostile-identity")
         page.open("policy", "<i>old</i>", "aes-128", "retires-much-later", "in force")
         page.open("approvals", "1 vote missing", "client/app")
         page.open("alerts", "leak", "<b>&amp;</b>")
@@ -341,6 +350,8 @@ alerts: [{{id: leak, when: export}}]
         self.assertEqual(self.console.source("keys")["finished_ms"], scanned_ms)
         self.assertLess(page.count("*"), 2000)
         self.assertLess(len(json.dumps(self.console.get("state"))), 200_000)
+
+        page.follow("key 99999", "Keys / key 99999", "Versions", "Users")
 
         status = Path(f"/proc/{self.console.process.pid}/status").read_text()
         self.assertLess(int(re.search(r"VmHWM:\s+(\d+) kB", status)[1]), 100_000)

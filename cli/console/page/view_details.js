@@ -1,0 +1,296 @@
+// SPDX-License-Identifier: Apache-2.0
+//
+// The pages of one key, secret, certificate or identity. Objects are found by their ids, because
+// clients choose labels. Each function returns {title, content} for the results that have arrived.
+
+import {
+  anchor, badge, card, code, columns, count, empty, facts, footnote, identityLink, keyLink, link,
+  muted, notice, number, omissionNote, sourceNotice, stateBadge, table, tabs, tile, time,
+} from "./dom.js";
+import { incompleteNotice, recordTable } from "./view_audit.js";
+
+const PERIODS = [["1h", "1 hour"], ["24h", "24 hours"], ["7d", "7 days"], ["30d", "30 days"]];
+const IDS_MAX = 128; // in one search
+const ROWS_MAX = 200;
+
+const day = (text) => text?.slice(0, 10);
+const yesOrNo = (value) => value !== null && (value ? "yes" : "no");
+
+// --- who did what, from the audit log ---
+
+// Each has a title, the first columns, and what distinguishes its rows.
+const BY_IDENTITY = [
+  "Users", [["Identity", (row) => identityLink(row.identity)]], (row) => row.identity,
+];
+const BY_OBJECT = [
+  "Keys and secrets used",
+  [
+    ["Label", (row) => (row.key_id ? keyLink(row.token, row.key_id, row.key) : muted("no key")),
+      "text"],
+    ["Token", (row) => row.key_id && row.token],
+  ],
+  (row) => row.key_id,
+];
+
+/** Joins the rows of `audit search --summary`, which has one for each operation and address. */
+function usageTable(result, [title, firstColumns, keyOf]) {
+  if (!result.data) return sourceNotice(result, "the audit log");
+
+  const groups = new Map();
+  for (const row of result.data.matches.sort((a, b) => `${b.last}`.localeCompare(a.last))) {
+    if (!groups.has(keyOf(row))) groups.set(keyOf(row), { ...row, rows: [] });
+    groups.get(keyOf(row)).rows.push(row);
+  }
+
+  const sum = ({ rows }, valueOf) => rows.reduce((n, row) => n + valueOf(row), 0);
+  const distinct = ({ rows }, name) =>
+    [...new Set(rows.map((row) => row[name]))].filter(Boolean).join(", ");
+  const flagged = (tone, n) => n > 0 && badge(tone, number(n));
+
+  return [
+    incompleteNotice(result),
+    groups.size === 0 && result.state === "ok" && empty("Nothing is recorded in this period."),
+    groups.size > 0 && table(title, [
+      ...firstColumns,
+      ["Operations", (group) => distinct(group, "operation"), "text"],
+      ["From", (group) => distinct(group, "address"), "text"],
+      // A change that a server makes by itself is only proposed.
+      ["Requests", (group) => number(sum(group, (row) => row.count || row.proposed)), "number"],
+      ["Denied", (group) => flagged("critical", sum(group, (row) => row.denied)), "number"],
+      ["Failed", (group) => flagged("warning", sum(group, (row) => row.failed)), "number"],
+      ["Last (UTC)", (group) => time(group.last)],
+    ], [...groups.values()].slice(0, ROWS_MAX)),
+    groups.size > ROWS_MAX && footnote(`The latest ${ROWS_MAX} of ${number(groups.size)}.`),
+    omissionNote(result, "matches", "audit search --summary"),
+  ];
+}
+
+function activity({ view, parameters, query, sources }, filter, grouping) {
+  const since = parameters.since ?? "24h";
+  const summary = query("summary", { ...filter, since });
+  const isUsual = PERIODS.some(([value]) => value === since);
+  const periods = tabs((isUsual ? PERIODS : [[since, `since ${time(since)}`], ...PERIODS]).map(
+    ([value, text]) => [text, link(view, { ...parameters, since: value }), value === since]));
+
+  if (summary.state === "refused") return sourceNotice(summary, "the audit log");
+  return [
+    sources.status.data.servers.map(({ name, up }) => !up && notice("neutral",
+      `The last records of server ${name} may be missing.`, "It is down, so a copy is read.")),
+    card([grouping[0], periods], usageTable(summary, grouping)),
+    card("Recent activity", recordTable(query("audit", { ...filter, since }))),
+  ];
+}
+
+/** Fingerprints also find public keys and copies. `objects` has the most important one first. */
+function objectActivity(context, objects) {
+  const ids = [...new Set(objects.flatMap((each) => [each.object, each.fingerprint]))]
+    .filter(Boolean);
+
+  return [
+    ids.length > IDS_MAX && notice("warning", "The oldest versions are not searched.",
+      "Search for the label in Audit."),
+    ids.length > 0 && activity(context, { objects: ids.slice(0, IDS_MAX).join() }, BY_IDENTITY),
+  ];
+}
+
+// --- keys and secrets ---
+
+function keyFacts(key, isSecret, current) {
+  return facts({
+    "Token": anchor(link(isSecret ? "secrets" : "keys", { token: key.token }), key.token),
+    "Policy class": key.policy_class && anchor("#policy", key.policy_class),
+    "Owner": key.owner,
+    "Purpose": key.purpose,
+    "Classification": key.classification,
+    ...(!isSecret && {
+      "Algorithm": `${key.algorithm}, ${key.class} key`,
+      "Usage": key.usage,
+      "Extractable": yesOrNo(key.extractable),
+      "Back end": key.backend,
+    }),
+    "Certificate": key.certificate && [
+      anchor(link("certificate", { token: key.token, id: current.id }), key.certificate),
+      " ", stateBadge(key.certificate_status),
+    ],
+  }, "paired");
+}
+
+function describeKey(context, key, isSecret) {
+  const versions = [...key.versions].reverse();
+  const current = versions.find(({ position }) => position === "current") ?? versions[0];
+
+  const content = [
+    key.noncompliant && notice("warning", "It violates the policy:", key.noncompliant),
+    key.rotation_problem && notice("warning", "It is not rotating:", key.rotation_problem),
+    key.destruction && notice("warning", "Destruction:", key.destruction),
+    columns("narrow",
+      tile({ label: "State", value: current.state, note: `version ${current.version}` }),
+      tile({ label: "Created", value: day(key.created) ?? "–", note: identityLink(key.creator) }),
+      tile({ label: "Last use", value: day(key.last_use) ?? "–", note: "noted with a delay" }),
+      tile({
+        label: "Next rotation",
+        value: day(key.next_rotation) ?? "–",
+        note: key.next_rotation ? key.rotation_mode : "not scheduled",
+      })),
+    card(["Properties", isSecret && muted("The console cannot read a secret's value.")],
+      keyFacts(key, isSecret, current)),
+    card("Versions", table("Versions", [
+      ["Version", (version) => [version.version, " ", muted(version.position)]],
+      ["State", (version) => stateBadge(version.state)],
+      ["Created (UTC)", (version) => time(version.created)],
+      ["By", (version) => identityLink(version.creator)],
+      ["Origin", (version) => version.origin],
+      ["Last use (UTC)", (version) => time(version.last_use)],
+      ["Object id", (version) => code(version.object), "minor"],
+    ], versions)),
+    objectActivity(context, [current, ...versions]),
+  ];
+
+  return { tab: isSecret ? "secrets" : "keys", title: key.label ?? "No label", content };
+}
+
+/** An audit record does not say what kind its object is, so this tries one kind after another. */
+export function keyPage(context) {
+  const { view, parameters: { token, object }, query } = context;
+
+  for (const isSecret of view === "secret" ? [true] : [false, true]) {
+    const result = query("key", { token, object, ...(isSecret && { secrets: 1 }) });
+
+    if (result.state === "ok") return describeKey(context, result.data, isSecret);
+    if (result.state !== "refused") return { content: sourceNotice(result, "the object") };
+  }
+  return certificatePage(context);
+}
+
+// --- certificates ---
+
+function certificateVersions({ sources: { certificates }, query }, certificate) {
+  if (certificates.state !== "ok") return sourceNotice(certificates, "the versions");
+
+  const page = query("certificates", { search: certificate.series });
+  if (!page.rows) return sourceNotice(page, "the versions");
+
+  return [
+    table("Versions", [
+      ["Key version", ({ token, object, version }) =>
+        anchor(link("certificate", { token, object }), `Version ${version}`)],
+      ["Status", (row) => stateBadge(row.status)],
+      ["Expires (UTC)", (row) => time(row.expires)],
+      ["Subject", (row) => row.subject, "text wide"],
+    ], page.rows.sort((a, b) => b.version - a.version)),
+    page.matches > page.rows.length && footnote("`keymoot certificate list` has more versions."),
+  ];
+}
+
+function issuerCard(chain, certificate) {
+  if (chain.state !== "ok") return sourceNotice(chain, "the chain");
+
+  // The key may have several certificates, and the chain is that of only one.
+  const [first, ...issuers] = chain.data.certificates;
+  return first.sha256 === certificate.sha256 && issuers.length > 0 &&
+    card("Issuers", table("Issuers", [
+      ["Subject", (row) => row.subject, "text"],
+      ["Status", (row) => stateBadge(row.status)],
+      ["Expires (UTC)", (row) => time(row.expires)],
+    ], issuers));
+}
+
+function missingObject(context) {
+  return {
+    title: "Object not found",
+    content: [
+      notice("neutral", "The cluster does not list this object.",
+        "It may be destroyed, temporary, another kind of object, or hidden by the policy."),
+      objectActivity(context, [{ object: context.parameters.object }]),
+    ],
+  };
+}
+
+export function certificatePage(context) {
+  const { parameters: { token, object = "", id = "" }, query } = context;
+  const result = query("certificate", { token, object, id });
+
+  if (result.state !== "ok" && result.state !== "refused") {
+    return { content: sourceNotice(result, "the object") };
+  }
+
+  // Of several with the key's id, `key show` names the last to expire.
+  const [certificate] = (result.data?.certificates ?? [])
+    .sort((a, b) => `${b.expires}`.localeCompare(a.expires));
+  if (!certificate) return missingObject(context);
+
+  const hasKey = certificate.version !== null;
+  const key = hasKey && query("key", { token, id: certificate.id });
+  const version = key.data?.versions?.find((each) => each.version === certificate.version);
+  const days = Math.floor((Date.parse(certificate.expires) - Date.now()) / 86400e3);
+
+  const content = [
+    columns("narrow",
+      tile({
+        label: "Status",
+        value: certificate.status,
+        note: "by its dates",
+        tone: certificate.status !== "valid" && "warning",
+      }),
+      tile({
+        label: "Expires",
+        value: day(certificate.expires),
+        note: days >= 0 && `in ${count(days, "day")}`,
+      }),
+      tile({
+        label: "Key",
+        value: version ? keyLink(token, version.object, key.data.label) : "–",
+        note: hasKey ? `version ${certificate.version}, ${certificate.position}` : "none",
+      })),
+    card("Properties", facts({
+      "Subject": certificate.subject,
+      "Names": certificate.names,
+      "Issuer": certificate.issuer,
+      "Valid from": time(certificate.valid_from),
+      "Token": anchor(link("certificates", { token }), token),
+      "Serial": code(certificate.serial),
+      "SHA-256": code(certificate.sha256),
+    })),
+    version && issuerCard(query("chain", { token, object: version.object }), certificate),
+    hasKey && card("Versions", certificateVersions(context, certificate)),
+
+    // Applications use a certificate by signing with its key.
+    hasKey && sourceNotice(key, "its key and users"),
+    (version || !hasKey) && objectActivity(context, [certificate, version ?? {}]),
+  ];
+
+  return { tab: "certificates", title: certificate.label ?? certificate.subject, content };
+}
+
+// --- identities ---
+
+function credentialTable(result) {
+  if (result.state !== "ok") return sourceNotice(result, "the identity");
+  if (result.data.identities.length === 0) return empty("The cluster knows no certificate of it.");
+
+  return table("Certificates and invitations", [
+    ["Key", (row) => row.key && code(row.key.slice(0, 16))],
+    ["State", (row) => stateBadge(row.state)],
+    ["Expires (UTC)", (row) => time(row.expires)],
+    ["Issuer", (row) => (row.issuer === "ca" ? "offline CA" : row.issuer)],
+    ["Invited by", (row) => identityLink(row.invited_by)],
+    ["Revoked by", (row) => identityLink(row.revoked_by)],
+    ["Reason", (row) => row.reason, "text"],
+  ], result.data.identities);
+}
+
+export function identityPage(context) {
+  const { parameters: { name }, query, sources } = context;
+  const alerts = sources.alerts.data?.alerts.filter(({ identity }) => identity === name) ?? [];
+
+  const content = [
+    alerts.map(({ id, rule, blocked }) => notice(blocked ? "critical" : "warning",
+      anchor("#alerts", `Alert ${id} is open.`),
+      `Its rule is \`${rule}\`.${blocked ? " It blocks this identity." : ""}`)),
+    /^(client|operator|officer|auditor|issuer)\//.test(name) &&
+      card("Certificates and invitations", credentialTable(query("identity", { name }))),
+    activity(context, { identity: name }, BY_OBJECT),
+  ];
+
+  return { title: name, content };
+}
