@@ -215,11 +215,15 @@ keymoot_SOURCES = \
 	cli/governance/identity_revoke.c \
 	cli/governance/policy_apply.c \
 	cli/governance/policy_check.c \
+	cli/governance/policy_draft.c \
 	cli/governance/policy_explain.c \
 	cli/governance/policy_fetch.h \
 	cli/governance/policy_file.h \
+	cli/governance/policy_impact.c \
 	cli/governance/policy_set_keys.c \
 	cli/governance/policy_show.c \
+	cli/governance/policy_usage.c \
+	cli/governance/policy_usage.h \
 	cli/keys/certificate_import.c \
 	cli/keys/certificate_show.c \
 	cli/keys/certificate_show.h \

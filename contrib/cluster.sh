@@ -189,7 +189,8 @@ cluster_names() { printf '%s\n' "${cluster_all_names[@]:0:$(<"$1/size")}"; }
 
 # cluster_apply_policy DIR FILE: applies a policy as the officer.
 cluster_apply_policy() {
-    "$bin/keymoot" policy apply --config "$1/officer.conf" --timeout 120 --yes "$2" >/dev/null
+    "$bin/keymoot" policy apply --config "$1/officer.conf" --timeout 120 --yes --no-impact \
+        "$2" >/dev/null
 }
 
 cluster_status() { "$bin/keymoot" cluster status --config "$1/operator.conf" --json 2>/dev/null; }

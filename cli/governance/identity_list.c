@@ -6,6 +6,7 @@
 
 #include "cli/pki/identity.h"
 
+#include "common/policy/syntax.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 
@@ -127,6 +128,25 @@ enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
     }
 
     *ret_n = listing.n;
+    listing_fini(&listing);
+    return code;
+}
+
+enum cli_exit identity_list_names(json_t *names)
+{
+    struct listing listing = {0};
+    enum cli_exit code = fetch(NULL /* only */, &listing);
+    enum km_role role;
+
+    for (size_t i = 0; i < listing.n; i++) {
+        const char *who = listing.entries[i]->who;
+        bool is_valid = strcmp(listing.entries[i]->state, "revoked") != 0 ||
+                        json_is_true(json_object_get(names, who));
+
+        if (km_parse_who(who, &role) && role != KM_ROLE_SERVER)
+            cli_check_allocation(json_object_set_new(names, who, json_boolean(is_valid)) == 0);
+    }
+
     listing_fini(&listing);
     return code;
 }

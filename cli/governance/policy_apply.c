@@ -3,9 +3,11 @@
  * keymoot policy diff, apply and rollback. A change names the version that it replaces, so it fails
  * if the policy has changed since its differences were shown. Main thread.
  */
+#include "cli/audit/text.h"
 #include "cli/core/diff.h"
 #include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
+#include "cli/governance/policy_usage.h"
 
 #include "common/util/log.h"
 #include "common/wire/message.h"
@@ -17,6 +19,9 @@
 struct change {
     const char *comment;
     bool is_report_only;
+    bool skips_impact;
+    const char *since;
+    uint64_t since_ms;
 
     const Kmw__PolicyReply *in_force;
 };
@@ -24,17 +29,37 @@ struct change {
 /* clang-format off */
 #define COMMENT_OPTION(change) \
     {"comment", KM_OPT_TEXT, &(change)->comment, "TEXT", .help = "a note for the history"}
+#define IMPACT_OPTIONS(change) \
+    {"since", KM_OPT_TEXT, &(change)->since, "TIME", \
+     .help = "look for losses in all audit records from this date or age on"}, \
+    {"no-impact", KM_OPT_FLAG, &(change)->skips_impact, NULL, \
+     .help = "do not show who would lose access"}
 /* clang-format on */
 
-static enum cli_exit check_text(struct cli_text text)
+static void parse_options(const struct cli_usage *usage, struct change *change)
 {
-    struct km_policy *policy = NULL;
-    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &policy);
+    cli_parse(usage);
+    if (!audit_parse_time("since", change->since, &change->since_ms))
+        cli_exit(CLI_USAGE);
+}
 
-    if (code == CLI_OK)
-        code = policy_check(text.name, policy);
-    km_policy_free(policy);
-    return code;
+/* No failure here may stop a change, which could be the remedy for it. */
+static void print_impact(const struct change *change, struct cli_text text)
+{
+    ProtobufCBinaryData old = change->in_force->text;
+    struct km_policy *in_force = NULL;
+    struct km_policy *proposed = NULL;
+
+    fflush(stdout);
+    if (!change->skips_impact &&
+        policy_parse("the policy in force", old.data, old.len, &in_force) == CLI_OK &&
+        policy_parse(text.name, text.data.data, text.data.len, &proposed) == CLI_OK &&
+        policy_print_impact(in_force, proposed, change->since_ms))
+        km_print(stderr, "To try the policy without denying anything, run `keymoot policy apply "
+                         "--report-only FILE`.\n");
+
+    km_policy_free(in_force);
+    km_policy_free(proposed);
 }
 
 /* Follows the differences, so that a long list of them does not hide the warnings. */
@@ -95,6 +120,9 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     if (code != CLI_OK)
         return code;
 
+    if (!change->is_report_only)
+        print_impact(change, text);
+
     cli_options.confirm.yes |= change->is_report_only;
     cli_confirm_or_exit("Apply this policy?");
 
@@ -116,16 +144,17 @@ enum cli_exit cli_policy_diff(void)
     struct cli_text text = {0};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &text.name, "FILE", .help = "policy file", .is_required = true},
+        IMPACT_OPTIONS(&change),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "The command prints a unified diff from the policy in force to the file. The exit status "
-        "is 0 if they are the same and 1 if they differ.",
+        "The command prints a unified diff from the policy in force to the file, and who would "
+        "lose access. The exit status is 0 if they are the same and 1 if they differ.",
         "policy.yaml",
     };
 
-    cli_parse(&usage);
+    parse_options(&usage, &change);
 
     cli_exit_on_failure(policy_file_read(text.name, &text.data.data, &text.data.len));
     change.in_force = policy_fetch(POLICY_IN_FORCE);
@@ -134,8 +163,10 @@ enum cli_exit cli_policy_diff(void)
     if (code == CLI_OK)
         km_result_set("version=%" PRIu64 " differs=%d", change.in_force->version,
                       !is_in_force(&change, text.data));
-    if (code == CLI_OK && !is_in_force(&change, text.data))
+    if (code == CLI_OK && !is_in_force(&change, text.data)) {
+        print_impact(&change, text);
         code = CLI_FAILED;
+    }
 
     free(text.data.data);
     return code;
@@ -150,20 +181,22 @@ enum cli_exit cli_policy_apply(void)
         {"report-only", KM_OPT_FLAG, &change.is_report_only, NULL,
          .help = "keep the policy in force, and audit what this one would deny"},
         COMMENT_OPTION(&change),
+        IMPACT_OPTIONS(&change),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "The command requires an officer certificate. It shows the differences, asks for "
-        "confirmation, and returns when no server uses the old policy any more. If the change "
+        "The command requires an officer certificate. It shows the differences and who would "
+        "lose access, asks for confirmation, and returns when no server uses the old policy any "
+        "more. If the change "
         "needs approval, repeat the command once it has been approved.",
         "policy.yaml --comment 'add the payments team'",
     };
 
-    cli_parse(&usage);
+    parse_options(&usage, &change);
 
     cli_exit_on_failure(policy_file_read(text.name, &text.data.data, &text.data.len));
-    cli_exit_on_failure(check_text(text));
+    cli_exit_on_failure(policy_check_text(text.name, text.data.data, text.data.len));
     change.in_force = policy_fetch(POLICY_IN_FORCE);
 
     enum cli_exit code = apply_text(&change, text);
@@ -212,6 +245,7 @@ enum cli_exit cli_policy_rollback(void)
         {"report-only", KM_OPT_FLAG, &change.is_report_only, NULL,
          .help = "instead, remove the policy that is in report-only mode"},
         COMMENT_OPTION(&change),
+        IMPACT_OPTIONS(&change),
         {0},
     };
     const struct cli_usage usage = {
@@ -221,7 +255,7 @@ enum cli_exit cli_policy_rollback(void)
         "3",
     };
 
-    cli_parse(&usage);
+    parse_options(&usage, &change);
     if (change.is_report_only == (version != POLICY_IN_FORCE))
         return KM_LOG_FAILURE(CLI_USAGE, "give either a version from `keymoot policy history` or "
                                          "--report-only");

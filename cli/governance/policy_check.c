@@ -58,6 +58,17 @@ enum cli_exit policy_check(const char *name, const struct km_policy *policy)
     return km_policy_report_errors(policy, now_ms, print_finding, &name) ? CLI_FAILED : CLI_OK;
 }
 
+enum cli_exit policy_check_text(const char *name, const uint8_t *text, size_t len)
+{
+    struct km_policy *policy = NULL;
+    enum cli_exit code = policy_parse(name, text, len, &policy);
+
+    if (code == CLI_OK)
+        code = policy_check(name, policy);
+    km_policy_free(policy);
+    return code;
+}
+
 size_t policy_warn(const char *name, const struct km_policy *policy)
 {
     return km_policy_report_warnings(policy, km_utc_ms(), print_finding, &name);

@@ -28,4 +28,7 @@ size_t policy_warn(const char *name, const struct km_policy *policy);
 /* Makes the checks of km_policy_check. Errors, printed: CLI_FAILED. */
 enum cli_exit policy_check(const char *name, const struct km_policy *policy);
 
+/* Parses a text and makes those checks. Errors, printed: CLI_CONF, CLI_FAILED. */
+enum cli_exit policy_check_text(const char *name, const uint8_t *text, size_t len);
+
 #endif

@@ -42,6 +42,9 @@ ProtobufCBinaryData identity_bio_bytes(BIO *bio);
  * number of entries; a text table without any is not printed. */
 enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n);
 
+/* Adds each ROLE/NAME that the cluster knows to the object `names`: false if it is revoked. */
+enum cli_exit identity_list_names(json_t *names);
+
 /* Prints the fingerprint of each key of `who` that is neither revoked nor expired. */
 enum cli_exit identity_print_active_keys(const char *who);
 

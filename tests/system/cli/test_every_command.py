@@ -304,6 +304,7 @@ class Walk:
         approver = re.search(r"approver( .*)", run(["pki", "show", "pki/ana.crt"]).stdout)[1]
         policy = POLICY.format(approvers=approver, approvals=entry("destroy", need=1))
         Path("new.yaml").write_text(policy + "alerts:\n  - {id: any, when: denials, rate: 1/m}\n")
+        self.step(f"policy draft {OFFICER}", "policy records_since")
         self.step("policy check new.yaml", "rules=2")
         self.step(f"policy diff new.yaml {OFFICER}", "differs=true", status=1)
         self.step(f"policy apply new.yaml --yes {OFFICER}", "version=1")
