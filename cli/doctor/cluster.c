@@ -240,9 +240,8 @@ void doctor_check_warnings(struct doctor *doctor)
 
         doctor_add(doctor, DOCTOR_WARNING,
                    "the starter policy is in force, so no change needs approval");
-        doctor_remedy(doctor,
-                      "an officer writes one as in docs/reference/governance.md, tries it in "
-                      "report-only mode, and runs `keymoot policy apply`");
+        doctor_remedy(doctor, "an officer writes one with `keymoot policy draft`, tries it in "
+                              "report-only mode, and runs `keymoot policy apply`");
     }
 
     if (doctor->worst == DOCTOR_OK)

@@ -109,10 +109,12 @@ static void report_unused(const struct draft *draft, const struct usage *usage)
     const char *who;
     json_t *is_valid;
 
-    json_object_foreach(usage->identities, who,
-                        is_valid) if (json_is_true(is_valid) && usage_is_client(who) &&
-                                      !km_audit_field_number(draft->used, who))
-        km_log(KM_LOG_WARN, "the records show no action of %s; check what it needs", who);
+    json_object_foreach(usage->identities, who, is_valid)
+    {
+        if (json_is_true(is_valid) && usage_is_client(who) &&
+            !km_audit_field_number(draft->used, who))
+            km_log(KM_LOG_WARN, "the records show no action of %s; check what it needs", who);
+    }
 
     for (size_t i = 0; i < draft->policy->n_rules; i++) {
         const struct km_rule *rule = &draft->policy->rules[i];
@@ -223,8 +225,13 @@ static void write_replacement(struct draft *draft, const struct km_rule *rule,
         write_conditions(draft->out, node, "id who");
     }
 
-    json_object_foreach(clients, who, tokens) json_object_foreach(tokens, token, actions)
-        write_grant(draft, node, indent, who, token, (uint64_t)json_integer_value(actions));
+    json_object_foreach(clients, who, tokens)
+    {
+        json_object_foreach(tokens, token, actions)
+        {
+            write_grant(draft, node, indent, who, token, (uint64_t)json_integer_value(actions));
+        }
+    }
 }
 
 /* Copies the policy line by line. `node` is its first rule. */

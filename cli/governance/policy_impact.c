@@ -14,7 +14,7 @@
 
 #include <string.h>
 
-#define WEEK_MS (UINT64_C(7) * KM_DAY_MS)
+#define WEEK_MS (KM_HOURS_PER_WEEK * UINT64_C(3600000))
 #define UNSEEN "/_unseen_" /* stands for the administrators that have made no request yet */
 
 struct impact {
@@ -150,7 +150,7 @@ static void print_loss(const char *who, const char *token, const char *rule, uin
                     (actions & KM_ACTION_BIT(KM_ACTION_NONE));
 
     if (strcmp(strchr(who, '/'), UNSEEN) == 0) {
-        snprintf(name, sizeof(name), "any new or unseen %s", km_role_name(role));
+        snprintf(name, sizeof(name), "any new or unseen %.*s", (int)strcspn(who, "/"), who);
         who = name;
     }
 
@@ -167,9 +167,16 @@ static void print_losses(const json_t *unsorted)
     const char *who, *token, *rule;
     json_t *tokens, *rules, *actions;
 
-    json_object_foreach(losses, who, tokens) json_object_foreach(tokens, token, rules)
-        json_object_foreach(rules, rule, actions)
-            print_loss(who, token, rule, (uint64_t)json_integer_value(actions));
+    json_object_foreach(losses, who, tokens)
+    {
+        json_object_foreach(tokens, token, rules)
+        {
+            json_object_foreach(rules, rule, actions)
+            {
+                print_loss(who, token, rule, (uint64_t)json_integer_value(actions));
+            }
+        }
+    }
 }
 
 bool policy_print_impact(const struct km_policy *in_force, const struct km_policy *proposed,

@@ -255,7 +255,7 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
 
 static void read_logs(struct usage *usage, struct audit_cluster *cluster)
 {
-    const char *cut_short = "only the newest records were read; --since 7d reads a whole week";
+    const char *cut_short = "only some recent records were read; --since 7d reads a whole week";
     Kmw__AuditFilter filter = KMW__AUDIT_FILTER__INIT;
     int64_t deadline_ms = km_now_ms() + QUICK_MS;
 

@@ -139,7 +139,7 @@ class Site:
                 self.policy = re.sub(rf"(?<={role}/{person.name}: sha256:)\w+", key, self.policy)
 
         self.officer.shell("cat >policy.yaml", self.policy)
-        command = ("governance.md", "keymoot policy apply policy.yaml --yes")
+        command = ("policy.md", "keymoot policy apply policy.yaml --yes")
         if needs_approval:
             self.with_approval(self.officer, *command)
         else:
@@ -152,7 +152,8 @@ class Site:
         assert pending, f"{command} asked for no approval:\n{refusal.stdout}{refusal.stderr}"
 
         for officer in self.officers[:2]:
-            officer.follow("governance.md", "keymoot approval approve {} --yes", pending[1])
+            vote = ("approvals.md", "keymoot approval approve {}", pending[1])
+            officer.follow(*vote, options="--yes")
         return machine.follow(*command, **options)
 
     def replace_officer(self, old_name, new_name):
