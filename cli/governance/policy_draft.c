@@ -22,6 +22,7 @@
 #include <string.h>
 
 #define HEADER "# Draft: "
+#define WRAP_COLUMN 64 /* one more action still fits into 80 */
 
 struct draft {
     struct km_policy *policy; /* in force */
@@ -139,7 +140,7 @@ static void write_scalar(FILE *out, const char *text)
     fputs(quote, out);
 }
 
-/* Ends a new rule with the keys of `rule`, except those in `omitted`. */
+/* Continues a new rule with the keys of `rule`, except those in `omitted`. */
 static void write_conditions(FILE *out, const struct km_node *rule, const char *omitted)
 {
     for (const struct km_node *value = rule->children; value; value = value->next) {
@@ -156,8 +157,6 @@ static void write_conditions(FILE *out, const struct km_node *rule, const char *
             fputs(item->next ? "" : "]", out);
         }
     }
-
-    fputs("}\n", out);
 }
 
 /* A pattern cannot escape *, ? may stand for a sanitized byte, and YAML lacks U+FFFE and U+FFFF. */
@@ -192,11 +191,21 @@ static void write_grant(struct draft *draft, const struct km_node *rule, int ind
 
     fprintf(draft->out, "%*s- {id: %s, who: %s, token: ", indent, "", id, who);
     write_scalar(draft->out, token);
-    fputs(", allow: [", draft->out);
-    for (enum km_action action = 0; action < KM_N_ACTIONS; action++)
-        if (actions & KM_ACTION_BIT(action))
-            fprintf(draft->out, "%s%s", km_action_name(action), actions >> action > 1 ? ", " : "]");
     write_conditions(draft->out, rule, "id who except token allow");
+
+    int column = fprintf(draft->out, ",\n%*s   allow: [", indent, "");
+    for (enum km_action action = 0; action < KM_N_ACTIONS; action++) {
+        if (!(actions & KM_ACTION_BIT(action)))
+            continue;
+
+        column += fprintf(draft->out, "%s", km_action_name(action));
+        if (actions >> action == 1)
+            fputs("]}\n", draft->out);
+        else if (column > WRAP_COLUMN)
+            column = fprintf(draft->out, ",\n%*s           ", indent, "");
+        else
+            column += fprintf(draft->out, ", ");
+    }
 }
 
 static void write_replacement(struct draft *draft, const struct km_rule *rule,
@@ -223,6 +232,7 @@ static void write_replacement(struct draft *draft, const struct km_rule *rule,
     if (n_administrators > 0) {
         fputs("]", draft->out);
         write_conditions(draft->out, node, "id who");
+        fputs("}\n", draft->out);
     }
 
     json_object_foreach(clients, who, tokens)

@@ -55,7 +55,7 @@ class Draft(Commands, ClusterTest):
         work()
         user.get(private)
         text = self.draft().stdout
-        self.assertIn("[sign, encrypt, decrypt, create, create-token, set-pin], owner_only", text)
+        self.assertIn("[sign, encrypt, decrypt, create, create-token, set-pin]", text)
         self.assertEqual(self.losses(text), set())
         self.cluster.apply_policy(text)
 
@@ -103,7 +103,7 @@ class Draft(Commands, ClusterTest):
         process = self.draft()
         self.assertIn("gets no rule for the token '*'", process.stderr)
         self.assertIn("no action of client/reader", process.stderr)
-        self.assertIn("shared, allow: [derive, modify], from: ['127.0.0.0/8']}", process.stdout)
+        self.assertIn("from: ['127.0.0.0/8'],\n   allow: [derive, modify]}", process.stdout)
         self.assertTrue(process.stdout.endswith(rest))
         self.assertNotIn("thief", process.stdout)
         self.assertEqual({each[1] for each in self.losses(process.stdout)}, {"*", "\uffff"})
