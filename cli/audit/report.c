@@ -222,7 +222,7 @@ static enum result add_drill(const struct report *report, const char *file, json
     const char *name, *time, *outcome;
 
     if (json_unpack(drill, "{s:s, s:s, s:s}", "drill", &name, "time", &time, "outcome", &outcome)) {
-        quote(report->body, "%s: cannot read it as the output of `keymoot drill --json`", file);
+        quote(report->body, "%s: cannot read it as the output of a drill with --json", file);
         return INCOMPLETE;
     }
 
@@ -371,7 +371,7 @@ enum cli_exit cli_audit_report(void)
         {"since", KM_OPT_TEXT, &since, "TIME", .help = "the start of the period (default: 90d)"},
         {"until", KM_OPT_TEXT, &until, "TIME", .help = "its end (default: now)"},
         {"drills", KM_OPT_PATH, &report.drills, "DIR",
-         .help = "a directory of .json files from `keymoot drill --json`"},
+         .help = "a directory of .json files from drills with --json"},
         {"checkpoints", KM_OPT_PATH, &report.checkpoints, "PATH",
          .help = "verify the audit log against these earlier checkpoints"},
         {0},

@@ -360,7 +360,7 @@ enum cli_exit cli_audit_verify(void)
         {"checkpoints", KM_OPT_TEXT, &run.checkpoints, "PATH",
          .help = "the file or directory that `keymoot audit checkpoint` wrote"},
         {"report", KM_OPT_PATH, &run.report, "FILE",
-         .help = "instead check the signature of this `keymoot audit report`, offline"},
+         .help = "instead check the signature of this report, offline"},
         {"ca", KM_OPT_TEXT, &run.ca, "FILE",
          .help = "the CA certificates of the signers (default: ca in client.conf)"},
         {"since", KM_OPT_TEXT, &since, "TIME",
