@@ -12,7 +12,6 @@
 #include "common/wire/sp.h"
 
 #include <poll.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #define DEFAULT_ADDRESS "127.0.0.1:5696"
@@ -144,13 +143,11 @@ static void check_gateway(struct doctor *doctor, const char *dir)
 void doctor_check_kmip(struct doctor *doctor)
 {
     const char *dir = find_dir(doctor);
-    struct stat st;
 
-    if (!dir || stat(dir, &st) != 0)
+    if (!dir)
         return;
 
-    /* The gateway's user could link its files to any secret of root. */
-    if (st.st_uid != geteuid()) {
+    if (!kmip_is_own_directory(dir)) {
         doctor_add(doctor, DOCTOR_SKIPPED, "only the owner of %s can check the gateway", dir);
         doctor_remedy(doctor, KMIP_DOCTOR_REMEDY, dir);
         return;

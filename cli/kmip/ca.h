@@ -53,6 +53,10 @@ struct kmip_environment {
     const char *address; /* NULL: the default */
 };
 
+/* True if `dir` belongs to the effective user. Otherwise its files must not be read, because the
+ * gateway's user could link them to any secret of root. */
+bool kmip_is_own_directory(const char *dir);
+
 /* Reads KMIP_ENVIRONMENT_FILE in `dir`. The strings are static. Errors: as km_conf_read. */
 enum km_err kmip_environment_read(const char *dir, struct kmip_environment *ret,
                                   struct km_error *error) KM_CHECKED;

@@ -44,6 +44,13 @@ const char *kmip_path(const char *dir, const char *name, const char *suffix, cha
     return ret;
 }
 
+bool kmip_is_own_directory(const char *dir)
+{
+    struct stat st;
+
+    return stat(dir, &st) == 0 && st.st_uid == geteuid();
+}
+
 enum km_err kmip_environment_read(const char *dir, struct kmip_environment *ret,
                                   struct km_error *error)
 {
@@ -97,10 +104,16 @@ static void prepare_directory(void)
     kmip_path(job.dir, KMIP_CERTIFICATE_FILE, "", job.certificate_file);
     kmip_path(job.dir, cli_options.token, ".pin", job.pin_file);
 
-    enum km_err err = km_directory_create(job.dir, &error);
-    if (!err && km_file_exists(kmip_path(job.dir, KMIP_ENVIRONMENT_FILE, "", settings_file)))
-        err = kmip_environment_read(job.dir, &old, &error);
-    if (err)
+    if (km_directory_create(job.dir, &error) != KM_OK)
+        cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
+    if (!kmip_is_own_directory(job.dir))
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+                                "%s belongs to another user; run the command as its owner, such as "
+                                "with `runuser -u keymoot-kmip --`, or choose another --dir",
+                                job.dir));
+
+    if (km_file_exists(kmip_path(job.dir, KMIP_ENVIRONMENT_FILE, "", settings_file)) &&
+        kmip_environment_read(job.dir, &old, &error) != KM_OK)
         cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
 
     if (!job.address)
@@ -137,23 +150,11 @@ static void warn_of_other_names(void)
     free(old);
 }
 
-/* Root gives the file to the directory's owner, which is the gateway's user. */
 static void write_file(const char *path, ProtobufCBinaryData content)
 {
-    struct km_file_draft draft;
     struct km_error error = {0};
-    struct stat dir;
 
-    enum km_err err = km_file_draft_open(&draft, path, KM_FILE_REPLACE, &error);
-    if (!err && (stat(job.dir, &dir) != 0 ||
-                 (geteuid() == 0 && fchown(draft.fd, dir.st_uid, dir.st_gid) != 0) ||
-                 !km_file_write_all(draft.fd, content.data, content.len)))
-        err = km_fail(&error, KM_ERR_IO, "cannot write %s: %s", path, strerror(errno));
-    if (!err)
-        err = km_file_draft_commit(&draft, 0600, &error);
-
-    km_file_draft_close(&draft);
-    if (err)
+    if (km_file_write(path, 0600, content.data, content.len, KM_FILE_REPLACE, &error) != KM_OK)
         cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
 }
 
@@ -235,8 +236,8 @@ enum cli_exit cli_kmip_setup(void)
     };
     const struct cli_usage usage = {
         options,
-        "Run it on each gateway, after `keymoot enroll --dir " KMIP_DIR "`. It creates the token's "
-        "KMIP CA if there is none, and writes kmip.pem, kmip.env and TOKEN.pin for "
+        "Run it on each gateway as its user, after `keymoot enroll --dir " KMIP_DIR "`. It creates "
+        "the token's KMIP CA if there is none, and writes kmip.pem, kmip.env and TOKEN.pin for "
         "keymoot-kmip.service. Repeating it renews the certificate, and clients need no change. It "
         "requires a client certificate and the user PIN.",
         "--token kmip --host kmip-1.example.com --host 192.0.2.7",
@@ -251,11 +252,13 @@ enum cli_exit cli_kmip_setup(void)
     if (!km_is_name(cli_options.token))
         return KM_LOG_FAILURE(CLI_USAGE, "a gateway's token needs a label of " KM_NAME_SYNTAX);
 
+    /* Check the directory before the login, which may read the PIN from it. */
+    prepare_directory();
+
     struct login *login = signer_connect();
     const struct km_secret *pin = login_get_pin(login);
 
     /* The search proves the PIN before it is stored. A workload may have none. */
-    prepare_directory();
     check_old_certificate(kmip_ca_find(login));
     if (pin->len > 0)
         write_pin(pin);

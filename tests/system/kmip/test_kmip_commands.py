@@ -11,6 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
+
 from fixture import BUILD, ClusterTest, keyset
 from fixture.agent import write_private
 from fixture.approval import ApprovalTest, entry, id_in
@@ -161,6 +163,26 @@ class Clients(Commands, ClusterTest):
 
         self.assertNotIn("has keys", self.gateway.kmip("add", "db", "--out", "db"))
         self.assertNotEqual(Path("db/client.pem").read_text(), revoked)
+
+    @pytest.mark.root
+    def test_setup_by_root_follows_no_link_in_the_directory_of_another_user(self):
+        self.cluster = self.start_cluster()
+        self.cluster.new_token("kmip")
+        self.work_in_cluster_directory()
+        self.gateway = Gateway(self, self.cluster)
+
+        write_private(Path("private.env"), b"TOKEN=other\nLISTEN=secret\n")
+        theirs = Path("theirs")
+        theirs.mkdir()
+        (theirs / "kmip.env").symlink_to("../private.env")
+        os.chown(theirs, 65534, 65534)
+
+        self.refused("setup --host a --dir theirs", "run the command as its owner")
+        self.assertEqual(os.listdir(theirs), ["kmip.env"])
+
+        # The PIN file may be such a link too, so the refusal comes before it is opened.
+        self.gateway.pin_file = theirs / "kmip.pin"
+        self.refused("setup --host a --dir theirs", "run the command as its owner")
 
 
 class Revocation(Commands, ApprovalTest):
