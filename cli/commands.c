@@ -24,6 +24,7 @@ enum {
     USE = CLI_ONLY_USES_KEYS,
     RENEW = CLI_RENEWS_FIRST,
     WAIT = CLI_TAKES_WAIT,
+    THREADED = CLI_IS_THREADED,
 };
 
 const struct cli_command cli_commands[] = {

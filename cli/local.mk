@@ -278,6 +278,7 @@ keymoot_SOURCES = \
 	cli/kmip/metrics.h \
 	cli/kmip/objects.c \
 	cli/kmip/setup.c \
+	cli/kmip/setup.h \
 	cli/kmip/store.c \
 	cli/kmip/tags.def \
 	cli/kmip/tls.c \

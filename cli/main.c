@@ -20,8 +20,8 @@
 
 #define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
 
-/* It also holds the random generators of each thread, and the agent has a thread per connection. */
-#define AGENT_SECURE_HEAP (2 * 1024 * 1024)
+/* It also holds the random generators of each thread. */
+#define THREADED_SECURE_HEAP (2 * 1024 * 1024)
 
 static bool is_help(const char *word)
 {
@@ -49,12 +49,13 @@ static enum cli_exit run_command(const struct cli_command *command, int n, char 
     /* OpenSSL calls mlock. A client command may run under an application's system call filter,
      * which can end the process for that. */
     bool may_lock = !(command->flags & CLI_TAKES_PIN) || prctl(PR_GET_SECCOMP) <= 0;
-    size_t heap_size = command->run == cli_agent ? AGENT_SECURE_HEAP : SECURE_HEAP;
+    bool is_threaded = command->flags & CLI_IS_THREADED;
+    size_t heap_size = is_threaded ? THREADED_SECURE_HEAP : SECURE_HEAP;
     int status = may_lock ? CRYPTO_secure_malloc_init(heap_size, 32) : 1;
 
     if (status == 0)
         return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
-    if (status == 2 /* not locked */ && command->run == cli_agent)
+    if (status == 2 /* not locked */ && is_threaded)
         km_log(KM_LOG_WARN, "cannot lock memory, so private keys may be written to swap; raise "
                             "`ulimit -l` to 4096");
 

@@ -188,7 +188,7 @@ enum cli_exit cli_agent(void)
         {"kmip-certificate", KM_OPT_PATH, &settings.kmip.certificate_file, "FILE",
          .help = "serve KMIP with this file from `kmip setup`; then --bearer-file is optional"},
         {"kmip-listen", KM_OPT_TEXT, &settings.kmip.address, "HOST:PORT",
-         .help = "the address for KMIP (default: port 5696 on all addresses)"},
+         .help = "the address for KMIP (default: port " KMIP_PORT " on all addresses)"},
         {"kmip-metrics", KM_OPT_TEXT, &settings.kmip.metrics_address, "HOST:PORT",
          .help = "serve the KMIP gateway's /metrics here, over HTTP and without authentication"},
         {0},

@@ -51,6 +51,7 @@ enum cli_flag {
     CLI_ONLY_USES_KEYS = 1 << 8, /* it finds its keys without the leader */
     CLI_RENEWS_FIRST = 1 << 9,   /* it tries a JWT at once, as later failures reach only syslog */
     CLI_TAKES_WAIT = 1 << 10,    /* --wait, because the policy can demand approval for it */
+    CLI_IS_THREADED = 1 << 11,   /* it has a thread per connection, so it locks more memory */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */

@@ -8,7 +8,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/client/context.h"
-#include "cli/kmip/ca.h"
+#include "cli/kmip/setup.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -6,6 +6,8 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/kmip/ca.h"
+#include "cli/kmip/listener.h"
+#include "cli/kmip/setup.h"
 #include "cli/kmip/tls.h"
 #include "cli/pki/pki.h"
 #include "common/client/resolver.h"
@@ -14,7 +16,7 @@
 #include <poll.h>
 #include <unistd.h>
 
-#define DEFAULT_ADDRESS "127.0.0.1:5696"
+#define DEFAULT_ADDRESS "127.0.0.1:" KMIP_PORT
 #define SETUP_REMEDY \
     "run `keymoot kmip setup --host NAME` as the gateway's user, with all its names"
 

@@ -167,7 +167,8 @@ static void parse(struct table *table, struct cli_usage usage, struct drill_opti
         cli_exit(CLI_FAILED);
 }
 
-/* Only a workload's PIN can be waived, so even a dry run can tell that another client lacks one. */
+/* Exits unless the client is a workload, because only a workload may log in without a PIN. This
+ * needs no login, so a dry run reports the missing PIN too. */
 static void require_workload(const char *config)
 {
     struct km_client *client = NULL;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The CA of a token's KMIP gateways and clients, and a gateway's files. Functions without a struct
- * km_error log a failure and exit. Main thread only.
+ * The CA of a token's KMIP gateways and clients. These functions log a failure and exit.
+ * Main thread only.
  */
 #ifndef KM_CLI_KMIP_CA_H
 #define KM_CLI_KMIP_CA_H
@@ -15,9 +15,6 @@
 /* A format, which takes the client's name. */
 #define KMIP_RENEWAL_REMEDY \
     "run `keymoot kmip add %s --renew --out DIR`, install the files, and revoke the old one"
-
-/* A format, which takes the gateway's directory. */
-#define KMIP_DOCTOR_REMEDY "run `runuser -u keymoot-kmip -- keymoot doctor --dir %s`"
 
 /* clang-format off */
 #define KMIP_DAYS_OPTION(target) \
@@ -41,27 +38,5 @@ X509 *kmip_ca_ensure(void);
  * x509v3_config(5), or else for a client. The caller owns the content of `ret`. */
 void kmip_ca_issue(const struct kmip_client *subject, const char *alt_names, unsigned days,
                    struct kmip_credential *ret);
-
-/* --- a gateway's directory (setup.c) --- */
-
-#define KMIP_DIR "/etc/keymoot-kmip" /* as in keymoot-kmip.service */
-#define KMIP_CERTIFICATE_FILE "kmip.pem"
-#define KMIP_ENVIRONMENT_FILE "kmip.env"
-
-struct kmip_environment {
-    const char *token;
-    const char *address; /* NULL: the default */
-};
-
-/* True if `dir` belongs to the effective user. Otherwise its files must not be read, because the
- * gateway's user could link them to any secret of root. */
-bool kmip_is_own_directory(const char *dir);
-
-/* Reads KMIP_ENVIRONMENT_FILE in `dir`. The strings are static. Errors: as km_conf_read. */
-enum km_err kmip_environment_read(const char *dir, struct kmip_environment *ret,
-                                  struct km_error *error) KM_CHECKED;
-
-/* Writes DIR/NAMESUFFIX and returns `ret`. */
-const char *kmip_path(const char *dir, const char *name, const char *suffix, char ret[PATH_MAX]);
 
 #endif

@@ -9,6 +9,7 @@
 #include "cli/client/key_request.h"
 #include "cli/client/key_template.h"
 #include "cli/client/signer.h"
+#include "cli/kmip/setup.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 #include "cli/setup/setup.h"

@@ -127,7 +127,9 @@ static void drop(struct connection *connection, const char *reason)
     (void)shutdown(connection->fd, SHUT_RDWR);
 }
 
-/* If that exceeds a limit, drops the least recently used connection of the largest group. */
+/* Counts `connection` in its group. If its client now exceeds its share, or there are too many
+ * connections of its kind (confirmed or not), drops the least recently used connection of the
+ * largest group of that kind. */
 static void join_group(struct connection *connection)
 {
     const struct kmip_listener *listener = connection->listener;
@@ -523,7 +525,7 @@ static enum cli_exit start(struct kmip_listener *listener, struct kmip_settings 
     /* An IPv6 socket also accepts IPv4, but the kernel may lack IPv6. */
     if (!settings->address)
         settings->address =
-            km_file_exists("/proc/self/net/if_inet6") ? "[::]:5696" : "0.0.0.0:5696";
+            km_file_exists("/proc/self/net/if_inet6") ? "[::]:" KMIP_PORT : "0.0.0.0:" KMIP_PORT;
 
     listener->fd = km_tcp_listen(settings->address, &error);
     if (listener->fd < 0)

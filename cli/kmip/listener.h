@@ -8,9 +8,11 @@
 
 #include "cli/client/login.h"
 
+#define KMIP_PORT "5696" /* assigned by IANA */
+
 struct kmip_settings {
     const char *certificate_file; /* see kmip_tls_load; it is read again when it changes */
-    const char *address;          /* NULL: KMIP's port on all addresses */
+    const char *address;          /* NULL: KMIP_PORT on all addresses */
     const char *metrics_address;  /* may be NULL */
 };
 

@@ -3,10 +3,12 @@
  * keymoot kmip setup: writes a gateway's files. Its key and certificates share one file, so that an
  * interrupted renewal leaves a working gateway. Main thread.
  */
-#include "cli/kmip/ca.h"
+#include "cli/kmip/setup.h"
 
 #include "cli/client/signer.h"
 #include "cli/core/pin.h"
+#include "cli/kmip/ca.h"
+#include "cli/kmip/listener.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 #include "common/policy/syntax.h"
@@ -226,7 +228,7 @@ enum cli_exit cli_kmip_setup(void)
          .help = "a DNS name or IP address by which clients reach this gateway; may be repeated",
          .is_required = true},
         {"listen", KM_OPT_TEXT, &job.address, "HOST:PORT",
-         .help = "where it listens (default: as before, or port 5696 on all addresses)"},
+         .help = "where it listens (default: as before, or port " KMIP_PORT " on all addresses)"},
         {"dir", KM_OPT_PATH, &job.dir, "DIR",
          .help = "where its files go (default: beside the configuration)"},
         KMIP_DAYS_OPTION(&job.days),

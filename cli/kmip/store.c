@@ -9,6 +9,7 @@
 #include "cli/client/key_template.h"
 #include "common/util/clock.h"
 #include "common/util/random_id.h"
+#include "common/util/sanitize.h"
 
 #define LABEL_SIZE (KM_NAME_MAX + 1 + KMIP_NAME_MAX + 1)
 #define PAUSE_MS 3000
@@ -63,10 +64,8 @@ static void add_label(const struct kmip_call *call, ProtobufCBinaryData name,
 static bool is_in_namespace(const Kmw__Object *key, const char *name_space)
 {
     const Kmw__Attr *label = km_attr_find(key->attrs, key->n_attrs, CKA_LABEL);
-    size_t len = strlen(name_space);
 
-    return label && label->value.len > len && memcmp(label->value.data, name_space, len) == 0 &&
-           label->value.data[len] == '/';
+    return label && km_is_in_namespace(label->value, name_space);
 }
 
 static enum kmip_result fetch_page(struct kmip_call *call, struct kmip_search *search)

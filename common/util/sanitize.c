@@ -45,6 +45,13 @@ bool km_is_name(const char *text)
     return text[0] != '-' && strcmp(text, ".") != 0 && strcmp(text, "..") != 0;
 }
 
+bool km_is_in_namespace(ProtobufCBinaryData label, const char *name_space)
+{
+    size_t len = strlen(name_space);
+
+    return label.len > len && memcmp(label.data, name_space, len) == 0 && label.data[len] == '/';
+}
+
 /* The length of the host at the start of `text`, with any brackets; 0 if there is none. */
 static size_t host_len(const char *text)
 {

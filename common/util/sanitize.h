@@ -22,6 +22,9 @@
  * needs no quoting in a shell and cannot be taken for an option. */
 bool km_is_name(const char *text);
 
+/* True if `label` begins with `name_space` and a slash. */
+bool km_is_in_namespace(ProtobufCBinaryData label, const char *name_space);
+
 /* True for HOST:PORT of at most 255 bytes. HOST is an IPv6 address in brackets, or consists of
  * letters, digits, '.', '_' and '-' and does not start with '-'. PORT is 1 to 65535. */
 bool km_is_address(const char *text);

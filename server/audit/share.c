@@ -50,8 +50,8 @@ static struct km_rate bucket_of(const struct km_audit *audit, const char *identi
                             audit->limits.protect_ms / BUCKETS_PER_PERIOD};
 }
 
-/* A gateway's client has a second bucket, within the gateway's. Invented names gain nothing, and
- * their buckets are discarded once they have drained. */
+/* A gateway's client has its own bucket, which is discarded once it has drained. Each record also
+ * counts in the gateway's bucket, so a gateway cannot enlarge its share by making up clients. */
 static struct km_rate client_bucket_of(struct km_rate gateway, const char *on_behalf_of)
 {
     gateway.rule = on_behalf_of;

@@ -118,10 +118,8 @@ static bool is_version_found(const struct km_call *call, const struct query *que
 static bool is_in_namespace(const Kml__Metadata *object, const char *name)
 {
     const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
-    size_t len = strlen(name);
 
-    return object->class_ == CKO_SECRET_KEY && label && label->len > len &&
-           memcmp(label->data, name, len) == 0 && label->data[len] == '/';
+    return object->class_ == CKO_SECRET_KEY && label && km_is_in_namespace(*label, name);
 }
 
 static bool is_match(struct km_call *call, const struct query *query,

@@ -191,7 +191,9 @@ static enum km_flow parse_set(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* If another change overtakes this one later, the store refuses it, and the request runs again. */
+/* Requires the object to have version `expected`, unless that is 0. If the object changes between
+ * this check and the commit, the store refuses this request's change, and the request runs again.
+ */
 static enum km_flow check_version(struct km_call *call, uint64_t expected)
 {
     const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
