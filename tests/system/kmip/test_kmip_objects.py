@@ -8,6 +8,8 @@ import secrets
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from fixture import SO_PIN, USER_PIN, ck, master_key, wait_until
 from fixture.agent import write_private
 from fixture.approval import ApprovalTest, entry, id_in
@@ -17,6 +19,8 @@ from fixture.console import Console
 from fixture.kmip import Gateway
 from fixture.kmip_case import PASSWORD, KmipTest, SharedGatewayTest, decrypt, encrypt
 from fixture.kms import STARTER_POLICY
+from fixture.members import PEER_PORT_OFFSET
+from fixture.network import Network
 from fixture.production_case import ProductionCase
 from fixture.ttlv import KmipClient, KmipError, attributes, creation, date, enums, operation, result
 
@@ -417,6 +421,50 @@ class ThreeServers(KmipTest):
         numbers = range(len(clients))
         list(pool.map(lambda n: clients[n].add(uids[0], "x-host", n), numbers))
         self.assertCountEqual(clients[0].attributes(uids[0])["x-host"], numbers)
+
+
+@pytest.mark.namespaces
+class Partitions(KmipTest):
+    def test_a_key_on_the_other_side_of_a_partition_is_never_reported_missing(self):
+        network = Network(self)
+        cluster = self.start_cluster(3)
+        cluster.run("cluster", "set", "--lease", "10m")
+        cluster.new_token("kmip")
+        gateway = Gateway(self, cluster)
+        files = gateway.add_client("db")
+
+        def connect():
+            return self.enterContext(KmipClient(gateway.address, files))
+
+        def hide_from_clients(*servers):
+            for server in servers:
+                network.drop(f"tcp dport {server.address[1]}")
+
+        # The follower keeps its lease, but does not learn of the key.
+        lagging, *majority = cluster.servers
+        cluster.run("cluster", "transfer-leader", "--server", majority[0].name)
+        cluster.operator(server=lagging).list_tokens()
+        network.drop(f"tcp dport {lagging.address[1] + PEER_PORT_OFFSET}")
+
+        gateway.start()
+        value = os.urandom(32)
+        uid = connect().register(value, "new")
+        gateway.kill()
+
+        hide_from_clients(*majority)
+        gateway.start(timeout_s=1)
+        assert_all_fail(self, connect, uid, "new", "GENERAL_FAILURE")
+
+        hide_from_clients(lagging)
+        assert_all_fail(self, connect, uid, "new", "GENERAL_FAILURE")
+
+        def is_served():
+            with contextlib.suppress(KmipError):
+                self.assertEqual((connect().locate(), connect().get(uid)), ([uid], value))
+                return True
+
+        network.restore()
+        wait_until(is_served, "the gateway serves the key again")
 
 
 class Production(ProductionCase, KmipTest):
