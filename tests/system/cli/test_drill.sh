@@ -83,7 +83,7 @@ a_missed_objective_fails_the_drill() {
     [ "$(grep "NOT MET" "$report" | cut -c3-18)" = "Delay of changes" ] ||
         fail_with_log "$report" "the report does not name the objective"
     grep -q "became the leader" "$report" || fail_with_log "$report" "no election is reported"
-    [ "$(grep -o "<td>[^<]*<td[^>]*><b[^>]*>NOT MET" "$page" | cut -c5-20)" = "Delay of changes" ] ||
+    [ "$(grep -o "<td>.*>NOT MET" "$page" | cut -c5-20)" = "Delay of changes" ] ||
         fail "the page does not mark the objective"
 }
 
