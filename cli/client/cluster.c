@@ -345,14 +345,19 @@ static enum cli_exit send_when_approved(struct km_client *client, Kmw__Request *
         code = send_request(client, request, ret, &pending, error);
     }
 
+    if (pending == 0)
+        return code;
+
     /* The requester has not seen what the request would do now, so do not vote for that. */
-    if (pending != 0) {
-        has_wait_failed = true;
+    has_wait_failed = true;
+    approval_withdraw(client, pending);
+
+    /* Another command may just have used the approval, and still need it for its retries. */
+    if (approval_wait(client, approval, error) == CLI_OK) {
         approval_withdraw(client, approval);
-        approval_withdraw(client, pending);
         km_error_set(error,
-                     "approval %016" PRIx64 " no longer applies, because its objects have changed "
-                     "or it has just ended; repeat the command to ask again",
+                     "approval %016" PRIx64 " no longer applies, because its objects have changed; "
+                     "repeat the command to ask again",
                      approval);
     }
 
@@ -368,7 +373,9 @@ enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, 
     enum cli_exit code = send_request(client, request, ret, &approval, error);
     if (code == CLI_OK || approval == 0)
         return code;
-    if (cli_options.waits_for_approval && error)
+
+    /* After a rejection, do not vote or wait for the command's other parts. */
+    if (cli_options.waits_for_approval && error && !has_wait_failed)
         return send_when_approved(client, request, approval, ret, error);
 
     snprintf(id, sizeof(id), "%016" PRIx64, approval);

@@ -7,6 +7,7 @@ import shlex
 import signal
 import subprocess
 import tempfile
+import time
 from pathlib import Path
 
 from fixture.approval import ApprovalTest, entry, id_in
@@ -22,10 +23,10 @@ EXAMPLE_ID = "5f0c2a91d3e8b746"
 class Waiter:
     """A command that has begun to wait for the approval `id`."""
 
-    def __init__(self, test, identity, *arguments):
+    def __init__(self, test, identity, *arguments, operands=()):
         self._log = test.enterContext(tempfile.NamedTemporaryFile())
         command = [BUILD / "keymoot", *arguments, "--wait"]
-        command += ["--config", test.cluster.config(identity)]
+        command += ["--config", test.cluster.config(identity), *operands]
         options = {"stdout": subprocess.PIPE, "stderr": self._log, "cwd": test.cluster.directory}
 
         self.process = test.enterContext(subprocess.Popen(command, text=True, **options))
@@ -115,6 +116,34 @@ class Waiting(ApprovalTest):
         records = self.cluster.servers[0].audit_records()
         denied = [record["op"] for record in records if record.get("denied")]
         self.assertEqual(denied.count("policy.apply"), 2)
+
+    def test_a_command_waits_for_nothing_more_after_a_rejection(self):
+        self.start(entry("export"))
+        for name in "ab":
+            self.assert_ok(self.user.put_secret(name, b"value"))
+
+        arguments = "exec", "--secret=A=a", "--secret=B=b", *self.login()
+        waiter = Waiter(self, "client/app", *arguments, operands=["--", "true"])
+        self.succeeds(BEN, "approval", "reject", waiter.id)
+        waiter.finish(125, "was rejected")
+
+    def test_the_loser_of_a_race_is_not_told_to_repeat_the_change(self):
+        self.start(entry("export"))
+        self.assert_ok(self.user.put_secret("a", b"value"))
+        arguments = "secret", "get", "a", *self.login()
+        waiters = [Waiter(self, "client/app", *arguments) for _ in range(2)]
+
+        # Both polls become due, so both commands are likely to find the approval unused.
+        for waiter in waiters:
+            waiter.process.send_signal(signal.SIGSTOP)
+        self.approve(waiters[0].id)
+        time.sleep(1)
+        for waiter in waiters:
+            waiter.process.send_signal(signal.SIGCONT)
+
+        winner, loser = sorted(waiters, key=lambda waiter: waiter.process.wait(TIMEOUT_S))
+        self.assertEqual(winner.finish(), "value")
+        loser.finish(4, "was used by another command")
 
     def test_requesters_without_a_vote_wait_for_two_officers(self):
         self.start(entry("export, destroy, backup, membership"), hsm=True)
