@@ -13,6 +13,7 @@
 
 #include <errno.h>
 #include <inttypes.h>
+#include <limits.h>
 #include <string.h>
 #include <sys/stat.h>
 
@@ -20,6 +21,7 @@ struct export
 {
     const char *path; /* NULL: standard output */
     const char *cursor_path;
+    unsigned limit; /* 0: none */
     FILE *file;
     struct audit_cursor cursor;
     size_t n_written;
@@ -125,8 +127,11 @@ static enum cli_exit export_records(struct export *export, struct audit_cluster 
         merge.streams[i].waits_for_servers = true;
     }
 
-    while (!ferror(export->file) && (record = audit_merge_next(&merge)))
+    while (!ferror(export->file) && (record = audit_merge_next(&merge))) {
         write_record(export, record);
+        if (export->n_written == export->limit)
+            break;
+    }
 
     audit_merge_fini(&merge);
     return save_cursor(export) && !export->is_broken ? CLI_OK : CLI_FAILED;
@@ -141,6 +146,8 @@ enum cli_exit cli_audit_export(void)
          .help = "append to this file (default: standard output)"},
         {"cursor", KM_OPT_TEXT, &export.cursor_path, "FILE",
          .help = "continue after the records that this file names, and update it"},
+        {"limit", KM_OPT_NUMBER, &export.limit, "N", .help = "stop after this many records",
+         .min = 1, .max = INT_MAX},
         AUDIT_TIMEOUT_OPTION,
         {0},
     };

@@ -13,12 +13,13 @@ from .monitoring_case import Receiver
 
 UNIT = (SOURCE / "contrib/systemd/keymoot-siem.service.in").read_text()
 UNIT = UNIT.replace("@bindir@", str(BUILD)).replace("@pkglibexecdir@", f"{SOURCE}/contrib/systemd")
+ROUND = 2000  # records; more than one batch
 
 
 class Siem(GuideTest):
     def run_unit(self, setting="ExecStart"):
         directory = self.cluster.directory / "siem"
-        variables = dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", UNIT))
+        variables = dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", UNIT), ROUND_RECORDS=str(ROUND))
 
         self.unit = subprocess.Popen(
             re.search(rf"(?m)^{setting}=-?(.*)", UNIT)[1].split(),
@@ -66,10 +67,17 @@ class Siem(GuideTest):
             self.assert_catches_up()
         self.assertEqual(len(self.received()), len(set(self.received())))
 
-        # Enough for two batches, of which the SIEM accepts only the first.
-        for _ in range(2500):
+        # Enough for two rounds. The SIEM accepts only the first batch.
+        for _ in range(ROUND + 500):
             user.encrypt(key)
         self.cluster.restart()
         self.siem.answer = iter([200, 403]).__next__
         self.assertEqual(self.run_unit(), 1)
+
+        # A backlog shrinks even if the SIEM never accepts all of it in one run.
+        n_before = len(self.received())
+        self.siem.answer = lambda: 200 if len(self.received()) < n_before + ROUND else 403
+        self.assertEqual(self.run_unit(), 1)
+        n_before = len(self.received())
         self.assert_catches_up()
+        self.assertLess(len(self.received()) - n_before, ROUND)
