@@ -15,6 +15,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "server/store/store_identity.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -233,7 +234,8 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
     if (!km_parse_who(who, &role) || role == KM_ROLE_SERVER)
         return;
 
-    set(usage->identities, who, json_true());
+    if (strcmp(who, KM_JOINING_WHO) != 0)
+        set(usage->identities, who, json_true());
     km_audit_field_text(record, "token_label", label, sizeof(label));
     km_sanitize_text(label);
 

@@ -30,6 +30,8 @@ class GovernanceGuide(GuideTest):
         self.run_guide("docs/guides/invite.md")
         search = "keymoot audit search --identity client/web-1 --context quickstart-officer"
         self.check_command(search, "...use.sign...")
+        draft = self.run_command("keymoot policy draft --context quickstart-officer")
+        self.assertNotIn("server-invitation", draft.output)
 
         self.run_guide("docs/guides/production-policy.md")
         self.run_guide("docs/guides/change-the-policy.md")
