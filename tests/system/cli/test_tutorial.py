@@ -33,3 +33,7 @@ class Tutorial(GuideTest):
         self.variables = dict(variable.split("=", 1) for variable in variables)
 
         self.run_guide(PAGE, lambda event: wait_until(self.all_serve, "all servers serve"))
+
+        # The officers' guides go on to append rules to this policy.
+        sections = self.run_command("grep -o '^[a-z]*:' tutorial.yaml").output.split()
+        self.assertEqual(sections[-1], "rules:")
