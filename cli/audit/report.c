@@ -389,6 +389,8 @@ enum cli_exit cli_audit_report(void)
     cli_parse(&usage);
     if (!audit_parse_period(since, until, &since_ms, &until_ms))
         return CLI_USAGE;
+    if (since_ms > km_utc_ms())
+        return KM_LOG_FAILURE(CLI_USAGE, "--since %s is in the future; dates are in UTC", since);
 
     cli_format_time(km_utc_ms() - CLOCK_SKEW_MS, report.start);
     cli_format_time(MAX(since_ms, 1), report.since);

@@ -108,6 +108,19 @@ bool audit_has_operation(const json_t *record, const char *list)
     return covers(list, km_audit_field_text(record, "op", operation, sizeof(operation)));
 }
 
+/* A client must not hide a signature, for example, by making it with a raw decryption. */
+static bool has_action(const json_t *record, const char *list)
+{
+    char actions[KM_AUDIT_FIELD_MAX];
+
+    km_audit_field_text(record, "actions", actions, sizeof(actions));
+    for (char *rest = actions; rest;)
+        if (covers(list, strsep(&rest, " ")))
+            return true;
+
+    return false;
+}
+
 static bool is_selected(const struct audit_selection *selection, const json_t *record)
 {
     char who[KM_AUDIT_FIELD_MAX];
@@ -124,6 +137,7 @@ static bool is_selected(const struct audit_selection *selection, const json_t *r
         return false;
 
     return !selection->operations || audit_has_operation(record, selection->operations) ||
+           has_action(record, selection->operations) ||
            (audit_has_operation(record, "*") && covers_any(selection->operations, requests));
 }
 

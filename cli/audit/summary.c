@@ -17,7 +17,8 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define ROWS_MAX 20000
+#define KEY_ROWS_MAX 20000
+#define ROWS_MAX (2 * KEY_ROWS_MAX)
 
 static const struct cli_column columns[] = {
     {"IDENTITY", "identity"},   {"ADDRESS", "address"},
@@ -99,6 +100,15 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
     audit_keys_resolve(summary->known, key.id);
 
     HASH_FIND(hh, summary->rows, &key, sizeof(key), row);
+
+    /* Drop only the key at first, so that one client's many keys do not hide the other clients. */
+    if (!row && HASH_COUNT(summary->rows) >= KEY_ROWS_MAX) {
+        summary->has_overflowed = true;
+        strncpy(key.label, "*", sizeof(key.label));
+        memset(key.id, 0, sizeof(key.id));
+        HASH_FIND(hh, summary->rows, &key, sizeof(key), row);
+    }
+
     if (row || HASH_COUNT(summary->rows) == ROWS_MAX)
         return row;
 
@@ -123,10 +133,8 @@ static void count_object(struct summary *summary, const json_t *record, const js
         return;
 
     struct row *row = row_of(summary, record, object);
-    if (!row) {
-        summary->has_overflowed = true;
+    if (!row)
         return;
-    }
 
     /* Count a record once, even if it names both keys of a pair or several versions. */
     if (row->last_record == summary->n_records)

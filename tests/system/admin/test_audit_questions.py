@@ -7,10 +7,12 @@ import shutil
 import subprocess
 import time
 
+import pytest
+
 from fixture import wait_until
 from fixture.audit import Auditor
 from fixture.backup import restore, take_backup
-from fixture.client import USER_PIN
+from fixture.client import USER_PIN, mechanism
 from fixture.environment import SOURCE
 from fixture.guide import GuideTest
 from fixture.production_case import ProductionCase
@@ -134,6 +136,8 @@ class Questions(ProductionCase, GuideTest):
         self.assertIn("exists", self.auditor.run("report", "--out", self.path, status=1).stderr)
 
     def check_marked_sections(self):
+        self.auditor.run("report", "--out", self.path, "--since=2099-01-01", status=2)
+
         self.save_drill(cluster="other")
         self.assertEqual(self.report("--drills", self.drills, status=7), {"Drills": "WARNINGS"})
         self.save_drill(outcome="failed", reason="\n17. Forged   FAILED")
@@ -146,6 +150,31 @@ class Questions(ProductionCase, GuideTest):
             self.report("--drills", self.drills, "--checkpoints", path, status=1),
             {"Drills": "INCOMPLETE", "Verification of the audit log": "FAILED"},
         )
+
+    def test_a_search_finds_what_amounts_to_an_operation(self):
+        self.cluster = self.start_cluster()
+        self.prepare()
+        user = self.cluster.new_token()
+        _, key = user.generate_rsa(SIGN_RECOVER=True)
+        self.assert_ok(user.use("SIGN_RECOVER", key, mechanism("RSA_PKCS"), b"text"))
+        self.assert_ok(user.use("DECRYPT", key, mechanism("RSA_X_509"), b"\1" * 256))
+
+        wait_until(lambda: "use.decrypt" in self.operations(), "the uses are recorded")
+        self.assertEqual(self.operations("--operation=sign"), {"use.sign-recover", "use.decrypt"})
+        self.assertEqual(self.operations("--operation=use.sign"), set())
+
+    @pytest.mark.minutes
+    def test_a_flood_of_keys_hides_no_later_use_from_a_summary(self):
+        self.cluster = self.start_cluster()
+        self.prepare()
+        user = self.cluster.new_token()
+        for _ in range(20000):
+            key = user.generate_aes(TOKEN=False)
+        self.assert_ok(user.encrypt(key))
+
+        wait_until(lambda: self.operations("--operation=encrypt"), "the use is recorded")
+        text = self.auditor.run("search", "--summary", status=3).stdout
+        self.assertEqual(re.findall(r"(\S+) +use\.encrypt +1 ", text), ["*"])
 
     def test_keys_with_one_label_stay_apart_and_a_report_admits_its_gaps(self):
         self.cluster = self.start_cluster(3)
