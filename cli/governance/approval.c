@@ -313,7 +313,8 @@ static enum cli_exit approve(uint64_t id)
     if (missing > 0)
         printf("; it needs %u more vote%s", missing, missing == 1 ? "" : "s");
     else if (is_open(approval))
-        printf(".\nA command with --wait continues; otherwise %s can now repeat the change",
+        printf(".\nA command with --wait continues by itself.\n"
+               "Otherwise, %s can now repeat the change.",
                approval->requester);
     putchar('\n');
 
