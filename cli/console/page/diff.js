@@ -8,7 +8,7 @@ const CONTEXT = 3; // unchanged lines around a change
 const CELLS_MAX = 16e6; // of the comparison; longer texts are shown as replaced entirely
 const TONES = { "+": "good", "-": "critical" };
 
-const linesOf = (text) => text.replace(/\r?\n$/, "").replaceAll("\t", "    ").split(/\r?\n/);
+const linesOf = (text) => text.replace(/\n$/, "").split("\n");
 
 /** Returns [sign, text] for each line, from the longest common subsequence of `a` and `b`. */
 function compare(a, b) {
@@ -41,9 +41,12 @@ function compare(a, b) {
   return lines;
 }
 
+// Padding could wrap the rest of a comment, which would then look like a rule on a line of its own.
+const withoutPadding = (text) => text.replace(/\s{40,}/g, ({ length }) => ` <${length} spaces> `);
+
 function line(margin, text, tone) {
   return element("div", { class: tone ?? (/^\s*#/.test(text) && "muted"), "data-margin": margin },
-    element("code", {}, text || " "));
+    element("code", {}, withoutPadding(text) || " "));
 }
 
 export function listing(text) {

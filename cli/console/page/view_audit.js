@@ -78,7 +78,8 @@ function outcomeCell(record) {
   if (record.denied) return badge("critical", "denied");
   if (!record.outcome) return null;
   if (record.outcome !== "answer") return badge("neutral", decode(record.outcome));
-  return record.rv ? badge("warning", "failed") : badge("good", "ok");
+  if (record.rv) return badge("warning", "failed");
+  return record.would_deny ? badge("info", "ok, would be denied") : badge("good", "ok");
 }
 
 const timeOf = (ms) => time(new Date(typeof ms === "number" ? ms : NaN).toJSON());

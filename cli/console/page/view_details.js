@@ -49,7 +49,7 @@ function usageTable(result, [title, firstColumns, keyOf]) {
 
   return [
     incompleteNotice(result),
-    groups.size === 0 && result.state === "ok" && empty("Nothing is recorded in this period."),
+    groups.size === 0 && result.state === "ok" && empty("No record of this period was found."),
     groups.size > 0 && table(title, [
       ...firstColumns,
       ["Operations", (group) => distinct(group, "operation"), "text"],
@@ -62,6 +62,7 @@ function usageTable(result, [title, firstColumns, keyOf]) {
     ], [...groups.values()].slice(0, ROWS_MAX)),
     groups.size > ROWS_MAX && footnote(`The latest ${ROWS_MAX} of ${number(groups.size)}.`),
     omissionNote(result, "matches", "audit search --summary"),
+    footnote("The servers may lack records from before a restore, or past their retention."),
   ];
 }
 
@@ -149,6 +150,16 @@ function describeKey(context, key, isSecret) {
   return { tab: isSecret ? "secrets" : "keys", title: key.label ?? "No label", content };
 }
 
+/** A record can name a pair by its public key, whose properties say little. */
+function describePublicKey(context, key) {
+  const { id, fingerprint } = key.versions.at(-1);
+  const pair = id && fingerprint && context.query("key", { token: key.token, id });
+  if (pair?.state === "pending") return { content: sourceNotice(pair, "the object") };
+
+  const isPair = pair?.data?.versions?.some((each) => each.fingerprint === fingerprint);
+  return describeKey(context, isPair ? pair.data : key, false);
+}
+
 /** An audit record does not say what kind its object is, so this tries one kind after another. */
 export function keyPage(context) {
   const { view, parameters: { token, object }, query } = context;
@@ -156,6 +167,7 @@ export function keyPage(context) {
   for (const isSecret of view === "secret" ? [true] : [false, true]) {
     const result = query("key", { token, object, ...(isSecret && { secrets: 1 }) });
 
+    if (result.data?.class === "public") return describePublicKey(context, result.data);
     if (result.state === "ok") return describeKey(context, result.data, isSecret);
     if (result.state !== "refused") return { content: sourceNotice(result, "the object") };
   }

@@ -26,8 +26,8 @@ ARGUMENTS = [
 ]
 
 CLICK = """
-const link = [...document.querySelectorAll("#content a")]
-  .find((each) => each.offsetParent && each.innerText.includes(arguments[0]));
+const link = [...document.querySelectorAll(arguments[0])]
+  .find((each) => each.offsetParent && each.innerText.includes(arguments[1]));
 link?.click();
 return Boolean(link);
 """
@@ -81,6 +81,10 @@ class Browser:
     def find(self, selector):
         return self.driver.find_element("css selector", selector)
 
+    def click(self, selector, text=""):
+        """Selenium clicks at a position, and misses if a poll moves the element meanwhile."""
+        wait_until(lambda: self.run(CLICK, selector, text), f"{selector} {text} is shown")
+
     def count(self, selector):
         return self.run("return document.querySelectorAll(arguments[0]).length", selector)
 
@@ -96,13 +100,13 @@ class Browser:
             raise
 
     def open(self, view, *parts):
-        self.find(f"nav a[href='#{view}']").click()
+        self.click(f"nav a[href='#{view}']")
         self.wait_for(view.capitalize(), within="h1")
         self.wait_for(*parts)
 
     def follow(self, text, *parts):
         """Selects the first link that has `text`, and waits until its page is complete."""
-        wait_until(lambda: self.run(CLICK, text), f"there is a link to {text}")
+        self.click("#content a", text)
         self.wait_for(*parts)
         wait_until(lambda: "…" not in self.text("#content"), "the page is complete")
 
@@ -115,7 +119,7 @@ class Browser:
             field = self.find(f"#{form} [name={name}]")
             field.clear()
             field.send_keys(value)
-        self.find(f"#{form} button").click()
+        self.click(f"#{form} button")
 
     def resize(self, width, height=800):
         metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}

@@ -10,9 +10,10 @@ import shlex
 import pytest
 
 from .browser import Browser
+from admin.test_certificates import Steps
 from fixture import master_key, wait_until
 from fixture.approval import id_in
-from fixture.backup import take_backup
+from fixture.backup import restore, take_backup
 from fixture.client import USER_PIN
 from fixture.console import Console
 from fixture.environment import SOURCE
@@ -21,10 +22,15 @@ from fixture.production_case import ProductionCase
 SECRET = "correct horse battery staple"
 SIGNATURES = 150  # more than the rows of a list of records
 SECRETS_RULE = "  - {id: vault, who: client/app, token: shared, allow: all}\n"
+TRIAL_POLICY = f"""format: 1
+rules:
+  - {{id: administrators, who: [officer/*, operator/*, auditor/*], allow: all}}
+  # note{" " * 300}- {{id: no-export, who: anyone, forbid: [export]}}
+"""
 
 
 @pytest.mark.browser
-class Investigation(ProductionCase):
+class Investigation(Steps, ProductionCase):
     def as_client(self, name, token, command, **options):
         pin = self.cluster.directory / "pin"
         pin.touch(0o600)
@@ -58,6 +64,12 @@ class Investigation(ProductionCase):
         self.approval = id_in(self.keymoot(*apply).stderr)
         self.vote("officer/ben", self.approval)
 
+    def open_console(self):
+        # A page is read only once, so its commands must outlast an election.
+        self.console = Console(self, self.cluster, "--timeout", "25")
+        self.page = Browser(self, self.console.url)
+        return self.page
+
     def visit(self, link, name, *parts):
         self.page.follow(link, *parts)
         self.page.check_layout(name)
@@ -66,7 +78,7 @@ class Investigation(ProductionCase):
         page = self.page
         page.open("keys", "www")
         page.check_layout("keys")
-        page.find("#key-summary a[href*='token=web']").click()
+        page.click("#key-summary a[href*='token=web']")
         page.wait_for("1–1 of 1")
 
         # The signatures were made with the previous version.
@@ -123,36 +135,68 @@ class Investigation(ProductionCase):
             ("role=officer", "policy.apply", "use.sign"),
         ]:
             page.run(f"location.hash = 'audit?{query}'")
+            wait_until(lambda: hidden not in page.text("#audit-records"), "the old list is gone")
             page.wait_for(shown, within="#audit-records")
             self.assertNotIn(hidden, page.text("#audit-records"))
+
+    def check_charts_begin_before_the_visit(self):
+        def sample_times():
+            return {sample["finished_ms"] for sample in self.console.get("history")["samples"]}
+
+        page = self.page
+        wait_until(lambda: len(sample_times()) > 3, "there are samples")
+        page.open("overview")
+        page.driver.refresh()
+        page.wait_for("Traffic")
+
+        first = "Chart.getChart('traffic-chart').data.datasets[0].data[0].x"
+        self.assertGreater(page.run(f"return -1000 * {first} - performance.now()"), 5000)
 
     def test_the_pages_lead_to_each_other(self):
         guide = (SOURCE / "docs/guides/console.md").read_text()
         self.assertEqual(re.findall(r"\$ (.*)", guide), ["keymoot console --context prod-auditor"])
         self.make_history()
-        self.console = Console(self, self.cluster)
-        self.page = page = Browser(self, self.console.url)
+        page = self.open_console()
 
         self.check_key_certificate_and_identity()
         self.check_secret()
         self.check_policy_and_approval()
         self.check_audit()
+        self.check_charts_begin_before_the_visit()
 
         # A lost server may have records that nobody else has.
-        self.cluster.servers[2].kill()
-        page.run("location.hash = 'identity?name=client/idle'")
-        page.wait_for("Keys and secrets used", "server c", within="#details")
+        leader = self.cluster.leader()
+        lost = [server for server in self.cluster.servers if server is not leader][-1]
+        lost.kill()
+        page.wait_for("is down")
         page.open("secrets")
-        page.follow("db/password", "2 current", "client/app", "server c")
+        page.follow("db/password", "2 current", "client/app", f"records of server {lost.name}")
         page.check_layout("down-secret")
 
-        # The charts of a new visit begin before it.
-        wait_until(lambda: len(self.console.get("history")["samples"]) > 2, "there are samples")
-        page.open("overview")
-        page.driver.refresh()
-        page.wait_for("Traffic")
-        first = page.run("return Chart.getChart('traffic-chart').data.datasets[0].data[0].x")
-        self.assertGreater(-1000 * first, page.run("return performance.now()") + 5000)
+    def test_a_restored_hsm_key_with_a_chain_and_a_report_only_policy(self):
+        self.cluster = cluster = self.start_cluster(hsm=True)
+        cluster.new_token("web")
+        self.store(self.create_key() + self.issuer + self.root)
+        restore(cluster, take_backup(cluster))
+
+        path = self.file("trial.yaml", TRIAL_POLICY)
+        self.succeeds("officer/officer", "policy", "apply", "--yes", "--report-only", path)
+        self.cli("key create new-pair --algorithm ec-p256")
+        page = self.open_console()
+
+        page.open("certificates")
+        page.follow("www", "Issuers", "CN=root", "Users")
+        self.assertIn("before a restore", page.text())
+
+        page.run("location.hash = 'identity?name=client/app'")
+        page.wait_for("Keys and secrets used", "Repeated ones")
+        self.assertIn("ok, would be denied", page.text())
+        page.follow("new-pair", "Keys / new-pair", "hsm")
+
+        page.open("policy")
+        page.follow("Report-only", "id: administrators")
+        page.follow("Changes from version 0", "id: own-tokens")
+        self.assertIn("# note <300 spaces> - {id: no-export", page.text(".listing"))
 
     def test_the_drill_report_names_its_author_and_fits_a_phone(self):
         cluster = self.start_cluster()

@@ -119,7 +119,7 @@ class Page(ClusterTest):
         page.wait_for("1 problem needs attention", "Server c in zone c is down", "keymoot doctor")
         page.wait_for("One more failure stops the cluster")
         page.wait_for(f"keymootd is running at {self.cluster.servers[2].address[0]}:")
-        page.find("#refresh").click()
+        page.click("#refresh")
         page.wait_for("Partly verified", "1 problem needs attention")
         page.check_layout("down-overview")
         page.open("cluster", "2 of 3", "Down", "1 problem needs attention")
@@ -211,7 +211,7 @@ alerts: [{{id: leak, when: export}}]
 
         page.wait_for("1 alert is open", "1 key violates the policy", "1 change waits for approval")
         page.open("keys", *HOSTILE_LABELS.values(), "<b>&amp;</b>", "__proto__")
-        page.find("#key-summary a[href*='__proto__']").click()
+        page.click("#key-summary a[href*='__proto__']")
         page.wait_for("1–1 of 1")
         page.open("keys")
         page.follow("a?[2J???b", "Keys / a?[2J???b", "key.generate", "client/app")
@@ -342,7 +342,7 @@ alerts: [{{id: leak, when: export}}]
         page.open("keys", "100,000 keys", "1–50 of 100,000")
         scanned_ms = self.console.source("keys")["finished_ms"]
         page.check_layout("large-keys")
-        page.find(".pager a:last-child").click()
+        page.click(".pager a:last-child")
         page.wait_for("51–100 of 100,000")
         page.submit("key-search", search="KEY 9999")
         page.wait_for("1–11 of 11", "key 99999")
