@@ -19,6 +19,7 @@
 struct change {
     const char *comment;
     bool is_report_only;
+    bool is_rollback;
     bool skips_impact;
     const char *since;
     uint64_t since_ms;
@@ -54,9 +55,10 @@ static void print_impact(const struct change *change, struct cli_text text)
     if (!change->skips_impact &&
         policy_parse("the policy in force", old.data, old.len, &in_force) == CLI_OK &&
         policy_parse(text.name, text.data.data, text.data.len, &proposed) == CLI_OK &&
-        policy_print_impact(in_force, proposed, change->since_ms))
-        km_print(stderr, "To try the policy without denying anything, run `keymoot policy apply "
-                         "--report-only FILE`.\n");
+        policy_print_impact(in_force, proposed, change->since_ms) && !change->is_rollback)
+        km_print(stderr,
+                 "An officer can try the policy without denying anything: `keymoot policy apply "
+                 "--report-only FILE`.\n");
 
     km_policy_free(in_force);
     km_policy_free(proposed);
@@ -237,7 +239,7 @@ static enum cli_exit roll_back(struct change change, unsigned version)
 
 enum cli_exit cli_policy_rollback(void)
 {
-    struct change change = {0};
+    struct change change = {.is_rollback = true};
     unsigned version = POLICY_IN_FORCE;
     const struct km_option options[] = {
         {NULL, KM_OPT_NUMBER, &version, "VERSION", .help = "version to return to",

@@ -117,7 +117,7 @@ static void report_unused(const struct draft *draft, const struct usage *usage)
             km_log(KM_LOG_WARN, "the records show no action of %s; check what it needs", who);
     }
 
-    for (size_t i = 0; i < draft->policy->n_rules; i++) {
+    for (size_t i = 0; i < draft->policy->n_rules && !usage->gap; i++) {
         const struct km_rule *rule = &draft->policy->rules[i];
         uint64_t unused = rule->selector.actions & km_role_actions(KM_ROLE_CLIENT) &
                           ~km_audit_field_number(draft->used, rule->id);
@@ -182,8 +182,11 @@ static void write_grant(struct draft *draft, const struct km_node *rule, int ind
     }
 
     /* Finding and reading public keys and certificates needs some action. This is the weakest. */
-    if (!(actions & KM_ACTIONS_ON_OBJECT))
+    if (!(actions & KM_ACTIONS_ON_OBJECT)) {
         actions |= KM_ACTION_BIT(KM_ACTION_VERIFY);
+        km_log(KM_LOG_WARN, "%s has no recorded key use in token '%s'; add what it needs", who,
+               token);
+    }
 
     do
         snprintf(id, sizeof(id), "%.50s.%u", strchr(who, '/') + 1, ++draft->last_id);
@@ -314,10 +317,9 @@ static enum cli_exit print_draft(struct draft *draft, const struct usage *usage)
 
     free(text);
     if (code == CLI_OK && usage->gap)
-        return KM_LOG_FAILURE(CLI_UNREACHABLE,
-                              "the draft may lack rules, because %s; repeat the command later, or "
-                              "try the draft in report-only mode",
-                              usage->gap);
+        return KM_LOG_FAILURE(
+            CLI_UNREACHABLE,
+            "the draft may lack rules, because %s; try it in report-only mode first", usage->gap);
     return code;
 }
 
@@ -352,8 +354,7 @@ enum cli_exit cli_policy_draft(void)
 
     usage.in_force = draft.policy;
     usage_read(&usage);
-    if (!usage.gap)
-        report_unused(&draft, &usage);
+    report_unused(&draft, &usage);
     grant_unrecorded(&draft, &usage);
 
     enum cli_exit code = print_draft(&draft, &usage);

@@ -8,6 +8,7 @@
 
 #include "common/policy/action.h"
 #include "common/policy/check.h"
+#include "common/policy/selector.h"
 #include "common/policy/syntax.h"
 #include "common/policy/workload.h"
 #include "common/util/clock.h"
@@ -84,12 +85,33 @@ static void compare_request(void *arg, struct km_query query, const json_t *obje
     }
 }
 
-static void compare_right(struct impact *impact, struct km_query query)
+/* Returns true if the right is lost. */
+static bool compare_right(struct impact *impact, struct km_query query)
 {
     const char *rule = find_lasting_obstacle(impact->proposed, query);
 
-    if (rule && !find_lasting_obstacle(impact->in_force, query))
-        add_loss(impact, query, rule);
+    if (!rule || find_lasting_obstacle(impact->in_force, query))
+        return false;
+
+    add_loss(impact, query, rule);
+    return true;
+}
+
+/* A pattern matches itself, so it stands for its tokens, including future ones. */
+static void compare_named_tokens(struct impact *impact, const struct km_policy *policy,
+                                 struct km_query query)
+{
+    for (size_t i = 0; i < policy->n_rules; i++) {
+        const struct km_selector *selector = &policy->rules[i].selector;
+
+        if (!km_patterns_match(&selector->who, query.who))
+            continue;
+
+        for (size_t k = 0; k < selector->tokens.n; k++) {
+            query.token = selector->tokens.items[k];
+            compare_right(impact, query);
+        }
+    }
 }
 
 /* Administrators need their rights for rare events, so each one counts. */
@@ -100,8 +122,12 @@ static void compare_administrator(struct impact *impact, const char *who)
 
         if (KM_ACTION_BIT(action) & (KM_ACTIONS_ON_OBJECT | KM_ACTIONS_ON_TOKEN))
             query.token = "";
-        if (km_query_complete(&query, NULL) == KM_OK)
-            compare_right(impact, query);
+        if (km_query_complete(&query, NULL) != KM_OK || compare_right(impact, query) ||
+            !query.token)
+            continue;
+
+        compare_named_tokens(impact, impact->in_force, query);
+        compare_named_tokens(impact, impact->proposed, query);
     }
 }
 

@@ -225,6 +225,9 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
     uint8_t address[KM_ADDRESS_LEN];
     enum km_role role;
 
+    if (strcmp(text_of(record, "op"), "cluster.restore") == 0)
+        usage->gap = "the records from before a restore may be missing";
+
     km_audit_field_who(record, who);
     if (km_audit_is_denial(record) || km_audit_field_number(record, "rv") != 0 ||
         json_is_false(json_object_get(usage->identities, who)))
@@ -341,7 +344,7 @@ void usage_read(struct usage *usage)
         usage->gap = "the audit log could not be read";
 
     if (audit_cluster_lacks_member(&cluster))
-        usage->gap = "a server does not answer, and its last records may have no copy";
+        usage->gap = "a server is down, and its last records may have no copy";
     if (audit_cluster_close(&cluster, CLI_OK) != CLI_OK)
         usage->gap = "audit records are missing";
     cli_options.timeout_s = timeout_s;

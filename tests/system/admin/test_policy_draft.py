@@ -4,6 +4,7 @@
 import json
 
 from fixture import ClusterTest, attribute, ck, made, mechanism, wait_until
+from fixture.backup import restore, take_backup
 from fixture.production_case import SAMPLE, ProductionCase
 from fixture.remedy import advised
 
@@ -114,6 +115,24 @@ class Draft(Commands, ClusterTest):
         self.assertEqual([each.id for each in star.list_tokens().tokens], [injected.token.id])
         self.assert_refused(injected.encrypt(keys[1]), DENIED)
 
+    def test_an_idle_token_and_a_restore_are_named(self):
+        self.cluster = self.start_cluster(policy=EVERYTHING, audit="each")
+        self.cluster.new_token("busy").generate_aes()
+        self.cluster.new_token("idle")
+        self.wait_until_listed("client/app")
+        before = self.draft().stderr
+
+        restore(self.cluster, take_backup(self.cluster))
+        self.cluster.wait_until_serving(self.cluster.servers[0])
+        after = self.command("draft")
+        self.assertEqual(after.returncode, 3, before + after.stdout + after.stderr)
+        self.assertRegex(after.stdout, "INCOMPLETE: .* restore")
+        diff = self.command("diff", "--since", "1d", text=after.stdout)
+        self.assertIn("before a restore", diff.stderr)
+
+        self.assertIn("no recorded key use in token 'idle'", before)
+        self.assertNotIn("busy", before)
+
 
 class Production(Commands, ProductionCase):
     def test_a_written_policy_is_kept(self):
@@ -155,7 +174,20 @@ class Losses(Commands, ClusterTest):
             rule = "  - {id: new, who: anyone, forbid: [sign, decrypt], %s}\n" % condition
             self.assertEqual(self.losses(EVERYTHING + rule + classes), expected, condition)
 
-        self.assertIn("client/other loses", self.command("rollback", "0", "--dry-run").stderr)
+        message = self.command("rollback", "0", "--dry-run").stderr
+        self.assertIn("client/other loses", message)
+        self.assertNotIn("FILE", message)
+
+    def test_an_unused_right_in_some_tokens_counts(self):
+        base = ADMINISTRATORS.replace("operator/*, ", "")
+        base += "  - {id: status, who: operator/*, allow: inspect}\n"
+        policy = base + "  - {id: stop, who: operator/*, allow: suspend, token: prod-*}\n"
+        forbid = "  - {id: new, who: anyone, forbid: suspend, token: prod-1}\n"
+        self.cluster = self.start_cluster(policy=policy)
+
+        who = "any new or unseen operator"
+        self.assertIn((who, "prod-*", "suspend", "default-deny"), self.losses(base))
+        self.assertIn((who, "prod-1", "suspend", "new"), self.losses(policy + forbid))
 
     def test_missing_records_are_named_and_stop_no_change(self):
         unreadable = EVERYTHING + "  - {id: blind, who: anyone, forbid: audit}\n"
