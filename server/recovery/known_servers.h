@@ -16,7 +16,7 @@
     "`join`"
 #define KM_DAMAGED_DATA_ADVICE                                              \
     "keep the data directory; " KM_REPLACE_SERVER_ADVICE "; otherwise see " \
-                                                         "docs/reference/backup.md"
+    "docs/reference/backup.md"
 
 /* Begins zeroed, and needs no cleanup. */
 struct km_known_servers {
