@@ -15,7 +15,6 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
-#include "server/store/store_identity.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -29,6 +29,10 @@
 /* The `who` and `uri` of a caller without a certificate. No certificate can have it. */
 #define KM_ANONYMOUS "anonymous"
 
+/* The identity in the certificate of every server's invitation. It is not a server's, so that the
+ * invitation cannot pose as one. */
+#define KM_JOINING_WHO "client/server-invitation"
+
 /* What precedes the name of a token issuer in the table of identities. It is not a role. */
 #define KM_ISSUER_PREFIX "issuer/"
 

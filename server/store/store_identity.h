@@ -22,10 +22,6 @@
 #define KM_INVITATION_MAX_S (7 * 24 * 3600)
 #define KM_ENROLLED_DAYS_MAX 365
 
-/* The identity in the certificate of every server's invitation. It is not a server's, so that the
- * invitation cannot pose as one. */
-#define KM_JOINING_WHO "client/server-invitation"
-
 /* What the holder of a valid certificate may do. */
 enum km_standing {
     KM_STANDING_ACTIVE,  /* what its role and the policy allow */
