@@ -22,7 +22,7 @@ OPERATOR = f"{ADMIN}/operator.conf"
 OFFICER = "$KEYMOOT_CONF"
 SERVER = "/etc/keymoot/server.conf"
 BACKUPS = "/var/backups/keymoot"
-TIMERS = sorted(path.stem for path in (SOURCE / "contrib/systemd").glob("*.timer"))
+TIMERS = ["keymoot-backup", "keymoot-renew"]  # those that the packages enable
 DAY_S = 24 * 3600
 
 
