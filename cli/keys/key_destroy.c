@@ -214,26 +214,36 @@ static bool has_backend(const struct options *opt, const Kmw__KeyShowReply *show
     return false;
 }
 
+static void print_consequences(const struct options *opt, const Kmw__KeyShowReply *show)
+{
+    char wait[KM_DURATION_TEXT_MAX];
+
+    puts("\nThe key may be in use even if no recent use is shown.");
+    puts("Any data that is encrypted under it would be lost.");
+
+    if (show->destruction_wait_ms > 0)
+        km_print(
+            stdout,
+            "It would be disabled now and erased after %s. Until then, --cancel restores it.\n",
+            km_duration_text(show->destruction_wait_ms, wait));
+    else if (count_versions(opt, show).waiting > 0)
+        puts("A waiting period has begun, and nothing is erased before it ends.");
+    else
+        puts("It would be erased at once. This cannot be undone.");
+}
+
 static void explain(const struct options *opt, const struct target *target)
 {
     const Kmw__KeyShowReply *show = target->show;
-    char wait[KM_DURATION_TEXT_MAX];
 
     km_print(stdout, "This destroys %s in token '%s'%s:\n\n", target->name, cli_options.token,
              target->listed->class_ == CKO_PRIVATE_KEY ? ", with its public key and certificates"
                                                        : "");
     print_selected(opt, show);
-    puts("\nThe last use is a hint: a recent use may not be recorded yet.");
-    puts("Without the key, data that it has encrypted cannot be decrypted.");
 
-    if (show->destruction_wait_ms > 0)
-        km_print(stdout,
-                 "It is disabled at once and erased after %s. Until then, --cancel restores it.\n",
-                 km_duration_text(show->destruction_wait_ms, wait));
-    else if (count_versions(opt, show).waiting > 0)
-        puts("A waiting period has begun, and nothing is erased before it ends.");
-    else
-        puts("It is erased at once. This cannot be undone.");
+    /* Without a question, the warnings would read as the result, which may yet be a refusal. */
+    if (!cli_options.confirm.yes || cli_options.confirm.dry_run)
+        print_consequences(opt, show);
 
     if (has_backend(opt, show, "adopted"))
         km_print(
