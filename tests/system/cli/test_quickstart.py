@@ -84,8 +84,8 @@ def test_it_uses_the_documented_commands_and_the_readme_example_follows(quicksta
     assert_has_three_voters(quickstart)
     assert back_ends(quickstart) == {"builtin"}
 
-    output = quickstart.shell(readme_example(tmp_path), SOURCE)
-    assert "Verified OK" in output
+    output = quickstart.shell(readme_example(tmp_path) * 2, SOURCE)
+    assert output.count("Verified OK") == 2
 
 
 def test_its_subcommands_work(quickstart):
