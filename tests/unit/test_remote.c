@@ -91,7 +91,7 @@ static void sessions_and_handles_survive_an_outage(void **state)
 
 static void changes_are_numbered_and_acknowledged(void **state)
 {
-    uint64_t first;
+    uint64_t first = 0;
 
     (void)state;
 
