@@ -23,7 +23,6 @@
 #define QUICK_RECORDS 20000 /* of each log */
 #define QUICK_MS 3000
 #define QUICK_TIMEOUT_S 2
-#define DERIVED_MAX 100000
 
 #define BIT(name) KM_ACTION_BIT(KM_ACTION_##name)
 
@@ -121,40 +120,31 @@ static uint64_t own_action(const json_t *record)
     return action;
 }
 
-static uint64_t recorded_actions(const json_t *record, uint64_t own)
+static uint64_t parse_actions(const json_t *object, const char *name)
 {
     char text[KM_AUDIT_FIELD_MAX];
     uint64_t actions = 0;
     enum km_action action;
 
-    if (json_object_get(record, "count"))
-        return own & KM_ACTIONS_USE;
-
-    km_audit_field_text(record, "actions", text, sizeof(text));
+    km_audit_field_text(object, name, text, sizeof(text));
     for (char *rest = text; rest;)
         if (km_parse_action(strsep(&rest, " "), &action))
             actions |= KM_ACTION_BIT(action);
+    return actions;
+}
+
+static uint64_t recorded_actions(const json_t *record, uint64_t own)
+{
+    uint64_t actions = parse_actions(record, "actions");
+
+    if (json_object_get(record, "count"))
+        return own & KM_ACTIONS_USE;
 
     /* The module copied the key for operations that have no records. Without the right to export,
      * it leaves them to the servers. */
     if (actions && json_object_get(json_object_get(record, "args"), "local_use_ms"))
         return BIT(ENCRYPT) | BIT(DECRYPT);
     return actions;
-}
-
-/* Returns the actions that needed no allow rule. Records do not mark them. */
-static uint64_t implied_actions(const json_t *record, uint64_t own, uint64_t actions)
-{
-    const char *mechanism = text_of(record, "mechanism");
-    bool reveals_base = strstr(mechanism, "_BASE") || strstr(mechanism, "_KEY_FROM_KEY") ||
-                        strstr(mechanism, "_KEY_DERIVATION");
-    uint64_t implied = (BIT(DESTROY) | BIT(DELETE_TOKEN) | BIT(RESET_PIN)) & ~own;
-
-    if (actions & BIT(IMPORT))
-        implied |= BIT(CREATE);
-    if ((own & KM_ACTIONS_USE) && !reveals_base && strcmp(text_of(record, "op"), "key.wrap") != 0)
-        implied |= BIT(EXPORT);
-    return implied;
 }
 
 static const json_t *object_of(const json_t *record, enum km_action action)
@@ -171,36 +161,17 @@ static const json_t *object_of(const json_t *record, enum km_action action)
     return json_array_get(objects, 0);
 }
 
-/* Reading an ECDH secret is recorded as an export, but needs no right to export the token's keys.
- */
-static void note_derived_keys(struct usage *usage, const json_t *record, uint64_t actions)
-{
-    const json_t *objects = json_object_get(record, "objects");
-    const char *op = text_of(record, "op");
-
-    if ((actions & BIT(IMPORT)) || !(strstr(op, "derive") || strstr(op, "capsulate")))
-        return;
-
-    for (size_t i = 0; i < json_array_size(objects); i++)
-        if (strcmp(text_of(json_array_get(objects, i), "role"), "new") == 0)
-            set(usage->derived, text_of(json_array_get(objects, i), "id"), json_true());
-
-    while (json_object_size(usage->derived) > DERIVED_MAX)
-        json_object_del(usage->derived, json_object_iter_key(json_object_iter(usage->derived)));
-}
-
 static void pass_actions(struct usage *usage, const json_t *record, struct km_query query)
 {
     uint64_t own = own_action(record);
+    uint64_t implied = parse_actions(json_object_get(record, "args"), "implied");
     uint64_t actions = recorded_actions(record, own);
-    uint64_t implied = implied_actions(record, own, actions);
+    bool needs_no_rule = implied && implied == parse_actions(record, "actions");
     const char *outcome = text_of(record, "outcome");
 
     /* If its server failed, a change has only the record of its proposal. */
     if (strcmp(outcome, "answer") != 0 && strcmp(outcome, "proposed") != 0)
         return;
-
-    note_derived_keys(usage, record, actions);
 
     for (query.action = 0; own && query.action <= KM_ACTION_NONE; query.action++) {
         uint64_t bit = KM_ACTION_BIT(query.action);
@@ -209,11 +180,9 @@ static void pass_actions(struct usage *usage, const json_t *record, struct km_qu
         if (!(bit & (actions | BIT(NONE))) || (needs_token && !query.token))
             continue;
 
-        const json_t *object = object_of(record, query.action);
-        query.is_implied =
-            (bit & implied) || json_object_get(usage->derived, text_of(object, "id"));
+        query.is_implied = needs_no_rule || (bit & implied);
         query.class = bit & KM_ACTIONS_ON_OBJECT ? "" : NULL;
-        usage->receive(usage->arg, query, object);
+        usage->receive(usage->arg, query, object_of(record, query.action));
     }
 }
 
@@ -324,7 +293,6 @@ void usage_read(struct usage *usage)
 
     usage->identities = json_object();
     usage->tokens = json_object();
-    usage->derived = json_object();
     usage->first_ms = km_utc_ms();
     read_lists(usage);
 
@@ -353,5 +321,4 @@ void usage_fini(struct usage *usage)
 {
     json_decref(usage->identities);
     json_decref(usage->tokens);
-    json_decref(usage->derived);
 }

@@ -9,7 +9,8 @@
 #include "cli/client/cluster.h"
 #include "common/policy/policy.h"
 
-/* Receives one action of a successful request. KM_ACTION_NONE stands for seeing the token.
+/* Receives one action of a successful request. A request in a token also yields KM_ACTION_NONE,
+ * which asks whether the token is visible: a policy hides it from those who have no action in it.
  * `object` is the record's key, for usage_classify, or NULL. The query's texts are printable. */
 typedef void usage_fn(void *arg, struct km_query query, const json_t *object);
 
@@ -23,7 +24,6 @@ struct usage {
 
     json_t *identities; /* ROLE/NAME: false if it is revoked */
     json_t *tokens;     /* hexadecimal id: [label, owner] */
-    json_t *derived;    /* the ids of recently derived session keys */
     uint64_t first_ms;  /* of the oldest record that was read */
     const char *gap;    /* why some use may be missing (static), or NULL */
 };
@@ -38,7 +38,8 @@ void usage_fini(struct usage *usage);
 struct km_query usage_classify(const struct km_policy *policy, struct km_query query,
                                const json_t *object);
 
-/* Returns a query for whether `who` sees `token`, which is a value of `tokens`. It borrows both. */
+/* Returns a query for whether `token`, a value of `tokens`, is visible to `who`. It borrows both.
+ */
 struct km_query usage_token_query(const char *who, const json_t *token);
 
 /* True if `who`, an identity or a pattern, has the role client. */

@@ -26,8 +26,9 @@
 struct record {
     struct km_audit_event event;
     struct km_audit_object objects[OBJECTS_MAX];
-    struct km_audit_arg args[KM_CALL_ARGS_MAX + 1]; /* only if objects are left out */
+    struct km_audit_arg args[KM_CALL_ARGS_MAX + 2]; /* the call's, implied and more_objects */
     char actions[KM_ACTIONS_TEXT_SIZE];
+    char implied[KM_ACTIONS_TEXT_SIZE];
 };
 
 static void add_arg(struct km_call *call, struct km_audit_arg arg)
@@ -146,10 +147,18 @@ static bool has_object(const struct record *record, const ProtobufCBinaryData *i
 static void add_effects(struct record *record, const struct km_call *call)
 {
     uint64_t actions = 0;
+    uint64_t required = 0;
 
-    for (size_t i = 0; i < call->n_queries; i++)
+    for (size_t i = 0; i < call->n_queries; i++) {
         actions |= KM_ACTION_BIT(call->queries[i].action);
+        if (!call->queries[i].is_implied)
+            required |= KM_ACTION_BIT(call->queries[i].action);
+    }
+
     record->event.actions = km_actions_text(actions, record->actions);
+    if (actions != required)
+        record->args[record->event.n_args++] = (struct km_audit_arg){
+            .name = "implied", .text = km_actions_text(actions & ~required, record->implied)};
 
     for (size_t i = 0; i < call->effects->n && record->event.n_objects < KM_OBJECTS_PER_COMMAND;
          i++) {
@@ -193,7 +202,7 @@ static void describe(const struct km_call *call, struct record *ret)
         .address = call->identity->address,
         .operation = "malformed",
         .objects = ret->objects,
-        .args = call->args,
+        .args = memcpy(ret->args, call->args, call->n_args * sizeof(*call->args)),
         .n_args = call->n_args,
         .has_policy_version = call->policies != NULL,
         .policy_version = call->policies ? call->policies->version : 0,
@@ -319,11 +328,9 @@ static void describe_key_state(struct record *record, const struct km_call *call
         fits = add_copies(record, call, km_state_name_from(body->names[i]));
     kml__series__free_unpacked(series, NULL);
 
-    if (!fits) {
-        record->event.args = memcpy(record->args, call->args, sizeof(call->args));
+    if (!fits)
         record->args[record->event.n_args++] =
             (struct km_audit_arg){.name = "more_objects", .number = 1};
-    }
 }
 
 /* Adds what the command does beyond what the request names. */

@@ -115,6 +115,30 @@ class Draft(Commands, ClusterTest):
         self.assertEqual([each.id for each in star.list_tokens().tokens], [injected.token.id])
         self.assert_refused(injected.encrypt(keys[1]), DENIED)
 
+    def test_a_derivation_gets_export_only_if_it_needs_it(self):
+        self.cluster = self.start_cluster(policy=EVERYTHING, audit="each")
+        owner = self.cluster.new_token()
+        readable = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_GENERIC_SECRET}
+        readable |= {"SENSITIVE": False, "EXTRACTABLE": True}
+
+        # HMAC replaces a key that is longer than a block with its hash, which thus reveals it.
+        keys = {n: owner.import_secret(b"k" * n, DERIVE=True, **readable) for n in (32, 100)}
+        hashing = mechanism("SHA256_KEY_DERIVATION")
+
+        def work():
+            for length, key in keys.items():
+                client = self.cluster.connect(f"client/bytes-{length}", owner.token).login()
+                secret = made(client.derive(key, hashing, TOKEN=False, VALUE_LEN=32, **readable))
+                self.assertTrue(attribute(made(client.get(secret)), "VALUE"))
+
+        work()
+        text = self.draft().stdout
+        self.assertRegex(text, r"client/bytes-32, .*\s+allow: \[derive\]")
+        self.assertRegex(text, r"client/bytes-100, .*\s+allow: \[derive, export\]")
+        self.assertEqual(self.losses(text), set())
+        self.cluster.apply_policy(text)
+        work()
+
     def test_an_idle_token_and_a_restore_are_named(self):
         self.cluster = self.start_cluster(policy=EVERYTHING, audit="each")
         self.cluster.new_token("busy").generate_aes()
