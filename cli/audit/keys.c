@@ -77,10 +77,12 @@ static void look_up_series(struct audit_keys *keys, const char *token, const cha
     keys->n_lookups++;
 
     /* Repeated timeouts would take long, and repeated denials could raise an alert. */
-    enum cli_exit code = cluster_try_call(cluster_connect(), &request, &reply, &error);
-    if (code == CLI_UNREACHABLE || strstr(error.reason, "rule "))
+    enum km_err err =
+        km_client_try_call(cluster_connect(), &request, true /* retryable */, &reply, &error);
+    if (err || reply->is_policy_denial)
         keys->n_lookups = LOOKUPS_MAX;
-    if (code != CLI_OK || !reply->key_show->key || reply->key_show->key->series.len != ID_LEN)
+    if (err || reply->result_case != KMW__REPLY__RESULT_KEY_SHOW || !reply->key_show->key ||
+        reply->key_show->key->series.len != ID_LEN)
         return;
 
     km_hex_encode(reply->key_show->key->series.data, ID_LEN, series, sizeof(series));

@@ -139,7 +139,7 @@ static void add_option(const char **arguments, const char *name, const char *val
     }
 }
 
-/* Returns the command's exit status, or a negative number. */
+/* Returns the command's exit status, or the negated number of the signal that ended it. */
 static int run_command(const struct report *report, const struct section *section, FILE *out,
                        FILE *err)
 {

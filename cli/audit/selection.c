@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A record that might match is selected: one that is malformed, and a summary of mixed requests,
- * whose operation or identity is "*".
+ * whose operation or identity is "*". test_audit_questions.py compares the lists of operations
+ * with the server's source.
  */
 #include "cli/audit/selection.h"
 

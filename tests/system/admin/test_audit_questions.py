@@ -113,6 +113,14 @@ class Questions(ProductionCase, GuideTest):
         names = re.findall(r'(?:operation = |_record\(audit, |KM_OP\(\w+, )"([a-z.-]+)"', sources)
         self.auditor.search("--operation", ",".join(names))
 
+        # Derivations are the only changes that depend on the record and not on its operation.
+        selection = (SOURCE / "cli/audit/selection.c").read_text()
+        omitted = set(re.findall(r"[a-z.-]+", re.search(r"(?s)NOT_CHANGES(.*?)\n\n", selection)[1]))
+        kinds = dict(re.findall(r'KM_OP\(\w+, "(.*?)", \w+, (CHANGE|USE|LOOKUP|LOCAL),', sources))
+        changes = {name for name in kinds if not omitted & {name, *name.split(".")}}
+        expected = {name for name in kinds if kinds[name] == "CHANGE"}
+        self.assertEqual(changes, expected - {"key.derive", "key.decapsulate"})
+
     def check_forgeries(self, text):
         def assert_refused(reason):
             options = ["--report", self.path, "--ca", self.directory / "ca.crt"]
