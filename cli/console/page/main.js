@@ -21,6 +21,7 @@ const SILENCE_MS = 8000; // without a reply, the console counts as unreachable
 const OVERDUE_MS = 15000; // a source whose next result is this late is stale
 const SCAN_OVERDUE_MS = 120000;
 const QUERY_MS = 60000;
+const RETRY_MS = 5000; // of a failed query; it doubles each time
 const LISTS = ["keys", "secrets", "certificates", "identities"];
 const SCANS = new Set([...LISTS, "violations", "verification"]);
 const AUDIT_QUERIES = new Set(["audit", "tail", "summary"]);
@@ -138,19 +139,31 @@ function query(name, parameters) {
   const key = link(name, parameters);
   const kind = AUDIT_QUERIES.has(name) ? "audit" : "other";
   const { results } = visit;
+  const old = results.get(key);
 
-  if (!results.has(key) && !running.has(kind)) {
+  const keep = (result) => {
+    results.set(key, result);
+    if (result.state !== "failed" && result.state !== "unreachable") return;
+
+    result.pauseMs = old ? 2 * old.pauseMs : RETRY_MS;
+    setTimeout(() => {
+      result.isDue = true;
+      visit.drawn = null;
+    }, result.pauseMs);
+  };
+
+  if ((!old || old.isDue) && !running.has(kind)) {
     running.add(kind);
-    get(name, parameters, QUERY_MS).then((value) => results.set(key, value), (error) => {
+    get(name, parameters, QUERY_MS).then(keep, (error) => {
       // If another tab's query is running, the next poll tries again.
-      if (error.status !== 429) results.set(key, { state: "failed", message: error.message });
+      if (error.status !== 429) keep({ state: "failed", message: error.message });
     }).then(() => {
       running.delete(kind);
       visit.drawn = null;
-      if (results.has(key)) render();
+      if (results.get(key) !== old) render();
     });
   }
-  return results.get(key) ?? { state: "pending" };
+  return old ?? { state: "pending" };
 }
 
 // --- drawing ---

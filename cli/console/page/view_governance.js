@@ -57,8 +57,9 @@ export function showPolicy({ sources: { policy, violations }, parameters, pageOf
 export function policyPage({ sources, parameters, query }) {
   const policies = sources.policy.data?.policies ?? [];
   const inForce = policies.find(({ state }) => state === "in force");
-  const policy = policies.find((each) => idOf(each) === parameters.version) ?? inForce;
-  if (!policy) return {};
+  const policy = parameters.version ? policies.find((each) => idOf(each) === parameters.version)
+    : inForce;
+  if (!policy) return { content: inForce && empty("The history does not list this version.") };
 
   const previous = policy.version === null ? inForce
     : policies.find(({ version }) => version === policy.version - 1);

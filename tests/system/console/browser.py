@@ -110,6 +110,11 @@ class Browser:
         self.wait_for(*parts)
         wait_until(lambda: "…" not in self.text("#content"), "the page is complete")
 
+    def block(self, *patterns):
+        """From now on, requests fail if their address matches one of `patterns`."""
+        self.driver.execute_cdp_cmd("Network.enable", {})
+        self.driver.execute_cdp_cmd("Network.setBlockedURLs", {"urls": patterns})
+
     def set_theme(self, theme):
         features = [{"name": "prefers-color-scheme", "value": theme}]
         self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})

@@ -65,7 +65,7 @@ class Investigation(Steps, ProductionCase):
         self.vote("officer/ben", self.approval)
 
     def open_console(self):
-        # A page is read only once, so its commands must outlast an election.
+        # The commands must outlast an election, or a page is incomplete at first.
         self.console = Console(self, self.cluster, "--timeout", "25")
         self.page = Browser(self, self.console.url)
         return self.page
@@ -197,6 +197,20 @@ class Investigation(Steps, ProductionCase):
         page.follow("Report-only", "id: administrators")
         page.follow("Changes from version 0", "id: own-tokens")
         self.assertIn("# note <300 spaces> - {id: no-export", page.text(".listing"))
+
+    def test_a_failed_query_is_repeated_and_an_unknown_version_is_not_replaced(self):
+        self.cluster = self.start_cluster()
+        page = self.open_console()
+        page.expected_errors.append("net::ERR_")
+
+        page.block("*/api/policy*")
+        page.open("policy", "Cannot read its text")
+        page.block()
+        page.wait_for("id: own-tokens")
+
+        page.run("location.hash = 'policy?version=99'")
+        page.wait_for("The history does not list this version")
+        self.assertEqual(page.count(".listing"), 0)
 
     def test_the_drill_report_names_its_author_and_fits_a_phone(self):
         cluster = self.start_cluster()
