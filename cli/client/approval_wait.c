@@ -6,10 +6,13 @@
  */
 #include "cli/client/approval_wait.h"
 
+#include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/log_style.h"
 
 #include <inttypes.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -23,6 +26,18 @@ struct waiter {
     bool has_tried_vote;
     unsigned n_missing; /* as last reported */
 };
+
+struct approval_wait approval_wait;
+
+uint64_t approval_pending_in(const Kmw__Reply *reply)
+{
+    char id[17];
+
+    if (!reply || reply->rv == CKR_OK ||
+        sscanf(reply->reason, KM_APPROVAL_IS_PENDING("%16[0-9a-f]") "%c", id, &(char){0}) != 2)
+        return 0;
+    return strtoull(id, NULL, 16);
+}
 
 unsigned approval_votes_missing(const Kmw__ApprovalInfo *approval)
 {
@@ -48,11 +63,6 @@ static enum cli_exit send_vote(struct km_client *client, Kmw__Request__OpCase op
     request.op_case = op;
     request.approval_approve = &body; /* approval_reject has the same type and place */
     return cluster_try_call(client, &request, NULL, error);
-}
-
-void approval_withdraw(struct km_client *client, uint64_t id)
-{
-    send_vote(client, KMW__REQUEST__OP_APPROVAL_REJECT, id, NULL);
 }
 
 /* True if the caller is the requester, and an approver who has not voted. */
@@ -150,18 +160,70 @@ static enum cli_exit poll_approval(struct waiter *waiter, struct km_error *error
     return CLI_PROCEED;
 }
 
-enum cli_exit approval_wait(struct km_client *client, uint64_t id, struct km_error *error)
+static enum cli_exit wait_for_votes(struct km_client *client, uint64_t id, struct km_error *error)
 {
     struct waiter waiter = {.client = client, .id = id, .expires_ms = UINT64_MAX};
     struct km_error cause = {0};
+    const int64_t start_ms = km_boot_ms();
     enum cli_exit code;
 
     fflush(stdout);
     while ((code = poll_approval(&waiter, &cause)) == CLI_PROCEED)
         sleep(POLL_S);
+    approval_wait.spent_ms += km_boot_ms() - start_ms;
 
     /* `error` keeps the code of the request's own refusal, which callers may interpret. */
     if (code != CLI_OK)
         km_error_set(error, "%s", cause.reason);
+    return code;
+}
+
+/* Withdraws the new approval `id`, because the requester has not seen what it would allow. */
+static enum cli_exit give_up(struct km_client *client, uint64_t id, uint64_t previous,
+                             struct km_error *error)
+{
+    send_vote(client, KMW__REQUEST__OP_APPROVAL_REJECT, id, NULL);
+
+    /* Keep `previous` if another command has just used it, and may need it for its retries. */
+    if (wait_for_votes(client, previous, error) == CLI_OK) {
+        send_vote(client, KMW__REQUEST__OP_APPROVAL_REJECT, previous, NULL);
+        km_error_set(error,
+                     "approval " ID_FORMAT " no longer applies, because its objects have changed; "
+                     "repeat the command to ask again",
+                     previous);
+    }
+
+    return CLI_REFUSED;
+}
+
+enum cli_exit approval_obtain(struct km_client *client, Kmw__Request *request, uint64_t id,
+                              uint64_t previous, struct km_error *error)
+{
+    char text[17];
+    enum cli_exit code;
+
+    /* After a rejection, do not vote or wait for the command's other parts. */
+    if (!cli_options.waits_for_approval || !error || approval_wait.has_failed) {
+        snprintf(text, sizeof(text), ID_FORMAT, id);
+        km_result_set("pending_approval=%s", text);
+        return CLI_REFUSED;
+    }
+
+    /* The same approval is pending again if a voter was revoked at the last moment. */
+    if (previous == 0 || previous == id)
+        code = wait_for_votes(client, id, error);
+    else
+        code = give_up(client, id, previous, error);
+
+    if (code == CLI_OK && approval_wait.recheck)
+        code = approval_wait.recheck(error);
+
+    /* The client session may have expired. Its change was refused, so a new one is safe. */
+    if (code == CLI_OK && request->change)
+        code = cluster_try_register(client, request->change, error);
+
+    approval_wait.has_failed = code != CLI_OK;
+    if (code == CLI_OK)
+        *error = (struct km_error){0};
     return code;
 }

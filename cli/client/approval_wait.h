@@ -7,14 +7,25 @@
 
 #include "cli/client/cluster.h"
 
+/* The state of --wait in this process. */
+extern struct approval_wait {
+    int64_t spent_ms;
+    bool has_failed; /* the command gave up on an approval */
+
+    /* A command may set this to check after the wait that its change is still safe. */
+    enum cli_exit (*recheck)(struct km_error *error);
+} approval_wait;
+
+/* Returns the id of the approval that holds the request back, or 0. `reply` may be NULL. */
+uint64_t approval_pending_in(const Kmw__Reply *reply);
+
 /* Returns the number of further votes that the approval needs at least. */
 unsigned approval_votes_missing(const Kmw__ApprovalInfo *approval);
 
-/* Casts the caller's vote for its own approval `id`, if it has one, and waits for the other votes.
- * Returns CLI_OK when the request can be sent again. Reports progress on standard error. */
-enum cli_exit approval_wait(struct km_client *client, uint64_t id, struct km_error *error);
-
-/* Tries to reject the caller's own approval `id`. If that fails, the approval expires later. */
-void approval_withdraw(struct km_client *client, uint64_t id);
+/* Handles the refusal of `request`, in `error`, for lack of the approval `id`. With --wait, casts
+ * the caller's vote, waits for the others, and returns CLI_OK when the request can be sent again.
+ * `previous` is the approval that was last obtained for this request, or 0. */
+enum cli_exit approval_obtain(struct km_client *client, Kmw__Request *request, uint64_t id,
+                              uint64_t previous, struct km_error *error);
 
 #endif

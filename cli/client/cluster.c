@@ -103,10 +103,6 @@ static struct km_client *command_client;
 static Kmw__Reply **kept_replies;
 static size_t n_kept_replies;
 
-/* The time that --wait has taken, and whether its last approval ended without being used. */
-static int64_t waited_ms;
-static bool has_wait_failed;
-
 /* The longest round trip between servers in the last status. */
 static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
 
@@ -220,21 +216,10 @@ static enum cli_exit describe_failure(enum km_err err, const char *causes, struc
     return CLI_FAILED;
 }
 
-/* Returns the id of the approval that holds the request back, or 0. `reply` may be NULL. */
-static uint64_t pending_approval_of(const Kmw__Reply *reply)
-{
-    char id[17];
-
-    if (!reply || reply->rv == CKR_OK ||
-        sscanf(reply->reason, "approval %16[0-9a-f] is pending %c", id, &(char){0}) != 2)
-        return 0;
-    return strtoull(id, NULL, 16);
-}
-
 static const char *remedy_for(const Kmw__Reply *reply)
 {
-    if (pending_approval_of(reply) != 0 && (cli_invocation.command->flags & CLI_TAKES_WAIT))
-        return " unchanged, or repeat it now with --wait";
+    if (approval_pending_in(reply) != 0 && (cli_invocation.command->flags & CLI_TAKES_WAIT))
+        return "; keep the same arguments, and add --wait to wait for the votes";
     if (reply->is_wrong_role)
         return ", so use --context with one from `keymoot context list`, or --config";
     if (strpbrk(reply->reason, ";`"))
@@ -295,7 +280,7 @@ static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *
     return CLI_OK;
 }
 
-/* As cluster_try_call, without --wait. Always sets `*ret_approval`; see pending_approval_of. */
+/* As cluster_try_call, without --wait. Always sets `*ret_approval`; see approval_pending_in. */
 static enum cli_exit send_request(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                   uint64_t *ret_approval, struct km_error *error)
 {
@@ -312,7 +297,7 @@ static enum cli_exit send_request(struct km_client *client, Kmw__Request *reques
     if (code != CLI_OK && error && (reply || err == KM_ERR_UNDECIDED))
         add_reference(request->id, error);
 
-    *ret_approval = pending_approval_of(reply);
+    *ret_approval = approval_pending_in(reply);
     if (code == CLI_OK && ret)
         *ret = reply;
     else
@@ -320,67 +305,18 @@ static enum cli_exit send_request(struct km_client *client, Kmw__Request *reques
     return code;
 }
 
-static enum cli_exit send_when_approved(struct km_client *client, Kmw__Request *request,
-                                        uint64_t approval, Kmw__Reply **ret, struct km_error *error)
-{
-    uint64_t pending = approval;
-    enum cli_exit code = CLI_OK;
-
-    /* The same approval is pending again if a voter was revoked at the last moment. */
-    while (pending == approval) {
-        int64_t start_ms = km_boot_ms();
-
-        code = approval_wait(client, approval, error);
-        waited_ms += km_boot_ms() - start_ms;
-
-        /* The client session may have expired. Its change was refused, so a new one is safe. */
-        if (code == CLI_OK && request->change)
-            code = cluster_try_register(client, request->change, error);
-
-        has_wait_failed = code != CLI_OK;
-        if (has_wait_failed)
-            return code;
-
-        *error = (struct km_error){0};
-        code = send_request(client, request, ret, &pending, error);
-    }
-
-    if (pending == 0)
-        return code;
-
-    /* The requester has not seen what the request would do now, so do not vote for that. */
-    has_wait_failed = true;
-    approval_withdraw(client, pending);
-
-    /* Another command may just have used the approval, and still need it for its retries. */
-    if (approval_wait(client, approval, error) == CLI_OK) {
-        approval_withdraw(client, approval);
-        km_error_set(error,
-                     "approval %016" PRIx64 " no longer applies, because its objects have changed; "
-                     "repeat the command to ask again",
-                     approval);
-    }
-
-    return code;
-}
-
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error)
 {
-    uint64_t approval;
-    char id[17];
+    for (uint64_t previous = 0, pending;; previous = pending) {
+        enum cli_exit code = send_request(client, request, ret, &pending, error);
+        if (code == CLI_OK || pending == 0)
+            return code;
 
-    enum cli_exit code = send_request(client, request, ret, &approval, error);
-    if (code == CLI_OK || approval == 0)
-        return code;
-
-    /* After a rejection, do not vote or wait for the command's other parts. */
-    if (cli_options.waits_for_approval && error && !has_wait_failed)
-        return send_when_approved(client, request, approval, ret, error);
-
-    snprintf(id, sizeof(id), "%016" PRIx64, approval);
-    km_result_set("pending_approval=%s", id);
-    return code;
+        code = approval_obtain(client, request, pending, previous, error);
+        if (code != CLI_OK)
+            return code;
+    }
 }
 
 bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)
@@ -741,16 +677,16 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
 {
     KM_WAITING_FOR("the cluster to complete the change");
     const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
-    const int64_t start_ms = km_boot_ms() - waited_ms;
+    const int64_t start_ms = km_boot_ms() - approval_wait.spent_ms;
     enum cluster_progress progress = CLUSTER_UNKNOWN;
 
     for (;;) {
         struct km_error error = {0};
         enum cli_exit result = cluster_try_call(cluster_connect(), request, NULL, &error);
-        const int64_t end_ms = start_ms + waited_ms + (int64_t)timeout_s * 1000;
+        const int64_t end_ms = start_ms + approval_wait.spent_ms + (int64_t)timeout_s * 1000;
 
-        /* Repeating the request would ask for another approval. */
-        if (result != CLI_OK && has_wait_failed)
+        /* Give up after a failed --wait, because a retry could open a new approval. */
+        if (result != CLI_OK && approval_wait.has_failed)
             return KM_LOG_FAILURE(result, "%s", error.reason);
 
         enum cli_exit code = fetch_progress(progress_of, arg, &progress);

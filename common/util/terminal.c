@@ -139,7 +139,7 @@ static char *style_log_line(const char *line)
     size_t len = 0;
 
     /* A request for approval is a normal step, although the command has not had its effect. */
-    if (fnmatch(PREFIX "error: *approval ???????????????? is pending*", line, 0) == 0) {
+    if (fnmatch(PREFIX "error: *" KM_APPROVAL_IS_PENDING("????????????????") "*", line, 0) == 0) {
         label = PREFIX "pending";
         line += strlen(PREFIX "error");
     }

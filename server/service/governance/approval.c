@@ -7,6 +7,7 @@
 #include "server/service/governance/approval.h"
 
 #include "common/util/hex.h"
+#include "common/util/log_style.h"
 #include "server/service/call/audit.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
@@ -113,12 +114,14 @@ static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *app
                                   const struct km_approval_rule *rule)
 {
     struct km_error error = {0};
+    char id[ID_SIZE];
 
+    snprintf(id, sizeof(id), "%016" PRIx64, approval->id);
     km_error_set(&error,
-                 "approval %016" PRIx64 " is pending (%u of %u votes); officers can run `keymoot "
-                 "approval approve %016" PRIx64 "`; then repeat this",
-                 approval->id, km_quorum_count(call, rule, approval),
-                 km_quorum_need(call, rule, approval), approval->id);
+                 KM_APPROVAL_IS_PENDING("%s") "(%u of %u votes); officers can run `keymoot "
+                                              "approval approve %s`; then repeat this",
+                 id, km_quorum_count(call, rule, approval), km_quorum_need(call, rule, approval),
+                 id);
 
     call->is_pending = true;
     return refuse(call, rule->id, error.reason);
