@@ -35,6 +35,7 @@
 
 /* Each named approval is a new series and a notification, so applications get only a few. */
 #define CLIENT_APPROVALS_MAX 8
+#define APPROVALS_PER_CLIENT 2
 
 /* A server whose certificate seems invalid reaches nobody, so only these pages can report it. */
 static bool check_health(const struct km_metrics *metrics, struct km_error *error)
@@ -289,6 +290,8 @@ struct approval_survey {
     uint64_t now_ms;
     uint64_t ids[3 * KM_APPROVALS_PER_ROLE]; /* of clients, operators and officers */
     size_t n;
+    char named[CLIENT_APPROVALS_MAX][KM_WHO_MAX]; /* their requesters */
+    size_t n_named;
 };
 
 /* Runs under the store's lock, so the caller checks for revocations afterwards. */
@@ -303,12 +306,28 @@ static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *valu
     return survey->n < KM_COUNT(survey->ids);
 }
 
+/* Returns false if no further approval of `requester` may be named. */
+static bool reserve_series(struct approval_survey *survey, const char *requester)
+{
+    unsigned n_own = 0;
+
+    if (strncmp(requester, "client/", strlen("client/")) != 0)
+        return true;
+
+    for (size_t i = 0; i < survey->n_named; i++)
+        n_own += strcmp(survey->named[i], requester) == 0;
+    if (n_own == APPROVALS_PER_CLIENT || survey->n_named == CLIENT_APPROVALS_MAX)
+        return false;
+
+    snprintf(survey->named[survey->n_named++], sizeof(survey->named[0]), "%s", requester);
+    return true;
+}
+
 static void collect_approvals(const struct km_metrics *metrics, struct km_samples *out)
 {
     struct approval_survey survey = {.policy_version = km_store_policy_version(metrics->store),
                                      .now_ms = km_replica_time_ms(metrics->replica)};
     unsigned n_pending = 0;
-    unsigned n_of_clients = 0;
 
     km_store_table_each(metrics->store, KM_TABLE_APPROVALS, survey_approval, &survey);
     km_samples_begin(out, "approval_expiry_timestamp_seconds", "gauge",
@@ -320,11 +339,9 @@ static void collect_approvals(const struct km_metrics *metrics, struct km_sample
 
         if (approval && !km_approval_final_state(metrics->store, approval, survey.policy_version,
                                                  survey.now_ms)) {
-            bool is_of_client = strncmp(approval->requester, "client/", strlen("client/")) == 0;
-
             n_pending++;
             snprintf(id, sizeof(id), "%016" PRIx64, approval->id);
-            if (!is_of_client || n_of_clients++ < CLIENT_APPROVALS_MAX)
+            if (reserve_series(&survey, approval->requester))
                 km_samples_add(out, KM_LABELS("approval", id, "requester", approval->requester),
                                (double)approval->expires_ms / 1e3);
         }

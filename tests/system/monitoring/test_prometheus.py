@@ -248,5 +248,7 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
         auditor = self.cluster.auditor()
         for key in keys:
             self.pending(self.user.destroy(key))
-        self.assertEqual(total(auditor, "approvals_pending"), 9)
-        self.assertEqual(len(samples(auditor, "approval_expiry_timestamp_seconds")), 8)
+        other = self.cluster.new_token("other", "client/other")
+        self.pending(other.destroy(other.generate_aes(VALUE_LEN=32)))
+        self.assertEqual(total(auditor, "approvals_pending"), 10)
+        self.assertEqual(len(samples(auditor, "approval_expiry_timestamp_seconds")), 2 + 1)
