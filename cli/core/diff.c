@@ -12,6 +12,7 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
@@ -54,7 +55,7 @@ void cli_print_document(const char *name, ProtobufCBinaryData text)
 static FILE *open_text(ProtobufCBinaryData text, char *ret_path, size_t path_size)
 {
     int fd = memfd_create("text", 0);
-    FILE *file = fd >= 0 ? fdopen(fd, "w") : NULL;
+    FILE *file = fd >= 0 ? fdopen(fd, "w+") : NULL;
 
     if (!file)
         return NULL;
@@ -65,16 +66,46 @@ static FILE *open_text(ProtobufCBinaryData text, char *ret_path, size_t path_siz
     return file;
 }
 
-static enum cli_exit run_diff(const char *const *arguments)
+/* Marks where a line continues on a terminal. If the terminal wrapped it, the rest of a padded
+ * comment could look like a rule. No character is wider than it has bytes. */
+static void print_line(const char *line)
+{
+    struct winsize size = {0};
+    const bool has_size = ioctl(fileno(stdout), TIOCGWINSZ, &size) == 0 && size.ws_col > 0;
+    const bool has_color = (line[0] == '+' || line[0] == '-') && km_terminal_has_color(stdout);
+
+    if (has_color)
+        fputs(line[0] == '+' ? "\033[32m" : "\033[31m", stdout);
+
+    for (int column = 0; *line != '\0' && *line != '\n'; column++) {
+        bool begins_character = (*line & 0xc0) != 0x80;
+
+        if (has_size && begins_character && column >= size.ws_col - 1)
+            column = printf("\n(continued) ") - 1;
+        putchar(*line++);
+    }
+
+    puts(has_color ? "\033[0m" : "");
+}
+
+static enum cli_exit run_diff(const char *const *arguments, FILE *output)
 {
     struct km_error error = {0};
+    char *line = NULL;
+    size_t size = 0;
 
-    pid_t pid = cli_spawn(arguments, (struct cli_streams){0}, &error);
+    pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = fileno(output)}, &error);
     if (pid < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "%s; install diffutils", error.reason);
 
     int status = cli_wait(pid);
-    if (status != 0 && status != 1)
+    bool is_readable = lseek(fileno(output), 0, SEEK_SET) == 0;
+
+    while (is_readable && getline(&line, &size, output) > 0)
+        print_line(line);
+    free(line);
+
+    if ((status != 0 && status != 1) || !feof(output) || fflush(stdout) != 0 || ferror(stdout))
         return KM_LOG_FAILURE(
             CLI_FAILED,
             "diff did not print all differences; check that the output is not closed or full");
@@ -88,15 +119,14 @@ enum cli_exit cli_print_diff(struct cli_text old, struct cli_text new)
     char new_path[32];
     FILE *old_file = open_text(old.data, old_path, sizeof(old_path));
     FILE *new_file = open_text(new.data, new_path, sizeof(new_path));
+    FILE *output = open_text((ProtobufCBinaryData){0}, NULL, 0);
 
-    /* Only GNU diff knows --color, so its place is otherwise filled by repeating -u. */
-    const char *color = km_terminal_has_color(stdout) ? "--color" : "-u";
-    const char *const arguments[] = {"diff",    "-u",     color,    "--label", old.name,
-                                     "--label", new.name, old_path, new_path,  NULL};
+    const char *const arguments[] = {"diff",   "-u",     "--label", old.name, "--label",
+                                     new.name, old_path, new_path,  NULL};
     enum cli_exit code;
 
-    if (old_file && new_file)
-        code = run_diff(arguments);
+    if (old_file && new_file && output)
+        code = run_diff(arguments, output);
     else
         code = KM_LOG_FAILURE(CLI_FAILED, "cannot create a memory file: %s", strerror(errno));
 
@@ -104,5 +134,7 @@ enum cli_exit cli_print_diff(struct cli_text old, struct cli_text new)
         fclose(old_file);
     if (new_file)
         fclose(new_file);
+    if (output)
+        fclose(output);
     return code;
 }
