@@ -3,7 +3,7 @@
  * keymoot cluster remove. The server leaves the configuration, the leader revokes its keys, and
  * this command signs the revocation for clients. Repeating the command completes the missing steps.
  */
-#include "cli/client/cluster.h"
+#include "cli/client/approval_wait.h"
 
 #include "common/util/clock.h"
 #include "common/util/hex.h"
@@ -16,6 +16,13 @@
 #include <time.h>
 
 #define POLLS_PER_RESEND 10
+
+/* The removal that was last printed, and its warnings. */
+static struct removal {
+    uint64_t id;
+    bool loses_majority;
+    bool loses_hsms;
+} shown;
 
 static void print_keys(const Kmw__Server *server)
 {
@@ -51,6 +58,7 @@ static void print_hsms(const Kmw__Server *server)
     }
 
     if (has_hsm && survey->listed && survey->listed->n_sets > 0) {
+        shown.loses_hsms = n_working == 0;
         printf("Other servers with a working HSM: %zu%s\n", n_working,
                n_working > 0 ? "" : ": ALL HSM KEYS BECOME UNUSABLE");
         km_print(stdout,
@@ -71,11 +79,12 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
         }
     }
 
+    shown = (struct removal){.id = server->id, .loses_majority = 2 * n_up <= n_voters};
     printf("%s: server %s (%" PRIu64 "), %s at %s\n",
            cluster_find(status, server->id) ? "To remove" : "Already removed", server->name,
            server->id, server->role, server->address);
     printf("Other voters: %zu, of which %zu up%s\n", n_voters, n_up,
-           2 * n_up > n_voters ? "" : ": NOT A MAJORITY");
+           shown.loses_majority ? ": NOT A MAJORITY" : "");
     km_result_set("removed_server=%s removed_id=%" PRIu64 " other_voters=%zu other_voters_up=%zu",
                   server->name, server->id, n_voters, n_up);
     print_hsms(server);
@@ -85,6 +94,24 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
     else
         printf("Certificate keys to revoke permanently (a successor needs a new key):\n");
     print_keys(server);
+}
+
+/* Servers may fail during --wait, so refuse if there is a warning that nobody has confirmed. */
+static enum cli_exit recheck_removal(struct km_error *error)
+{
+    const struct removal confirmed = shown;
+    const Kmw__ClusterStatusReply *status = cluster_require_status();
+    const Kmw__Server *server = cluster_find(status, confirmed.id);
+
+    if (server)
+        cluster_print_removal(status, server);
+    if (shown.loses_majority <= confirmed.loses_majority &&
+        shown.loses_hsms <= confirmed.loses_hsms)
+        return CLI_OK;
+
+    km_error_set(error, "the removal is approved, but became unsafe during the wait; repair the "
+                        "other servers (see `keymoot cluster status`), then repeat this command");
+    return CLI_REFUSED;
 }
 
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
@@ -171,6 +198,7 @@ enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, 
 
     body.id = server->id;
     body.successor = successor;
+    approval_wait.recheck = recheck_removal;
 
     enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, server);
     if (code != CLI_OK)

@@ -33,8 +33,7 @@ static bool is_to_stdout(const struct invitation_draft *draft)
     return strcmp(draft->out, "-") == 0;
 }
 
-static enum cli_exit choose_paths(struct invitation_draft *draft, const char *name, const char *out,
-                                  bool is_forced)
+static enum cli_exit choose_paths(struct invitation_draft *draft, const char *name, const char *out)
 {
     char usual[KM_NAME_MAX + sizeof(".invitation")];
 
@@ -45,7 +44,7 @@ static enum cli_exit choose_paths(struct invitation_draft *draft, const char *na
     if (snprintf(draft->pending, PKI_PATH_MAX, "%s.pending",
                  is_to_stdout(draft) ? usual : draft->out) >= PKI_PATH_MAX)
         return KM_LOG_FAILURE(CLI_USAGE, "the path of --out is too long");
-    if (!is_to_stdout(draft) && !is_forced && km_file_exists(draft->out))
+    if (!is_to_stdout(draft) && !draft->is_forced && km_file_exists(draft->out))
         return KM_LOG_FAILURE(CLI_FAILED, "%s exists already; use --out, or --force to replace it",
                               draft->out);
     return CLI_OK;
@@ -77,9 +76,9 @@ static enum cli_exit read_ca(struct invitation_draft *draft)
 enum cli_exit invitation_draft_open(struct invitation_draft *draft, const char *name,
                                     const char *out, bool is_forced)
 {
-    *draft = (struct invitation_draft){.file = KMW__INVITATION_FILE__INIT};
+    *draft = (struct invitation_draft){.file = KMW__INVITATION_FILE__INIT, .is_forced = is_forced};
 
-    enum cli_exit code = choose_paths(draft, name, out, is_forced);
+    enum cli_exit code = choose_paths(draft, name, out);
     if (code == CLI_OK)
         code = cluster_read_conf(cli_options.config, &draft->conf);
     if (code != CLI_OK)
@@ -134,6 +133,11 @@ static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBin
         enum km_err err =
             km_file_write(draft->pending, 0600, text.data, text.len, KM_FILE_REPLACE, error);
 
+        /* The approval is used up, so keep the invitation even if --out appeared during --wait. */
+        if (!err && !draft->is_forced && km_file_exists(draft->out))
+            return km_fail(error, KM_ERR_EXISTS,
+                           "%s exists by now; the invitation is in %s instead, so rename that file",
+                           draft->out, draft->pending);
         return err ? err : km_file_rename(draft->pending, draft->out, error);
     }
 
@@ -165,6 +169,8 @@ enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert,
 
     km_wipe(bytes.data, bytes.len);
     BIO_free(text);
+    if (err == KM_ERR_EXISTS)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason) : CLI_OK;
 }
 

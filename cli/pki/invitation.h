@@ -32,6 +32,7 @@ struct invitation_draft {
     char out[PKI_PATH_MAX];
     char pending[PKI_PATH_MAX]; /* holds the key that an approval binds */
     FILE *messages;             /* standard error if the invitation goes to standard output */
+    bool is_forced;
     struct km_client_conf conf;
     struct km_client *client;
     Kmw__Reply *servers;

@@ -15,6 +15,7 @@ from fixture.client import USER_PIN
 from fixture.environment import BUILD, SOURCE, TIMEOUT_S, wait_until
 from fixture.guide import GuideTest, Result
 from fixture.messages import GCM
+from fixture.terminal import Terminal
 
 ANA, BEN, CHI, OPERATOR = "officer/ana", "officer/ben", "officer/chi", "operator/ops"
 EXAMPLE_ID = "5f0c2a91d3e8b746"
@@ -144,6 +145,45 @@ class Waiting(ApprovalTest):
         winner, loser = sorted(waiters, key=lambda waiter: waiter.process.wait(TIMEOUT_S))
         self.assertEqual(winner.finish(), "value")
         loser.finish(4, "was used by another command")
+
+    def test_an_invitation_does_not_replace_a_file_that_appears_during_the_wait(self):
+        self.start(entry("invite"))
+        out = self.cluster.directory / "new.invitation"
+        waiter = Waiter(self, ANA, "identity", "invite", "client/new")
+
+        out.write_text("other")
+        self.assert_ok(self.vote(BEN, waiter.id))
+        waiter.finish(1, "the invitation is in new.invitation.pending")
+        self.assertEqual(out.read_text(), "other")
+
+    def test_a_removal_stops_if_it_has_become_unsafe(self):
+        self.start(entry("membership"), size=3)
+        leader = self.cluster.leader()
+        removed, lost = [server for server in self.cluster.servers if server is not leader]
+        remove = "cluster", "remove", removed.name
+
+        def wait_for_preview(text):
+            wait_until(lambda: text in self.keymoot(OPERATOR, *remove, "--dry-run").stdout, text)
+
+        wait_for_preview("of which 2 up")
+        waiter = Waiter(self, OPERATOR, *remove, "--yes")
+        lost.kill()
+        wait_for_preview("NOT A MAJORITY")
+        for officer in ANA, BEN:
+            self.succeeds(officer, "approval", "approve", waiter.id, "--yes")
+
+        waiter.finish(4, "became unsafe during the wait")
+        self.assertEqual(self.states(), ["approved"])
+
+    def test_a_padded_comment_does_not_look_like_a_rule(self):
+        self.start(entry("policy"))
+        self.policy += "#".ljust(79) + "+  - {id: fake}\n"
+        approval = id_in(self.keymoot(ANA, *self.policy_change()).stderr)
+
+        config = self.cluster.config(BEN)
+        terminal = Terminal("approval", "show", approval, "--config", config, columns=80)
+        self.assertEqual(terminal.finish(), 0)
+        self.assertIn(b"\n(continued)  +  - {id: fake}", terminal.output)
 
     def test_requesters_without_a_vote_wait_for_two_officers(self):
         self.start(entry("export, destroy, backup, membership"), hsm=True)
