@@ -400,7 +400,7 @@ void cli_table_print(const struct cli_table *table)
     scols_table_enable_colors(table->text, km_terminal_has_color(stdout));
     cli_check_allocation(scols_print_table(table->text) == 0);
     if (has_omitted || width > limit)
-        puts("(Some columns do not fit. Append `| less -S` to see all.)");
+        puts("(Some columns do not fit. Output to a pipe or a file has all of them.)");
 }
 
 void cli_table_print_part(const struct cli_table *table, bool is_first)

@@ -222,7 +222,7 @@ static void print_text(const json_t *key, const struct cli_table *versions)
     key_print_properties(properties, key);
     putchar('\n');
     cli_table_print(versions);
-    puts("\nThe last use is a hint: a recent use may not be recorded yet.");
+    puts("\nThe key may be in use even if no recent use is shown.");
 }
 
 static void print_key(const char *token, const Kmw__KeyShowReply *show,

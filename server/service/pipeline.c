@@ -117,7 +117,7 @@ static enum km_flow check_role(struct km_call *call, const char *what)
     if (decision.rv == CKR_OK)
         return KM_FLOW_CONTINUE;
 
-    km_error_set(&error, "%s is not for a certificate of role %s; %s", what,
+    km_error_set(&error, "this request (%s) is not for a certificate of role %s; %s", what,
                  km_role_text(call->identity->role), decision.reason);
     decision.reason = error.reason;
 
