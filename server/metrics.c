@@ -311,7 +311,7 @@ static bool reserve_series(struct approval_survey *survey, const char *requester
 {
     unsigned n_own = 0;
 
-    if (strncmp(requester, "client/", strlen("client/")) != 0)
+    if (!km_has_role(requester, KM_ROLE_CLIENT))
         return true;
 
     for (size_t i = 0; i < survey->n_named; i++)

@@ -57,7 +57,7 @@ static void grant(void *arg, struct km_query query, const json_t *object)
 {
     struct draft *draft = arg;
 
-    if (!usage_is_client(query.who) || !query.token || query.is_implied)
+    if (!km_has_role(query.who, KM_ROLE_CLIENT) || !query.token || query.is_implied)
         return;
 
     query = usage_classify(draft->policy, query, object);
@@ -112,7 +112,7 @@ static void report_unused(const struct draft *draft, const struct usage *usage)
 
     json_object_foreach(usage->identities, who, is_valid)
     {
-        if (json_is_true(is_valid) && usage_is_client(who) &&
+        if (json_is_true(is_valid) && km_has_role(who, KM_ROLE_CLIENT) &&
             !km_audit_field_number(draft->used, who))
             km_log(KM_LOG_WARN, "the records show no action of %s; check what it needs", who);
     }
@@ -222,7 +222,7 @@ static void write_replacement(struct draft *draft, const struct km_rule *rule,
     /* Administrators keep the rule, because records do not show what an emergency needs. */
     for (size_t i = 0; i < rule->selector.who.n; i++) {
         who = rule->selector.who.items[i];
-        if (usage_is_client(who))
+        if (km_has_role(who, KM_ROLE_CLIENT))
             continue;
 
         if (n_administrators++ == 0)

@@ -39,7 +39,7 @@ static const char *find_obstacle(const struct km_policy *policy, struct km_query
         struct km_verdict verdict = km_policy_evaluate(policy, &query);
 
         /* A person can wait for an approval, but an application fails. */
-        if (verdict.outcome == KM_VERDICT_APPROVAL && usage_is_client(query.who))
+        if (verdict.outcome == KM_VERDICT_APPROVAL && km_has_role(query.who, KM_ROLE_CLIENT))
             return verdict.approval->id;
         return verdict.outcome == KM_VERDICT_DENY ? verdict.rule_id : NULL;
     }
@@ -227,7 +227,7 @@ bool policy_print_impact(const struct km_policy *in_force, const struct km_polic
 
     json_object_foreach(usage.identities, who, is_valid)
     {
-        if (json_is_true(is_valid) && usage_is_client(who))
+        if (json_is_true(is_valid) && km_has_role(who, KM_ROLE_CLIENT))
             compare_client(&impact, who, usage.tokens);
         else if (json_is_true(is_valid))
             compare_administrator(&impact, who);

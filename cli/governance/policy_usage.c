@@ -26,11 +26,6 @@
 
 #define BIT(name) KM_ACTION_BIT(KM_ACTION_##name)
 
-bool usage_is_client(const char *who)
-{
-    return strncmp(who, "client/", strlen("client/")) == 0;
-}
-
 static void set(json_t *parent, const char *name, json_t *value)
 {
     cli_check_allocation(json_object_set_new(parent, name, value) == 0);

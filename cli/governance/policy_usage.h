@@ -42,9 +42,6 @@ struct km_query usage_classify(const struct km_policy *policy, struct km_query q
  */
 struct km_query usage_token_query(const char *who, const json_t *token);
 
-/* True if `who`, an identity or a pattern, has the role client. */
-bool usage_is_client(const char *who);
-
 /* Returns the object `name` in `parent` (borrowed), and adds an empty one if there is none. */
 json_t *usage_child(json_t *parent, const char *name);
 

@@ -297,7 +297,7 @@ static enum km_err check_selector(const char *id, const struct km_selector *sele
         return km_fail_at(error, position, "warning: %s has expired; remove it", id);
 
     for (size_t i = 0; i < selector->who.n; i++)
-        if (strncmp(selector->who.items[i], "server/", strlen("server/")) == 0)
+        if (km_has_role(selector->who.items[i], KM_ROLE_SERVER))
             return km_fail_at(error, position,
                               "warning: %s never applies to servers; remove them from its who", id);
 

@@ -16,9 +16,8 @@
 #include <string.h>
 
 #define HOUR_MS (UINT64_C(3600) * 1000)
-#define WORK_MAX 10000000         /* patterns and networks compared */
-#define APPROVAL_MIN_MS 60000     /* the least time in which people can approve a change */
-#define OFFICER_PREFIX "officer/" /* of an identity */
+#define WORK_MAX 10000000     /* patterns and networks compared */
+#define APPROVAL_MIN_MS 60000 /* the least time in which people can approve a change */
 #define LOCKOUT "this policy would lock out the officers: "
 
 struct search {
@@ -214,8 +213,8 @@ static bool try_officers(struct search *search, const struct km_patterns *patter
         char who[KM_INDEX_KEY_MAX];
 
         if (strcmp(pattern, "*") == 0)
-            pattern = OFFICER_PREFIX "*";
-        if (strncmp(pattern, OFFICER_PREFIX, strlen(OFFICER_PREFIX)) != 0)
+            pattern = "officer/*";
+        if (!km_has_role(pattern, KM_ROLE_OFFICER))
             continue;
 
         if (!strchr(pattern, '*') && is_revoked(search, pattern, NULL /* key */))

@@ -101,6 +101,14 @@ struct km_identity km_identity_anonymous(const char *cluster)
     return id;
 }
 
+bool km_has_role(const char *who, enum km_role role)
+{
+    const char *word = km_role_text(role);
+    size_t len = strlen(word);
+
+    return strncmp(who, word, len) == 0 && who[len] == '/';
+}
+
 bool km_is_issuer(const char *who)
 {
     size_t len = strlen(KM_ISSUER_PREFIX);

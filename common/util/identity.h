@@ -88,6 +88,9 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret) KM_CHECKED;
 /* Returns the identity of a caller of `cluster` who has no certificate. */
 struct km_identity km_identity_anonymous(const char *cluster);
 
+/* True if `who`, which is ROLE/NAME or a pattern of that form, begins with `role` and a slash. */
+bool km_has_role(const char *who, enum km_role role);
+
 /* True if `who` has the form issuer/NAME. */
 bool km_is_issuer(const char *who);
 

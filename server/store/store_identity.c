@@ -156,7 +156,7 @@ static bool is_sighting_new(const struct km_state *state, const Kml__Sighting *s
 
     const Kml__Identity *record = find_identity(state, credential->who);
     if (!record) {
-        bool is_client = strncmp(credential->who, "client/", strlen("client/")) == 0;
+        bool is_client = km_has_role(credential->who, KM_ROLE_CLIENT);
 
         return km_count(state, KM_COUNT_IDENTITIES, "", 0) <
                (is_client ? KM_IDENTITIES_MAX : KM_IDENTITIES_ADMINISTRATORS_MAX);

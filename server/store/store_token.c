@@ -251,7 +251,7 @@ static const char *officer_of(const Kml__Command *command)
 {
     const char *who = command->actor ? command->actor->who : "";
 
-    if (strncmp(who, "officer/", strlen("officer/")) != 0 || !km_text_fits(who, KM_WHO_MAX - 1))
+    if (!km_has_role(who, KM_ROLE_OFFICER) || !km_text_fits(who, KM_WHO_MAX - 1))
         return "";
     return who;
 }

@@ -118,7 +118,7 @@ static enum km_flow read_record(struct km_call *call, const char *who, const Kml
 static bool has_workloads(const struct km_policy *policy, const char *who)
 {
     const char *slash = strchr(who, '/');
-    bool is_client = strncmp(who, "client/", strlen("client/")) == 0;
+    bool is_client = km_has_role(who, KM_ROLE_CLIENT);
 
     for (size_t i = 0; slash && i < policy->n_issuers; i++) {
         const struct km_jwt_issuer *issuer = &policy->issuers[i];

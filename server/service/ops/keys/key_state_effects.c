@@ -190,7 +190,7 @@ static void bind_replacement(struct km_subject *subject, const Kml__Series *seri
     uint32_t number = 0;
 
     for (size_t i = 0; i < series->n_versions; i++)
-        if (strncmp(series->versions[i]->creator, "officer/", strlen("officer/")) == 0)
+        if (km_has_role(series->versions[i]->creator, KM_ROLE_OFFICER))
             number = htobe32(series->versions[i]->number);
 
     km_subject_bind(subject, &number, sizeof(number));
