@@ -24,7 +24,10 @@ class ManyKeys(ClusterTest):
         server = self.cluster.new_token().server
         _, base_mib = self.measure("key", "list")
         server.stop()
-        subprocess.check_output([BUILD / "tests/bench/fill", server.config, "shared", str(PAIRS)])
+
+        # This tool of the benchmarks frees nothing before it exits, so ignore its leaks.
+        fill = ["env", "LSAN_OPTIONS=detect_leaks=0", BUILD / "tests/bench/fill"]
+        subprocess.check_output([*fill, server.config, "shared", str(PAIRS)])
         self.cluster.start()
         labels = sorted(f"key {i}" for i in range(PAIRS))
 
