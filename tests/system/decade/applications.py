@@ -48,7 +48,7 @@ class Application:
         machine = self.site.machines.boot(name)
         machine.variables["KEYMOOT_PIN_FILE"] = f"{token}.pin"
         self.invite(machine, name)
-        machine.follow("identities.md", "keymoot enroll {}", f"{name}.invitation")
+        machine.follow(GUIDE, "keymoot enroll {}", f"{name}.invitation")
         return machine
 
     def await_renewal(self, machine, directory):
@@ -64,7 +64,7 @@ class Application:
             "keymoot token create {} --owner client/{} --generate "
             "--so-pin-file {}.so-pin --pin-file {}.pin"
         )
-        self.site.officer.follow("databases.md", command, label, machine.name, label, label)
+        self.site.officer.follow("cli.md", command, label, machine.name, label, label)
         self.site.officer.shell(f"scp -p {label}.pin {machine.name}:")
 
 
@@ -100,7 +100,7 @@ class Nginx(Application):
         self.web = site.machines["web"]
         if certificate_days != 30:
             self.invite(self.web, "web-1", "--replace")
-            self.web.follow("identities.md", "keymoot enroll web-1.invitation", options="--force")
+            self.web.follow(GUIDE, "keymoot enroll {}", "web-1.invitation", options="--force")
 
         # pkcs11-provider would load the module with RTLD_DEEPBIND, which bypasses libfaketime.
         self.web.variables["LD_PRELOAD"] += ":/usr/lib/keymoot/keymoot-pkcs11.so"
@@ -108,7 +108,8 @@ class Nginx(Application):
 
         # The cluster would warn of the guide's trial certificate, which lasts a month.
         self.certify(self.web, "www.csr", "answer.crt")
-        self.web.follow(GUIDE, "keymoot certificate import answer.crt --out /etc/nginx/www.crt")
+        store = "keymoot certificate import answer.crt --out /etc/nginx/www.crt"
+        self.web.follow("guides/nginx.md", store)
 
         self.key = ScheduledKey(site, "web", "www")
         self.job = self.enroll("deploy", "web")
@@ -131,12 +132,12 @@ class Nginx(Application):
             self.switch(self.key.versions[-2])
 
     def after_restore(self):
-        self.web.follow("backup.md", "systemctl restart nginx")
+        self.web.follow("guides/restore.md", "systemctl restart nginx")
 
     def switch(self, old):
-        recipe, key = "rotation.md", ("www", "web")
+        guide, recipe, key = "guides/renew-a-tls-key.md", "rotation.md", ("www", "web")
         request = "keymoot key csr {} --token {} --new-version --out {}"
-        self.job.follow(recipe, request, *key, "new.csr")
+        self.job.follow(guide, request, *key, "new.csr")
         self.certify(self.job, "new.csr", "new.crt")
 
         store = "keymoot certificate import {} --token {} --out {}"
@@ -152,7 +153,7 @@ class Nginx(Application):
 
         self.job.follow(recipe, "keymoot key promote {} --token {}", *key)
         retire = "keymoot key retire {} --token {} --version {} --yes"
-        self.job.follow(recipe, retire, *key, old)
+        self.job.follow(guide, retire, *key, old)
 
     def workers(self):
         return set(self.web.shell("pgrep --parent $(cat /run/nginx.pid)").split())
@@ -167,7 +168,7 @@ class Agent(Application):
         self.ciphertexts = {}
         self.invite(self.machine, "db-1")
         self.create_token("db", self.machine)
-        site.officer.follow("databases.md", "keymoot key create sops --token db")
+        site.officer.follow("guides/sops.md", "keymoot key create sops --token db")
         self.key = ScheduledKey(site, "db", "sops")
         site.extend_policy(
             classes="sops: {token: db, label: sops, "
@@ -219,13 +220,14 @@ class Files(Application):
         site.extend_policy(
             classes="files: {token: files, "
             "rotation: {mode: versioned, every: 365d, backup_first: true}}",
-            rules="- {id: archive, who: client/archive, class: files, allow: [encrypt, decrypt]}",
+            # A draft narrows this rule in the third year.
+            rules="- {id: archive, who: client/archive, class: files, allow: all}",
         )
         self.work()
 
     def follow(self, *command, **options):
         options["options"] = "--token files"
-        return self.machine.follow("encryption.md", *command, **options).stdout
+        return self.machine.follow("guides/encrypt-files.md", *command, **options).stdout
 
     def check(self, name):
         assert self.follow("keymoot decrypt {}", name) == self.contents[name], name
@@ -324,6 +326,7 @@ class Kmip(Application):
     """A storage system that keeps its keys through keymoot-kmip.service."""
 
     DIRECTORY = "/etc/keymoot-kmip"
+    GUIDE = "guides/kmip-gateway.md"
 
     def __init__(self, site, certificate_days):
         super().__init__(site, certificate_days)
@@ -332,7 +335,7 @@ class Kmip(Application):
         self._client_lock = threading.Lock()
 
         site.officer.follow(
-            "kmip.md",
+            self.GUIDE,
             "keymoot token create kmip --owner client/nobody --generate "
             "--so-pin-file kmip.so-pin --pin-file kmip.pin",
         )
@@ -344,7 +347,7 @@ class Kmip(Application):
 
     def follow(self, command, *values, **options):
         command = f"runuser -u keymoot-kmip -- {command}"
-        return self.machine.follow("kmip.md", command, *values, **options).stdout
+        return self.machine.follow(self.GUIDE, command, *values, **options).stdout
 
     def certify(self, add, directory):
         """Gives the gateway and the client new certificates. Returns the output of `add`."""
@@ -359,7 +362,7 @@ class Kmip(Application):
     def start(self):
         """The production policy must be in force."""
         self.certify("keymoot kmip add ceph --out {}", f"{self.DIRECTORY}/ceph")
-        self.machine.follow("kmip.md", "systemctl enable --now keymoot-kmip")
+        self.machine.follow(self.GUIDE, "systemctl enable --now keymoot-kmip")
         self.change_key()
 
     def renew(self):

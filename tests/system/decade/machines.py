@@ -32,7 +32,8 @@ mount --bind /mnt/dev /dev
 
 install $build/keymoot /usr/bin
 install $build/keymootd /usr/sbin
-install -Dt /usr/lib/keymoot $build/.libs/keymoot-pkcs11.so $source/contrib/systemd/scheduled-backup
+install -Dt /usr/lib/keymoot $build/.libs/keymoot-pkcs11.so
+install -t /usr/lib/keymoot $source/contrib/systemd/{scheduled-backup,ship-audit-log}
 install -Dt /usr/share/doc/keymoot/examples -m 644 $source/conf/backup.conf
 cp -r $source/contrib/systemd/{sysusers.d,tmpfiles.d} /usr/lib
 configure() {
@@ -54,7 +55,7 @@ BOOT = """
 cd $(mktemp -d /mnt/machine.XXXXXX)
 mkdir etc work
 mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=work none /etc
-for directory in /root /run /var /etc/keymoot{,-agent,-kmip} \
+for directory in /root /run /var /etc/keymoot{,-agent,-kmip,-siem} \
     /etc/nginx/{conf.d,sites-enabled}; do
     mkdir -p $directory
     mount -t tmpfs -o mode=755 none $directory
@@ -87,8 +88,7 @@ def page(name):
 @functools.cache
 def _is_documented(name, command):
     pattern = r"\S+".join(map(re.escape, _in_one_line(command).split("{}")))
-    guides = "".join(path.read_text() for path in SOURCE.glob("docs/guides/*.md"))
-    return re.search(pattern + r"(?![\w-])", _in_one_line(page(name) + guides))
+    return re.search(pattern + r"(?![\w-])", _in_one_line(page(name)))
 
 
 class Machines:
@@ -163,7 +163,7 @@ class Machine:
         return process
 
     def follow(self, name, command, *values, options="", stdin="", check=True):
-        """Runs a command as root, and fails unless the page `name` or a guide shows it.
+        """Runs a command as root, and fails unless the page `name` shows it.
 
         Each {} stands for a word of the page that the reader replaces, here with one of `values`.
         `options` are appended, and must be in the page or in cli.md. Returns the finished process.

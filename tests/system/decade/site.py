@@ -15,8 +15,15 @@ from fixture.environment import SOURCE, wait_until
 from fixture.guide import FINGERPRINT, host_steps, hosts_of
 
 from .machines import Machines
+from .siem import Siem
 
 GUIDE = "guides/deploy.md"
+EVIDENCE = "guides/keep-audit-evidence.md"
+HSMS = "guides/use-hsms.md"
+REPLACE = "guides/replace-a-server.md"
+REPORT = "guides/report-to-an-auditor.md"
+RESTORE = "guides/restore.md"
+
 ADMIN = "/etc/keymoot/admin"
 OPERATOR = f"{ADMIN}/operator.conf"
 OFFICER = "$KEYMOOT_CONF"
@@ -31,6 +38,29 @@ def guide_steps(guide):
     for step in host_steps(guide):
         if not step["command"].startswith("apt "):
             yield hosts_of(step), step["command"]
+
+
+def write_report(machine, name, options):
+    """Returns the result of each section, by its title. Without drills, the status is never 0."""
+    options += f" --out {name}"
+    done = machine.follow(REPORT, "keymoot audit report --since 90d", options=options, check=False)
+    assert f"wrote {name}" in done.stdout, done.stderr
+    return dict(re.findall(r"(?m)^ ?\d+\. (.*?)  +(\w+)$", done.stdout))
+
+
+def is_authentic(machine, report, ca):
+    """Verifies a report in both of the guide's ways, which must agree."""
+    command = "keymoot audit verify --report {} --ca {}"
+    own = machine.follow(REPORT, command, report, ca, check=False)
+
+    command = (
+        "openssl cms -verify -binary -inform DER -in {}.p7s -content {} -CAfile {} "
+        "-purpose sslclient -no_check_time -signer signer.crt -out /dev/null"
+    )
+    openssl = machine.follow(REPORT, command, report, report, ca, check=False)
+
+    assert (own.returncode == 0) == (openssl.returncode == 0), own.stderr + openssl.stderr
+    return own.returncode == 0
 
 
 class Site:
@@ -78,7 +108,7 @@ class Site:
                 # The operator types the fingerprint that the requesting server has shown.
                 sponsored = re.search(r"hsm sponsor .* (\w+)\.request", command)
                 typed = fingerprints[sponsored[1]] if sponsored else ""
-                output = self.machines[name].follow(GUIDE, command, stdin=typed).stdout
+                output = self.machines[name].follow(guide, command, stdin=typed).stdout
                 if fingerprint := FINGERPRINT.search(output):
                     fingerprints[name] = fingerprint[0]
 
@@ -89,13 +119,14 @@ class Site:
         for name in (*self.addresses, "web"):
             self.machines.boot(name)
         self.follow_guide(GUIDE)
-        self.follow_guide("guides/use-hsms.md")
+        self.follow_guide(HSMS)
 
         self.safe = self.machines.boot("safe")
         self.a.shell(f"scp -rp {ADMIN}/pki safe: && rm -r {ADMIN}/pki {ADMIN}/officer.*")
         self.officers = [self.add_person("officer", name) for name in ("ana", "ben", "chi")]
         self.custodians = [self.add_person("custodian", name) for name in ("alice", "bob", "carol")]
         self.auditor = self.add_person("auditor", "eve")
+        self.siem = Siem(self.auditor, self.safe)
         self.configure_backups()
 
     def add_person(self, role, name):
@@ -139,9 +170,9 @@ class Site:
                 self.policy = re.sub(rf"(?<={role}/{person.name}: sha256:)\w+", key, self.policy)
 
         self.officer.shell("cat >policy.yaml", self.policy)
-        command = ("policy.md", "keymoot policy apply policy.yaml --yes")
+        command = ("guides/change-the-policy.md", "keymoot policy apply policy.yaml --yes")
         if needs_approval:
-            self.with_approval(self.officer, *command)
+            self.waiting_for_approval(self.officer, *command)
         else:
             self.officer.follow(*command)
 
@@ -151,10 +182,40 @@ class Site:
         pending = re.search(r"(\w+) is pending", refusal.stderr)
         assert pending, f"{command} asked for no approval:\n{refusal.stdout}{refusal.stderr}"
 
-        for officer in self.officers[:2]:
-            vote = ("approvals.md", "keymoot approval approve {}", pending[1])
-            officer.follow(*vote, options="--yes")
+        self.approve(pending[1], self.officers[:2])
         return machine.follow(*command, **options)
+
+    def waiting_for_approval(self, machine, *command):
+        """Like with_approval, but runs the command once. That also casts an officer's own vote."""
+        log = "/var/log/waiting.log"
+        machine.shell(f": >{log}")
+
+        def find_request():
+            assert not waiter.done(), f"{command} did not wait: {waiter.result().stdout}"
+            return re.search(r"keymoot approval approve (\w+)\n", machine.shell(f"cat {log}"))
+
+        with concurrent.futures.ThreadPoolExecutor() as executor:
+            waiter = executor.submit(machine.follow, *command, options=f"--wait 2>{log}")
+            request = wait_until(find_request, f"{command} asks for votes")
+            self.approve(request[1], set(self.officers[:2]) - {machine})
+        return waiter.result()
+
+    def approve(self, request, officers):
+        vote = "keymoot approval approve {} --yes"
+        for officer in officers:
+            officer.follow("guides/approve-a-change.md", vote, request)
+
+    def draft_policy(self):
+        guide = "guides/production-policy.md"
+        return self.officer.follow(guide, "keymoot policy draft", check=False)
+
+    def losses(self, policy):
+        """Returns the lines in which `policy diff` says who would lose what."""
+        self.officer.shell("cat >proposed.yaml", policy)
+        command = ("runbooks.md", "keymoot policy diff {}", "proposed.yaml")
+        diff = self.officer.follow(*command, options="--since 7d", check=False)
+        assert re.search("takes access away|take away nothing", diff.stderr), diff.stderr
+        return re.findall(r"(?m)^  (.* loses .*)", diff.stderr)
 
     def replace_officer(self, old_name, new_name):
         old = self.machines[old_name]
@@ -202,13 +263,14 @@ class Site:
         self.export_audit_log()
 
     def export_audit_log(self):
-        self.auditor.follow("audit.md", "keymoot audit checkpoint --out checkpoints.jsonl")
-        self.auditor.follow("audit.md", "keymoot audit export --out audit.jsonl --cursor cursor")
+        self.auditor.follow(EVIDENCE, "keymoot audit checkpoint --out checkpoints.jsonl")
+        self.auditor.follow(EVIDENCE, "keymoot audit export --out audit.jsonl --cursor cursor")
+        self.siem.ship()
 
     # --- backups ---
 
     def take_backup(self):
-        self.a.follow(GUIDE, "systemctl start keymoot-backup")
+        self.a.follow("guides/back-up.md", "systemctl start keymoot-backup")
 
     def last_backup(self):
         """Returns its path on server a, and the shares of two custodians."""
@@ -218,7 +280,8 @@ class Site:
         shares = ""
         for custodian in self.custodians[:2]:
             custodian.shell(f"scp a:{path} monday.kmb")
-            shares += custodian.follow("backup.md", command, f"{ADMIN}/{custodian.name}").stdout
+            key = f"{ADMIN}/{custodian.name}"
+            shares += custodian.follow("guides/restore-a-key.md", command, key).stdout
         return path, shares
 
     def verify_backup(self):
@@ -234,7 +297,7 @@ class Site:
 
         self.officer.shell(f"scp a:{path} monday.kmb")
         restore = "keymoot key restore {} --from monday.kmb --token {}"
-        command = (self.officer, "backup.md", restore, label, token)
+        command = (self.officer, "guides/restore-a-key.md", restore, label, token)
         done = self.with_approval(*command, options="--yes", stdin=shares)
         assert "Restored 1 of 1" in done.stdout
 
@@ -242,19 +305,22 @@ class Site:
         """Restores the last backup on the same machines."""
         path, shares = self.last_backup()
         history = self.status()["history"]
+
+        # A backup has no audit records. On a real site, this has run within the last minute.
+        self.export_audit_log()
         for server in self.servers:
-            server.follow("backup.md", "systemctl stop keymootd")
+            server.follow(RESTORE, "systemctl stop keymootd")
 
         aside = '"$(mktemp -d /var/lib/keymoot.old.XXXX)"'
-        self.a.follow("backup.md", f"mv /var/lib/keymoot/* {aside}")
+        self.a.follow(RESTORE, f"mv /var/lib/keymoot/* {aside}")
         command = "keymoot restore {} --alone --server-config {} --master-key {}"
         master_key = "/etc/keymoot/server/master.key"
-        self.a.follow("backup.md", command, path, SERVER, master_key, stdin=shares)
-        self.a.follow("backup.md", "systemctl start keymootd")
+        self.a.follow(RESTORE, command, path, SERVER, master_key, stdin=shares)
+        self.a.follow(RESTORE, "systemctl start keymootd")
 
         for server in self.servers[1:]:
             files = f"/var/lib/keymoot/* /etc/keymoot/server {SERVER}"
-            server.follow("backup.md", f"mv {files} {aside}")
+            server.follow(RESTORE, f"mv {files} {aside}")
             self.join(server, self.a, "/var/lib/keymoot.old.*/server/hsm.pin")
         self.wait_until_serving()
         assert self.status()["history"] != history
@@ -263,22 +329,22 @@ class Site:
     # --- the servers' keys ---
 
     def rotate_master_key(self):
-        config = f"--config {OPERATOR}"
-        self.a.follow("master-key.md", "keymoot master-key rotate --generate", options=config)
+        guide, config = "guides/rotate-master-key.md", f"--config {OPERATOR}"
+        self.a.follow(guide, "keymoot master-key rotate --generate", options=config)
         self.take_backup()
         retire = "keymoot master-key retire"
-        self.a.follow("master-key.md", retire, options=f"{config} --yes")
+        self.a.follow(guide, retire, options=f"{config} --yes")
 
     def pass_key_sets(self, sponsor, server):
         join = "keymoot hsm join"
-        fingerprint = FINGERPRINT.search(server.follow(GUIDE, join).stdout)[0]
+        fingerprint = FINGERPRINT.search(server.follow(HSMS, join).stdout)[0]
         request, grant = f"{server.name}.request", f"{server.name}.grant"
 
         sponsor.shell(f"scp {server.name}:{request} .")
         command = "keymoot hsm sponsor --so-pin-file hsm.so-pin {}"
-        sponsor.follow(GUIDE, command, request, stdin=fingerprint)
+        sponsor.follow(HSMS, command, request, stdin=fingerprint)
         sponsor.shell(f"scp {grant} {server.name}:")
-        server.follow(GUIDE, join + " {}", grant)
+        server.follow(HSMS, join + " {}", grant)
 
     def rotate_key_set(self):
         so_pin = "--so-pin-file hsm.so-pin"
@@ -306,7 +372,7 @@ class Site:
         pin_file = server.shell(f"ls {pin_file}").strip()
 
         inviter.shell(f"scp -rp safe:pki {ADMIN}")
-        self.with_approval(inviter, GUIDE, command, name, name, address, name, address, pin_file)
+        self.with_approval(inviter, REPLACE, command, name, name, address, name, address, pin_file)
         inviter.shell(f"rm -r {ADMIN}/pki")
 
     def replace_server(self, name):
@@ -316,17 +382,17 @@ class Site:
         if name == "a":
             old.shell(f"scp -rp {ADMIN} {inviter.name}:/etc/keymoot")
 
-        old.follow(GUIDE, "systemctl stop keymootd")
+        old.follow(REPLACE, "systemctl stop keymootd")
         remove = "keymoot cluster remove {} --yes"
-        self.with_approval(inviter, GUIDE, remove, name)
+        self.waiting_for_approval(inviter, REPLACE, remove, name)
         self.removed_servers.append(old)
 
         new = self.machines.boot(name)
         self.addresses[name] = next(self._free_addresses)
-        for _, command in guide_steps("guides/use-hsms.md"):
+        for _, command in guide_steps(HSMS):
             if SERVER in command:
                 break
-            new.follow(GUIDE, command)
+            new.follow(HSMS, command)
         self.join(new, inviter, "/etc/keymoot/server/hsm.pin")
         self.pass_key_sets(inviter, new)
 

@@ -2,8 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Stands in for systemctl on the machines of machines.py.
 
-It takes a service's command, conditions, user and environment from the installed unit, and ignores
-the restrictions, which tests/system/deploy covers. It never restarts a service that has failed.
+It takes a service's commands, conditions, user, directories and environment from the installed
+unit, and ignores the restrictions, which tests/system/deploy covers. It never restarts a service
+that has failed.
 """
 
 import collections
@@ -34,15 +35,23 @@ def conditions_hold(unit):
     return all(required) and (not alternatives or any(alternatives))
 
 
-def command_of(unit):
+def create_directories(unit):
+    for kind, parent in ("State", "/var/lib"), ("Runtime", "/run"):
+        for names in unit[f"{kind}Directory"]:
+            paths = [f"{parent}/{name}" for name in names.split()]
+            subprocess.check_call(["install", "-d", "-m", "700", "-o", *unit["User"], *paths])
+            os.environ[f"{kind.upper()}_DIRECTORY"] = ":".join(paths)
+
+
+def command_of(unit, setting="ExecStart"):
     """Also sets the unit's variables and directory in this process."""
     os.environ.update(word.split("=", 1) for line in unit["Environment"] for word in line.split())
     for name, values in read_settings(*unit["EnvironmentFile"]).items():
         os.environ[name] = values[-1]
     os.chdir(*unit["WorkingDirectory"] or ["/"])
 
-    (line,) = unit["ExecStart"]
-    command = shlex.split("$".join(map(os.path.expandvars, line.split("$$"))))
+    (line,) = unit[setting]
+    command = shlex.split("$".join(map(os.path.expandvars, line.lstrip("-").split("$$"))))
     for user in unit["User"]:
         command = ["setpriv", "--reuid", user, "--regid", user, "--clear-groups", *command]
     return command
@@ -53,7 +62,11 @@ def start(name):
     unit = read_settings(f"/usr/lib/systemd/system/{name}.service", *drop_ins)
     if not conditions_hold(unit) or os.path.exists(f"/run/{name}.pid"):
         return
+
+    create_directories(unit)
     if unit["Type"] == ["oneshot"]:
+        if unit["ExecStartPre"]:
+            subprocess.call(command_of(unit, "ExecStartPre"))
         subprocess.check_call(command_of(unit))
         return
 

@@ -18,7 +18,7 @@ import pytest
 from fixture import wait_until
 
 from .applications import Agent, Files, Kmip, Nginx, Pod
-from .site import ADMIN, DAY_S, OFFICER, SERVER, Site
+from .site import ADMIN, DAY_S, EVIDENCE, OFFICER, SERVER, Site, is_authentic, write_report
 
 pytestmark = [
     pytest.mark.namespaces,
@@ -30,6 +30,8 @@ pytestmark = [
 YEAR_DAYS = 364
 CALL_INTERVAL_S = 2
 
+ARCHIVE_RULE = re.compile(r"(who: client/archive,[^}]*allow: )\[encrypt, decrypt]")
+
 
 class Decade(unittest.TestCase):
     def schedule(self):
@@ -38,14 +40,14 @@ class Decade(unittest.TestCase):
         return {
             1: [self.pod.replace_issuer_key],
             2: [partial(site.replace_server, "c"), self.kmip.change_key],
-            3: [site.rotate_key_set, self.files.rewrap],
-            4: [partial(site.replace_officer, "ana", "dee"), site.rotate_master_key],
-            5: [self.files.rewrap, self.restore],
+            3: [self.narrow_the_policy, site.rotate_key_set, self.files.rewrap],
+            4: [partial(site.replace_officer, "ana", "dee"), self.report, site.rotate_master_key],
+            5: [self.files.rewrap, self.restore, self.check_that_the_restore_is_disclosed],
             6: [partial(site.replace_server, "a")],
             7: [site.rotate_master_key, partial(site.destroy_and_restore, "files", "backups", 2)],
             8: [partial(site.replace_server, "b"), self.kmip.renew, self.kmip.change_key],
-            9: [self.files.rewrap, self.check_that_nothing_expires_yet],
-            10: [site.verify_backup, self.check_the_warning_about_the_ca],
+            9: [self.files.rewrap, self.check_that_nothing_expires_yet, self.report],
+            10: [site.verify_backup, self.check_the_losses, self.check_the_warning_about_the_ca],
         }
 
     def test_ten_years_in_steps_of_a_year(self):
@@ -58,6 +60,7 @@ class Decade(unittest.TestCase):
 
     def live(self, step_days, certificate_days):
         self.site = site = Site(self)
+        self.reports = []
         site.deploy()
         kinds = (Nginx, Agent, Files, Pod, Kmip)
         self.applications = [kind(site, certificate_days) for kind in kinds]
@@ -80,6 +83,7 @@ class Decade(unittest.TestCase):
         self.check_that_the_audit_log_names_the_pod()
         self.check_that_applications_start()
         self.check_that_applications_refuse_the_removed_servers()
+        self.check_that_the_reports_outlast_the_cluster()
 
     def step(self, event, *arguments):
         print(f"day {self.site.day}: {getattr(event, 'func', event).__name__}", flush=True)
@@ -124,9 +128,61 @@ class Decade(unittest.TestCase):
     def restore(self):
         with self.pause:
             self.site.restore()
+
+            # The earlier checkpoints can now be verified only against an export.
+            self.site.auditor.shell("mv checkpoints.jsonl old-checkpoints.jsonl")
             for application in self.applications:
                 application.after_restore()
                 application.verify()
+
+    def narrow_the_policy(self):
+        """The site lives under the draft from now on."""
+        site = self.site
+
+        # An audit record can be read a moment after its request.
+        def complete_draft():
+            draft = site.draft_policy()
+            return draft.returncode == 0 and ARCHIVE_RULE.search(draft.stdout) and draft.stdout
+
+        site.policy = wait_until(complete_draft, "the draft has what the archive does")
+        self.assertEqual(site.losses(site.policy), [])
+        site.apply_policy()
+
+    def check_the_losses(self):
+        """Only the audit records show this loss, because the archive keeps its token."""
+        losses = self.site.losses(ARCHIVE_RULE.sub(r"\1[encrypt]", self.site.policy))
+        self.assertEqual(losses, ["client/archive loses decrypt in token files (default-deny)"])
+
+    def report(self, incomplete=()):
+        auditor, name = self.site.auditor, f"day-{self.site.day}.txt"
+        with self.pause:
+            results = write_report(auditor, name, "--checkpoints checkpoints.jsonl")
+        self.reports.append(name)
+
+        # On a busy machine, a server can be late for the status.
+        del results["Servers and last backup"]
+        text = auditor.shell(f"cat {name}")
+        bad = {title: word for title, word in results.items() if word in ("INCOMPLETE", "FAILED")}
+        self.assertEqual(bad, dict.fromkeys(incomplete, "INCOMPLETE"), text)
+        self.assertIn("Verification passed", text)
+
+    def check_that_the_restore_is_disclosed(self):
+        self.site.export_audit_log()
+        self.report(incomplete=["Restores"])
+
+        draft = self.site.draft_policy()
+        self.assertEqual(draft.returncode, 3, draft.stderr)
+        self.assertRegex(draft.stdout, "INCOMPLETE.*restore")
+
+    def check_that_the_reports_outlast_the_cluster(self):
+        """No member is running, and the certificates of the signer and the CA have expired."""
+        auditor = self.site.auditor
+        self.site.machines.set_day(12 * YEAR_DAYS, [auditor.name])
+        for name in self.reports:
+            self.assertTrue(is_authentic(auditor, name, "ca.crt"), name)
+
+        auditor.shell(f"sed -i s,officer/dee,officer/ana, {self.reports[0]}")
+        self.assertFalse(is_authentic(auditor, self.reports[0], "ca.crt"))
 
     def doctor(self, machine):
         """Returns what it says about certificates that expire. It must find no error."""
@@ -152,14 +208,19 @@ class Decade(unittest.TestCase):
             self.assertRegex(self.doctor(machine), "a CA certificate .* expires")
 
     def check_the_audit_log(self):
-        """The export covers all ten years; the servers have the records since the restore."""
+        """The export and the SIEM have all ten years; the servers have those since the restore."""
         self.site.export_audit_log()
         auditor = self.site.auditor
-        verify = "keymoot audit verify --export audit.jsonl --checkpoints checkpoints.jsonl --ca {}"
-        report = auditor.follow("audit.md", verify, f"{ADMIN}/ca.crt").stdout
+        auditor.shell("cat old-checkpoints.jsonl checkpoints.jsonl >all.jsonl")
 
-        self.assertIn(" restored ", report)
-        self.assertNotIn("ABSENT", report)
+        verify = "keymoot audit verify --export {} --checkpoints {} --ca {}"
+        for export in "audit.jsonl", "siem.jsonl":
+            report = auditor.follow(EVIDENCE, verify, export, "all.jsonl", f"{ADMIN}/ca.crt").stdout
+            self.assertIn(" restored ", report)
+            self.assertNotIn("ABSENT", report)
+
+        # This includes the records that no checkpoint covers.
+        self.assertEqual(auditor.shell("comm -23 <(sort audit.jsonl) <(sort siem.jsonl)"), "")
         auditor.follow("audit.md", "keymoot audit verify")
 
     def check_that_the_audit_log_names_the_pod(self):

@@ -8,13 +8,15 @@ import pytest
 
 from fixture import wait_until
 from fixture.guide import Result, host_steps, hosts_of
+from fixture.kms import SOCKET, snippet, with_kms
 
-from .site import ADMIN, BACKUPS, Site
+from .machines import page
+from .site import ADMIN, BACKUPS, Site, is_authentic, write_report
 
 pytestmark = [
     pytest.mark.namespaces,
     pytest.mark.no_sanitizer,
-    pytest.mark.program("nginx", "systemd-sysusers"),
+    pytest.mark.program("nginx", "curl", "systemd-sysusers"),
 ]
 
 ENDS_A_CA_STEP = re.compile(r"new-ca.crt >*/etc/keymoot/ca.crt|pki install new-pki")
@@ -59,7 +61,7 @@ class Guides(unittest.TestCase):
     def wait_for_reload(self):
         self.reloads += 1
         for server in self.site.servers:
-            count = "grep -c 'reloaded the certificates' /var/log/keymootd.log"
+            count = "grep -c 'reloaded the certificates$' /var/log/keymootd.log"
             wait_until(lambda: int(server.shell(count, check=False)) >= self.reloads, count)
 
     def wait_until_serving(self):
@@ -78,6 +80,35 @@ class Guides(unittest.TestCase):
             files = f"a:monday.kmb a:{ADMIN}/ca.crt mon:custodians/{name}.key"
             self.site.machines.boot(name).shell(f"scp -p {files} .")
 
+    def start_the_kms_plugin(self):
+        """tests/system/integrations has the guide's other steps, with a real API server."""
+        guide = "guides/kubernetes-secrets.md"
+        officer, machine = self.site.machines["dora"], self.site.machines.boot("kube-1")
+        officer.shell("cat >policy.yaml", with_kms())
+        officer.follow("guides/change-the-policy.md", "keymoot policy apply policy.yaml --yes")
+        officer.follow(guide, snippet("officer.sh"))
+        officer.shell("scp -p kube-1.invitation kube-1:")
+        machine.follow(guide, re.search(r"on each machine:\n\n((?:    .*\n)+)", page(guide))[1])
+
+        # This calls Status with an empty gRPC message. Only a success has a key id.
+        status = (
+            "head -c 5 /dev/zero | curl -sS --http2-prior-knowledge --data-binary @- "
+            f"-H 'Content-Type: application/grpc' --unix-socket {SOCKET} "
+            "http://localhost/v2.KeyManagementService/Status | cat -v"
+        )
+        wait_until(lambda: ":v1:" in machine.shell(status, check=False), "the plugin is healthy")
+        machine.shell("systemctl stop keymoot-kms")
+
+    def check_that_each_report_needs_the_ca_of_its_time(self):
+        write_report(self.site.a, "new.txt", "--context prod-auditor")
+        self.site.machines.day = 12 * 365
+        reader = self.site.machines.boot("reader")
+        reader.shell("scp a:{old,new}{.txt,.txt.p7s,-ca.crt} .")
+
+        self.assertTrue(is_authentic(reader, "old.txt", "old-ca.crt"))
+        self.assertTrue(is_authentic(reader, "new.txt", "new-ca.crt"))
+        self.assertFalse(is_authentic(reader, "old.txt", "new-ca.crt"))
+
     def test_the_commands_work_as_shown(self):
         self.site = site = Site(self)
         self.shares = ""
@@ -90,6 +121,8 @@ class Guides(unittest.TestCase):
         self.follow("guides/back-up.md")
         self.hand_out_the_backup()
         self.follow("guides/add-a-person.md")
+        self.start_the_kms_plugin()
+        write_report(site.a, "old.txt", "--context prod-auditor")
 
         destroy = "keymoot key destroy {} --token {}"
         site.machines["dora"].follow("keys.md", destroy, "first", "web", options="--yes")
@@ -108,3 +141,4 @@ class Guides(unittest.TestCase):
         self.follow("guides/regions.md")
         self.follow("guides/replace-the-ca.md")
         self.check_that_the_key_signs()
+        self.check_that_each_report_needs_the_ca_of_its_time()
