@@ -202,9 +202,13 @@ class Questions(ProductionCase, GuideTest):
             self.shell(f"keymoot key {verb} pair --token shared --config officer.conf")
         wait_until(lambda: self.counts("pair", "--operation=suspend") == [1], "there is one row")
 
+        self.auditor.run("checkpoint", "--out", self.auditor.checkpoint_file)
         restore(self.cluster, take_backup(self.cluster))
         self.cluster.apply_policy(HIDING_POLICY)
         self.auditor.wait_for_copies()
+        failed = self.auditor.run("verify", "--checkpoints", self.auditor.checkpoint_file, status=1)
+        self.assertIn("If you know of a restore", failed.stdout)
+
         leader = self.cluster.leader()
         next(server for server in self.cluster.servers if server is not leader).stop()
         marked = self.report(status=3)
