@@ -182,9 +182,8 @@ static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE se
         CLI_FAILED, "drill: the load cannot use its data object (CKR 0x%lx); " POLICY_REMEDY, rv);
 }
 
-enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret)
+static enum cli_exit prepare(struct drill_load *load, const struct drill_load_options *options)
 {
-    struct drill_load *load = cli_calloc(1, sizeof(*load));
     struct km_error error = {0};
 
     if (options->conf)
@@ -212,10 +211,18 @@ enum cli_exit drill_load_start(const struct drill_load_options *options, struct 
     enum cli_exit code = log_in(load, session, options->pin_file);
     if (code == CLI_OK)
         code = find_key(load, session);
-    if (code == CLI_OK)
-        code = create_object(load, session);
-    if (code != CLI_OK)
+    return code == CLI_OK ? create_object(load, session) : code;
+}
+
+enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret)
+{
+    struct drill_load *load = cli_calloc(1, sizeof(*load));
+
+    enum cli_exit code = prepare(load, options);
+    if (code != CLI_OK) {
+        free(load);
         return code;
+    }
 
     for (unsigned i = 0; i < load->n; i++)
         if (pthread_create(&load->workers[i].thread, NULL,
