@@ -24,6 +24,8 @@ static struct removal {
     bool loses_hsms;
 } shown;
 
+static enum cli_exit recheck_removal(struct km_error *error);
+
 static void print_keys(const Kmw__Server *server)
 {
     char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
@@ -80,6 +82,8 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
     }
 
     shown = (struct removal){.id = server->id, .loses_majority = 2 * n_up <= n_voters};
+    approval_wait.recheck = recheck_removal; /* a replacement may wait before it removes */
+
     printf("%s: server %s (%" PRIu64 "), %s at %s\n",
            cluster_find(status, server->id) ? "To remove" : "Already removed", server->name,
            server->id, server->role, server->address);
@@ -198,7 +202,6 @@ enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, 
 
     body.id = server->id;
     body.successor = successor;
-    approval_wait.recheck = recheck_removal;
 
     enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, server);
     if (code != CLI_OK)

@@ -3,10 +3,45 @@
  * keymoot cluster promote, demote and auto-promote: the commands that decide which servers vote.
  * Main thread.
  */
-#include "cli/client/cluster.h"
+#include "cli/client/approval_wait.h"
+
+#include "common/util/log.h"
 
 #include <inttypes.h>
 #include <string.h>
+#include <unistd.h>
+
+#define PATIENCE_S 10 /* a voter can seem down for a moment, as after an election */
+
+static uint64_t demoted_id;
+
+/* Refuses a demotion that would leave no quorum. The servers refuse that of the only voter. */
+static enum cli_exit check_demotion(struct km_error *error)
+{
+    for (int waited_s = 0; waited_s < PATIENCE_S; waited_s++) {
+        const Kmw__ClusterStatusReply *status = cluster_require_status();
+        size_t n_voters = 0;
+        size_t n_up = 0;
+
+        for (size_t i = 0; i < status->n_servers; i++) {
+            const Kmw__Server *other = status->servers[i];
+
+            if (other->id != demoted_id && strcmp(other->role, "voter") == 0) {
+                n_voters++;
+                n_up += other->is_up;
+            }
+        }
+
+        if (n_voters == 0 || 2 * n_up > n_voters)
+            return CLI_OK;
+        sleep(1);
+    }
+
+    km_error_set(error,
+                 "the cluster would lose its quorum, because too few of the other voters are "
+                 "up; first start or demote those that `keymoot cluster status` shows as down");
+    return CLI_REFUSED;
+}
 
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
@@ -35,6 +70,15 @@ static enum cli_exit assign(const char *role, const char *text)
 
     cluster_connect_for_reconfigure(timeout_s);
     const Kmw__Server *server = cluster_require_server(&selector, NULL);
+
+    if (strcmp(role, "standby") == 0) {
+        struct km_error error = {0};
+
+        demoted_id = server->id;
+        approval_wait.recheck = check_demotion;
+        if (check_demotion(&error) != CLI_OK)
+            return KM_LOG_FAILURE(CLI_REFUSED, "%s", error.reason);
+    }
 
     assign.id = server->id;
     assign.role = (char *)role;

@@ -156,24 +156,35 @@ class Waiting(ApprovalTest):
         waiter.finish(1, "the invitation is in new.invitation.pending")
         self.assertEqual(out.read_text(), "other")
 
-    def test_a_removal_stops_if_it_has_become_unsafe(self):
+    def test_a_change_of_voters_stops_if_it_has_become_unsafe(self):
         self.start(entry("membership"), size=3)
         leader = self.cluster.leader()
         removed, lost = [server for server in self.cluster.servers if server is not leader]
         remove = "cluster", "remove", removed.name
+        demote = "cluster", "demote", removed.name
+
+        self.cluster.config("server/d")
+        replace = ["cluster", "replace", f"--id={removed.id}", "--by=4", "--name=d"]
+        replace += ["--address=127.0.0.1:1", "--peer=127.0.0.1:2", "--certificate=pki/d.crt"]
 
         def wait_for_preview(text):
             wait_until(lambda: text in self.keymoot(OPERATOR, *remove, "--dry-run").stdout, text)
 
         wait_for_preview("of which 2 up")
-        waiter = Waiter(self, OPERATOR, *remove, "--yes")
+        waiters = [Waiter(self, OPERATOR, *each, "--yes", "--json") for each in (remove, replace)]
+        demotion = Waiter(self, OPERATOR, *demote)
         lost.kill()
         wait_for_preview("NOT A MAJORITY")
-        for officer in ANA, BEN:
-            self.succeeds(officer, "approval", "approve", waiter.id, "--yes")
+        for waiter in *waiters, demotion:
+            for officer in ANA, BEN:
+                self.succeeds(officer, "approval", "approve", waiter.id, "--yes")
 
-        waiter.finish(4, "became unsafe during the wait")
-        self.assertEqual(self.states(), ["approved"])
+        self.assertIn("would lose its quorum", self.keymoot(OPERATOR, *demote).stderr)
+        demotion.finish(4, "would lose its quorum")
+        for waiter in waiters:
+            result = json.loads(waiter.finish(4, "became unsafe during the wait"))
+            self.assertEqual(result["other_voters"], 2)
+        self.assertEqual(self.states(), ["approved"] * 3)
 
     def test_a_padded_comment_does_not_look_like_a_rule(self):
         self.start(entry("policy"))
