@@ -146,6 +146,15 @@ const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t 
 /* As cluster_find, but also finds removed servers. */
 const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id);
 
+struct cluster_voters {
+    size_t n;
+    size_t n_up;
+    bool has_majority;
+};
+
+/* Counts the voters in `status`, except the member `id`. */
+struct cluster_voters cluster_other_voters(const Kmw__ClusterStatusReply *status, uint64_t id);
+
 /* Returns the highest feature level that all members support, or 0 if one has not reported its
  * level. */
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);
@@ -192,7 +201,8 @@ typedef enum cluster_progress (*cluster_progress_fn)(const Kmw__ClusterStatusRep
 enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
                                   cluster_progress_fn progress_of, const void *arg);
 
-/* Prints what the removal of `server`, a current or removed member in `status`, would do. */
+/* Prints what the removal of `server`, a current or removed member in `status`, would do. If the
+ * command then waits for approval, it stops unless the removal is still as safe as printed. */
 void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server);
 
 /* Removes `server` or completes its removal, publishes the revocation of its keys and prints the

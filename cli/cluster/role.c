@@ -11,28 +11,17 @@
 #include <string.h>
 #include <unistd.h>
 
-#define PATIENCE_S 10 /* a voter can seem down for a moment, as after an election */
+#define VOTERS_WAIT_S 10 /* wait for voters that seem down, as they can after an election */
 
 static uint64_t demoted_id;
 
-/* Refuses a demotion that would leave no quorum. The servers refuse that of the only voter. */
+/* Refuses a demotion that would leave no quorum. The servers protect the only voter. */
 static enum cli_exit check_demotion(struct km_error *error)
 {
-    for (int waited_s = 0; waited_s < PATIENCE_S; waited_s++) {
-        const Kmw__ClusterStatusReply *status = cluster_require_status();
-        size_t n_voters = 0;
-        size_t n_up = 0;
+    for (int waited_s = 0; waited_s < VOTERS_WAIT_S; waited_s++) {
+        struct cluster_voters others = cluster_other_voters(cluster_require_status(), demoted_id);
 
-        for (size_t i = 0; i < status->n_servers; i++) {
-            const Kmw__Server *other = status->servers[i];
-
-            if (other->id != demoted_id && strcmp(other->role, "voter") == 0) {
-                n_voters++;
-                n_up += other->is_up;
-            }
-        }
-
-        if (n_voters == 0 || 2 * n_up > n_voters)
+        if (others.n == 0 || others.has_majority)
             return CLI_OK;
         sleep(1);
     }

@@ -38,8 +38,7 @@ void usage_fini(struct usage *usage);
 struct km_query usage_classify(const struct km_policy *policy, struct km_query query,
                                const json_t *object);
 
-/* Returns a query for whether `token`, a value of `tokens`, is visible to `who`. It borrows both.
- */
+/* Returns a query for whether `token`, a value of `tokens`, is visible to `who`. Borrows both. */
 struct km_query usage_token_query(const char *who, const json_t *token);
 
 /* Returns the object `name` in `parent` (borrowed), and adds an empty one if there is none. */

@@ -136,7 +136,7 @@ static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBin
         /* The approval is used up, so keep the invitation even if --out appeared during --wait. */
         if (!err && !draft->is_forced && km_file_exists(draft->out))
             return km_fail(error, KM_ERR_EXISTS,
-                           "%s exists by now; the invitation is in %s instead, so rename that file",
+                           "%s has been created meanwhile; the invitation is in %s instead",
                            draft->out, draft->pending);
         return err ? err : km_file_rename(draft->pending, draft->out, error);
     }
