@@ -118,8 +118,9 @@ static void print_result(const struct verification *run, bool is_complete)
     km_print(stdout, "\nVerification %s%s.%s\n", run->has_failed ? "FAILED" : "passed",
              is_complete ? "" : ", but some servers could not be checked", notes.reason);
     if (run->has_failed && run->checkpoints && !run->export)
-        km_print(stdout, "If you know of a restore, verify the checkpoints from before it with "
-                         "--export, and only the later ones against the servers.\n");
+        km_print(stdout,
+                 "If you know of a restore, verify only the later checkpoints against the servers. "
+                 "Verify all of them with --export and an export that began before it.\n");
 }
 
 static struct km_verifier *new_verifier(struct verification *run, uint64_t server, bool is_copy)
