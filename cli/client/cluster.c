@@ -838,21 +838,6 @@ const Kmw__Server *cluster_require_server(const struct cluster_selector *selecto
                             selector->name ? "named " : "", selector->name ? selector->name : id));
 }
 
-struct cluster_voters cluster_other_voters(const Kmw__ClusterStatusReply *status, uint64_t id)
-{
-    struct cluster_voters voters = {0};
-
-    for (size_t i = 0; i < status->n_servers; i++) {
-        if (status->servers[i]->id != id && strcmp(status->servers[i]->role, "voter") == 0) {
-            voters.n++;
-            voters.n_up += status->servers[i]->is_up;
-        }
-    }
-
-    voters.has_majority = 2 * voters.n_up > voters.n;
-    return voters;
-}
-
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status)
 {
     unsigned level = status->n_servers > 0 ? status->servers[0]->feature_level : 0;

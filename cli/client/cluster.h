@@ -146,15 +146,6 @@ const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t 
 /* As cluster_find, but also finds removed servers. */
 const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id);
 
-struct cluster_voters {
-    size_t n;
-    size_t n_up;
-    bool has_majority;
-};
-
-/* Counts the voters in `status`, except the member `id`. */
-struct cluster_voters cluster_other_voters(const Kmw__ClusterStatusReply *status, uint64_t id);
-
 /* Returns the highest feature level that all members support, or 0 if one has not reported its
  * level. */
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);

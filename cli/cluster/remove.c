@@ -71,18 +71,26 @@ static void print_hsms(const Kmw__Server *server)
 
 void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server)
 {
-    const struct cluster_voters others = cluster_other_voters(status, server->id);
+    size_t n_voters = 0;
+    size_t n_up = 0;
 
-    shown = (struct removal){.id = server->id, .loses_majority = !others.has_majority};
+    for (size_t i = 0; i < status->n_servers; i++) {
+        if (status->servers[i] != server && strcmp(status->servers[i]->role, "voter") == 0) {
+            n_voters++;
+            n_up += status->servers[i]->is_up;
+        }
+    }
+
+    shown = (struct removal){.id = server->id, .loses_majority = 2 * n_up <= n_voters};
     approval_wait.recheck = recheck_removal; /* a replacement may wait before it removes */
 
     printf("%s: server %s (%" PRIu64 "), %s at %s\n",
            cluster_find(status, server->id) ? "To remove" : "Already removed", server->name,
            server->id, server->role, server->address);
-    printf("Other voters: %zu, of which %zu up%s\n", others.n, others.n_up,
+    printf("Other voters: %zu, of which %zu up%s\n", n_voters, n_up,
            shown.loses_majority ? ": NOT A MAJORITY" : "");
     km_result_set("removed_server=%s removed_id=%" PRIu64 " other_voters=%zu other_voters_up=%zu",
-                  server->name, server->id, others.n, others.n_up);
+                  server->name, server->id, n_voters, n_up);
     print_hsms(server);
 
     if (server->tls_keys.len == 0)

@@ -3,34 +3,10 @@
  * keymoot cluster promote, demote and auto-promote: the commands that decide which servers vote.
  * Main thread.
  */
-#include "cli/client/approval_wait.h"
-
-#include "common/util/log.h"
+#include "cli/client/cluster.h"
 
 #include <inttypes.h>
 #include <string.h>
-#include <unistd.h>
-
-#define VOTERS_WAIT_S 10 /* wait for voters that seem down, as they can after an election */
-
-static uint64_t demoted_id;
-
-/* Refuses a demotion that would leave no quorum. The servers protect the only voter. */
-static enum cli_exit check_demotion(struct km_error *error)
-{
-    for (int waited_s = 0; waited_s < VOTERS_WAIT_S; waited_s++) {
-        struct cluster_voters others = cluster_other_voters(cluster_require_status(), demoted_id);
-
-        if (others.n == 0 || others.has_majority)
-            return CLI_OK;
-        sleep(1);
-    }
-
-    km_error_set(error,
-                 "the cluster would lose its quorum, because too few of the other voters are "
-                 "up; first start or demote those that `keymoot cluster status` shows as down");
-    return CLI_REFUSED;
-}
 
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
@@ -59,15 +35,6 @@ static enum cli_exit assign(const char *role, const char *text)
 
     cluster_connect_for_reconfigure(timeout_s);
     const Kmw__Server *server = cluster_require_server(&selector, NULL);
-
-    if (strcmp(role, "standby") == 0) {
-        struct km_error error = {0};
-
-        demoted_id = server->id;
-        approval_wait.recheck = check_demotion;
-        if (check_demotion(&error) != CLI_OK)
-            return KM_LOG_FAILURE(CLI_REFUSED, "%s", error.reason);
-    }
 
     assign.id = server->id;
     assign.role = (char *)role;

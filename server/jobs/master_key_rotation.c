@@ -27,7 +27,6 @@
 #define SLICE_MS 500     /* of resealing, before the state is read again */
 #define TAKEOVER_MS 3000 /* without progress, before a follower reseals */
 #define PROPOSAL_MS 2000
-#define MEMBERS_MAX 32
 #define CHECK_TEXT_SIZE KM_HEX_SIZE(KM_MASTER_CHECK_LEN)
 
 static bool propose(const struct km_job_env *env, Kml__Command *command)
@@ -46,12 +45,12 @@ static bool propose(const struct km_job_env *env, Kml__Command *command)
 
 static unsigned majority(struct km_replica *replica)
 {
-    struct km_member members[MEMBERS_MAX];
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
     struct km_replica_status status;
     unsigned n_voters = 0;
 
-    km_replica_status(replica, &status, members, MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++)
+    km_replica_status(replica, &status, members, KM_REPLICA_MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members && i < KM_REPLICA_MEMBERS_MAX; i++)
         n_voters += members[i].role == RAFT_VOTER;
     return n_voters > 0 ? n_voters / 2 + 1 : 0;
 }

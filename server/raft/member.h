@@ -25,6 +25,7 @@ struct km_member {
     int role; /* RAFT_VOTER, RAFT_STANDBY, RAFT_SPARE */
     bool is_leader;
     bool is_up;
+    uint64_t heard_us; /* when its last message arrived, in CLOCK_BOOTTIME; 0 if none has */
     uint64_t applied;
     uint32_t round_trip_us;               /* from this server; 0 if it is down or not measured */
     uint32_t feature_level;               /* the highest that it supports; 0 if unknown */
@@ -32,6 +33,7 @@ struct km_member {
     uint8_t tls_key[KM_TLS_KEY_LEN];      /* the fingerprint of its TLS key; zero if unknown */
 };
 
+#define KM_REPLICA_MEMBERS_MAX 32
 #define KM_MEMBER_PACKED_MAX 768
 
 /* Writes the address string of `member` to `ret`, which holds KM_MEMBER_PACKED_MAX bytes.

@@ -35,7 +35,6 @@
 #include <stdatomic.h>
 #include <sys/queue.h>
 
-#define KM_REPLICA_MEMBERS_MAX 32
 #define KM_REPLICA_PEERS_MAX 64 /* members, and removed servers that are being notified */
 
 /* Maximum number of pending proposals. More fail with KM_ERR_BUSY. */

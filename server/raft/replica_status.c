@@ -133,9 +133,11 @@ void km_replica_publish(struct km_replica *replica)
             describe_down_peer(peer, now_us, member->down_reason);
 
         if (is_self) {
+            member->heard_us = now_us;
             member->applied = status.applied;
             member->feature_level = KM_FEATURE_LEVEL;
         } else if (peer) {
+            member->heard_us = peer->heard_us;
             member->applied = peer->applied;
             member->round_trip_us = member->is_up ? round_trip_us(peer) : 0;
             member->feature_level = peer->feature_level;

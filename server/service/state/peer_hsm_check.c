@@ -19,7 +19,6 @@
 #include <sys/param.h>
 #include <time.h>
 
-#define MEMBERS_MAX 32
 #define REQUEST_MS KM_PEER_REQUEST_MS /* timeout of one request to a nearby server */
 #define PAUSE_MS 50                   /* between two rounds */
 #define BACKOFF_MS 5000 /* for this long, a server that did not answer is asked last */
@@ -241,12 +240,12 @@ static void add_load(struct peer *peer, int64_t waited_ms, struct km_peer_hsm_lo
 
 struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *checker, int64_t waited_ms)
 {
-    struct km_member members[MEMBERS_MAX];
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
     struct km_peer_hsm_load load = {0};
     struct km_replica_status status;
 
-    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++) {
+    km_replica_status(checker->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members && i < KM_REPLICA_MEMBERS_MAX; i++) {
         struct peer *peer =
             members[i].id == checker->conf.self ? NULL : peer_of(checker, &members[i]);
 
@@ -263,7 +262,7 @@ static void check_round(struct km_peer_checker *checker, const struct km_member 
                         const ProtobufCBinaryData *object, unsigned enough, bool is_early,
                         struct km_key_check *ret)
 {
-    struct peer *deferred[MEMBERS_MAX] = {NULL};
+    struct peer *deferred[KM_REPLICA_MEMBERS_MAX] = {NULL};
 
     memset(ret, 0, sizeof(*ret));
     for (size_t i = 0; i < n; i++) {
@@ -293,14 +292,15 @@ void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryDat
     static const struct timespec pause = {0, PAUSE_MS * 1000000};
     int64_t end = km_now_ms() + wait_ms;
     struct km_replica_status status;
-    struct km_member *members = calloc(MEMBERS_MAX, sizeof(*members));
+    struct km_member *members = calloc(KM_REPLICA_MEMBERS_MAX, sizeof(*members));
 
     *ret = (struct km_key_check){.unable = 1};
     if (!members)
         return;
 
-    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
-    size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
+    km_replica_status(checker->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
+    size_t n =
+        status.n_members < KM_REPLICA_MEMBERS_MAX ? status.n_members : KM_REPLICA_MEMBERS_MAX;
     for (bool was_refused = false;;) {
         check_round(checker, members, n, object, enough, km_now_ms() < end - wait_ms / 2, ret);
         if (ret->able >= enough || ret->unable == 0 || km_now_ms() >= end)
@@ -360,11 +360,12 @@ static bool survey_member(struct km_peer_checker *checker, const struct km_membe
 
 struct km_peer_hsms *km_peer_check_keysets(struct km_peer_checker *checker)
 {
-    struct km_member members[MEMBERS_MAX];
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
     struct km_replica_status status;
 
-    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
-    size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
+    km_replica_status(checker->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
+    size_t n =
+        status.n_members < KM_REPLICA_MEMBERS_MAX ? status.n_members : KM_REPLICA_MEMBERS_MAX;
 
     struct km_peer_hsms *peers = calloc(1, sizeof(*peers) + n * sizeof(peers->list[0]));
     for (size_t i = 0; peers && i < n; i++)

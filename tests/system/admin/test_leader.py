@@ -55,6 +55,29 @@ class Transfer(LeaderTest):
         self.assertEqual(self.cluster.status(self.leader).term, term)
 
 
+class Voters(LeaderTest):
+    def refuse(self, *arguments):
+        self.assert_exits(self.cluster.keymoot("cluster", *arguments), 4, "could lose its quorum")
+
+    def test_a_voter_that_is_needed_stays_even_just_after_a_failure(self):
+        alive, dead = self.followers
+        dead.kill()
+        self.refuse("demote", alive.name)
+        self.refuse("remove", self.leader.name, "--yes")
+
+        self.cluster.run("cluster", "demote", dead.name)
+        self.cluster.run("cluster", "demote", alive.name)
+
+    def test_a_standby_that_is_down_gets_no_vote(self):
+        for standby in self.followers:
+            self.cluster.run("cluster", "demote", standby.name)
+        wait_until(lambda: self.cluster.member_status(standby)["lag"] == 0, "it has the whole log")
+
+        standby.kill()
+        self.refuse("promote", standby.name)
+        self.cluster.run("cluster", "remove", standby.name, "--yes")
+
+
 class PreferredZone(LeaderTest):
     def prefer(self, zone):
         return self.cluster.keymoot("cluster", "set", "--leader-zone", zone)

@@ -179,12 +179,15 @@ class Waiting(ApprovalTest):
             for officer in ANA, BEN:
                 self.succeeds(officer, "approval", "approve", waiter.id, "--yes")
 
-        self.assertIn("would lose its quorum", self.keymoot(OPERATOR, *demote).stderr)
-        demotion.finish(4, "would lose its quorum")
+        demotion.finish(4, "could lose its quorum")
         for waiter in waiters:
             result = json.loads(waiter.finish(4, "became unsafe during the wait"))
             self.assertEqual(result["other_voters"], 2)
-        self.assertEqual(self.states(), ["approved"] * 3)
+        self.assertEqual([self.show(waiter.id)["state"] for waiter in waiters], ["approved"] * 2)
+
+        lost.start()
+        self.cluster.wait_until_serving(lost)
+        self.succeeds(OPERATOR, *demote)
 
     def test_a_padded_comment_does_not_look_like_a_rule(self):
         self.start(entry("policy"))

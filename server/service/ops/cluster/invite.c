@@ -22,7 +22,6 @@
 #define DAY_S (24 * 3600)
 #define CLAIM_LEN 32
 #define SEAL_KEY_LEN 32
-#define MEMBERS_MAX 32
 #define LAG_MAX 1000 /* log entries that a server may lack when it has caught up */
 
 /* --- invitation --- */
@@ -161,7 +160,7 @@ struct join {
     const Kml__ServerInvitation *record;
     struct km_member invited;
     struct km_replica_status status;
-    struct km_member members[MEMBERS_MAX];
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
 };
 
 static enum km_flow parse_join(struct km_call *call)
@@ -224,8 +223,8 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
     struct km_backend *backend = call->service->backend;
     ProtobufCBinaryData nonce = join->record->nonce;
     Kmw__ClusterJoinReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__Server *servers = km_call_alloc(call, MEMBERS_MAX, sizeof(*servers));
-    Kmw__Server **list = km_call_alloc(call, MEMBERS_MAX, sizeof(*list));
+    Kmw__Server *servers = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*servers));
+    Kmw__Server **list = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*list));
     uint8_t *key = km_call_alloc(call, SEAL_KEY_LEN, 1);
 
     KM_CHECK_MEMORY(call, out && servers && list && key);
@@ -325,7 +324,7 @@ static enum km_flow execute_join(struct km_call *call)
     KM_STEP(claim(call, join));
     km_call_audit_number(call, "id", join->invited.id);
 
-    km_replica_status(call->service->replica, &join->status, join->members, MEMBERS_MAX);
+    km_replica_status(call->service->replica, &join->status, join->members, KM_REPLICA_MEMBERS_MAX);
     return call->in->cluster_join->is_ready ? add(call, join) : reply_with_seal_key(call, join);
 }
 

@@ -12,7 +12,6 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#define MEMBERS_MAX 32
 #define WITHDRAW_MS 5000
 
 /* Returns a copy of the master key state that the call owns, or NULL if out of memory. */
@@ -154,14 +153,14 @@ static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *stat
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
     Kml__Command command = km_command_of(&body.base);
     struct km_replica_status status;
-    uint64_t ids[MEMBERS_MAX];
+    uint64_t ids[KM_REPLICA_MEMBERS_MAX];
 
-    struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
+    struct km_member *members = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*members));
 
     KM_CHECK_MEMORY(call, members);
 
-    km_replica_status(call->service->replica, &status, members, MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++)
+    km_replica_status(call->service->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members && i < KM_REPLICA_MEMBERS_MAX; i++)
         ids[body.n_members++] = members[i].id;
 
     body.members = ids;

@@ -6,6 +6,7 @@
  */
 #include "server/service/ops/cluster/membership.h"
 
+#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "common/wire/revocation.h"
@@ -15,8 +16,12 @@
 #include <inttypes.h>
 #include <raft.h>
 #include <string.h>
+#include <sys/param.h>
+#include <unistd.h>
 
 #define SERVER_NAME_SIZE (KM_NAME_MAX + 32)
+#define CONTACT_WAIT_MS 5000 /* members hear from each other every second */
+#define CONTACT_POLL_MS 20
 
 /* The timeout for a membership change. It is shorter than the request's, so that the command
  * line tool gets a reply, can show the progress, and asks again. */
@@ -50,6 +55,56 @@ enum km_flow km_call_member_result(struct km_call *call, enum km_err err, const 
     default:
         return km_call_err(call, err, what);
     }
+}
+
+/* True if the member `id` can gain or lose its vote: a majority of the resulting voters, including
+ * any new one, has been heard after `since_us`. Unknown ids and the only voter pass, because the
+ * replica has better errors for them. */
+static bool keeps_quorum(const struct km_call *call, uint64_t id, bool will_vote, uint64_t since_us)
+{
+    struct km_replica_status status;
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
+    bool is_change = false;
+    size_t n_voters = 0;
+    size_t n_heard = 0;
+
+    km_replica_status(call->service->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
+    for (const struct km_member *member = members; member < members + status.n_members; member++) {
+        bool is_voter = member->role == RAFT_VOTER;
+        bool is_heard = member->is_up && member->heard_us > since_us;
+
+        if (member->id == id && is_voter != will_vote) {
+            if (will_vote && !is_heard)
+                return false;
+            is_voter = will_vote;
+            is_change = true;
+        }
+
+        n_voters += is_voter;
+        n_heard += is_voter && is_heard;
+    }
+
+    return !is_change || n_voters == 0 || 2 * n_heard > n_voters;
+}
+
+/* Raft uses a new configuration at once, and cannot undo it without that configuration's majority.
+ * A server that has just failed still counts as up, so this waits for new messages. Refuses with
+ * `rv` if too few arrive. */
+static enum km_flow check_quorum(struct km_call *call, uint64_t id, bool will_vote, CK_RV rv)
+{
+    int64_t start_ms = km_boot_ms();
+    unsigned wait_ms = MIN(step_ms(call), CONTACT_WAIT_MS);
+
+    while (!keeps_quorum(call, id, will_vote, 1000 * (uint64_t)start_ms)) {
+        if (km_boot_ms() - start_ms >= wait_ms)
+            return km_call_rv(call, rv,
+                              "the cluster could lose its quorum, because a server that would vote "
+                              "does not answer; first start or remove the servers that `keymoot "
+                              "cluster status` shows as down");
+        usleep(1000 * CONTACT_POLL_MS);
+    }
+
+    return KM_FLOW_CONTINUE;
 }
 
 static bool copy_text(char *to, size_t size, const char *from)
@@ -200,6 +255,11 @@ static enum km_flow execute_add(struct km_call *call)
                           "a server needs an id, a name, a zone and two addresses");
 
     KM_STEP(km_call_read_member(call, server, &member, packed));
+
+    /* A repeated addition promotes a standby. That may still be starting, so the client retries. */
+    if (member.role == RAFT_VOTER)
+        KM_STEP(check_quorum(call, member.id, true /* will_vote */, CKR_DEVICE_ERROR));
+
     KM_STEP(km_call_audit_proposal(call, NULL));
     return km_call_member_result(
         call, km_replica_add(call->service->replica, &member, step_ms(call)), "adding the server");
@@ -331,6 +391,8 @@ static enum km_flow execute_remove(struct km_call *call)
     if (call->in->cluster_remove->notice.len > 0)
         return store_notice(call);
 
+    KM_STEP(check_quorum(call, call->in->cluster_remove->id, false /* will_vote */,
+                         CKR_FUNCTION_REJECTED));
     KM_STEP(km_call_audit_proposal(call, NULL));
     return km_call_member_result(
         call,
@@ -365,6 +427,7 @@ static enum km_flow execute_assign(struct km_call *call)
     if (strcmp(in->role, km_member_role_text(role)) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role must be voter or standby");
 
+    KM_STEP(check_quorum(call, in->id, role == RAFT_VOTER, CKR_FUNCTION_REJECTED));
     KM_STEP(km_call_audit_proposal(call, NULL));
     return km_call_member_result(
         call, km_replica_assign(call->service->replica, in->id, role, step_ms(call)),

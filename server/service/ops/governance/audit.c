@@ -19,11 +19,9 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define MEMBERS_MAX 32
-
 struct members {
     size_t n;
-    struct km_member list[MEMBERS_MAX];
+    struct km_member list[KM_REPLICA_MEMBERS_MAX];
 };
 
 /* NULL: out of memory. */
@@ -35,8 +33,8 @@ static struct members *get_members(struct km_call *call)
     if (!members)
         return NULL;
 
-    km_replica_status(call->service->replica, &status, members->list, MEMBERS_MAX);
-    members->n = MIN(status.n_members, MEMBERS_MAX);
+    km_replica_status(call->service->replica, &status, members->list, KM_REPLICA_MEMBERS_MAX);
+    members->n = MIN(status.n_members, KM_REPLICA_MEMBERS_MAX);
     return members;
 }
 
@@ -121,9 +119,9 @@ static bool put_copies(struct km_call *call, Kmw__AuditHeadsReply *out)
 
 static bool put_members(struct km_call *call, struct members *members, Kmw__AuditHeadsReply *out)
 {
-    Kmw__Server *servers = km_call_alloc(call, MEMBERS_MAX, sizeof(*servers));
+    Kmw__Server *servers = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*servers));
 
-    out->members = km_call_alloc(call, MEMBERS_MAX, sizeof(*out->members));
+    out->members = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*out->members));
     if (!servers || !out->members)
         return false;
 
