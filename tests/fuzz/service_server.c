@@ -74,6 +74,25 @@ int __wrap_pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mu
     return serves_requests ? ETIMEDOUT : __real_pthread_cond_timedwait(condition, mutex, deadline);
 }
 
+/* A request that polls does not sleep. Its clock advances instead. */
+static _Thread_local int64_t skipped_us;
+
+WRAP(usleep);
+int __wrap_usleep(useconds_t us)
+{
+    if (!serves_requests)
+        return __real_usleep(us);
+
+    skipped_us += us;
+    return 0;
+}
+
+WRAP(km_boot_ms);
+int64_t __wrap_km_boot_ms(void)
+{
+    return __real_km_boot_ms() + skipped_us / 1000;
+}
+
 static int random_bytes(unsigned char *ret, int len)
 {
     for (int i = 0; i < len; i++)
