@@ -75,7 +75,7 @@ static void collect_server(const struct km_metrics *metrics, struct km_samples *
 static void collect_members(const struct km_replica_status *status, const struct km_member *members,
                             struct km_samples *out)
 {
-    const struct km_member *end = members + MIN(status->n_members, KM_SERVERS_MAX);
+    const struct km_member *end = members + status->n_members;
 
     km_samples_begin(out, "member_up", "gauge", "1 if this server is in contact with the member");
     for (const struct km_member *member = members; member < end; member++)

@@ -33,7 +33,7 @@ struct round {
     const struct km_job_env *env;
     uint64_t head;    /* the last record of this server to copy */
     uint64_t applied; /* the index in the replicated log */
-    struct km_member members[KM_COPIER_MEMBERS_MAX];
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
     size_t n_members;
     char lines[KM_AUDIT_PAGE_MAX];
 
@@ -201,7 +201,7 @@ static struct km_copy_holder *holder_of(struct km_audit_copier *copier, const st
 {
     struct km_copy_holder *unused = NULL;
 
-    for (size_t i = 0; i < KM_COPIER_MEMBERS_MAX; i++) {
+    for (size_t i = 0; i < KM_REPLICA_MEMBERS_MAX; i++) {
         struct km_copy_holder *holder = &copier->holders[i];
         const struct km_member *owner = find_member(round, holder->id);
 
@@ -314,8 +314,8 @@ bool km_audit_copier_run(struct km_audit_copier *copier, uint64_t head)
     if (!round)
         return true;
 
-    km_replica_status(env->replica, &status, round->members, KM_COPIER_MEMBERS_MAX);
-    round->n_members = MIN(status.n_members, KM_COPIER_MEMBERS_MAX);
+    km_replica_status(env->replica, &status, round->members, KM_REPLICA_MEMBERS_MAX);
+    round->n_members = status.n_members;
     round->env = env;
     round->head = head;
     round->applied = status.applied;
@@ -329,6 +329,6 @@ bool km_audit_copier_run(struct km_audit_copier *copier, uint64_t head)
 
 void km_audit_copier_fini(struct km_audit_copier *copier)
 {
-    for (size_t i = 0; i < KM_COPIER_MEMBERS_MAX; i++)
+    for (size_t i = 0; i < KM_REPLICA_MEMBERS_MAX; i++)
         km_client_free(copier->holders[i].client);
 }

@@ -8,8 +8,6 @@
 
 #include "server/jobs/environment.h"
 
-#define KM_COPIER_MEMBERS_MAX 32
-
 /* A member that has been asked to keep copies. */
 struct km_copy_holder {
     uint64_t id;
@@ -27,7 +25,7 @@ struct km_copy_holder {
 /* Starts zeroed, except for `env`. */
 struct km_audit_copier {
     const struct km_job_env *env;
-    struct km_copy_holder holders[KM_COPIER_MEMBERS_MAX];
+    struct km_copy_holder holders[KM_REPLICA_MEMBERS_MAX];
 };
 
 /* Sends what the holders lack, up to the durable record `head` of this server's own log. Returns

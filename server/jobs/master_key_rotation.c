@@ -50,7 +50,7 @@ static unsigned majority(struct km_replica *replica)
     unsigned n_voters = 0;
 
     km_replica_status(replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members && i < KM_REPLICA_MEMBERS_MAX; i++)
+    for (size_t i = 0; i < status.n_members; i++)
         n_voters += members[i].role == RAFT_VOTER;
     return n_voters > 0 ? n_voters / 2 + 1 : 0;
 }

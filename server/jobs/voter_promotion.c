@@ -21,7 +21,7 @@
 
 struct membership {
     struct km_replica_status status;
-    struct km_member members[KM_PROMOTION_MEMBERS_MAX];
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
 };
 
 /* Finds the member's entry, or reuses the oldest one. */
@@ -30,7 +30,7 @@ static struct km_last_seen *last_seen(struct km_voter_promotion *state, uint64_t
 {
     struct km_last_seen *oldest = &state->seen[0];
 
-    for (size_t i = 0; i < KM_PROMOTION_MEMBERS_MAX; i++) {
+    for (size_t i = 0; i < KM_REPLICA_MEMBERS_MAX; i++) {
         if (state->seen[i].id == id)
             return &state->seen[i];
         if (state->seen[i].up_ms < oldest->up_ms)
@@ -134,7 +134,7 @@ unsigned km_job_promote_voters(void *arg)
     }
 
     uint32_t n_wanted = km_store_auto_promote(env->store, &timeout_s);
-    km_replica_status(env->replica, &cluster.status, cluster.members, KM_PROMOTION_MEMBERS_MAX);
+    km_replica_status(env->replica, &cluster.status, cluster.members, KM_REPLICA_MEMBERS_MAX);
 
     const struct km_member *failed = find_failed_voter(state, &cluster, timeout_s);
     const struct km_member *candidate = find_candidate(&cluster);

@@ -8,8 +8,6 @@
 
 #include "server/jobs/environment.h"
 
-#define KM_PROMOTION_MEMBERS_MAX 64
-
 struct km_last_seen {
     uint64_t id;
     uint64_t up_ms; /* km_now_ms when the member was last up, or first observed */
@@ -18,7 +16,7 @@ struct km_last_seen {
 /* Zeroed at first, except for `env`. */
 struct km_voter_promotion {
     const struct km_job_env *env;
-    struct km_last_seen seen[KM_PROMOTION_MEMBERS_MAX]; /* cleared unless this server is leader */
+    struct km_last_seen seen[KM_REPLICA_MEMBERS_MAX]; /* cleared unless this server is leader */
 };
 
 /* The job's `run` function; takes a struct km_voter_promotion. Changes at most one role. */

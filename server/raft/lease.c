@@ -126,9 +126,9 @@ void km_lease_end(struct km_lease *lease)
 void km_lease_set_members(struct km_lease *lease, const uint64_t *ids, const bool *is_voter,
                           size_t n, uint64_t now_us)
 {
-    struct km_lease_member members[KM_LEASE_MEMBERS_MAX];
+    struct km_lease_member members[KM_REPLICA_MEMBERS_MAX];
 
-    assert(n <= KM_LEASE_MEMBERS_MAX);
+    assert(n <= KM_REPLICA_MEMBERS_MAX);
     for (size_t i = 0; i < n; i++) {
         struct km_lease_member *known = find(lease, ids[i]);
 
@@ -183,7 +183,7 @@ void km_lease_set_term(struct km_lease *lease, uint64_t term, bool is_leader, ui
 /* Returns the newest timestamp that a majority of the voters has echoed, or 0. */
 static uint64_t majority_us(const struct km_lease *lease, bool needs_promise, uint64_t now_us)
 {
-    uint64_t echoed[KM_LEASE_MEMBERS_MAX];
+    uint64_t echoed[KM_REPLICA_MEMBERS_MAX];
     size_t n = 0;
 
     if (!lease->is_leader || lease->is_ended)

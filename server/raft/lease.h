@@ -13,12 +13,13 @@
 #ifndef KM_RAFT_LEASE_H
 #define KM_RAFT_LEASE_H
 
+#include "server/raft/member.h"
+
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
-#define KM_LEASE_MEMBERS_MAX 32
 #define KM_LEASE_PENDING_MAX 16
 
 /* What the leader knows about one member. */
@@ -57,7 +58,7 @@ struct km_lease {
     uint64_t left_us;
 
     /* The members of the latest configuration. */
-    struct km_lease_member members[KM_LEASE_MEMBERS_MAX];
+    struct km_lease_member members[KM_REPLICA_MEMBERS_MAX];
     size_t n_members;
 
     /* The newest timestamp accepted from the leader of accepted_term, by that leader's clock. */

@@ -193,7 +193,7 @@ struct km_replica_status {
     size_t n_members;
 };
 
-/* [any] Gets this server's view of the cluster, and up to `max` members. */
+/* [any] Gets this server's view of the cluster, and ret->n_members members, at most `max`. */
 void km_replica_status(struct km_replica *replica, struct km_replica_status *ret,
                        struct km_member *ret_members, size_t max);
 

@@ -151,8 +151,8 @@ static void add_peers(struct km_replica *replica, const struct raft_configuratio
 static void update_lease_members(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
-    uint64_t ids[KM_LEASE_MEMBERS_MAX];
-    bool is_voter[KM_LEASE_MEMBERS_MAX];
+    uint64_t ids[KM_REPLICA_MEMBERS_MAX];
+    bool is_voter[KM_REPLICA_MEMBERS_MAX];
     size_t n = 0;
 
     for (unsigned i = 0; i < configuration->n && i < KM_REPLICA_MEMBERS_MAX; i++) {

@@ -245,7 +245,7 @@ struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *checker, int6
     struct km_replica_status status;
 
     km_replica_status(checker->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members && i < KM_REPLICA_MEMBERS_MAX; i++) {
+    for (size_t i = 0; i < status.n_members; i++) {
         struct peer *peer =
             members[i].id == checker->conf.self ? NULL : peer_of(checker, &members[i]);
 
@@ -299,8 +299,7 @@ void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryDat
         return;
 
     km_replica_status(checker->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    size_t n =
-        status.n_members < KM_REPLICA_MEMBERS_MAX ? status.n_members : KM_REPLICA_MEMBERS_MAX;
+    size_t n = status.n_members;
     for (bool was_refused = false;;) {
         check_round(checker, members, n, object, enough, km_now_ms() < end - wait_ms / 2, ret);
         if (ret->able >= enough || ret->unable == 0 || km_now_ms() >= end)
@@ -364,8 +363,7 @@ struct km_peer_hsms *km_peer_check_keysets(struct km_peer_checker *checker)
     struct km_replica_status status;
 
     km_replica_status(checker->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    size_t n =
-        status.n_members < KM_REPLICA_MEMBERS_MAX ? status.n_members : KM_REPLICA_MEMBERS_MAX;
+    size_t n = status.n_members;
 
     struct km_peer_hsms *peers = calloc(1, sizeof(*peers) + n * sizeof(peers->list[0]));
     for (size_t i = 0; peers && i < n; i++)

@@ -268,7 +268,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
     KM_STEP(km_call_encode(call, &record->base, &packed));
     km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);
 
-    for (size_t i = 0; i < status.n_members && i < KM_SERVERS_MAX; i++) {
+    for (size_t i = 0; i < status.n_members; i++) {
         enum km_holding holding = own == KM_BE_OK ? KM_HOLDING_YES : KM_HOLDING_NO;
         if (members[i].id != service->conf.server_id)
             holding = km_peer_check_holding(service->peer_checker, &members[i], &packed);

@@ -160,7 +160,7 @@ static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *stat
     KM_CHECK_MEMORY(call, members);
 
     km_replica_status(call->service->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members && i < KM_REPLICA_MEMBERS_MAX; i++)
+    for (size_t i = 0; i < status.n_members; i++)
         ids[body.n_members++] = members[i].id;
 
     body.members = ids;

@@ -221,7 +221,7 @@ static enum km_flow execute_status(struct km_call *call)
     out->blocked_identities = alerts.blocked;
 
     out->servers = list;
-    out->n_servers = status.n_members < KM_SERVERS_MAX ? status.n_members : KM_SERVERS_MAX;
+    out->n_servers = status.n_members;
 
     for (size_t i = 0; i < out->n_servers; i++) {
         list[i] = &servers[i];

@@ -34,7 +34,7 @@ static struct members *get_members(struct km_call *call)
         return NULL;
 
     km_replica_status(call->service->replica, &status, members->list, KM_REPLICA_MEMBERS_MAX);
-    members->n = MIN(status.n_members, KM_REPLICA_MEMBERS_MAX);
+    members->n = status.n_members;
     return members;
 }
 
