@@ -12,7 +12,6 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
@@ -70,8 +69,7 @@ static FILE *open_text(ProtobufCBinaryData text, char *ret_path, size_t path_siz
  * comment could look like a rule. No character is wider than it has bytes. */
 static void print_line(const char *line)
 {
-    struct winsize size = {0};
-    const bool has_size = ioctl(fileno(stdout), TIOCGWINSZ, &size) == 0 && size.ws_col > 0;
+    const int width = km_terminal_width(stdout);
     const bool has_color = (line[0] == '+' || line[0] == '-') && km_terminal_has_color(stdout);
 
     if (has_color)
@@ -80,7 +78,7 @@ static void print_line(const char *line)
     for (int column = 0; *line != '\0' && *line != '\n'; column++) {
         bool begins_character = (*line & 0xc0) != 0x80;
 
-        if (has_size && begins_character && column >= size.ws_col - 1)
+        if (begins_character && column >= width - 1)
             column = printf("\n(continued) ") - 1;
         putchar(*line++);
     }

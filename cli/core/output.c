@@ -18,7 +18,6 @@
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/ioctl.h>
 #include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
@@ -377,16 +376,12 @@ static void print_as_lists(const struct cli_table *table, size_t limit)
 
 void cli_table_print(const struct cli_table *table)
 {
-    struct winsize terminal = {0};
-    size_t limit = SIZE_MAX;
+    const size_t limit = (size_t)km_terminal_width(stdout);
 
     if (!table->text) {
         cli_json_print(json_pack("{s:O}", table->name, table->rows));
         return;
     }
-
-    if (ioctl(STDOUT_FILENO, TIOCGWINSZ, &terminal) == 0 && terminal.ws_col > 0)
-        limit = terminal.ws_col;
 
     bool has_omitted = narrow(table, limit);
     size_t width = table_width(table);

@@ -6,9 +6,9 @@
 #include "cli/core/progress.h"
 
 #include "common/util/clock.h"
+#include "common/util/terminal.h"
 
 #include <stdio.h>
-#include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -56,11 +56,7 @@ static void format_line(const struct progress *progress, int64_t now_ms, char re
 /* A line that wraps could not be overwritten. */
 static int width_max(void)
 {
-    struct winsize size;
-
-    if (ioctl(STDERR_FILENO, TIOCGWINSZ, &size) != 0 || size.ws_col == 0)
-        return LINE_SIZE;
-    return size.ws_col - 1;
+    return km_terminal_width(stderr) - 1;
 }
 
 static void draw(struct progress *progress, const char *line)

@@ -38,6 +38,15 @@ bool km_terminal_has_color(FILE *out)
     return !(no_color && no_color[0]) && term && strcmp(term, "dumb") != 0 && isatty(fileno(out));
 }
 
+int km_terminal_width(FILE *out)
+{
+    struct winsize size = {0};
+
+    if (ioctl(fileno(out), TIOCGWINSZ, &size) != 0 || size.ws_col == 0)
+        return INT_MAX;
+    return size.ws_col;
+}
+
 const char *km_terminal_color_of(const char *text)
 {
     if (begins_with_any(text, " error failed refused missing no revoked compromised expired "))
@@ -71,9 +80,7 @@ static int command_len(const char *text)
 /* Copies `text` to `out`, in the form for `terminal`. */
 static void wrap(FILE *out, FILE *terminal, int indent, const char *text)
 {
-    struct winsize size = {0};
-    const bool has_size = ioctl(fileno(terminal), TIOCGWINSZ, &size) == 0 && size.ws_col > 0;
-    const int width = has_size ? size.ws_col - (int)strlen(" \\") : INT_MAX;
+    const int width = km_terminal_width(terminal) - (int)strlen(" \\");
     const char *label = text + (strncmp(text, PREFIX, strlen(PREFIX)) ? 0 : strlen(PREFIX));
     const char *command_end = text;
 

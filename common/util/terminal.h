@@ -14,6 +14,9 @@ void km_terminal_open(void);
 /* True if `out` is a terminal, and neither NO_COLOR nor TERM forbids color. */
 bool km_terminal_has_color(FILE *out);
 
+/* Returns the width of the terminal `out` in columns, or INT_MAX if it is none or has no size. */
+int km_terminal_width(FILE *out);
+
 /* Returns the escape sequence for a text that begins with a word such as "error", or NULL. */
 const char *km_terminal_color_of(const char *text);
 
