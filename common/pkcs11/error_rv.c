@@ -28,6 +28,7 @@ CK_RV km_err_rv(enum km_err err)
     case KM_ERR_UNDECIDED:
     case KM_ERR_CORRUPT:
     case KM_ERR_CLOSED:
+    case KM_ERR_QUORUM:
         return CKR_DEVICE_ERROR;
     case KM_ERR_DENIED:
         return CKR_ACTION_PROHIBITED;

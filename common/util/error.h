@@ -29,7 +29,8 @@
     X(UNSUPPORTED, "not supported")                             \
     X(TOO_LARGE, "over the size limit")                         \
     X(FULL, "no space left")                                    \
-    X(CLOSED, "closed")
+    X(CLOSED, "closed")                                         \
+    X(QUORUM, "a server that would vote does not answer")
 
 enum km_err {
     KM_OK = 0,

@@ -112,7 +112,10 @@ static void assign_role(const struct km_job_env *env, uint64_t id, int role, uin
     };
     const struct km_audit_event event = {.operation = "cluster.assign", .args = args, .n_args = 2};
 
-    enum km_err err = km_service_audit_proposal(env->service, event);
+    enum km_err err =
+        km_replica_await_quorum(env->replica, id, role == RAFT_VOTER, ASSIGN_TIMEOUT_MS);
+    if (!err)
+        err = km_service_audit_proposal(env->service, event);
     if (!err)
         err = km_replica_assign(env->replica, id, role, ASSIGN_TIMEOUT_MS);
 

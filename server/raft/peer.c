@@ -11,8 +11,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#define MAGIC 0x4b /* 'K' */
-#define ERR_LAST KM_ERR_CLOSED
+#define MAGIC 0x4b             /* 'K' */
+#define ERR_LAST KM_ERR_CLOSED /* the last code that peers send */
 
 void km_peer_header_encode(const struct km_peer_header *header, uint8_t *ret)
 {

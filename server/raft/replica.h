@@ -146,6 +146,13 @@ void km_replica_confirm(struct km_replica *replica, km_propose_cb cb, void *arg)
 /* [worker] The blocking form of km_replica_confirm. */
 enum km_err km_replica_sync_strict(struct km_replica *replica, unsigned deadline_ms) KM_CHECKED;
 
+/* [worker] Must succeed before the member `id` gains or loses its vote, because Raft uses a new
+ * configuration at once, and cannot undo it without that configuration's majority. Waits to hear
+ * from that majority, including a new voter. Returns KM_ERR_QUORUM after `deadline_ms` or 5 s,
+ * whichever is shorter. */
+enum km_err km_replica_await_quorum(struct km_replica *replica, uint64_t id, bool will_vote,
+                                    unsigned deadline_ms) KM_CHECKED;
+
 /* [worker] Adds a member. It joins as a spare, catches up as a standby, and then becomes a voter
  * unless member->role is RAFT_STANDBY.
  *

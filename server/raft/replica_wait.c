@@ -14,7 +14,12 @@
 
 #include <errno.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <time.h>
+#include <unistd.h>
+
+#define CONTACT_WAIT_MS 5000 /* members hear from each other every second */
+#define CONTACT_POLL_MS 20
 
 struct waiter {
     pthread_mutex_t lock;
@@ -146,56 +151,92 @@ enum km_err km_replica_await_revocations(struct km_replica *replica, unsigned de
     return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
+/* True if the member `id` can gain or lose its vote: a majority of the resulting voters, including
+ * any new one, has been heard after `since_us`. Unknown ids and the only voter pass, because the
+ * leader has better errors for them. */
+static bool keeps_quorum(struct km_replica *replica, uint64_t id, bool will_vote, uint64_t since_us)
+{
+    struct km_replica_status status;
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
+    bool is_change = false;
+    size_t n_voters = 0;
+    size_t n_heard = 0;
+
+    km_replica_status(replica, &status, members, KM_REPLICA_MEMBERS_MAX);
+    for (const struct km_member *member = members; member < members + status.n_members; member++) {
+        bool is_voter = member->role == RAFT_VOTER;
+        bool is_heard = member->is_up && member->heard_us > since_us;
+
+        if (member->id == id && is_voter != will_vote) {
+            if (will_vote && !is_heard)
+                return false;
+            is_voter = will_vote;
+            is_change = true;
+        }
+
+        n_voters += is_voter;
+        n_heard += is_voter && is_heard;
+    }
+
+    return !is_change || n_voters == 0 || 2 * n_heard > n_voters;
+}
+
+/* A server that has just failed still counts as up, so this waits for new messages. */
+enum km_err km_replica_await_quorum(struct km_replica *replica, uint64_t id, bool will_vote,
+                                    unsigned deadline_ms)
+{
+    const int64_t start_ms = km_boot_ms() + 1; /* rounded up */
+
+    while (!keeps_quorum(replica, id, will_vote, 1000 * (uint64_t)start_ms)) {
+        if (km_boot_ms() - start_ms >= MIN(deadline_ms, CONTACT_WAIT_MS))
+            return KM_ERR_QUORUM;
+        usleep(1000 * CONTACT_POLL_MS);
+    }
+
+    return KM_OK;
+}
+
+static enum km_err change_member(struct km_replica *replica, enum km_member_operation operation,
+                                 uint64_t id, const char *address, unsigned deadline_ms)
+{
+    if (id == 0)
+        return KM_ERR_ARG;
+
+    struct waiter *waiter = waiter_new();
+    if (!waiter)
+        return KM_ERR_NOMEM;
+
+    km_member_change(replica, operation, id, address, deadline_ms, on_done, waiter);
+    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+}
+
 enum km_err km_replica_add(struct km_replica *replica, const struct km_member *member,
                            unsigned deadline_ms)
 {
     char packed[KM_MEMBER_PACKED_MAX];
+
     enum km_err err = km_member_pack(member, packed);
-    struct waiter *waiter;
-
-    if (err != KM_OK)
+    if (err)
         return err;
-    if (member->id == 0)
-        return KM_ERR_ARG;
 
-    waiter = waiter_new();
-    if (!waiter)
-        return KM_ERR_NOMEM;
-
-    km_member_change(replica, member->role == RAFT_STANDBY ? KM_MEMBER_ADD_STANDBY : KM_MEMBER_ADD,
-                     member->id, packed, deadline_ms, on_done, waiter);
-    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
-}
-
-static enum km_err change_member(struct km_replica *replica, enum km_member_operation operation,
-                                 uint64_t id, unsigned deadline_ms)
-{
-    struct waiter *waiter;
-
-    if (id == 0)
-        return KM_ERR_ARG;
-
-    waiter = waiter_new();
-    if (!waiter)
-        return KM_ERR_NOMEM;
-
-    km_member_change(replica, operation, id, "", deadline_ms, on_done, waiter);
-    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+    return change_member(replica,
+                         member->role == RAFT_STANDBY ? KM_MEMBER_ADD_STANDBY : KM_MEMBER_ADD,
+                         member->id, packed, deadline_ms);
 }
 
 enum km_err km_replica_assign(struct km_replica *replica, uint64_t id, int role,
                               unsigned deadline_ms)
 {
-    return change_member(replica, role == RAFT_VOTER ? KM_MEMBER_PROMOTE : KM_MEMBER_DEMOTE, id,
+    return change_member(replica, role == RAFT_VOTER ? KM_MEMBER_PROMOTE : KM_MEMBER_DEMOTE, id, "",
                          deadline_ms);
 }
 
 enum km_err km_replica_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms)
 {
-    return change_member(replica, KM_MEMBER_REMOVE, id, deadline_ms);
+    return change_member(replica, KM_MEMBER_REMOVE, id, "", deadline_ms);
 }
 
 enum km_err km_replica_transfer(struct km_replica *replica, uint64_t id, unsigned deadline_ms)
 {
-    return change_member(replica, KM_MEMBER_LEAD, id, deadline_ms);
+    return change_member(replica, KM_MEMBER_LEAD, id, "", deadline_ms);
 }

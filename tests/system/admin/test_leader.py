@@ -2,8 +2,9 @@
 """Choosing the leader. tests/system/cluster/regions does the same under load and with delay."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, master_key, wait_until
+from fixture import ClusterTest, is_ok, master_key, wait_until
 
 
 class LeaderTest(ClusterTest):
@@ -14,6 +15,11 @@ class LeaderTest(ClusterTest):
 
     def transfer(self, *options):
         return self.cluster.keymoot("cluster", "transfer-leader", *options)
+
+    def use_longest_election_timeout(self):
+        operator = self.cluster.operator(server=self.leader)
+        self.assert_ok(operator.call(cluster_set={"election_ms": 10000, "lease_ms": 60000}))
+        wait_until(lambda: "election timeout 10000 ms" in self.leader.log(), "the leader uses it")
 
     def assert_exits(self, process, status, text):
         self.assertIn(text, process.stdout + process.stderr)
@@ -68,6 +74,21 @@ class Voters(LeaderTest):
         self.cluster.run("cluster", "demote", dead.name)
         self.cluster.run("cluster", "demote", alive.name)
 
+    def test_a_change_that_waits_for_a_voter_ends_with_the_revocation_of_its_operator(self):
+        alive, silent = self.followers
+        hostile = self.cluster.connect("operator/hostile", server=self.leader)
+        self.assert_ok(hostile.call(cluster_status={}))
+        officer = self.cluster.config("officer/officer")
+
+        with ThreadPoolExecutor() as pool, silent.paused():
+            # Let its lease expire, so that the second revocation does not have to wait for that.
+            self.cluster.run("identity", "revoke", "client/app", "--yes", config=officer)
+            demotion = pool.submit(hostile.call, cluster_assign={"id": alive.id, "role": "standby"})
+            self.cluster.run("identity", "revoke", "operator/hostile", "--yes", config=officer)
+
+        self.assertFalse(is_ok(demotion.result()))
+        self.assertEqual(self.cluster.member_status(alive)["role"], "voter")
+
     def test_a_standby_that_is_down_gets_no_vote(self):
         for standby in self.followers:
             self.cluster.run("cluster", "demote", standby.name)
@@ -76,6 +97,22 @@ class Voters(LeaderTest):
         standby.kill()
         self.refuse("promote", standby.name)
         self.cluster.run("cluster", "remove", standby.name, "--yes")
+
+    def test_a_standby_that_has_just_failed_is_not_promoted_automatically(self):
+        removed, standby = self.followers
+        self.cluster.run("cluster", "remove", removed.name, "--yes")
+        removed.wait_for_exit()
+        self.cluster.run("cluster", "demote", standby.name)
+
+        # A silent standby counts as up for one election timeout, so make that a long time.
+        self.use_longest_election_timeout()
+        standby.kill()
+        self.cluster.run("cluster", "auto-promote", "--voters=3")
+        wait_until(lambda: not self.cluster.member_status(standby)["up"], "it counts as down")
+        self.assertEqual(self.cluster.member_status(standby)["role"], "standby")
+
+        standby.start()
+        wait_until(lambda: self.cluster.member_status(standby)["role"] == "voter", "it is promoted")
 
 
 class PreferredZone(LeaderTest):

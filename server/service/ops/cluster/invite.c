@@ -283,13 +283,12 @@ static enum km_flow add(struct km_call *call, struct join *join)
 {
     struct km_replica *replica = call->service->replica;
     const struct km_member *member = find_invited(join);
-    unsigned timeout_ms = km_call_left_ms(call) * 3 / 4;
 
     if (!member || member->role == RAFT_SPARE) {
         join->invited.role = RAFT_STANDBY;
         KM_STEP(km_call_audit_proposal(call, NULL));
 
-        enum km_err err = km_replica_add(replica, &join->invited, timeout_ms);
+        enum km_err err = km_replica_add(replica, &join->invited, km_call_step_ms(call));
         if (err)
             return km_call_member_result(call, err, "adding the server");
 
@@ -306,9 +305,11 @@ static enum km_flow add(struct km_call *call, struct join *join)
     if (member->role == RAFT_VOTER || !join->record->is_voter)
         return km_call_done(call);
 
+    KM_STEP(km_call_await_quorum(call, member->id, true /* will_vote */, CKR_DEVICE_ERROR));
     KM_STEP(km_call_audit_proposal(call, NULL));
     return km_call_member_result(
-        call, km_replica_assign(replica, member->id, RAFT_VOTER, timeout_ms), "adding the server");
+        call, km_replica_assign(replica, member->id, RAFT_VOTER, km_call_step_ms(call)),
+        "adding the server");
 }
 
 static enum km_flow execute_join(struct km_call *call)

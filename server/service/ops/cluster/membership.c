@@ -6,7 +6,6 @@
  */
 #include "server/service/ops/cluster/membership.h"
 
-#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "common/wire/revocation.h"
@@ -16,16 +15,10 @@
 #include <inttypes.h>
 #include <raft.h>
 #include <string.h>
-#include <sys/param.h>
-#include <unistd.h>
 
 #define SERVER_NAME_SIZE (KM_NAME_MAX + 32)
-#define CONTACT_WAIT_MS 5000 /* members hear from each other every second */
-#define CONTACT_POLL_MS 20
 
-/* The timeout for a membership change. It is shorter than the request's, so that the command
- * line tool gets a reply, can show the progress, and asks again. */
-static unsigned step_ms(const struct km_call *call)
+unsigned km_call_step_ms(const struct km_call *call)
 {
     return km_call_left_ms(call) * 3 / 4;
 }
@@ -57,54 +50,16 @@ enum km_flow km_call_member_result(struct km_call *call, enum km_err err, const 
     }
 }
 
-/* True if the member `id` can gain or lose its vote: a majority of the resulting voters, including
- * any new one, has been heard after `since_us`. Unknown ids and the only voter pass, because the
- * replica has better errors for them. */
-static bool keeps_quorum(const struct km_call *call, uint64_t id, bool will_vote, uint64_t since_us)
+enum km_flow km_call_await_quorum(struct km_call *call, uint64_t id, bool will_vote, CK_RV rv)
 {
-    struct km_replica_status status;
-    struct km_member members[KM_REPLICA_MEMBERS_MAX];
-    bool is_change = false;
-    size_t n_voters = 0;
-    size_t n_heard = 0;
+    if (km_replica_await_quorum(call->service->replica, id, will_vote, km_call_step_ms(call)) ==
+        KM_OK)
+        return KM_FLOW_CONTINUE;
 
-    km_replica_status(call->service->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    for (const struct km_member *member = members; member < members + status.n_members; member++) {
-        bool is_voter = member->role == RAFT_VOTER;
-        bool is_heard = member->is_up && member->heard_us > since_us;
-
-        if (member->id == id && is_voter != will_vote) {
-            if (will_vote && !is_heard)
-                return false;
-            is_voter = will_vote;
-            is_change = true;
-        }
-
-        n_voters += is_voter;
-        n_heard += is_voter && is_heard;
-    }
-
-    return !is_change || n_voters == 0 || 2 * n_heard > n_voters;
-}
-
-/* Raft uses a new configuration at once, and cannot undo it without that configuration's majority.
- * A server that has just failed still counts as up, so this waits for new messages. Refuses with
- * `rv` if too few arrive. */
-static enum km_flow check_quorum(struct km_call *call, uint64_t id, bool will_vote, CK_RV rv)
-{
-    int64_t start_ms = km_boot_ms();
-    unsigned wait_ms = MIN(step_ms(call), CONTACT_WAIT_MS);
-
-    while (!keeps_quorum(call, id, will_vote, 1000 * (uint64_t)start_ms)) {
-        if (km_boot_ms() - start_ms >= wait_ms)
-            return km_call_rv(call, rv,
-                              "the cluster could lose its quorum, because a server that would vote "
-                              "does not answer; first start or remove the servers that `keymoot "
-                              "cluster status` shows as down");
-        usleep(1000 * CONTACT_POLL_MS);
-    }
-
-    return KM_FLOW_CONTINUE;
+    return km_call_rv(call, rv,
+                      "the cluster could lose its quorum, because a server that would vote does "
+                      "not answer; first start or remove the servers that `keymoot cluster status` "
+                      "shows as down");
 }
 
 static bool copy_text(char *to, size_t size, const char *from)
@@ -258,11 +213,12 @@ static enum km_flow execute_add(struct km_call *call)
 
     /* A repeated addition promotes a standby. That may still be starting, so the client retries. */
     if (member.role == RAFT_VOTER)
-        KM_STEP(check_quorum(call, member.id, true /* will_vote */, CKR_DEVICE_ERROR));
+        KM_STEP(km_call_await_quorum(call, member.id, true /* will_vote */, CKR_DEVICE_ERROR));
 
     KM_STEP(km_call_audit_proposal(call, NULL));
     return km_call_member_result(
-        call, km_replica_add(call->service->replica, &member, step_ms(call)), "adding the server");
+        call, km_replica_add(call->service->replica, &member, km_call_step_ms(call)),
+        "adding the server");
 }
 
 KM_DEFINE_OP(km_op_cluster_add, km_effects_of_operation, .parse = parse_add,
@@ -391,13 +347,14 @@ static enum km_flow execute_remove(struct km_call *call)
     if (call->in->cluster_remove->notice.len > 0)
         return store_notice(call);
 
-    KM_STEP(check_quorum(call, call->in->cluster_remove->id, false /* will_vote */,
-                         CKR_FUNCTION_REJECTED));
+    KM_STEP(km_call_await_quorum(call, call->in->cluster_remove->id, false /* will_vote */,
+                                 CKR_FUNCTION_REJECTED));
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return km_call_member_result(
-        call,
-        km_replica_remove(call->service->replica, call->in->cluster_remove->id, step_ms(call)),
-        "removing the server");
+    return km_call_member_result(call,
+                                 km_replica_remove(call->service->replica,
+                                                   call->in->cluster_remove->id,
+                                                   km_call_step_ms(call)),
+                                 "removing the server");
 }
 
 KM_DEFINE_OP(km_op_cluster_remove, effects_of_remove, .parse = parse_remove,
@@ -427,10 +384,10 @@ static enum km_flow execute_assign(struct km_call *call)
     if (strcmp(in->role, km_member_role_text(role)) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role must be voter or standby");
 
-    KM_STEP(check_quorum(call, in->id, role == RAFT_VOTER, CKR_FUNCTION_REJECTED));
+    KM_STEP(km_call_await_quorum(call, in->id, role == RAFT_VOTER, CKR_FUNCTION_REJECTED));
     KM_STEP(km_call_audit_proposal(call, NULL));
     return km_call_member_result(
-        call, km_replica_assign(call->service->replica, in->id, role, step_ms(call)),
+        call, km_replica_assign(call->service->replica, in->id, role, km_call_step_ms(call)),
         "changing the server's role");
 }
 
@@ -447,8 +404,8 @@ static enum km_flow execute_transfer(struct km_call *call)
 {
     KM_STEP(km_call_audit_proposal(call, NULL));
 
-    enum km_err err =
-        km_replica_transfer(call->service->replica, call->in->cluster_transfer->id, step_ms(call));
+    enum km_err err = km_replica_transfer(call->service->replica, call->in->cluster_transfer->id,
+                                          km_call_step_ms(call));
     switch (err) {
     case KM_ERR_ARG:
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "only a voter can become the leader");

@@ -23,6 +23,14 @@ enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server
  * refused. */
 void km_subject_describe_server(struct km_subject *subject, const Kmw__Server *server);
 
+/* Refuses with `rv` unless km_replica_await_quorum succeeds. Call it before km_call_audit_proposal,
+ * which refuses a caller that was revoked during the wait. */
+enum km_flow km_call_await_quorum(struct km_call *call, uint64_t id, bool will_vote, CK_RV rv);
+
+/* Returns the timeout for a membership change. It is shorter than the request's, so that the
+ * command line tool gets a reply, can show the progress, and asks again. */
+unsigned km_call_step_ms(const struct km_call *call);
+
 /* Replies with the result of a membership change. `what` names the change in an error. */
 enum km_flow km_call_member_result(struct km_call *call, enum km_err err, const char *what);
 
