@@ -365,6 +365,6 @@ enum cli_exit cli_cluster_replace(void)
     km_print(stdout, "To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
              new.address, new.peer_address);
     km_result_set("server=%s id=%" PRIu64 " role=%s", new.name, new.id, new.role);
-    cli_confirm_or_exit("Replace this server?");
+    cluster_confirm_removal("Replace this server?");
     return replace(old, &new, timeout_s);
 }

@@ -24,8 +24,6 @@ static struct removal {
     bool loses_hsms;
 } shown;
 
-static enum cli_exit recheck_removal(struct km_error *error);
-
 static void print_keys(const Kmw__Server *server)
 {
     char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
@@ -82,7 +80,6 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
     }
 
     shown = (struct removal){.id = server->id, .loses_majority = 2 * n_up <= n_voters};
-    approval_wait.recheck = recheck_removal; /* a replacement may wait before it removes */
 
     printf("%s: server %s (%" PRIu64 "), %s at %s\n",
            cluster_find(status, server->id) ? "To remove" : "Already removed", server->name,
@@ -100,7 +97,8 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
     print_keys(server);
 }
 
-/* Servers may fail during --wait, so refuse if there is a warning that nobody has confirmed. */
+/* Servers may fail during --wait, so refuse if there is a warning that nobody has confirmed. The
+ * servers check the majority too, but only after a replacement has added its new server. */
 static enum cli_exit recheck_removal(struct km_error *error)
 {
     const struct removal confirmed = shown;
@@ -116,6 +114,12 @@ static enum cli_exit recheck_removal(struct km_error *error)
     km_error_set(error, "the removal is approved, but became unsafe during the wait; repair the "
                         "other servers (see `keymoot cluster status`), then repeat this command");
     return CLI_REFUSED;
+}
+
+void cluster_confirm_removal(const char *question)
+{
+    cli_confirm_or_exit(question);
+    approval_wait.recheck = recheck_removal;
 }
 
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
@@ -240,7 +244,7 @@ enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector
     const Kmw__Server *server = cluster_require_server(selector, &status);
 
     cluster_print_removal(status, server);
-    cli_confirm_or_exit("Remove this server?");
+    cluster_confirm_removal("Remove this server?");
     return cluster_remove(server, NULL /* successor */, timeout_s);
 }
 

@@ -62,6 +62,9 @@ class Waiting(ApprovalTest):
         path.write_text(self.policy + "# changed\n")
         return "policy", "apply", path, "--yes"
 
+    def wait_for_preview(self, command, text):
+        wait_until(lambda: text in self.keymoot(OPERATOR, *command, "--dry-run").stdout, text)
+
     def test_one_approval_outlasts_an_interruption_the_leader_and_the_quorum(self):
         alerts = "alerts: [{id: probing, when: denials, rate: 1/h}]\n"
         self.start(entry("policy", need=3), entry("membership", name="m"), size=3, sections=alerts)
@@ -167,14 +170,11 @@ class Waiting(ApprovalTest):
         replace = ["cluster", "replace", f"--id={removed.id}", "--by=4", "--name=d"]
         replace += ["--address=127.0.0.1:1", "--peer=127.0.0.1:2", "--certificate=pki/d.crt"]
 
-        def wait_for_preview(text):
-            wait_until(lambda: text in self.keymoot(OPERATOR, *remove, "--dry-run").stdout, text)
-
-        wait_for_preview("of which 2 up")
+        self.wait_for_preview(remove, "of which 2 up")
         waiters = [Waiter(self, OPERATOR, *each, "--yes", "--json") for each in (remove, replace)]
         demotion = Waiter(self, OPERATOR, *demote)
         lost.kill()
-        wait_for_preview("NOT A MAJORITY")
+        self.wait_for_preview(remove, "NOT A MAJORITY")
         for waiter in *waiters, demotion:
             for officer in ANA, BEN:
                 self.succeeds(officer, "approval", "approve", waiter.id, "--yes")
@@ -188,6 +188,22 @@ class Waiting(ApprovalTest):
         lost.start()
         self.cluster.wait_until_serving(lost)
         self.succeeds(OPERATOR, *demote)
+
+    def test_a_removal_stops_if_its_server_has_come_to_hold_the_last_hsm(self):
+        self.start(entry("membership"), size=2, hsm=True)
+        a, b = self.cluster.servers
+        remove = "cluster", "remove", b.name
+
+        self.wait_for_preview(remove, "of which 1 up\nOther servers with a working HSM: 1")
+        waiter = Waiter(self, OPERATOR, *remove, "--yes")
+        a.stop()
+        a.config.write_text(re.sub(r"\[hsm\][^\[]*", "", a.config.read_text()))
+        a.start()
+        self.wait_for_preview(remove, "of which 1 up\nOther servers with a working HSM: 0")
+
+        for officer in ANA, BEN:
+            self.succeeds(officer, "approval", "approve", waiter.id, "--yes")
+        self.assertIn("KEYS BECOME UNUSABLE", waiter.finish(4, "became unsafe during the wait"))
 
     def test_a_padded_comment_does_not_look_like_a_rule(self):
         self.start(entry("policy"))
