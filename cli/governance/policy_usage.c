@@ -128,10 +128,8 @@ static uint64_t parse_actions(const json_t *object, const char *name)
     return actions;
 }
 
-static uint64_t recorded_actions(const json_t *record, uint64_t own)
+static uint64_t recorded_actions(const json_t *record, uint64_t actions, uint64_t own)
 {
-    uint64_t actions = parse_actions(record, "actions");
-
     if (json_object_get(record, "count"))
         return own & KM_ACTIONS_USE;
 
@@ -160,8 +158,9 @@ static void pass_actions(struct usage *usage, const json_t *record, struct km_qu
 {
     uint64_t own = own_action(record);
     uint64_t implied = parse_actions(json_object_get(record, "args"), "implied");
-    uint64_t actions = recorded_actions(record, own);
-    bool needs_no_rule = implied && implied == parse_actions(record, "actions");
+    uint64_t listed = parse_actions(record, "actions");
+    uint64_t actions = recorded_actions(record, listed, own);
+    bool needs_no_rule = implied && implied == listed;
     const char *outcome = text_of(record, "outcome");
 
     /* If its server failed, a change has only the record of its proposal. */
