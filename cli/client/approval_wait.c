@@ -178,7 +178,8 @@ static enum cli_exit wait_for_votes(struct km_client *client, uint64_t id, struc
     return code;
 }
 
-/* Withdraws the new approval `id`, because the requester has not seen what it would allow. */
+/* The objects changed during the wait for `previous`, so the server opened the new approval `id`.
+ * Withdraws it, because the requester has not seen what it would allow. */
 static enum cli_exit give_up(struct km_client *client, uint64_t id, uint64_t previous,
                              struct km_error *error)
 {
