@@ -229,7 +229,8 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
 
         keys = [self.user.generate_aes(VALUE_LEN=size) for size in [16, 24, 24] + [32] * 6]
         retiring = "[{name: aes-128, until: 2020-01-01}, {name: aes-192, until: 2099-01-01}]"
-        self.cluster.apply_policy(f"{self.policy}algorithms: {{retiring: {retiring}}}\n")
+        policy = self.policy.replace("client/other", "client/*")
+        self.cluster.apply_policy(f"{policy}algorithms: {{retiring: {retiring}}}\n")
         invite = "identity", "invite", "client/new", "--out", self.cluster.directory / "invitation"
         approval = id_in(self.keymoot("officer/ana", *invite).stderr)
 
@@ -248,7 +249,11 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
         auditor = self.cluster.auditor()
         for key in keys:
             self.pending(self.user.destroy(key))
-        other = self.cluster.new_token("other", "client/other")
-        self.pending(other.destroy(other.generate_aes(VALUE_LEN=32)))
-        self.assertEqual(total(auditor, "approvals_pending"), 10)
-        self.assertEqual(len(samples(auditor, "approval_expiry_timestamp_seconds")), 2 + 1)
+        self.assertEqual(len(samples(auditor, "approval_expiry_timestamp_seconds")), 2)
+
+        for name in "billing", "mail", "shop", "web":
+            other = self.cluster.new_token(name, f"client/{name}")
+            for _ in range(2):
+                self.pending(other.destroy(other.generate_aes(VALUE_LEN=32)))
+        self.assertEqual(total(auditor, "approvals_pending"), 9 + 4 * 2)
+        self.assertEqual(len(samples(auditor, "approval_expiry_timestamp_seconds")), 8)

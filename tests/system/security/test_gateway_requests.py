@@ -133,7 +133,7 @@ class Revocations(GatewayTest):
         self.assert_ok(self.user.set(key, **DEACTIVATED))
 
         record = self.cluster.final_audit_records("object.set")[-1]
-        self.assertEqual(record["args"]["revocation"], "deactivated")
+        self.assertEqual(record["args"], {"revocation": "deactivated", "implied": "destroy"})
 
     def test_explain_knows_that_a_waiting_period_allows_it(self):
         key = self.user.generate_aes(LABEL=b"kept/key", **MARK)
