@@ -65,8 +65,8 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
                              struct km_replica **ret, struct km_error *error) KM_CHECKED;
 
 /* Stops and frees the replica, then calls `cb`. A leader first tries to transfer leadership, for
- * at most two election timeouts. Pending requests fail with KM_ERR_CLOSED or KM_ERR_UNDECIDED.
- * The disk is closed. */
+ * two election timeouts, but at most 10 s. Pending requests fail with KM_ERR_CLOSED or
+ * KM_ERR_UNDECIDED. The disk is closed. */
 void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *arg);
 
 /* [any] Returns true while this server holds a lease, which means that its store reflects every

@@ -17,8 +17,10 @@
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
-#define HEARD_US 1000000 /* a peer that was heard this recently counts as reachable */
+#define HANDOVER_MAX_MS 10000 /* half of the time that keymootd allows for a shutdown */
+#define HEARD_US 1000000      /* a peer that was heard this recently counts as reachable */
 
 /* --- start --- */
 
@@ -303,6 +305,7 @@ void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *ar
     }
 
     replica->phase = KM_HANDING_OVER;
-    replica->phase_end_us = km_replica_now_us(replica) + 2000 * (uint64_t)replica->election_ms;
+    replica->phase_end_us = km_replica_now_us(replica) +
+                            1000 * (uint64_t)MIN(2 * replica->election_ms, HANDOVER_MAX_MS);
     km_replica_advance(replica);
 }

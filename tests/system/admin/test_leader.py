@@ -60,6 +60,11 @@ class Transfer(LeaderTest):
         self.assert_refused(reply, "DEVICE_ERROR", "no contact")
         self.assertEqual(self.cluster.status(self.leader).term, term)
 
+    def test_a_leader_stops_cleanly_although_nobody_can_take_over(self):
+        self.use_longest_election_timeout()
+        for server in *self.followers, self.leader:
+            server.stop()
+
 
 class Voters(LeaderTest):
     def refuse(self, *arguments):
