@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Choosing the leader. tests/system/cluster/regions does the same under load and with delay."""
 
+import contextlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -91,7 +92,9 @@ class Voters(LeaderTest):
             demotion = pool.submit(hostile.call, cluster_assign={"id": alive.id, "role": "standby"})
             self.cluster.run("identity", "revoke", "operator/hostile", "--yes", config=officer)
 
-        self.assertFalse(is_ok(demotion.result()))
+        # The server may close a revoked identity's connection before it replies.
+        with contextlib.suppress(ConnectionError):
+            self.assertFalse(is_ok(demotion.result()))
         self.assertEqual(self.cluster.member_status(alive)["role"], "voter")
 
     def test_a_standby_that_is_down_gets_no_vote(self):
@@ -114,7 +117,8 @@ class Voters(LeaderTest):
         standby.kill()
         self.cluster.run("cluster", "auto-promote", "--voters=3")
         wait_until(lambda: not self.cluster.member_status(standby)["up"], "it counts as down")
-        self.assertEqual(self.cluster.member_status(standby)["role"], "standby")
+        changes = [r["args"] for r in self.leader.audit_records() if r["op"] == "cluster.assign"]
+        self.assertNotIn("voter", [change["role"] for change in changes])
 
         standby.start()
         wait_until(lambda: self.cluster.member_status(standby)["role"] == "voter", "it is promoted")
