@@ -123,6 +123,14 @@ static void batched_requests_survive_a_server_failure(void **state)
     net_server_stop(&servers[2]);
 }
 
+/* Cancellation leaves the stack's redzones poisoned. GCC 12's ASan then reports its own removal of
+ * the thread's alternate signal stack as an overflow, so this program runs without such stacks. */
+__attribute__((visibility("default"))) const char *__asan_default_options(void);
+const char *__asan_default_options(void)
+{
+    return "use_sigaltstack=0";
+}
+
 static void *echo_forever(void *arg)
 {
     for (;;) {
