@@ -306,7 +306,7 @@ static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *valu
     return survey->n < KM_COUNT(survey->ids);
 }
 
-/* Returns false if no further approval of `requester` may have a series of its own. */
+/* Returns false if no further approval of `requester` may have its own Prometheus time series. */
 static bool reserve_series(struct approval_survey *survey, const char *requester)
 {
     unsigned n_own = 0;

@@ -133,7 +133,8 @@ static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBin
         enum km_err err =
             km_file_write(draft->pending, 0600, text.data, text.len, KM_FILE_REPLACE, error);
 
-        /* The approval is used up, so keep the .pending file if --out appeared during --wait. */
+        /* The approval is used up, so keep the .pending file if another program created the --out
+         * file during --wait. */
         if (!err && !draft->is_forced && km_file_exists(draft->out))
             return km_fail(error, KM_ERR_EXISTS,
                            "%s has been created meanwhile; the invitation is in %s instead",

@@ -14,7 +14,7 @@ void km_terminal_open(void);
 /* True if `out` is a terminal, and neither NO_COLOR nor TERM forbids color. */
 bool km_terminal_has_color(FILE *out);
 
-/* Returns the width of the terminal `out` in columns, or INT_MAX if it is none or has no size. */
+/* Returns the width of `out` in columns, or INT_MAX if it is not a terminal or has no size. */
 int km_terminal_width(FILE *out);
 
 /* Returns the escape sequence for a text that begins with a word such as "error", or NULL. */
