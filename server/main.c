@@ -35,8 +35,6 @@
 #include <systemd/sd-daemon.h>
 #include <unistd.h>
 
-#define STOP_MAX_S 20 /* a shutdown that takes longer is ended by SIGALRM */
-
 enum { EXIT_USAGE = 2, EXIT_CONF = 78 /* EX_CONFIG */ };
 
 struct daemon {
@@ -133,7 +131,7 @@ static void on_terminate(uv_signal_t *handle, int signal)
     daemon->is_stopping = true;
     km_log(KM_LOG_INFO, "stopping (%s)", signal == SIGTERM ? "SIGTERM" : "SIGINT");
     sd_notify(0, "STOPPING=1");
-    alarm(STOP_MAX_S);
+    alarm(KM_SERVER_STOP_MAX_S);
     if (daemon->server)
         km_server_stop(daemon->server);
 }

@@ -11,6 +11,9 @@
 
 #include <uv.h>
 
+/* A shutdown that takes longer is ended by SIGALRM. It must outlast km_replica_stop's handover. */
+#define KM_SERVER_STOP_MAX_S 20
+
 struct km_server;
 
 /* Makes this process a network process: starts the monitor and, if `is_sandboxed`, gives up access

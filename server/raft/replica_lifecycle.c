@@ -19,7 +19,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define HANDOVER_MAX_MS 10000 /* half of the time that keymootd allows for a shutdown */
+#define HANDOVER_MAX_MS 10000 /* half of KM_SERVER_STOP_MAX_S */
 #define HEARD_US 1000000      /* a peer that was heard this recently counts as reachable */
 
 /* --- start --- */

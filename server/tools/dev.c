@@ -25,8 +25,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define STOP_MAX_S 20
-
 struct dev {
     char dir[2048];
     char conf_path[PATH_MAX];
@@ -239,7 +237,7 @@ static void stop(struct dev *dev)
 static void on_signal(uv_signal_t *handle, int signal)
 {
     (void)signal;
-    alarm(STOP_MAX_S);
+    alarm(KM_SERVER_STOP_MAX_S);
     stop(handle->data);
 }
 
