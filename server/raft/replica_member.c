@@ -13,7 +13,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define CHANGE_MS 60000 /* the leader's timeout for a forwarded change */
+/* The leader's timeout for a forwarded change. It is about as long as a request waits, so that a
+ * change does not outlive the request that authorized it. A client resumes it by repeating that. */
+#define CHANGE_MS 5000
 #define RETRY_US 100000
 
 static void finish(struct km_member_change *change, enum km_err err)

@@ -97,6 +97,18 @@ class Voters(LeaderTest):
             self.assertFalse(is_ok(demotion.result()))
         self.assertEqual(self.cluster.member_status(alive)["role"], "voter")
 
+    def test_the_leader_gives_up_a_forwarded_addition_that_has_failed(self):
+        """Otherwise it would block other changes, and might still give the server a vote."""
+        absent = {"id": 4, "name": "d", "zone": "d", "role": "voter"}
+        absent |= {"address": "127.0.0.1:1", "peer_address": "127.0.0.1:2"}
+        follower = self.followers[0]
+        self.cluster.wait_until_serving(follower)
+
+        reply = self.cluster.operator(server=follower).call_once(cluster_add={"server": absent})
+        self.assertFalse(is_ok(reply))
+        wait_until(lambda: len(self.cluster.status(self.leader).servers) == 4, "it is a member")
+        self.cluster.run("cluster", "remove", "--id=4", "--yes", "--timeout=40")
+
     def test_a_standby_that_is_down_gets_no_vote(self):
         for standby in self.followers:
             self.cluster.run("cluster", "demote", standby.name)
