@@ -7,6 +7,7 @@
 #include "tests/unit/hsm_fixture.h"
 
 #include "common/util/clock.h"
+#include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
 #include <linux/landlock.h>
 #include <pthread.h>
@@ -54,6 +55,31 @@ static void move_token(bool is_removed)
     snprintf(there, sizeof(there), "%s/tokens", hsm.dir);
     snprintf(removed, sizeof(removed), "%s/removed", hsm.dir);
     assert_int_equal(is_removed ? rename(there, removed) : rename(removed, there), 0);
+}
+
+/* SoftHSMv2 would report success with an incomplete list. */
+static void a_search_fails_after_the_token_was_unreadable(void **state)
+{
+    struct km_error error = {0};
+    struct km_library library;
+    struct km_handles found;
+    CK_SESSION_HANDLE session;
+    CK_TOKEN_INFO info;
+
+    (void)state;
+
+    assert_int_equal(km_ceremony_connect(&hsm.conf, &library, &error), KM_OK);
+    assert_int_equal(km_library_session_take(&library, &session), CKR_OK);
+
+    move_token(true);
+    CK_RV read_rv = km_library_read_token(&library, &info);
+    move_token(false);
+    CK_RV search_rv = km_object_find_all(&library, session, (struct km_attrs){.n = 0}, &found);
+
+    free(found.list);
+    km_ceremony_close(&library);
+    assert_int_equal(read_rv, CKR_GENERAL_ERROR);
+    assert_int_equal(search_rv, CKR_DEVICE_ERROR);
 }
 
 /* SoftHSMv2 would continue to sign with the loaded key, so the health check must notice. */
@@ -622,6 +648,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_removed_hsm_is_unavailable_until_it_returns),
+        cmocka_unit_test(a_search_fails_after_the_token_was_unreadable),
         cmocka_unit_test(cached_keys_make_room_for_new_ones),
         cmocka_unit_test(a_locked_or_read_only_hsm_is_unavailable),
         cmocka_unit_test(forged_replies_are_rejected),

@@ -33,7 +33,8 @@
  *   stall-rsa           hang in every C_SignInit with CKM_RSA_PKCS
  *   abort-login         abort in C_Login
  *   fail-once           fail the first EC key generation
- *   unreadable          fail every other C_GetTokenInfo; abort in a search before it is repeated
+ *   unreadable SILENT   fail every other C_GetTokenInfo; abort in a search before it is repeated.
+ *                       If SILENT is 1, it returns a blank serial number instead of an error
  *   unreadable-login    fail every other C_Login
  *
  *   forge HEX           send these bytes to the parent as the reply to an EC key generation

@@ -239,13 +239,15 @@ static CK_RV get_token_info(CK_SLOT_ID slot, CK_TOKEN_INFO *ret)
     n_failed_readers -= has_failed;
     has_failed = !has_failed && is_set("unreadable");
     n_failed_readers += has_failed;
-    if (has_failed)
+    if (has_failed && read_number("unreadable") == 0)
         return CKR_GENERAL_ERROR;
 
     CK_RV rv = real->C_GetTokenInfo(slot, ret);
 
     if (rv == CKR_OK)
         ret->flags |= read_number("flags");
+    if (has_failed)
+        memset(ret->serialNumber, ' ', sizeof(ret->serialNumber));
     if (is_set("other-model"))
         memset(ret->model, ' ', sizeof(ret->model));
     return rv;

@@ -111,10 +111,11 @@ class Races(ClusterTest):
         cluster, server = self.start_with_fake_hsm()
         operator = cluster.operator()
 
-        with fake_hsm.setting(server, "unreadable"):
-            for _ in range(ROUNDS):
-                keyset.listed_sets(operator)
-        self.assertEqual(cluster.status().hsm.restarts, 0)
+        for is_silent in "0", "1":
+            with fake_hsm.setting(server, "unreadable", is_silent):
+                for _ in range(ROUNDS):
+                    keyset.listed_sets(operator)
+            self.assertEqual(cluster.status().hsm.restarts, 0)
 
 
 def pause_child_and_kill(pid, number):

@@ -196,6 +196,15 @@ bool km_library_is_nss(const struct km_library *library)
     return is_text(library->token.model, sizeof(library->token.model), "NSS 3");
 }
 
+/* SoftHSMv2 reads the token's file once for each field, but reports only a failure of the first
+ * read. The serial number comes last, so a blank one counts as a failure too. */
+static CK_RV read_softhsm_token(struct km_library *library, CK_TOKEN_INFO *ret)
+{
+    CK_RV rv = library->f->C_GetTokenInfo(library->slot, ret);
+
+    return rv == CKR_OK && ret->serialNumber[0] == ' ' ? CKR_GENERAL_ERROR : rv;
+}
+
 CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret)
 {
     if (!km_library_is_softhsm(library))
@@ -207,12 +216,13 @@ CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret)
         return CKR_OK;
     }
 
-    CK_RV rv = library->f->C_GetTokenInfo(library->slot, ret);
+    CK_RV rv = read_softhsm_token(library, ret);
     for (int attempt = 1; rv != CKR_OK && attempt < READ_ATTEMPTS; attempt++) {
         nanosleep(&retry_pause, NULL);
-        rv = library->f->C_GetTokenInfo(library->slot, ret);
+        rv = read_softhsm_token(library, ret);
     }
 
+    atomic_store(&library->is_unreadable, rv != CKR_OK);
     pthread_rwlock_unlock(&library->search_lock);
     return rv;
 }
@@ -339,8 +349,9 @@ void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE 
 
 /* --- objects --- */
 
-/* If SoftHSMv2 begins a search between a failed C_GetTokenInfo and the next successful one, it
- * never finds a new object again. Searches therefore wait for km_library_read_token. */
+/* If SoftHSMv2 searches or uses a token object between a failed C_GetTokenInfo and the next
+ * successful one, that call keeps failing, and searches silently omit new objects. Searches
+ * therefore wait for km_library_read_token, and fail if it has failed. */
 static CK_RV begin_search(struct km_library *library, CK_SESSION_HANDLE session,
                           CK_ATTRIBUTE *attrs, CK_ULONG n)
 {
@@ -348,7 +359,9 @@ static CK_RV begin_search(struct km_library *library, CK_SESSION_HANDLE session,
         return library->f->C_FindObjectsInit(session, attrs, n);
 
     pthread_rwlock_wrlock(&library->search_lock);
-    CK_RV rv = library->f->C_FindObjectsInit(session, attrs, n);
+    CK_RV rv = atomic_load(&library->is_unreadable)
+                   ? CKR_DEVICE_ERROR
+                   : library->f->C_FindObjectsInit(session, attrs, n);
     pthread_rwlock_unlock(&library->search_lock);
     return rv;
 }

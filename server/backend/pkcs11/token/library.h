@@ -14,6 +14,7 @@
 #include "server/backend/hsm.h"
 
 #include <pthread.h>
+#include <stdatomic.h>
 
 #define KM_SESSIONS_MAX 1024 /* idle sessions per pool */
 #define KM_NO_OBJECT ((CK_OBJECT_HANDLE)0)
@@ -66,6 +67,7 @@ struct km_library {
     size_t n_scans;                 /* calls of km_keysets_find */
     bool is_initialized;
     pthread_rwlock_t search_lock; /* SoftHSMv2 only; see begin_search */
+    atomic_bool is_unreadable;    /* SoftHSMv2 only: the last km_library_read_token failed */
     pthread_mutex_t lock;         /* protects both pools */
     struct km_session_pool sessions;
     struct km_session_pool operation_sessions;
@@ -88,7 +90,8 @@ bool km_library_is_nss(const struct km_library *library);
 
 /* Calls C_GetTokenInfo. It repeats the call for up to 0.2 s if SoftHSMv2 fails, because that token
  * is unreadable for a moment whenever another process logs in. During a search in SoftHSMv2, it
- * returns the information from km_library_open instead. Errors: the last call's. */
+ * returns the information from km_library_open instead. Errors: the last call's; searches in
+ * SoftHSMv2 then fail with CKR_DEVICE_ERROR until this function succeeds. */
 CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret);
 
 /* Checks that the token's flags (PKCS#11 v3.2 3.2) allow its use. Errors: KM_ERR_IO. */
