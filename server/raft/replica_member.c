@@ -13,8 +13,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* The leader's timeout for a forwarded change. It is about as long as a request waits, so that a
- * change does not outlive the request that authorized it. A client resumes it by repeating that. */
+/* The leader's timeout for a forwarded change. It equals the default request timeout, so that a
+ * change ends soon after the request that authorized it. A repeated request resumes the change. */
 #define CHANGE_MS 5000
 #define RETRY_US 100000
 
