@@ -52,7 +52,9 @@ def jwk(**members):
 
 def kwp(key, data, *options):
     cipher = ["-id-aes256-wrap-pad", "-iv", "A65959A6", "-K", key.hex()]
-    return openssl("enc", *cipher, *options, data=data)
+
+    # OpenSSL 3.5 refuses this mode unless the input is named with -in.
+    return openssl("enc", *cipher, "-in", "/dev/stdin", *options, data=data)
 
 
 def oaep(digest, data, *options):
