@@ -11,7 +11,7 @@
 
 #include <uv.h>
 
-/* A shutdown that takes longer is ended by SIGALRM. It must outlast km_replica_stop's handover. */
+/* SIGALRM ends a shutdown after this time, which must exceed km_replica_stop's handover time. */
 #define KM_SERVER_STOP_MAX_S 20
 
 struct km_server;

@@ -57,7 +57,7 @@ static void move_token(bool is_removed)
     assert_int_equal(is_removed ? rename(there, removed) : rename(removed, there), 0);
 }
 
-/* SoftHSMv2 would report success with an incomplete list. */
+/* After a failed read of its token, SoftHSMv2 silently omits objects, so the search must fail. */
 static void a_search_fails_after_the_token_was_unreadable(void **state)
 {
     struct km_error error = {0};

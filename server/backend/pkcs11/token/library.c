@@ -350,7 +350,7 @@ void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE 
 /* --- objects --- */
 
 /* If SoftHSMv2 searches or uses a token object between a failed C_GetTokenInfo and the next
- * successful one, that call keeps failing, and searches silently omit new objects. Searches
+ * successful one, C_GetTokenInfo keeps failing, and searches silently omit new objects. Searches
  * therefore wait for km_library_read_token, and fail if it has failed. */
 static CK_RV begin_search(struct km_library *library, CK_SESSION_HANDLE session,
                           CK_ATTRIBUTE *attrs, CK_ULONG n)
