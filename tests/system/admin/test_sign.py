@@ -4,13 +4,15 @@
 import base64
 import hashlib
 import json
+import os
 import subprocess
+from unittest import mock
 
 import jwt
 import pytest
 
 from fixture import BUILD, USER_PIN, attribute, ck, made
-from fixture.environment import TIMEOUT_S
+from fixture.environment import LEAKING_HSM, TIMEOUT_S
 from fixture.guide import GuideTest
 from fixture.production_case import ProductionCase
 from .test_keys import EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
@@ -279,6 +281,7 @@ class Signatures(Commands, KeyTest):
         self.check_hsm("")
 
     @pytest.mark.minutes
+    @mock.patch.dict(os.environ, LEAKING_HSM)  # SoftHSMv2 leaks the name of an Edwards curve
     def test_native_keys_in_an_hsm(self):
         self.check_hsm("mode = native", "ed25519")
 

@@ -15,6 +15,9 @@ from fixture import BUILD, ck, fake_hsm, keyset, wait_until
 from fixture.environment import LEAKING_HSM, SOURCE, TIMEOUT_S
 from fixture.hsm_objects import Hsm, object_files
 
+# In native mode the check signs with Ed25519, and SoftHSMv2 then leaks the name of the curve.
+ignore_hsm_leak = mock.patch.dict(os.environ, LEAKING_HSM)
+
 
 class CheckTest(VendorTest):
     def run_check(self, *options, status=0):
@@ -110,15 +113,17 @@ class Settings(CheckTest):
         self.first.config.write_text(section)
         self.assert_recommends("wrap_mechanism = 0x210a", "oaep_hash = sha1")
 
-    @mock.patch.dict(os.environ, LEAKING_HSM)  # SoftHSMv2 leaks the name of an Edwards curve
+    @ignore_hsm_leak
     def test_a_hash_that_only_the_master_key_needs(self):
         self.prepare(imitated("generic", "mode = native", profile="softhsm"))
         self.assert_recommends("mode = native", "oaep_hash = sha1")
 
+    @ignore_hsm_leak
     def test_an_hsm_that_appends_the_iv(self):
         self.prepare(imitated("luna", "gcm_iv = caller", profile="luna-fips"))
         self.assert_recommends("gcm_iv = appended")
 
+    @ignore_hsm_leak
     def test_an_hsm_without_key_wrap_or_hmac(self):
         self.prepare(imitated("generic", profile="nethsm"))
         self.assert_recommends("mode = native", "mac = rsa")
@@ -142,6 +147,7 @@ class Settings(CheckTest):
         self.assertRegex(output, "FAILED +hsm init")
         self.assertNotIn("Use in", output)
 
+    @ignore_hsm_leak
     def test_the_other_presets_suit_their_profiles(self):
         table = (SOURCE / "server/backend/hsm_presets.def").read_text()
         self.prepare(imitated("generic"))

@@ -3,6 +3,10 @@
 
 import pytest
 
+# openCryptoki leaks from a module that it unloads, which no suppression can name. So do the TPM's
+# libraries while the TPM is down.
+NO_LEAK_CHECK = {"LSAN_OPTIONS": "detect_leaks=0"}
+
 
 @pytest.mark.program("softhsm2-util")
 @pytest.mark.parametrize("rounds", [4, pytest.param(100, marks=pytest.mark.minutes)])
@@ -18,11 +22,9 @@ def test_native_mode(run_suite):
 @pytest.mark.namespaces
 @pytest.mark.program("pkcsslotd")
 def test_shared_hsm(run_suite):
-    run_suite("tests/system/hsm/shared")
+    run_suite("tests/system/hsm/shared", env=NO_LEAK_CHECK)
 
 
 @pytest.mark.program("swtpm", "tpm2-abrmd", "dbus-daemon")
 def test_tpm(run_suite):
-    # While the TPM is down, its libraries leak from a module that they unload, which no suppression
-    # can name.
-    run_suite("tests/system/hsm/tpm", env={"LSAN_OPTIONS": "detect_leaks=0"})
+    run_suite("tests/system/hsm/tpm", env=NO_LEAK_CHECK)

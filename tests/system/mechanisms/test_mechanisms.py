@@ -16,7 +16,7 @@ from fixture import ck
 from fixture.child import MODULE, Child
 from fixture.cluster import Cluster
 from fixture.cryptoki import names
-from fixture.environment import SOURCE
+from fixture.environment import LEAKING_HSM, SOURCE
 from fixture.hsm_objects import Hsm, adopt
 
 from .checks import EDWARDS_CURVES, Checks
@@ -88,6 +88,8 @@ def start(stack, mode):
     """Starts a server, and returns the child process with its Checks."""
     cluster = stack.enter_context(contextlib.closing(Cluster(1)))
     cluster.configure(True, {}, "", f"min_hsms = 1\n{HSM_SETTINGS[mode]}")
+    if mode == "native":  # SoftHSMv2 leaks the name of an Edwards curve
+        cluster.servers[0].environment |= LEAKING_HSM
     cluster.start()
     cluster.apply_policy(POLICY)
     for label in ("plain", "shared"):
