@@ -53,4 +53,4 @@ CLEANFILES += $(substituted)
 EXTRA_DIST += $(substituted:=.in)
 
 EXTRA_DIST += contrib/build-images contrib/build-packages contrib/debian contrib/install-deps \
-	contrib/build-release contrib/kubernetes contrib/release-bom.jq
+	contrib/build contrib/build-release contrib/kubernetes contrib/release-bom.jq

@@ -71,25 +71,39 @@ def readme_example(scratch):
     return commands.replace("/tmp/", f"{scratch}/").replace("$PWD/build", "$KEYMOOT_BUILD")
 
 
-def test_it_uses_the_documented_commands_and_the_readme_example_follows(quickstart, tmp_path):
+def assert_is_short(output):
+    """Of 50 lines, this leaves 6 for installing and building. No command's output is among them."""
+    assert len(output.splitlines()) <= 44
+    assert not re.search(r"\$ |keymootd --config|invitation", output)
+
+
+def test_it_signs_through_a_leaders_death_and_the_readme_example_follows(quickstart, tmp_path):
     output = quickstart.run()
 
-    shown = re.findall(r"\$ keymoot (cluster \w+|identity \w+|enroll|token \w+)", output)
-    assert [command for command in shown if command != "cluster status"] == [
-        "cluster create",
-        *("cluster invite", "cluster join") * 2,
-        *("identity invite", "enroll", "token create"),
-    ]
-    assert output.count("openssl: Verified OK") == 4
+    before, after = output.split("Killing the leader")
+    assert before.count("openssl: Verified OK") == after.count("openssl: Verified OK") == 2
+    assert_is_short(output)
     assert_has_three_voters(quickstart)
     assert back_ends(quickstart) == {"builtin"}
 
     output = quickstart.shell(readme_example(tmp_path) * 2, SOURCE)
     assert output.count("Verified OK") == 2
 
+    (quickstart.directory / "pin").write_text("a wrong PIN")
+    status, output = quickstart.attempt()
+    assert status == 1
+    assert re.search(r"(?s)CKR_PIN_INCORRECT.*this command failed: pkcs11-tool .* --sign", output)
 
-def test_its_subcommands_work(quickstart):
-    quickstart.run()
+
+def test_it_shows_the_documented_commands_and_its_subcommands_work(quickstart):
+    output = quickstart.run("--verbose")
+
+    assert re.findall(r"\$ keymoot (cluster \w+|identity \w+|enroll|token \w+)", output) == [
+        "cluster create",
+        *("cluster invite", "cluster join") * 2,
+        *("identity invite", "enroll", "token create"),
+    ]
+    assert (quickstart.directory / "pin").read_text().strip() not in output
 
     names = re.findall(r"(?m)^export KEYMOOT_(\w+)=.", quickstart.run("env"))
     assert names == ["CONF", "MODULE", "TOKEN", "PIN", "PIN_FILE", "SO_PIN", "DATA", "CONTEXT_DIR"]
@@ -125,11 +139,13 @@ def test_its_subcommands_work(quickstart):
 
 
 def test_with_hsms_it_continues_after_interruptions(quickstart):
-    interrupt(quickstart, "Set up server b", *WITH_HSM)
-    interrupt(quickstart, "moving the token directory.*sign with ec", *WITH_HSM)
+    interrupt(quickstart, "Set up server b", "--verbose", *WITH_HSM)
+    interrupt(quickstart, "is unavailable.*signed with", *WITH_HSM)
 
-    # The second run had created the key and rotated it once.
-    assert "Version 3 was created" in quickstart.run(*WITH_HSM)
+    # The second run has created the keys, and the third must keep them.
+    public_key = quickstart.shell("keymoot key public ec")
+    quickstart.run(*WITH_HSM)
+    assert quickstart.shell("keymoot key public ec") == public_key
     assert_has_three_voters(quickstart, hsm="up")
     assert back_ends(quickstart) == {"hsm"}
 
@@ -154,7 +170,7 @@ def test_an_ordinary_user_needs_only_the_script_and_the_programs():
         user = {"user": NOBODY, "group": NOBODY, "extra_groups": [], "umask": 0o002}
         with contextlib.closing(Quickstart(copy, copy, **user)) as quickstart:
             os.chown(quickstart.parent, NOBODY, NOBODY)
-            quickstart.run(*WITH_HSM)
+            assert_is_short(quickstart.run(*WITH_HSM))
             assert_has_three_voters(quickstart, hsm="up")
             assert list(quickstart.parent.iterdir()) == [quickstart.directory]
 
