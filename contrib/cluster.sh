@@ -173,16 +173,20 @@ cluster_make() {
 
 # cluster_has_ended PID: all threads have exited, so the process holds no port or lock any more.
 cluster_has_ended() {
-    [ ! -e "/proc/$1" ] || [ "$(grep -csE '^(State:.Z|Threads:.1$)' "/proc/$1/status")" = 2 ]
+    local lines=()
+
+    mapfile -t lines 2>/dev/null <"/proc/$1/status" || true
+    [[ ! -e /proc/$1 || ${lines[*]} = *State:?Z*Threads:?"1 "* ]]
 }
 
 # cluster_pid DIR NAME: prints the server's pid. Fails if the server is not running. A stopped
 # server's pid can soon belong to a thread of another server, so the configuration file must match.
 cluster_pid() {
-    local pid
+    local pid words
 
     [ -s "$1/$2/pid" ] && pid=$(<"$1/$2/pid") &&
-        grep -qsxzF "$1/$2/server.conf" "/proc/$pid/cmdline" && echo "$pid"
+        mapfile -d '' words 2>/dev/null <"/proc/$pid/cmdline" &&
+        [[ " ${words[*]} " = *" $1/$2/server.conf "* ]] && echo "$pid"
 }
 cluster_is_up() { cluster_pid "$1" "$2" >/dev/null; }
 cluster_names() { printf '%s\n' "${cluster_all_names[@]:0:$(<"$1/size")}"; }
@@ -210,8 +214,8 @@ cluster_leader() {
 
 # cluster_wait DIR [SECONDS]: waits until a leader answers.
 cluster_wait() {
-    local end=$(($(date +%s) + ${2:-120}))
-    while [ "$(date +%s)" -le "$end" ]; do
+    local end=$((SECONDS + ${2:-120}))
+    while [ $SECONDS -le "$end" ]; do
         [ -z "$(cluster_leader "$1")" ] || return 0
         sleep 0.2
     done
@@ -243,7 +247,7 @@ cluster_start() {
     pid=$(<"$dir/$name/pid")
 
     # Wait until the launcher has executed keymootd.
-    for _ in $(seq 1000); do
+    for _ in {1..1000}; do
         if cluster_has_ended "$pid"; then break; fi
         if grep -qsx keymootd "/proc/$pid/comm" && cluster_is_up "$dir" "$name"; then break; fi
         sleep 0.01

@@ -327,9 +327,18 @@ load_start() {
 # mostly wait for timers. It leaves the processor to the other tests.
 light_load_start() { load_start "$@" --pause 10; }
 
-load_pid() { cat "$scratch/$load_name.load-pid"; }
+# These are polled, so they start no program.
+load_pid() { echo "$(<"$scratch/$load_name.load-pid")"; }
 load_calls() {
-    awk '$1 == "progress" {calls = $2} END {print calls + 0}' "$scratch/$load_name.progress"
+    local lines i
+
+    mapfile -t lines <"$scratch/$load_name.progress"
+    for ((i = ${#lines[@]} - 1; i >= 0; i--)); do
+        [[ ${lines[i]} =~ ^progress\ ([0-9]+) ]] || continue
+        echo "${BASH_REMATCH[1]}"
+        return
+    done
+    echo 0
 }
 load_reached_or_ended() { [ "$(load_calls)" -ge "$1" ] || ! kill -0 "$(load_pid)"; }
 load_failure() {
@@ -370,11 +379,11 @@ loads_kill() {
     done
 }
 
-# changes_start THREADS: starts a load named "changes" that creates keys and records which of them
-# were acknowledged.
+# changes_start THREADS [OPTION...]: starts a load named "changes" that creates keys and records
+# which of them were acknowledged.
 changes_start() {
     rm -f "$scratch/acked"
-    load_name=changes load_start create "$1" --acked "$scratch/acked"
+    load_name=changes load_start create "$@" --acked "$scratch/acked"
     load_name=changes load_wait_calls 20
 }
 changes_verify() {
