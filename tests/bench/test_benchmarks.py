@@ -105,6 +105,15 @@ def test_keys(run_suite):
     )
 
 
+def test_servers_join_a_cluster_with_100000_key_pairs(run_suite):
+    """Two bugs showed only with a snapshot of this size."""
+    run_suite(
+        "tests/bench/keys",
+        "a_lookup_costs_one_round_trip_whatever_the_token_holds",
+        "servers_join_while_applications_sign",
+    )
+
+
 @pytest.mark.parametrize(
     "part, last_line",
     [

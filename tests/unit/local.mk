@@ -29,7 +29,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_store_last_use tests/unit/test_store_memory tests/unit/test_store_quota \
 	tests/unit/test_store_series tests/unit/test_store_destruction tests/unit/test_store_work \
 	tests/unit/test_store_snapshot tests/unit/test_surface tests/unit/test_template \
-	tests/unit/test_transfer tests/unit/test_watermark
+	tests/unit/test_transfer tests/unit/test_watermark tests/unit/test_fork_barrier
 check_PROGRAMS += $(unit_programs)
 TESTS += $(unit_programs)
 endif
@@ -128,6 +128,9 @@ tests_unit_test_executor_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_thread_start
 tests_unit_test_executor_LDADD = $(net_libs)
 
 tests_unit_test_file_LDADD = $(unit_libs)
+
+tests_unit_test_fork_barrier_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=madvise
+tests_unit_test_fork_barrier_LDADD = $(common_libs)
 
 tests_unit_test_guard_SOURCES = tests/unit/test_guard.c tests/fuzz/hostile_parent.c \
 	tests/fuzz/message.c tests/fuzz/variables.c $(hsm_fixture)

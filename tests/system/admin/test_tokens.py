@@ -153,6 +153,7 @@ class Creation(TokenTest):
             self.assertEqual(path.read_bytes(), pin)
             self.assertEqual(path.stat().st_mode & 0o777, 0o600)
             self.assertNotIn(pin, written)
+            self.assertLessEqual(len(pin), 31, "pkcs11-provider reads no more of a PIN file")
 
     def test_pins_are_typed_twice_and_not_shown(self):
         self.start()
