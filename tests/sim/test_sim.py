@@ -7,8 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from fixture.environment import SOURCE
+
 TABLE = Path(__file__).with_name("mutants.def").read_text()
 MUTANTS = re.findall(r'^MUTANT\("([^"]+)"', TABLE, re.MULTILINE)
+
+# Few seeds expose these mutants, so their search begins at one that did. If a change of the servers
+# makes that seed pass, the search continues with the next ones.
+FIRST_SEEDS = {"early-grant": 763, "bug-n": 176, "bug-q": 185, "bug-s": 164}
 
 
 def test_a_few_seeds(run_suite):
@@ -20,17 +26,32 @@ def test_no_mutant_is_installed(run_suite):
 
 
 @pytest.mark.minutes
-def test_random_faults_violate_no_invariant(run_suite):
-    run_suite("tests/sim/sim", "--jobs", os.cpu_count(), "--seconds", 52, "--seeds", 500)
+@pytest.mark.parametrize("seeds", [200, 500], ids=["some", "many"])
+def test_random_faults_violate_no_invariant(run_suite, seeds):
+    run_suite("tests/sim/sim", "--jobs", os.cpu_count(), "--seconds", 52, "--seeds", seeds)
 
 
 @pytest.mark.minutes
-def test_the_scenarios_pass_without_a_mutant(run_suite):
-    options = ["--jobs", os.cpu_count(), "--seconds", 22, "--seeds", 1000]
+@pytest.mark.parametrize("seeds", [400, 1000], ids=["some", "many"])
+def test_the_scenarios_pass_without_a_mutant(run_suite, seeds):
+    options = ["--jobs", os.cpu_count(), "--seconds", 22, "--seeds", seeds]
     run_suite("tests/sim/sim", "--scenario", "all", *options)
 
 
 @pytest.mark.minutes
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_a_mutant_is_detected(run_suite, mutant):
-    run_suite("tests/sim/sim", "--mutant", mutant)
+    run_suite("tests/sim/sim", "--mutant", mutant, "--first", FIRST_SEEDS.get(mutant, 1))
+
+
+@pytest.mark.minutes
+@pytest.mark.parametrize("seeds_max", [100, 1000], ids=["some", "many"])
+def test_the_seeds_that_have_found_bugs(run_suite, seeds_max):
+    bugs = (SOURCE / "docs/internals/bugs.md").read_text()
+    commands = re.findall(r"`(tests/sim/sim [^`]*--seeds?) (\d+)`", bugs)
+
+    assert commands
+    for command, number in commands:
+        if command.endswith("--seeds"):
+            number = min(int(number), seeds_max)
+        run_suite(*command.split(), number)

@@ -7,8 +7,6 @@ import shutil
 import subprocess
 import time
 
-import pytest
-
 from fixture import wait_until
 from fixture.audit import Auditor
 from fixture.backup import restore, take_backup
@@ -171,7 +169,6 @@ class Questions(ProductionCase, GuideTest):
         self.assertEqual(self.operations("--operation=sign"), {"use.sign-recover", "use.decrypt"})
         self.assertEqual(self.operations("--operation=use.sign"), set())
 
-    @pytest.mark.minutes
     def test_a_flood_of_keys_hides_no_later_use_from_a_summary(self):
         self.cluster = self.start_cluster()
         self.prepare()

@@ -2,7 +2,7 @@
 """Each command that writes files is interrupted at its writes and repeated; then the keys are used.
 
 The commands that create a log make about a hundred calls. By default they are interrupted at a
-sample of them and at the last ones, where they commit. `tests/run long` tries all of them.
+sample of them and at the last ones, where they commit. `tests/run sweeps` tries all of them.
 """
 
 import json
@@ -228,19 +228,25 @@ class KmipFiles(ClusterTest):
     def test_add_at_every_write(self):
         self.check_add(interruptions())
 
-    @pytest.mark.minutes
-    def test_setup_leaves_a_working_gateway(self):
+    def check_setup(self, runs):
         files = self.gateway.add_client("ceph")
         command = [KEYMOOT, "kmip", "setup", "--host", self.gateway.address[0], *self.login]
         command += ["--dir", self.gateway.directory]
 
-        for run in interruptions():
+        for run in runs:
             with self.subTest(str(run)):
                 process = run(command)
                 with KmipClient(self.gateway.start().address, files) as client:
                     client.create()
                 self.gateway.stop()
         succeeded(process)
+
+    def test_setup_leaves_a_working_gateway(self):
+        self.check_setup(interruptions("kill", step=4))
+
+    @pytest.mark.minutes
+    def test_setup_at_every_write(self):
+        self.check_setup(interruptions())
 
 
 class PkiFiles(BackupCase):

@@ -154,16 +154,24 @@ class InterruptedCeremony(ClusterTest):
             roll_back()
         self.finish_join("file writes")
 
-    def test_request_at_each_file_write(self):
+    def request_at_file_writes(self, runs):
         self.prepare_join()
         path = self.cluster.directory / "b.request"
 
-        for run in interruptions():
+        for run in runs:
             self.cluster.stop()
             keyset.empty_token(self.b)
             run([BUILD / "keymoot", "hsm", "join", "--out", path, "--config", self.b.config])
             hsm(self.cluster, self.a, *keyset.request(self.cluster, self.a, self.b))
             self.finish_join(str(run))
+
+    def test_request_at_some_file_writes(self):
+        """Each run generates two RSA keys, so CI takes a sample."""
+        self.request_at_file_writes(interruptions(step=4))
+
+    @pytest.mark.minutes
+    def test_request_at_each_file_write(self):
+        self.request_at_file_writes(interruptions())
 
     def test_retire_with_two_hsms(self):
         self.retire("modifying", size=2)
