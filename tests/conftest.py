@@ -1,18 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Configures pytest for all tests: marks that name needs, no other skips, and the closing summary.
+"""Configures pytest for all tests: parts, marks that name needs, no other skips, and the summary.
 
-A test runs unless one of its marks names a need that this run does not meet (fixture/needs.py).
+A selected test runs unless a mark names a need that this run does not meet (fixture/needs.py).
 """
 
+import collections
 import os
+import pickle
 import signal
+import tempfile
 import threading
 
 import pytest
 
+import parts
 import summary
 from fixture import needs, suites
 from fixture.environment import BUILD, SOURCE
+from progress import Progress
 
 MINUTES_TIMEOUT_S = 3 * 3600
 
@@ -27,11 +32,14 @@ SANITIZER_OPTIONS = {
 
 results = []
 finished = set()
+seconds = collections.Counter()
 
 
 def pytest_addoption(parser):
     parser.addoption("--minutes", action="store_true", help="also run the tests marked `minutes`")
     parser.addoption("--results", metavar="FILE", help="append a line for each test to FILE")
+    parser.addoption("--part", help="run only the tests of this part of parts.ini")
+    parser.addoption("--dump", metavar="FILE", help="write the tests to FILE, for collection.py")
 
 
 def pytest_configure(config):
@@ -39,6 +47,13 @@ def pytest_configure(config):
         config.addinivalue_line("markers", f"{name}: needs {need.description}")
     config.addinivalue_line("markers", "program(NAME...): needs these programs from Debian")
     config.addinivalue_line("markers", "browser: needs Chromium")
+
+    # A part says by itself whether it takes the tests with this mark.
+    if config.option.part:
+        config.option.minutes = True
+
+    if not is_worker(config) and config.option.verbose < 0:
+        config.pluginmanager.register(Progress(config))
 
     # A shell starts background commands with SIGINT and SIGQUIT ignored, and the programs under
     # test would inherit that. SIGTERM interrupts like Ctrl-C, so that tests stop their servers.
@@ -59,11 +74,23 @@ def pytest_configure(config):
         os.environ["KEYMOOT_BUILD"] = str(BUILD)
         os.environ["PATH"] += ":/usr/sbin"
 
+        saved_keys = tempfile.TemporaryDirectory(prefix="keymoot-keys.")
+        config.add_cleanup(saved_keys.cleanup)
+        os.environ["KEYMOOT_SAVED_KEYS"] = saved_keys.name
+
 
 def is_worker(config):
     return hasattr(config, "workerinput")
 
 
+def describe(item):
+    group = item.get_closest_marker("xdist_group")
+    marks = frozenset(mark.name for mark in item.iter_markers())
+    return parts.Item(item.nodeid, marks, group.args[0] if group else "")
+
+
+# This hook runs before that of xdist, which appends the group to the node id.
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     for item in items:
         if item.get_closest_marker("minutes"):
@@ -79,6 +106,16 @@ def pytest_collection_modifyitems(config, items):
     items[:] = [item for item in items if "run_suite" not in item.fixturenames]
     for index, item in enumerate(wrapped):
         items.insert(3 * index, item)
+
+    if config.option.part:
+        by_test = {describe(item): item for item in items}
+        items[:] = [by_test[test] for test in parts.select(config.option.part, list(by_test))]
+
+
+def pytest_collection_finish(session):
+    if session.config.option.dump:
+        with open(session.config.option.dump, "wb") as file:
+            pickle.dump([describe(item) for item in session.items], file)
 
 
 def pytest_runtest_setup(item):
@@ -122,6 +159,8 @@ def pytest_runtest_logreport(report):
         results.append(left_out(name, properties["unmet"]))
         return
 
+    seconds[name] += report.duration
+
     # A wrapped suite counts as the tests that it reported.
     cases = properties.get("cases", []) if report.when == "call" else []
     for outcome, case, reason in cases:
@@ -160,7 +199,8 @@ def pytest_unconfigure(config):
         return
 
     if config.option.results:
-        summary.append(config.option.results, results)
+        times = [summary.Result("TIME", name, f"{value:.1f}") for name, value in seconds.items()]
+        summary.append(config.option.results, results + times)
     else:
         print(summary.describe(results))
 

@@ -45,7 +45,7 @@ endif
 EXTRA_DIST += $(wildcard $(srcdir)/tests/*.py $(srcdir)/tests/*/*.py $(srcdir)/tests/*/*/*.py)
 EXTRA_DIST += tests/run tests/debian13 tests/pytest.ini tests/tsan.supp tests/support/lib.sh \
 	tests/support/copy-tree tests/support/dev.sh tests/support/debian-root.sh \
-	tests/support/hsm-leaks.supp \
+	tests/support/hsm-leaks.supp tests/parts.ini \
 	tests/support/fixture/policy.yaml tests/support/python-leaks.supp tests/support/start-server \
 	tests/system/deploy/boot tests/system/deploy/hosts.sh tests/system/kmip/mongodb_field.c
 EXTRA_DIST += $(filter-out %.py %__pycache__,$(wildcard $(srcdir)/tests/protections/*))

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Runs .ci/run, which installs its own dependencies, on each supported version of Debian.
+# nightly.yml calls this workflow for each of its parts.
 name: CI
 
 on:
@@ -7,23 +8,29 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  workflow_call:
+    inputs:
+      part:
+        description: a part of tests/run, to run on Debian 12 instead of .ci/run
+        type: string
+        required: true
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.part }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   ci:
     name: Debian ${{ matrix.debian }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ inputs.part && 30 || 45 }}
     strategy:
       fail-fast: false
       matrix:
-        debian: [12, 13]
+        debian: ${{ fromJSON(inputs.part && '[12]' || '[12, 13]') }}
     container:
       image: debian:${{ matrix.debian }}
       # The tests create namespaces and a Debian root. --init reaps their orphaned processes.
@@ -38,6 +45,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0 # the lint asks which files have changed recently
 
       # git refuses a work tree that belongs to another user.
       - name: Take over the work tree
@@ -47,4 +55,14 @@ jobs:
       - name: Limit address randomization
         run: echo 28 >/proc/sys/vm/mmap_rnd_bits
 
-      - run: .ci/run
+      # Without these, the tests of Vault, Kubernetes, MongoDB and glibc 2.34 would be skipped.
+      - if: startsWith(inputs.part, 'applications') || inputs.part == 'platforms'
+        run: apt-get install -y -qq --no-install-recommends npm
+
+      - if: startsWith(inputs.part, 'applications') || inputs.part == 'platforms'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+
+      - run: ${{ inputs.part && format('tests/run {0}', inputs.part) || '.ci/run' }}

@@ -4,7 +4,7 @@
 import re
 from pathlib import Path
 
-from collection import IN_CI, collect
+from collection import collect
 
 HERE = Path(__file__).resolve().parent
 SOURCE = HERE.parents[1]
@@ -31,8 +31,7 @@ class Protection:
 PROTECTIONS = {path.stem: Protection(path) for path in sorted(HERE.glob("*.patch"))}
 
 
-def collect_ci_tests(tree):
+def collect_ci_tests():
     """Returns the node ids of the tests that CI runs, from the files that the patches name."""
-    tests = tree / "tests"
-    files = {p.test_file for p in PROTECTIONS.values() if (tests / p.test_file).exists()}
-    return collect(tree, IN_CI, sorted(files))
+    files = {p.test_file for p in PROTECTIONS.values() if (HERE.parent / p.test_file).exists()}
+    return {test.name for test in collect("--part=ci", *sorted(files))}

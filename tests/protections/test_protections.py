@@ -25,7 +25,7 @@ def test_every_patch_applies():
 
 
 def test_ci_runs_the_test_of_every_patch():
-    in_ci = collect_ci_tests(SOURCE)
+    in_ci = collect_ci_tests()
 
     assert not {p.name: p.test for p in PROTECTIONS.values() if p.test not in in_ci}
 

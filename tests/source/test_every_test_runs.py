@@ -4,6 +4,8 @@
 import collections
 import re
 
+import pytest
+
 from collection import collect
 from fixture.environment import SOURCE
 
@@ -12,12 +14,13 @@ TESTS = SOURCE / "tests"
 # The example in the fixture's documentation.
 EXAMPLE = "support/fixture/__init__.py::test_a_private_key_needs_a_login"
 
-# The runner, a benchmark and the fault suite compose the names of these functions.
-COMPOSED = re.compile(r"(part|measure)_\w+|([a-z]+|host_start)_(ready|on|seen|off|cleanup)")
+# A benchmark and the fault suite compose the names of these functions.
+COMPOSED = re.compile(r"measure_\w+|([a-z]+|host_start)_(ready|on|seen|off|cleanup)")
 
 
+@pytest.mark.xdist_group("collection")
 def test_pytest_collects_every_python_test():
-    collected = {re.sub(r"::\w+(?=::)|\[.*", "", test) for test in collect(SOURCE, "")}
+    collected = {re.sub(r"::\w+(?=::)|\[.*", "", test.name) for test in collect()}
     defined = {
         f"{path.relative_to(TESTS)}::{name}"
         for path in TESTS.rglob("*.py")

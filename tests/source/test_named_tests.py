@@ -1,44 +1,96 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each `tests/run` command in the documents selects a test. CI runs it unless it says `long`."""
+"""The documents and tests/parts.ini name tests that exist, and CI runs those that it must."""
 
 import re
 import shlex
+import subprocess
 
-from collection import IN_CI, collect
+import pytest
+
+import parts
+from collection import collect
 from fixture.environment import SOURCE
 
+# Collecting all tests takes seconds, so one worker does it once.
+pytestmark = pytest.mark.xdist_group("collection")
+
 COMMAND = re.compile(r"`tests/run ([^`]+)`")
-RUNNER = (SOURCE / "tests/run").read_text()
-PARTS = {"all", "ci", "--help", *re.findall(r"^part_(\S+)\(\)", RUNNER, re.MULTILINE)}
 
 
-def unmatched_names(words, tests):
-    """Returns the directories and the alternatives of -k that select none of the tests."""
+def is_part(word):
+    return word.removeprefix("debian13-") in parts.TABLE
+
+
+def selections(arguments):
+    """Yields the selected tests for each directory and each alternative of -k."""
+    words = shlex.split(arguments)
     position = words.index("-k") if "-k" in words else len(words)
-    directories = [word for word in words[:position] if word not in PARTS]
-    alternatives = "".join(words[position + 1:]).split(" or ")
+    part = next(filter(is_part, words[:position]), "short")
+    directories = [word for word in words[:position] if not is_part(word) and word[0] != "-"]
+    tests = parts.select(part, collect())
 
-    return [
-        f"{directory} {alternative}"
-        for directory in directories or [""]
-        for alternative in alternatives
-        if not any(
-            f"/{directory}" in f"/{test}"
-            and all(name in test for name in alternative.split(" and "))
-            for test in tests
-        )
-    ]
+    for directory in directories or [""]:
+        for alternative in "".join(words[position + 1:]).split(" or "):
+            yield {
+                test for test in tests
+                if f"/{directory}" in f"/{test.name}"
+                and all(name in test.name for name in alternative.split(" and "))
+            }
 
 
 def test_commands_in_the_documents_select_tests():
-    default, long = collect(SOURCE, IN_CI), collect(SOURCE, "minutes")
     pages = [*SOURCE.glob("*.md"), *SOURCE.glob("docs/**/*.md"), *SOURCE.glob("contrib/*/*.md")]
-    commands = [(page, text) for page in pages for text in COMMAND.findall(page.read_text())]
-    assert len(commands) > 100
+    commands = [(page.name, text) for page in pages for text in COMMAND.findall(page.read_text())]
 
-    unmatched = []
-    for page, text in commands:
-        words = shlex.split(text)
-        tests = long if "long" in words else default
-        unmatched += [f"{page.name}: {name}" for name in unmatched_names(words, tests)]
-    assert unmatched == []
+    assert len(commands) > 100
+    assert [(page, text) for page, text in commands if not all(selections(text))] == []
+
+
+def as_arguments(reproducer):
+    """Returns the arguments with which tests/run runs a reproducer of bugs.md."""
+    forms = {
+        r"tests/run (.*)": r"\1",
+        r"tests/unit/(\w+)": r"unit -k [\1]",
+        r"tests/sim/sim --mutant (\S+)": r"long sim -k [\1]",
+        r"tests/sim/sim .*--seeds? \d+": "long sim -k seeds_that_have_found_bugs[some]",
+    }
+    for form, arguments in forms.items():
+        if match := re.fullmatch(form, reproducer):
+            return match.expand(arguments)
+    pytest.fail(f"bugs.md: write `{reproducer}` as a command of tests/run")
+
+
+def test_ci_runs_the_reproducer_of_every_bug():
+    in_ci = set(parts.select("ci", collect()))
+    cells = re.findall(r"(?m)\| ([^|]*) \|$", (SOURCE / "docs/internals/bugs.md").read_text())
+    reproducers = re.findall(r"`([^`]+)`", "".join(cells))
+
+    def is_in_ci(reproducer):
+        return all(tests and tests <= in_ci for tests in selections(as_arguments(reproducer)))
+
+    assert len(reproducers) > 200
+    assert [reproducer for reproducer in reproducers if not is_in_ci(reproducer)] == []
+
+
+def test_ci_runs_every_security_test():
+    security = {test for test in collect() if parts.matches("system/security", test)}
+
+    assert security
+    assert security - set(parts.select("ci", collect())) == set()
+
+
+def test_every_pattern_of_the_parts_matches_a_test():
+    patterns = {word for part in parts.TABLE.sections() for word in parts.setting(part, "tests")}
+
+    def is_used(pattern):
+        return any(parts.matches(pattern.removeprefix("!"), test) for test in collect())
+
+    assert [pattern for pattern in patterns if not is_used(pattern)] == []
+
+
+def test_the_parts_of_all_leave_no_test_out():
+    names = subprocess.check_output([SOURCE / "tests/run", "all", "--list"], text=True).split()
+    selected = {name: parts.select(name, collect()) for name in names}
+
+    assert [name for name in names if not selected[name]] == ["tsan"]  # see parts.ini
+    assert set(collect()).difference(*selected.values()) == set()

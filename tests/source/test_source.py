@@ -30,8 +30,9 @@ def test_the_tarball_has_every_file(run_suite):
 
 
 @pytest.mark.minutes
-def test_lint(run_suite):
-    run_suite("make", "-s", "-C", BUILD, "lint")
+@pytest.mark.parametrize("files", ["recent", "all"])
+def test_lint(run_suite, files):
+    run_suite("make", "-s", "-C", BUILD, "lint", env={"TIDY": files})
 
 
 @pytest.mark.minutes

@@ -1,20 +1,37 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lists tests without running them."""
+"""Lists tests without running them. As a program, it prints the groups of packages that are needed
+by the tests that its arguments select; these are arguments of pytest."""
 
+import functools
+import pickle
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
+
+import parts
 
 PYTEST = [sys.executable, "-m", "pytest", "-n0"]
+TESTS = Path(__file__).parents[1]
+NO_TESTS_STATUS = 5
 
-IN_CI = "not minutes and not conda"
+
+@functools.cache
+def collect(*arguments):
+    """Returns a parts.Item for each test that these arguments of pytest select; by default, all."""
+    with tempfile.NamedTemporaryFile() as file:
+        command = [*PYTEST, *arguments, "--collect-only", f"--dump={file.name}"]
+        process = subprocess.run(command, cwd=TESTS, capture_output=True, text=True)
+        if process.returncode not in (0, NO_TESTS_STATUS):
+            raise RuntimeError(f"cannot collect the tests:\n{process.stdout}{process.stderr}")
+        return pickle.load(file)
 
 
-def collect(tree, marks, files=()):
-    """Returns the node ids of the tests in a source tree that match an expression of marks."""
-    # With pytest.ini's -qq, -v selects one node id per line.
-    command = [*PYTEST, "--collect-only", "-v", "-m", marks, *files]
-    process = subprocess.run(command, cwd=tree / "tests", capture_output=True, text=True)
-    if process.returncode != 0:
-        raise RuntimeError(f"cannot collect the tests:\n{process.stdout}{process.stderr}")
+if __name__ == "__main__":
+    try:
+        tests = collect(*sys.argv[1:])
+    except RuntimeError as error:
+        sys.exit(str(error))
 
-    return {line for line in process.stdout.splitlines() if "::" in line}
+    owners = {parts.owner(test) for test in tests if "skip" not in test.marks}
+    print(*sorted({group for part in owners for group in parts.setting(part, "packages")}))

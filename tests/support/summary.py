@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The closing lines of a test run: what failed, what was left out and why, and the counts.
 
-As a program, it describes the results that one or more pytest runs have appended to a file.
+As a program, it describes the results that one or more pytest runs have appended to files.
+With --slowest before the files, it lists the slowest tests instead.
 """
 
 import collections
@@ -10,9 +11,11 @@ import sys
 import textwrap
 from typing import NamedTuple
 
+N_SLOWEST = 20
+
 
 class Result(NamedTuple):
-    outcome: str  # PASS, FAIL or SKIP
+    outcome: str  # PASS, FAIL or SKIP; or TIME, with the seconds as the reason
     name: str
     reason: str = ""
 
@@ -37,9 +40,21 @@ def suite_of(name):
     return f"{directory}/{file.removeprefix('test_')}"
 
 
+def short_name(name):
+    """Shortens "system/cli/test_drill.py::Drill::test_undo" to "cli/drill undo"."""
+    return re.sub(r"^system/|\btest_|\.py\b|::[A-Z]\w*", "", name).replace("::", " ")
+
+
+def slowest(results):
+    times = [(float(r.reason), r.name) for r in results if r.outcome == "TIME"]
+    times.sort(reverse=True)
+    lines = [f"{seconds:6.0f} s  {short_name(name)}"[:80] for seconds, name in times[:N_SLOWEST]]
+    return "\n".join(["The slowest tests:", *lines, ""]) if lines else ""
+
+
 def describe(results):
     # A test that one part skipped and another part ran was not left out.
-    ran = {result.name for result in results if result.outcome != "SKIP"}
+    ran = {result.name for result in results if result.outcome in ("PASS", "FAIL")}
     ran |= {name.rpartition("::")[0] for name in ran}
     left_out = {r.name: r.reason for r in results if r.outcome == "SKIP" and r.name not in ran}
 
@@ -47,7 +62,7 @@ def describe(results):
     indent = {"initial_indent": "    ", "subsequent_indent": "    "}
     for reason, count in collections.Counter(left_out.values()).items():
         suites = sorted({suite_of(name) for name in left_out if left_out[name] == reason})
-        lines.append(f"Left out: {count} that need {reason}")
+        lines += textwrap.wrap(f"Left out: {count} that need {reason}", 80, break_on_hyphens=False)
         lines += textwrap.wrap(", ".join(suites), 80, break_on_hyphens=False, **indent)
 
     failed = [result for result in results if result.outcome == "FAIL"]
@@ -61,4 +76,6 @@ def describe(results):
 
 
 if __name__ == "__main__":
-    print(describe([result for path in sys.argv[1:] for result in read(path)]))
+    report = slowest if sys.argv[1] == "--slowest" else describe
+    paths = [word for word in sys.argv[1:] if word != "--slowest"]
+    print(report([result for path in paths for result in read(path)]))

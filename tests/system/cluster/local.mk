@@ -41,7 +41,7 @@ CLEANFILES += tests/system/security/intruder.so
 tests/system/security/intruder.so: tests/system/security/intruder.c
 	$(AM_V_CC)mkdir -p $(@D) && $(CC) $(CFLAGS) -fPIC -shared -o $@ $<
 
-phony_targets += check-faults check-upgrade
+phony_targets += check-faults
 # Injects each fault (or those in FAULTS), then pairs for PAIRS seconds. Updates
 # docs/internals/faults.md.
 check-faults: test-programs
@@ -50,13 +50,11 @@ check-faults: test-programs
 	$(run_test)/system/cluster/faults page >faults.md && \
 	mv faults.md $(srcdir)/docs/internals/ && exit $$rc
 
-# A rolling upgrade and downgrade. Nothing is released yet, so the newer server is this source,
-# built to announce the next feature level.
-next_build = $(abs_top_builddir)/upgrade
-check-upgrade: test-programs
-	mkdir -p '$(next_build)'
-	cd '$(next_build)' && '$(abs_top_srcdir)/configure' -q CC='$(CC)' CFLAGS='$(CFLAGS)' \
-		CPPFLAGS=-DKM_FEATURE_LEVEL=2
-	$(MAKE) -C '$(next_build)' built-sources
-	$(MAKE) -C '$(next_build)' keymootd
-	$(run_test)/system/cluster/upgrade '$(next_build)/keymootd'
+# The newer server of the upgrade test. Nothing is released yet, so it is this source with the next
+# feature level. Only the files that use the level are compiled again, and replace the library's.
+check_DATA += tests/system/cluster/keymootd-next
+CLEANFILES += tests/system/cluster/keymootd-next
+tests/system/cluster/keymootd-next: keymootd$(EXEEXT)
+	$(AM_V_CCLD)mkdir -p $(@D) && $(LINK) $(DEFS) $(AM_CPPFLAGS) -DKM_FEATURE_LEVEL=2 \
+		$$(grep -rlw --include='*.c' KM_FEATURE_LEVEL $(srcdir)/server) \
+		$(keymootd_OBJECTS) $(keymootd_LDADD) $(LIBS)

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The shell suites of clusters: failover, leases, membership, recovery, faults and regions."""
 
-import os
 import subprocess
 
 import pytest
@@ -11,10 +10,12 @@ from fixture.environment import BUILD, SOURCE
 pytestmark = pytest.mark.program("pkcs11-tool")
 
 
-@pytest.mark.program("gdb")
-def test_failover(run_suite):
+@pytest.mark.parametrize(
+    "group", ["main", pytest.param("others", marks=pytest.mark.program("gdb"))]
+)
+def test_failover(run_suite, group):
     may_skip = {"hostile_connections|in_no_core": "root", "in_no_core": "no_sanitizer"}
-    run_suite("tests/system/cluster/run", may_skip=may_skip)
+    run_suite("tests/system/cluster/run", group, may_skip=may_skip)
 
 
 @pytest.mark.minutes
@@ -74,8 +75,16 @@ def test_a_follower_without_memory(run_suite):
 @pytest.mark.no_sanitizer
 @pytest.mark.namespaces
 @pytest.mark.program("nft", "ethtool", "softhsm2-util")
-def test_all_faults(run_suite):
-    run_suite("tests/system/cluster/faults")
+@pytest.mark.parametrize("half", [0, 1])
+def test_all_faults(run_suite, half):
+    names = subprocess.check_output([SOURCE / "tests/system/cluster/faults", "list"], text=True)
+    run_suite("tests/system/cluster/faults", *names.split()[half::2])
+
+
+@pytest.mark.namespaces
+@pytest.mark.program("nft", "ethtool")
+def test_a_short_election_timeout_can_be_raised(run_suite):
+    run_suite("tests/system/cluster/regions", "status_warns_if_the_election_timeout_is_too_short")
 
 
 @pytest.mark.minutes
@@ -85,6 +94,5 @@ def test_regions(run_suite):
     run_suite("tests/system/cluster/regions")
 
 
-@pytest.mark.minutes
 def test_upgrade(run_suite):
-    run_suite("make", "-s", "-C", BUILD, f"-j{os.cpu_count()}", "check-upgrade")
+    run_suite("tests/system/cluster/upgrade", BUILD / "tests/system/cluster/keymootd-next")

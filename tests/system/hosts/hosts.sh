@@ -93,7 +93,7 @@ make_keys() {
             --output-file "$scratch/pub.der" >/dev/null
         openssl pkey -pubin -inform DER -in "$scratch/pub.der" -out "$scratch/$name.pub"
     done
-    make_app_dir "$scratch/etc" root app
+    make_app_dir "$scratch/etc" "$EUID" app
     for key in ec rsa; do make_certificate $key; done
 }
 

@@ -225,6 +225,8 @@ nginx_with_the_engine_survives_certificate_renewals() {
 tests_nginx=(
     nginx_with_the_provider_loses_no_handshake
     nginx_needs_only_the_action_sign
+)
+tests_nginx_variants=(
     nginx_as_a_daemon_with_a_key_cache_loses_no_handshake
     nginx_with_the_engine_loses_no_handshake
     nginx_with_the_provider_survives_certificate_renewals

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real applications with their keys in a cluster. They need root to switch to their own users."""
+"""Real applications with their keys in a cluster. Most need root to switch to their own users."""
 
 import pytest
 
-pytestmark = [pytest.mark.root, pytest.mark.no_sanitizer]
+pytestmark = pytest.mark.no_sanitizer
 
 
 def application(name, *programs, marks=()):
-    """`name` is that of a .sh file in this directory."""
-    return pytest.param(name, marks=[pytest.mark.program(*programs), *marks])
+    """`name` is an argument of the script `run` in this directory."""
+    return pytest.param(name, marks=[pytest.mark.root, pytest.mark.program(*programs), *marks])
 
 
 LUKS = application("luks", "cryptsetup", "systemd-cryptenroll", marks=[pytest.mark.namespaces])
@@ -22,7 +22,8 @@ APPLICATIONS = [
     LUKS,
     application("nginx-rotation", "nginx"),
     application("mariadb", "mariadbd"),
-    application("nginx", "nginx"),
+    pytest.param("nginx", marks=pytest.mark.program("nginx")),
+    application("nginx-variants", "nginx"),
     application("dns", "pdns_server", "named", "delv"),
     application("apache", "apache2"),
     application("postgresql", "pg_lsclusters"),
@@ -49,17 +50,20 @@ def test_application_with_hsms(run_suite, name):
 
 @pytest.mark.minutes
 @pytest.mark.program("pdns_server", "named", "delv")
+@pytest.mark.root
 def test_bind_with_several_threads(run_suite):
     run_suite("tests/system/hosts/run", "dns", env={"bind_threads": 4})
 
 
 @pytest.mark.program("nginx", "softhsm2-util")
+@pytest.mark.root
 def test_adopted_keys(run_suite):
     run_suite("tests/system/hosts/adopted")
 
 
 @pytest.mark.minutes
 @pytest.mark.program("curl", "softhsm2-util")
+@pytest.mark.root
 def test_barbican(run_suite):
     run_suite("tests/system/hosts/run", "barbican", env={"cluster_hsms": "a b c"})
 
@@ -67,5 +71,6 @@ def test_barbican(run_suite):
 @pytest.mark.minutes
 @pytest.mark.namespaces
 @pytest.mark.program("nginx", "pg_lsclusters", "sshd")
+@pytest.mark.root
 def test_soak(run_suite):
     run_suite("tests/system/hosts/soak")
