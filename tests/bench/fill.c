@@ -235,6 +235,7 @@ static void replay(const struct km_disk_state *state, struct raft_configuration 
                 "the snapshot cannot be restored");
         *ret = state->snapshot->configuration;
         *ret_index = state->snapshot->configuration_index;
+        store_index = state->snapshot->index;
     }
 
     for (size_t i = 0; i < state->n_entries; i++) {
