@@ -52,6 +52,10 @@ def pytest_configure(config):
     if config.option.part:
         config.option.minutes = True
 
+        # tests/run passes on a path that follows an option, and the part would drop its tests.
+        if str(config.rootpath) in config.args and len(config.args) > 1:
+            raise pytest.UsageError("directories and files must precede the options of tests/run")
+
     if not is_worker(config) and config.option.verbose < 0:
         config.pluginmanager.register(Progress(config))
 

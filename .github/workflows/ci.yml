@@ -26,7 +26,7 @@ jobs:
   ci:
     name: Debian ${{ matrix.debian }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.part && 30 || 45 }}
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:

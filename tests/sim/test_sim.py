@@ -9,6 +9,7 @@ import pytest
 
 from fixture.environment import SOURCE
 
+BUGS = (SOURCE / "docs/internals/bugs.md").read_text()
 TABLE = Path(__file__).with_name("mutants.def").read_text()
 MUTANTS = re.findall(r'^MUTANT\("([^"]+)"', TABLE, re.MULTILINE)
 
@@ -45,13 +46,6 @@ def test_a_mutant_is_detected(run_suite, mutant):
 
 
 @pytest.mark.minutes
-@pytest.mark.parametrize("seeds_max", [100, 1000], ids=["some", "many"])
-def test_the_seeds_that_have_found_bugs(run_suite, seeds_max):
-    bugs = (SOURCE / "docs/internals/bugs.md").read_text()
-    commands = re.findall(r"`(tests/sim/sim [^`]*--seeds?) (\d+)`", bugs)
-
-    assert commands
-    for command, number in commands:
-        if command.endswith("--seeds"):
-            number = min(int(number), seeds_max)
-        run_suite(*command.split(), number)
+@pytest.mark.parametrize("options", re.findall(r"`tests/sim/sim ([^`]*--seeds? \d+)`", BUGS))
+def test_the_seeds_that_have_found_bugs(run_suite, options):
+    run_suite("tests/sim/sim", *options.split())

@@ -52,7 +52,7 @@ def as_arguments(reproducer):
         r"tests/run (.*)": r"\1",
         r"tests/unit/(\w+)": r"unit -k [\1]",
         r"tests/sim/sim --mutant (\S+)": r"long sim -k [\1]",
-        r"tests/sim/sim .*--seeds? \d+": "long sim -k seeds_that_have_found_bugs[some]",
+        r"tests/sim/sim (.*--seeds? \d+)": r"long sim -k '[\1]'",
     }
     for form, arguments in forms.items():
         if match := re.fullmatch(form, reproducer):

@@ -71,15 +71,20 @@ def test_it_shows_suites_times_and_what_it_left_out(run):
     assert output.endswith("\n1 passed, 0 failed, 0 skipped\n")
 
 
+def test_a_file_after_an_option_is_not_ignored(run):
+    assert run("-v", "tests/test_third.py")[:2] == (1, [])
+
+
 def test_all_resumes_after_an_interruption_and_a_failure(run):
     assert run("all", second="os.killpg(0, 2)")[:2] == (130, ["default", "second"])
     assert run("all", second="assert False")[:2] == (1, ["second", "third"])
 
-    # A run with a selection neither uses nor changes what has passed.
-    assert run("all", "-k", "test_it")[:2] == (0, ["default", "second", "third"])
+    # Other runs do not use what has passed, and only their failures change it.
+    assert run("ci")[:2] == (0, ["default", "second"])
+    assert run("nightly", third="assert False")[:2] == (1, ["third"])
 
     status, ran, output = run("all")
-    assert (status, ran) == (0, ["second"])
+    assert (status, ran) == (0, ["second", "third"])
     assert output.endswith("\n3 passed, 0 failed, 0 skipped\n")
 
     assert run("all")[:2] == (0, ["default", "second", "third"])

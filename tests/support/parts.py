@@ -53,6 +53,10 @@ def owner(test):
     return next(part for part in TABLE.sections() if _position(part, test) is not None)
 
 
+def _hash(test):
+    return sum((test.group or test.name).encode())
+
+
 def select(name, tests):
     """Returns the tests of a part, a shard or a set of parts, in the order in which they start."""
     part, _, shard = name.removeprefix("debian13-").partition(".")
@@ -63,9 +67,9 @@ def select(name, tests):
     if not setting(part, "repeats"):
         tests = [test for test in tests if owner(test) == part]
 
+    # A hash keeps each test in its shard when others are added, on which a resumed run relies.
     if shard:
-        units = sorted({test.group or test.name for test in tests})
-        chosen = set(units[int(shard) - 1::TABLE[part].getint("shards")])
-        tests = [test for test in tests if (test.group or test.name) in chosen]
+        count = TABLE[part].getint("shards")
+        tests = [test for test in tests if _hash(test) % count == int(shard) - 1]
 
     return sorted(tests, key=lambda test: _position(part, test))

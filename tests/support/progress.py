@@ -28,6 +28,11 @@ class Progress:
         terminal.line(line)
         terminal.flush()
 
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_sessionstart(self):
+        """Silences xdist's "bringing up nodes", which a reader would take for keymoot's servers."""
+        self.config.pluginmanager.set_blocked("terminaldistreporter")
+
     def pytest_collection_finish(self, session):
         self.expect([item.nodeid for item in session.items])
 
