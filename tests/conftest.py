@@ -158,12 +158,11 @@ def pytest_collectreport(report):
 def pytest_runtest_logreport(report):
     properties = dict(report.user_properties)
     name = report.nodeid.partition("@")[0]
+    seconds[name] += report.duration
 
     if report.skipped:
         results.append(left_out(name, properties["unmet"]))
         return
-
-    seconds[name] += report.duration
 
     # A wrapped suite counts as the tests that it reported.
     cases = properties.get("cases", []) if report.when == "call" else []

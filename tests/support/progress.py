@@ -31,7 +31,8 @@ class Progress:
     @pytest.hookimpl(tryfirst=True)
     def pytest_sessionstart(self):
         """Silences xdist's "bringing up nodes", which a reader would take for keymoot's servers."""
-        self.config.pluginmanager.set_blocked("terminaldistreporter")
+        if reporter := self.config.pluginmanager.get_plugin("terminaldistreporter"):
+            reporter.rewrite = lambda *arguments, **options: None
 
     def pytest_collection_finish(self, session):
         self.expect([item.nodeid for item in session.items])

@@ -52,12 +52,22 @@ def slowest(results):
     return "\n".join(["The slowest tests:", *lines, ""]) if lines else ""
 
 
-def describe(results):
-    # A test that one part skipped and another part ran was not left out.
-    ran = {result.name for result in results if result.outcome in ("PASS", "FAIL")}
-    ran |= {name.rpartition("::")[0] for name in ran}
-    left_out = {r.name: r.reason for r in results if r.outcome == "SKIP" and r.name not in ran}
+def never_run(results):
+    """Maps a skipped test to its reason, unless another part had it too and did not skip it."""
+    attempts = collections.Counter(r.name for r in results if r.outcome == "TIME")
+    skips = collections.Counter(r.name for r in results if r.outcome == "SKIP")
 
+    def has_run(name):
+        if name in attempts:
+            return attempts[name] > skips[name]
+        suite = name.rpartition("::")[0]
+        return attempts[suite] - skips[suite] > skips[name]
+
+    return {r.name: r.reason for r in results if r.outcome == "SKIP" and not has_run(r.name)}
+
+
+def describe(results):
+    left_out = never_run(results)
     lines = []
     indent = {"initial_indent": "    ", "subsequent_indent": "    "}
     for reason, count in collections.Counter(left_out.values()).items():
