@@ -81,7 +81,7 @@ def test_all_resumes_after_an_interruption_and_a_failure(run):
 
     # Other runs do not use what has passed, and only their failures change it.
     assert run("ci")[:2] == (0, ["default", "second"])
-    assert run("nightly", third="assert False")[:2] == (1, ["third"])
+    assert run("second", "tests/test_third.py", third="assert False")[:2] == (1, ["third"])
 
     status, ran, output = run("all")
     assert (status, ran) == (0, ["second", "third"])

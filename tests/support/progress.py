@@ -32,7 +32,7 @@ class Progress:
     def pytest_sessionstart(self):
         """Silences xdist's "bringing up nodes", which a reader would take for keymoot's servers."""
         if reporter := self.config.pluginmanager.get_plugin("terminaldistreporter"):
-            reporter.rewrite = lambda *arguments, **options: None
+            reporter.rewrite = reporter.ensure_show_status = lambda *arguments, **options: None
 
     def pytest_collection_finish(self, session):
         self.expect([item.nodeid for item in session.items])
