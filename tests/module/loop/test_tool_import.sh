@@ -24,6 +24,12 @@ cd "$scratch"
 echo text >text
 id=10
 
+# softhsm2-util needs a configuration even for another module, and an ordinary user cannot read the
+# system's, so it gets its own.
+mkdir tokens
+echo "directories.tokendir = $scratch/tokens" >softhsm2.conf
+export SOFTHSM2_CONF=$scratch/softhsm2.conf
+
 tool() { pkcs11-tool --module "$KEYMOOT_MODULE" --login --pin "$KEYMOOT_PIN" "$@" >tool 2>&1; }
 
 # new_key ALGORITHM OPTION...: writes key.pem and pub.pem.
