@@ -82,6 +82,7 @@ def test_it_signs_through_a_leaders_death_and_the_readme_example_follows(quickst
 
     before, after = output.split("Killing the leader")
     assert before.count("openssl: Verified OK") == after.count("openssl: Verified OK") == 2
+    assert re.search("Server [abc] is the new leader", after)
     assert_is_short(output)
     assert_has_three_voters(quickstart)
     assert back_ends(quickstart) == {"builtin"}
