@@ -45,7 +45,7 @@ void km_io_renew_sole_term(struct km_io *io)
  * election timeouts, so an election would wait for the later of two timers. Raft only requires
  * one election timeout since the last contact with the leader (dissertation 4.2.3), and the
  * leases assume no more than that. */
-void km_io_forget_silent_leader(struct km_io *io)
+static void forget_silent_leader(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
     raft_time silence = KM_MUTANT(KM_MUTANT_EARLY_VOTE) ? 0 : km_raft_election_timeout_ms(raft);
@@ -68,7 +68,10 @@ void km_io_stagger_elections(struct km_io *io)
     for (unsigned i = 0; i < configuration->n; i++)
         rank +=
             configuration->servers[i].role == RAFT_VOTER && configuration->servers[i].id < io->id;
-    if (rank > ELECTION_SLOTS)
+
+    /* A standby's timer restarts whenever it expires, and forget_silent_leader measures the silence
+     * by that timer. Give a standby the last slot, so that it sees long silences. */
+    if (rank > ELECTION_SLOTS || km_raft_own_role(raft) != RAFT_VOTER)
         rank = ELECTION_SLOTS;
 
     if (raft_state(raft) == RAFT_FOLLOWER)
@@ -101,13 +104,30 @@ static bool wins_tie(const struct km_io *io, const struct raft_request_vote *oth
 
 /* Two candidates in the same term have each voted for themselves, and would both wait for a new
  * random timeout. Instead, the one that the other can vote for retries soon. */
-void km_io_break_tie(struct km_io *io, const struct raft_request_vote *other)
+static void break_tie(struct km_io *io, const struct raft_request_vote *other)
 {
     struct raft *raft = km_io_core(io);
 
     if (raft_state(raft) == RAFT_CANDIDATE && !km_raft_is_in_pre_vote(raft) && !other->pre_vote &&
         other->term == raft_current_term(raft) && wins_tie(io, other))
         km_raft_set_randomized_timeout(raft, km_raft_election_timeout_ms(raft) / ELECTION_SLOTS);
+}
+
+/* The candidate's configuration decides whose vote counts. A server must not consult its own, which
+ * may be older (dissertation 4.1). */
+void km_io_deliver_vote_request(struct km_io *io, struct raft_message *message)
+{
+    struct raft *raft = km_io_core(io);
+    int role = km_raft_own_role(raft);
+
+    forget_silent_leader(io);
+    break_tie(io, &message->request_vote);
+
+    /* A vote request changes no configuration, so the role can be restored afterwards. */
+    if (!KM_MUTANT(KM_MUTANT_BUG_W))
+        km_raft_set_own_role(raft, RAFT_VOTER);
+    io->recv(&io->raft_io, message);
+    km_raft_set_own_role(raft, role);
 }
 
 /* libraft has no function to step down, so inject a reply from a later term. */

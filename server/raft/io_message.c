@@ -190,9 +190,8 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
             km_snapshot_sender_reset(&io->sender);
         break;
     case RAFT_REQUEST_VOTE:
-        km_io_forget_silent_leader(io);
-        km_io_break_tie(io, &m.request_vote);
-        break;
+        km_io_deliver_vote_request(io, &m);
+        return KM_OK;
     case RAFT_REQUEST_VOTE_RESULT:
         /* bug I */
         if (raft_state(km_io_core(io)) != RAFT_CANDIDATE)

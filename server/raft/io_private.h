@@ -85,6 +85,9 @@
  * V. If an AppendEntries commits an entry that cannot be applied, or conflicts with a committed
  * entry, libraft frees the message's batch twice. km_io_deliver frees the batch itself. A conflict
  * in a heartbeat gives no sign, and is noticed only with the next entry.
+ *
+ * W. A standby refuses to vote. If it has missed its own promotion and the others need its vote, no
+ * leader is ever elected. km_io_deliver_vote_request makes it a voter for that one message.
  */
 #ifndef KM_RAFT_IO_PRIVATE_H
 #define KM_RAFT_IO_PRIVATE_H
@@ -199,10 +202,8 @@ void km_io_renew_sole_term(struct km_io *io);
 /* Sets this server's election timeout according to its rank among the voters. */
 void km_io_stagger_elections(struct km_io *io);
 
-/* Handles a vote request from a competing candidate by deciding which of the two retries first. */
-void km_io_break_tie(struct km_io *io, const struct raft_request_vote *other);
-
-/* Allows this server to vote once its leader has been silent for an election timeout. */
-void km_io_forget_silent_leader(struct km_io *io);
+/* Lets libraft answer the RequestVote `message`, which the caller keeps. This server votes whatever
+ * its role (bug W), once its leader has been silent for an election timeout. */
+void km_io_deliver_vote_request(struct km_io *io, struct raft_message *message);
 
 #endif

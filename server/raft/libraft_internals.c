@@ -62,6 +62,30 @@ raft_index km_raft_uncommitted_configuration_index(const struct raft *raft)
     return raft->configuration_uncommitted_index;
 }
 
+static struct raft_server *find_self(const struct raft *raft)
+{
+    for (unsigned i = 0; i < raft->configuration.n; i++)
+        if (raft->configuration.servers[i].id == raft->id)
+            return &raft->configuration.servers[i];
+
+    return NULL;
+}
+
+int km_raft_own_role(const struct raft *raft)
+{
+    const struct raft_server *self = find_self(raft);
+
+    return self ? self->role : RAFT_SPARE;
+}
+
+void km_raft_set_own_role(struct raft *raft, int role)
+{
+    struct raft_server *self = find_self(raft);
+
+    if (self)
+        self->role = role;
+}
+
 void km_raft_forget_change(struct raft *raft, const struct raft_change *request)
 {
     if (raft->legacy.change == request)

@@ -41,6 +41,13 @@ raft_index km_raft_committed_configuration_index(const struct raft *raft);
 /* Returns the index of the uncommitted configuration entry, or 0 if there is none. */
 raft_index km_raft_uncommitted_configuration_index(const struct raft *raft);
 
+/* Returns this server's role in the latest configuration, or RAFT_SPARE if it is not listed. */
+int km_raft_own_role(const struct raft *raft);
+
+/* Overwrites that role in memory only, without a log entry. Does nothing if the server is not
+ * listed. The caller must restore the role before libraft's next tick. */
+void km_raft_set_own_role(struct raft *raft, int role);
+
 /* Drops libraft's reference to a request that it refused. raft_assign keeps a dangling one when it
  * fails late. */
 void km_raft_forget_change(struct raft *raft, const struct raft_change *request);

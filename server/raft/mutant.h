@@ -32,6 +32,7 @@ enum km_mutant {
     KM_MUTANT_BUG_S,
     KM_MUTANT_BUG_T,
     KM_MUTANT_BUG_U,
+    KM_MUTANT_BUG_W,
 
     /* The I/O layer */
     KM_MUTANT_WAIT_FOR_LOST_RECEIVER, /* a snapshot transfer to a lost server is not aborted */

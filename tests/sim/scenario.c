@@ -413,7 +413,7 @@ static void expect_barrier(void *arg)
 
     (void)arg;
     if (leader == NULL || !leader->incarnation->replica->lease.has_barrier)
-        fail("no leader's barrier was committed, seconds after one of three servers was lost");
+        fail("no leader's barrier was committed, seconds after one server was lost");
 }
 
 static void leader_lost(struct node *leader)
@@ -428,6 +428,37 @@ static void leader_lost(struct node *leader)
     other->disk_slow_until = sim.end_us;
     at(sim.now + 1500 * MS, NULL, lose, leader);
     at(sim.now + 6500 * MS, NULL, expect_barrier, NULL);
+}
+
+/* A fourth server misses the entry that makes it a voter, and then the leader is lost permanently.
+ * The other two need its vote. */
+static void interrupt_promotion(void *arg)
+{
+    const struct node *joiner = arg;
+    struct node *leader = leader_node();
+    const struct raft_configuration *configuration =
+        leader ? km_raft_configuration(leader->incarnation->replica->raft) : NULL;
+
+    if (sim.is_healed)
+        return;
+
+    /* Poll more often than any message can arrive. */
+    if (configuration == NULL || configuration->n < 4 ||
+        configuration->servers[3].role != RAFT_VOTER) {
+        at(sim.now + 50, NULL, interrupt_promotion, arg);
+        return;
+    }
+
+    isolate(joiner, true, true);
+    at(sim.now + 200 * MS, NULL, lose, leader);
+    at(sim.now + 5000 * MS, NULL, expect_barrier, NULL);
+}
+
+static void promotion_missed(struct node *leader)
+{
+    (void)leader;
+    if (sim.n_nodes == 3)
+        at(sim.now, NULL, interrupt_promotion, add_member());
 }
 
 /* Two followers fall behind the log. The first to receive a snapshot is lost permanently while
@@ -512,6 +543,7 @@ static const struct scenario {
     {"leader-stopped", leader_stopped, 3, 2600},
     {"leader-paused", leader_paused, 3, 2600},
     {"leader-lost", leader_lost, 3, 2600},
+    {"promotion-missed", promotion_missed, 3, 2600},
     {"receiver-lost", receiver_lost, 5, 2600},
     {"uncommitted-change", uncommitted_change, 2, 1400},
     {"quick-restart", quick_restart, 3, 400},

@@ -17,10 +17,6 @@ MUTANTS = re.findall(r'^MUTANT\("([^"]+)"', TABLE, re.MULTILINE)
 # makes that seed pass, the search continues with the next ones.
 FIRST_SEEDS = {"early-grant": 763, "bug-n": 176, "bug-q": 185, "bug-s": 164}
 
-# Seed 198 of this sweep shows an open bug (see bugs.md). Until that is fixed, CI runs the first 100
-# seeds, and the whole sweep fails nightly.
-SNAPSHOT_SWEEP = "--scenario snapshots --seconds 22 --seeds 1000"
-
 
 def test_a_few_seeds(run_suite):
     run_suite("tests/sim/sim", "--seeds", 40)
@@ -52,12 +48,11 @@ def test_a_mutant_is_detected(run_suite, mutant):
 @pytest.mark.minutes
 @pytest.mark.parametrize("options", re.findall(r"`tests/sim/sim ([^`]*--seeds? \d+)`", BUGS))
 def test_the_seeds_that_have_found_bugs(run_suite, options):
-    if options == SNAPSHOT_SWEEP:
-        options = options.replace("1000", "100")
     run_suite("tests/sim/sim", *options.split())
 
 
 @pytest.mark.minutes
-@pytest.mark.parametrize("options", [SNAPSHOT_SWEEP], ids=["many"])
-def test_the_whole_sweep_of_snapshots(run_suite, options):
-    run_suite("tests/sim/sim", *options.split())
+@pytest.mark.parametrize("seeds", [1000], ids=["many"])
+def test_a_sweep_of_snapshots(run_suite, seeds):
+    options = ["--jobs", os.cpu_count(), "--seconds", 22, "--seeds", seeds]
+    run_suite("tests/sim/sim", "--scenario", "snapshots", *options)
