@@ -27,6 +27,7 @@
 
 #include <inttypes.h>
 #include <raft.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 #include <sys/statvfs.h>

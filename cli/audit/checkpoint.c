@@ -10,6 +10,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 
+#include <openssl/x509.h>
 #include <string.h>
 #include <sys/stat.h>
 

@@ -14,6 +14,7 @@
 #include "common/util/log.h"
 
 #include <inttypes.h>
+#include <openssl/x509.h>
 #include <string.h>
 #include <sys/param.h>
 

@@ -13,6 +13,7 @@
 
 #include <openssl/evp.h>
 #include <openssl/sha.h>
+#include <openssl/x509.h>
 #include <stdio.h>
 
 #define KM_BACKUP_VERSION 3

@@ -10,6 +10,7 @@
 #include "common/util/log.h"
 #include "common/wire/revocation.h"
 
+#include <openssl/ssl.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>

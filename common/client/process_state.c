@@ -12,6 +12,7 @@
 
 #include "common/util/fork_barrier.h"
 
+#include <openssl/ssl.h>
 #include <stdlib.h>
 
 static void init_block(struct km_fd_block *block)

@@ -11,6 +11,7 @@
 #include <openssl/core_names.h>
 #include <openssl/ec.h>
 #include <openssl/err.h>
+#include <openssl/evp.h>
 
 #define RSA_BITS_MIN 1024    /* applications verify signatures of old certificates */
 #define EXPONENT_BITS_MAX 64 /* limits the CPU time of a verification */

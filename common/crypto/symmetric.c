@@ -5,6 +5,7 @@
 #include "common/crypto/symmetric.h"
 
 #include <openssl/err.h>
+#include <openssl/evp.h>
 #include <stdio.h>
 #include <string.h>
 

@@ -5,6 +5,8 @@
  */
 #include "common/crypto/symmetric.h"
 
+#include <openssl/evp.h>
+
 #define DEFAULT_IV_LEN 12 /* bytes; the default for GCM, and fixed for ChaCha20-Poly1305 */
 #define POLY1305_TAG_LEN 16
 

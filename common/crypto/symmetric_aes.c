@@ -5,6 +5,8 @@
  */
 #include "common/crypto/symmetric.h"
 
+#include <openssl/evp.h>
+
 #define XTS_LEN_MAX (KM_BLOCK << 20) /* SP 800-38E 4: bytes of a data unit */
 
 /* Processes the whole input. `iv` is NULL or one block. */

@@ -6,6 +6,7 @@
  */
 #include "common/crypto/symmetric.h"
 
+#include <openssl/evp.h>
 #include <string.h>
 
 #define CHACHA_BLOCK 64

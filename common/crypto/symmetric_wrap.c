@@ -8,6 +8,7 @@
 
 #include "common/util/secret.h"
 
+#include <openssl/evp.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>

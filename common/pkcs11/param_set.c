@@ -9,6 +9,7 @@
 #include "common/util/array.h"
 
 #include <openssl/core_names.h>
+#include <openssl/evp.h>
 #include <string.h>
 
 #define TAG_OID 0x06

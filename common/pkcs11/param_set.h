@@ -11,7 +11,7 @@
 #include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
 
-#include <openssl/evp.h>
+#include <openssl/types.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>

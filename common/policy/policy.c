@@ -8,6 +8,8 @@
 #include "common/policy/selector.h"
 #include "common/policy/syntax.h"
 
+#include <string.h>
+
 #define LOCAL_USE_DEFAULT_MS 1000
 
 const struct km_rule *km_policy_find_rule(const struct km_policy *policy,

@@ -9,7 +9,7 @@
 #include "common/util/error.h"
 #include "common/util/expiry.h"
 
-#include <openssl/x509.h>
+#include <openssl/types.h>
 #include <stdbool.h>
 #include <stdint.h>
 

@@ -19,10 +19,14 @@
 
 #include "common/util/identity.h"
 
-#include <openssl/ssl.h>
+#include <openssl/types.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+
+/* Declared here, because <openssl/ssl.h> would double the compile time of hundreds of files. */
+typedef struct ssl_session_st SSL_SESSION;
+STACK_OF(X509);
 
 #define KM_FRAME_VERSION 1
 #define KM_FRAME_MAX (64u * 1024)          /* bytes per frame, including the kind byte */

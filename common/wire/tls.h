@@ -7,6 +7,7 @@
 
 #include "common/wire/channel.h"
 
+#include <openssl/ssl.h>
 #include <stdatomic.h>
 
 /* A certificate file as it was read. The content is kept in case the file becomes unreadable. */

@@ -15,6 +15,7 @@
 #include "module/core/mechanism.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 #define IV_MAX KM_GCM_IV_MAX
 #define RANDOM_BITS_MIN 64

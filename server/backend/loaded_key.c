@@ -5,6 +5,7 @@
  */
 #include "server/backend/loaded_key.h"
 
+#include <openssl/evp.h>
 #include <stdlib.h>
 
 struct km_loaded_key *km_loaded_key_new(CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)

@@ -8,7 +8,7 @@
 #include "common/pkcs11/param_set.h"
 #include "common/util/secret.h"
 
-#include <openssl/evp.h>
+#include <openssl/types.h>
 
 #include <pthread.h>
 #include <stdatomic.h>

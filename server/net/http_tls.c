@@ -6,6 +6,7 @@
 #include "server/net/http_tls.h"
 
 #include <openssl/err.h>
+#include <openssl/x509.h>
 
 static int copy_certificate(const X509 *cert, gnutls_pcert_st *ret)
 {

@@ -19,6 +19,7 @@
 #include "common/wire/revocation.h"
 
 #include <assert.h>
+#include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

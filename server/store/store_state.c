@@ -10,6 +10,7 @@
 #include "server/store/state_object.h"
 #include "server/store/state_token.h"
 
+#include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

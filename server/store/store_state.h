@@ -15,7 +15,7 @@
 #include "server/store/store_table.h"
 #include "server/store/store_tree.h"
 
-#include <openssl/evp.h>
+#include <openssl/types.h>
 #include <pthread.h>
 #include <stdatomic.h>
 

@@ -11,6 +11,7 @@
 #include "common/backup/shares.h"
 #include "common/util/log.h"
 
+#include <openssl/x509.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>

@@ -15,6 +15,8 @@
 
 #include <inttypes.h>
 #include <openssl/sha.h>
+#include <openssl/x509.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -8,6 +8,7 @@
 
 #include <openssl/evp.h>
 #include <pthread.h>
+#include <string.h>
 #include <time.h>
 #include <unistd.h>
 

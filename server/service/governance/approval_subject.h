@@ -9,7 +9,7 @@
 #include "server/service/call/call.h"
 #include "server/store/store_approval.h"
 
-#include <openssl/evp.h>
+#include <openssl/types.h>
 
 #define KM_SUBJECT_LINES_MAX 168 /* enough for every key of a state change */
 #define KM_SUBJECT_LINE_SIZE 320 /* enough for the longest address */
