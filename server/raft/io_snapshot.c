@@ -130,9 +130,11 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
 
     /* Skip a transfer from an earlier term or to an unreachable server. It could not succeed,
      * and other followers would have to wait for it. */
-    if (message->install_snapshot.term != raft_current_term(km_io_core(io)) ||
-        (!io->events->is_reachable(io->arg, message->server_id) &&
-         !KM_MUTANT(KM_MUTANT_WAIT_FOR_LOST_RECEIVER)))
+    if (message->install_snapshot.term != raft_current_term(km_io_core(io)) &&
+        !KM_MUTANT(KM_MUTANT_STALE_TRANSFER))
+        return false;
+    if (!io->events->is_reachable(io->arg, message->server_id) &&
+        !KM_MUTANT(KM_MUTANT_WAIT_FOR_LOST_RECEIVER))
         return false;
 
     /* bug A */

@@ -36,6 +36,7 @@ enum km_mutant {
 
     /* The I/O layer */
     KM_MUTANT_WAIT_FOR_LOST_RECEIVER, /* a snapshot transfer to a lost server is not aborted */
+    KM_MUTANT_STALE_TRANSFER,         /* a snapshot from an earlier term is sent */
     KM_MUTANT_EARLY_VOTE,             /* a follower votes although its leader is alive */
 
     /* Leases */
@@ -61,6 +62,7 @@ enum km_mutant {
     KM_MUTANT_NO_ERASURE,             /* the log is compacted only when it is long */
     KM_MUTANT_NO_ROUND,               /* a strict read relies on the lease */
     KM_MUTANT_NO_GOSSIP,              /* a lagging server is not told of new members */
+    KM_MUTANT_LATE_GOSSIP,            /* a starting server ignores news of new members */
     KM_MUTANT_EARLY_READ,             /* a read does not wait for its index */
     KM_MUTANT_NO_PEER_WATERMARKS,     /* peer watermarks are not checked */
     KM_MUTANT_SLOW_PEER_WATERMARKS,   /* only the periodic watermarks are checked */

@@ -545,7 +545,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
      * configurations. Other messages might require a write. */
     if (!replica->is_started || km_disk_is_full()) {
         if (header.kind == KM_PEER_WATERMARK || header.kind == KM_PEER_WATERMARK_REPLY ||
-            header.kind == KM_PEER_MEMBERS)
+            (header.kind == KM_PEER_MEMBERS && !KM_MUTANT(KM_MUTANT_LATE_GOSSIP)))
             on_control(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
                        len - KM_PEER_HEADER_LEN);
         return;

@@ -430,6 +430,33 @@ static void leader_lost(struct node *leader)
     at(sim.now + 6500 * MS, NULL, expect_barrier, NULL);
 }
 
+/* The same, but the lost server is a follower. The leader loses its term while it reads the
+ * snapshot, and is elected again. */
+static void step_down_while_reading(void *arg)
+{
+    struct incarnation *leader = arg;
+
+    if (leader->replica->io->is_getting)
+        km_io_step_down(leader->replica->io);
+    else if (!sim.is_healed)
+        at(sim.now + 2 * MS, leader, step_down_while_reading, leader);
+}
+
+static void leader_reelected(struct node *leader)
+{
+    struct node *lagging = follower(leader, NULL);
+    struct node *other = follower(leader, lagging);
+
+    if (lagging == NULL || other == NULL)
+        return;
+
+    isolate(lagging, true, true);
+    leader->disk_slow_until = sim.end_us;
+    at(sim.now + 1500 * MS, NULL, lose, other);
+    at(sim.now + 1500 * MS, leader->incarnation, step_down_while_reading, leader->incarnation);
+    at(sim.now + 8000 * MS, NULL, expect_barrier, NULL);
+}
+
 /* A fourth server misses the entry that makes it a voter, and then the leader is lost permanently.
  * The other two need its vote. */
 static void interrupt_promotion(void *arg)
@@ -543,6 +570,7 @@ static const struct scenario {
     {"leader-stopped", leader_stopped, 3, 2600},
     {"leader-paused", leader_paused, 3, 2600},
     {"leader-lost", leader_lost, 3, 2600},
+    {"leader-reelected", leader_reelected, 3, 2600},
     {"promotion-missed", promotion_missed, 3, 2600},
     {"receiver-lost", receiver_lost, 5, 2600},
     {"uncommitted-change", uncommitted_change, 2, 1400},
@@ -589,7 +617,7 @@ bool scenario_prepare(const char *name, unsigned *n_nodes)
     sim.is_strict = strcmp(name, "clock-drift") == 0;
     sim.has_real_storage = scenario->run == disks;
     if (scenario->run == snapshots || scenario->run == leader_lost ||
-        scenario->run == receiver_lost) {
+        scenario->run == leader_reelected || scenario->run == receiver_lost) {
         sim.threshold = 6 + (unsigned)rnd_below(20);
         sim.trailing = 1 + (unsigned)rnd_below(12);
     }
