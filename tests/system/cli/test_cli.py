@@ -22,8 +22,9 @@ def test_drill(run_suite):
 
 
 @pytest.mark.program("softhsm2-util")
-def test_drill_all(run_suite):
-    run_suite("tests/system/cli/drill_all", may_skip={"survive_a_full_disk": "namespaces"})
+@pytest.mark.parametrize("group", ["faults", "safety"])
+def test_drill_all(run_suite, group):
+    run_suite("tests/system/cli/drill_all", group, may_skip={"survive_a_full_disk": "namespaces"})
 
 
 def test_the_configuration_of_openssl_is_ignored(tmp_path):

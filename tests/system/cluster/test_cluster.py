@@ -46,8 +46,9 @@ def test_a_suite_fails_if_a_server_crashed_and_was_started_again():
 
 @pytest.mark.namespaces
 @pytest.mark.program("nft")
-def test_leases(run_suite):
-    run_suite("tests/system/cluster/leases")
+@pytest.mark.parametrize("group", ["safety", "availability"])
+def test_leases(run_suite, group):
+    run_suite("tests/system/cluster/leases", group)
 
 
 @pytest.mark.parametrize(

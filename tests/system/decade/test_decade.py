@@ -28,7 +28,7 @@ pytestmark = [
 
 # Ten years of 52 weeks end shortly before the CA does.
 YEAR_DAYS = 364
-CALL_INTERVAL_S = 2
+CALL_INTERVAL_S = 4
 
 ARCHIVE_RULE = re.compile(r"(who: client/archive,[^}]*allow: )\[encrypt, decrypt]")
 
