@@ -26,6 +26,23 @@ void km_io_send_part(struct km_io *io, const struct raft_message *message, unsig
     io->events->send(io->arg, message->server_id, data, len, ack_term);
 }
 
+static bool is_voter(const struct raft_configuration *configuration, raft_id id)
+{
+    for (unsigned i = 0; i < configuration->n; i++)
+        if (configuration->servers[i].id == id)
+            return configuration->servers[i].role == RAFT_VOTER;
+
+    return false;
+}
+
+/* Returns true if an uncommitted entry takes the vote of server `id` away. */
+static bool is_being_demoted(const struct raft *raft, raft_id id)
+{
+    return km_raft_uncommitted_configuration_index(raft) != 0 &&
+           is_voter(km_raft_committed_configuration(raft), id) &&
+           !is_voter(km_raft_configuration(raft), id);
+}
+
 int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
                const struct raft_message *message, raft_io_send_cb cb)
 {
@@ -39,6 +56,10 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
 
     switch (m.type) {
     case RAFT_APPEND_ENTRIES:
+        /* bug X. The commit does not need this server, and libraft sends the entries again. */
+        if (is_being_demoted(km_io_core(io), m.server_id) && !KM_MUTANT(KM_MUTANT_BUG_X))
+            break;
+
         do {
             n = KM_MUTANT(KM_MUTANT_BUG_B) ? m.append_entries.n_entries
                                            : km_codec_split(&m.append_entries, first);

@@ -88,6 +88,10 @@
  *
  * W. A standby refuses to vote. If it has missed its own promotion and the others need its vote, no
  * leader is ever elected. km_io_deliver_vote_request makes it a voter for that one message.
+ *
+ * X. A voter stops campaigning as soon as it has the entry that demotes it. If the leader is then
+ * lost, the others may need its vote but have shorter logs, and no leader is ever elected.
+ * km_io_send sends it no entries until the demotion is committed.
  */
 #ifndef KM_RAFT_IO_PRIVATE_H
 #define KM_RAFT_IO_PRIVATE_H

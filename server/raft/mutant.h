@@ -33,6 +33,7 @@ enum km_mutant {
     KM_MUTANT_BUG_T,
     KM_MUTANT_BUG_U,
     KM_MUTANT_BUG_W,
+    KM_MUTANT_BUG_X,
 
     /* The I/O layer */
     KM_MUTANT_WAIT_FOR_LOST_RECEIVER, /* a snapshot transfer to a lost server is not aborted */
@@ -66,6 +67,7 @@ enum km_mutant {
     KM_MUTANT_EARLY_READ,             /* a read does not wait for its index */
     KM_MUTANT_NO_PEER_WATERMARKS,     /* peer watermarks are not checked */
     KM_MUTANT_SLOW_PEER_WATERMARKS,   /* only the periodic watermarks are checked */
+    KM_MUTANT_STANDBY_WAITS,          /* a starting standby does not count itself */
     KM_MUTANT_STALE_REPLIES,          /* request ids start at 1 after each restart */
 };
 

@@ -223,13 +223,17 @@ bool km_watermarks_have_quorum(struct km_replica *replica)
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct km_replica_peer *peer =
             km_replica_peer(replica, configuration->servers[i].id, false);
+        bool is_self = configuration->servers[i].id == replica->conf.id;
 
-        if (configuration->servers[i].role != RAFT_VOTER)
+        /* A standby counts itself as a voter, because it may have missed its promotion. The others
+         * would then need it for a quorum. */
+        if (configuration->servers[i].role != RAFT_VOTER &&
+            (!is_self || KM_MUTANT(KM_MUTANT_STANDBY_WAITS)))
             continue;
 
         n_voters++;
-        n_replied += configuration->servers[i].id == replica->conf.id ||
-                     KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS) || (peer && peer->has_replied);
+        n_replied +=
+            is_self || KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS) || (peer && peer->has_replied);
     }
 
     return n_replied > n_voters / 2 || n_voters == 0;

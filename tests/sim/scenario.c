@@ -457,8 +457,15 @@ static void leader_reelected(struct node *leader)
     at(sim.now + 8000 * MS, NULL, expect_barrier, NULL);
 }
 
-/* A fourth server misses the entry that makes it a voter, and then the leader is lost permanently.
- * The other two need its vote. */
+static void restart_all(void *arg)
+{
+    (void)arg;
+    for (unsigned i = 0; i < sim.n_nodes; i++)
+        restart_at_once(&sim.nodes[i]);
+}
+
+/* A new server misses the entry that makes it a voter, and then the leader is lost permanently.
+ * The others need its vote. */
 static void interrupt_promotion(void *arg)
 {
     const struct node *joiner = arg;
@@ -470,22 +477,48 @@ static void interrupt_promotion(void *arg)
         return;
 
     /* Poll more often than any message can arrive. */
-    if (configuration == NULL || configuration->n < 4 ||
-        configuration->servers[3].role != RAFT_VOTER) {
+    if (configuration == NULL || configuration->n < sim.n_nodes ||
+        configuration->servers[sim.n_nodes - 1].role != RAFT_VOTER) {
         at(sim.now + 50, NULL, interrupt_promotion, arg);
         return;
     }
 
     isolate(joiner, true, true);
     at(sim.now + 200 * MS, NULL, lose, leader);
+    if (strcmp(sim.scenario, "promotion-missed-restart") == 0)
+        at(sim.now + 200 * MS, NULL, restart_all, NULL);
     at(sim.now + 5000 * MS, NULL, expect_barrier, NULL);
 }
 
 static void promotion_missed(struct node *leader)
 {
     (void)leader;
-    if (sim.n_nodes == 3)
-        at(sim.now, NULL, interrupt_promotion, add_member());
+    at(sim.now, NULL, interrupt_promotion, add_member());
+}
+
+static void ignore_result(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+{
+    (void)arg;
+    (void)err;
+    (void)index;
+    (void)result;
+}
+
+/* The leader of four voters can reach only the one that it demotes, and is then lost
+ * permanently. */
+static void demotion_uncommitted(struct node *leader)
+{
+    const struct node *demoted = follower(leader, NULL);
+
+    if (demoted == NULL)
+        return;
+
+    isolate(leader, false, true);
+    net_cut(index_of(leader), index_of(demoted), false);
+    km_member_change(leader->incarnation->replica, KM_MEMBER_DEMOTE, demoted->id, "", 1000,
+                     ignore_result, NULL);
+    at(sim.now + 100 * MS, NULL, lose, leader);
+    at(sim.now + 5000 * MS, NULL, expect_barrier, NULL);
 }
 
 /* Two followers fall behind the log. The first to receive a snapshot is lost permanently while
@@ -546,6 +579,9 @@ static void receiver_lost(struct node *leader)
     at(sim.now + 2000 * MS, NULL, lose_first, NULL);
 }
 
+/* A pause that outlasts any run. */
+#define ONCE 3600000
+
 static const struct scenario {
     const char *name;
     void (*run)(struct node *leader);
@@ -571,7 +607,9 @@ static const struct scenario {
     {"leader-paused", leader_paused, 3, 2600},
     {"leader-lost", leader_lost, 3, 2600},
     {"leader-reelected", leader_reelected, 3, 2600},
-    {"promotion-missed", promotion_missed, 3, 2600},
+    {"promotion-missed", promotion_missed, 3, ONCE},
+    {"promotion-missed-restart", promotion_missed, 2, ONCE},
+    {"demotion-uncommitted", demotion_uncommitted, 4, ONCE},
     {"receiver-lost", receiver_lost, 5, 2600},
     {"uncommitted-change", uncommitted_change, 2, 1400},
     {"quick-restart", quick_restart, 3, 400},
