@@ -91,7 +91,7 @@
  *
  * X. A voter stops campaigning as soon as it has the entry that demotes it. If the leader is then
  * lost, the others may need its vote but have shorter logs, and no leader is ever elected.
- * km_io_send sends it no entries until the demotion is committed.
+ * km_io_send sends it no AppendEntries, not even heartbeats, until the demotion is committed.
  */
 #ifndef KM_RAFT_IO_PRIVATE_H
 #define KM_RAFT_IO_PRIVATE_H

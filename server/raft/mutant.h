@@ -67,7 +67,7 @@ enum km_mutant {
     KM_MUTANT_EARLY_READ,             /* a read does not wait for its index */
     KM_MUTANT_NO_PEER_WATERMARKS,     /* peer watermarks are not checked */
     KM_MUTANT_SLOW_PEER_WATERMARKS,   /* only the periodic watermarks are checked */
-    KM_MUTANT_STANDBY_WAITS,          /* a starting standby does not count itself */
+    KM_MUTANT_NO_TIE_BREAKER,         /* a starting server counts only voters */
     KM_MUTANT_STALE_REPLIES,          /* request ids start at 1 after each restart */
 };
 

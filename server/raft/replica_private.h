@@ -523,7 +523,7 @@ void km_erasure_on_compacted(struct km_replica *replica, uint64_t index);
 void km_watermarks_tick(struct km_replica *replica);
 
 /* Returns true once a majority of the voters, counting this server, has replied to its
- * watermark. */
+ * watermark; or half of them and a member without a vote. */
 bool km_watermarks_have_quorum(struct km_replica *replica);
 
 /* Appends this server's watermark to the Raft message `data` and updates `*len`. Returns the

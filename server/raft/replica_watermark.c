@@ -219,22 +219,23 @@ bool km_watermarks_have_quorum(struct km_replica *replica)
     const struct raft_configuration *configuration = &replica->learned;
     unsigned n_voters = 0;
     unsigned n_replied = 0;
+    bool has_tie_breaker = false;
 
     for (unsigned i = 0; i < configuration->n; i++) {
-        const struct km_replica_peer *peer =
-            km_replica_peer(replica, configuration->servers[i].id, false);
-        bool is_self = configuration->servers[i].id == replica->conf.id;
+        const struct raft_server *server = &configuration->servers[i];
+        const struct km_replica_peer *peer = km_replica_peer(replica, server->id, false);
+        bool has_replied = server->id == replica->conf.id || (peer && peer->has_replied) ||
+                           KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS);
 
-        /* A standby counts itself as a voter, because it may have missed its promotion. The others
-         * would then need it for a quorum. */
-        if (configuration->servers[i].role != RAFT_VOTER &&
-            (!is_self || KM_MUTANT(KM_MUTANT_STANDBY_WAITS)))
-            continue;
-
-        n_voters++;
-        n_replied +=
-            is_self || KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS) || (peer && peer->has_replied);
+        if (server->role == RAFT_VOTER) {
+            n_voters++;
+            n_replied += has_replied;
+        } else if (has_replied && !KM_MUTANT(KM_MUTANT_NO_TIE_BREAKER)) {
+            has_tie_breaker = true;
+        }
     }
 
-    return n_replied > n_voters / 2 || n_voters == 0;
+    /* This server may have missed a promotion, and the others may need it for their quorum. So
+     * any member without a vote, including this server, breaks a tie. */
+    return 2 * n_replied + has_tie_breaker > n_voters || n_voters == 0;
 }

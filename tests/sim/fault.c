@@ -153,18 +153,6 @@ static void add(void *arg)
     km_member_add(at_node->incarnation->replica, node->id, node->address, 6000, on_changed, node);
 }
 
-struct node *add_member(void)
-{
-    struct node *node = node_new();
-
-    if (node != NULL) {
-        server_boot(node, true);
-        add(node);
-    }
-
-    return node;
-}
-
 void change_members(void)
 {
     struct node *at_node = pick(true);
@@ -181,8 +169,9 @@ void change_members(void)
         trace("removing member %llu, requested at server %llu", (unsigned long long)node->id,
               (unsigned long long)at_node->id);
         remove_member(at_node, node);
-    } else {
-        add_member();
+    } else if ((node = node_new()) != NULL) {
+        server_boot(node, true);
+        add(node);
     }
 }
 

@@ -27,9 +27,6 @@ void corrupt_disk(struct node *node);
 /* Event callback: shuts down the node `arg` permanently, as an operator does after its removal. */
 void decommission(void *arg);
 
-/* Starts a new server, and keeps asking to make it a voter. Returns NULL if sim.nodes is full. */
-struct node *add_member(void);
-
 /* Adds or removes a random member, unless a change is in progress (sim.is_changing). */
 void change_members(void);
 

@@ -457,6 +457,14 @@ static void leader_reelected(struct node *leader)
     at(sim.now + 8000 * MS, NULL, expect_barrier, NULL);
 }
 
+static void ignore_result(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+{
+    (void)arg;
+    (void)err;
+    (void)index;
+    (void)result;
+}
+
 static void restart_all(void *arg)
 {
     (void)arg;
@@ -464,11 +472,10 @@ static void restart_all(void *arg)
         restart_at_once(&sim.nodes[i]);
 }
 
-/* A new server misses the entry that makes it a voter, and then the leader is lost permanently.
- * The others need its vote. */
+/* The server `arg` misses the entry that makes a new server a voter, and then the leader is lost
+ * permanently. The others need its vote. */
 static void interrupt_promotion(void *arg)
 {
-    const struct node *joiner = arg;
     struct node *leader = leader_node();
     const struct raft_configuration *configuration =
         leader ? km_raft_configuration(leader->incarnation->replica->raft) : NULL;
@@ -483,7 +490,7 @@ static void interrupt_promotion(void *arg)
         return;
     }
 
-    isolate(joiner, true, true);
+    isolate(arg, true, true);
     at(sim.now + 200 * MS, NULL, lose, leader);
     if (strcmp(sim.scenario, "promotion-missed-restart") == 0)
         at(sim.now + 200 * MS, NULL, restart_all, NULL);
@@ -492,29 +499,29 @@ static void interrupt_promotion(void *arg)
 
 static void promotion_missed(struct node *leader)
 {
-    (void)leader;
-    at(sim.now, NULL, interrupt_promotion, add_member());
+    struct node *voter = follower(leader, NULL);
+    struct node *joiner = node_new();
+
+    server_boot(joiner, true);
+    km_member_add(leader->incarnation->replica, joiner->id, joiner->address, 6000, ignore_result,
+                  NULL);
+    at(sim.now, NULL, interrupt_promotion, voter != NULL && chance(0.5) ? voter : joiner);
 }
 
-static void ignore_result(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
-{
-    (void)arg;
-    (void)err;
-    (void)index;
-    (void)result;
-}
-
-/* The leader of four voters can reach only the one that it demotes, and is then lost
- * permanently. */
-static void demotion_uncommitted(struct node *leader)
+/* The leader of four voters demotes one, and is then lost permanently. In half of the runs it can
+ * reach only that one, so that the demotion is not committed. */
+static void demotion(struct node *leader)
 {
     const struct node *demoted = follower(leader, NULL);
 
     if (demoted == NULL)
         return;
 
-    isolate(leader, false, true);
-    net_cut(index_of(leader), index_of(demoted), false);
+    if (chance(0.5)) {
+        isolate(leader, false, true);
+        net_cut(index_of(leader), index_of(demoted), false);
+    }
+
     km_member_change(leader->incarnation->replica, KM_MEMBER_DEMOTE, demoted->id, "", 1000,
                      ignore_result, NULL);
     at(sim.now + 100 * MS, NULL, lose, leader);
@@ -609,7 +616,7 @@ static const struct scenario {
     {"leader-reelected", leader_reelected, 3, 2600},
     {"promotion-missed", promotion_missed, 3, ONCE},
     {"promotion-missed-restart", promotion_missed, 2, ONCE},
-    {"demotion-uncommitted", demotion_uncommitted, 4, ONCE},
+    {"demotion", demotion, 4, ONCE},
     {"receiver-lost", receiver_lost, 5, 2600},
     {"uncommitted-change", uncommitted_change, 2, 1400},
     {"quick-restart", quick_restart, 3, 400},
