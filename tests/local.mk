@@ -65,3 +65,9 @@ print-dist-files:
 .PHONY: test-programs
 test-programs: $(BUILT_SOURCES)
 	$(MAKE) $(AM_MAKEFLAGS) all-am $(check_PROGRAMS) $(check_LTLIBRARIES) $(check_DATA)
+
+# The same without the programs of the unit tests, the module's tests and the simulator. Make
+# built-sources first.
+.PHONY: system-test-programs
+system-test-programs: all-am $(check_LTLIBRARIES) $(check_DATA) \
+	$(filter-out tests/unit/% tests/module/loop/% tests/sim/%,$(check_PROGRAMS))

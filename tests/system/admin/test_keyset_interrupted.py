@@ -167,7 +167,7 @@ class InterruptedCeremony(ClusterTest):
 
     def test_request_at_some_file_writes(self):
         """Each run generates two RSA keys, so CI takes a sample."""
-        self.request_at_file_writes(interruptions(step=7))
+        self.request_at_file_writes(interruptions(step=11))
 
     @pytest.mark.minutes
     def test_request_at_each_file_write(self):

@@ -7,6 +7,8 @@ import os
 import re
 import subprocess
 
+import pytest
+
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, ck, made, master_key
 from fixture import members, outcome, require_ok, wait_until
 from fixture.application import Application as ModuleApplication
@@ -484,6 +486,7 @@ class Rotation(MasterKeyTest):
     def test_one_server_is_interrupted_at_each_step(self):
         self.interrupt_each_step(1)
 
+    @pytest.mark.minutes
     def test_three_servers_are_interrupted_at_each_step(self):
         self.interrupt_each_step(3)
 
