@@ -28,11 +28,9 @@ void km_io_send_part(struct km_io *io, const struct raft_message *message, unsig
 
 static bool is_voter(const struct raft_configuration *configuration, raft_id id)
 {
-    for (unsigned i = 0; i < configuration->n; i++)
-        if (configuration->servers[i].id == id)
-            return configuration->servers[i].role == RAFT_VOTER;
+    const struct raft_server *server = km_raft_find_server(configuration, id);
 
-    return false;
+    return server != NULL && server->role == RAFT_VOTER;
 }
 
 /* Returns true if an uncommitted entry takes the vote of server `id` away. */

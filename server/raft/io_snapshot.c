@@ -86,19 +86,11 @@ int km_io_snapshot_get(struct raft_io *raft_io, struct raft_io_snapshot_get *req
     return 0;
 }
 
-static bool is_member(struct raft *raft, raft_id id)
-{
-    for (unsigned i = 0; i < km_raft_configuration(raft)->n; i++)
-        if (km_raft_configuration(raft)->servers[i].id == id)
-            return true;
-    return false;
-}
-
 /* Returns false if the receiver has been removed or is unreachable. A receiver that has all
  * chunks may be silent while it installs them. */
 static bool is_wanted(struct km_io *io)
 {
-    return is_member(km_io_core(io), io->sender.to) &&
+    return km_raft_find_server(km_raft_configuration(km_io_core(io)), io->sender.to) != NULL &&
            (io->sender.stage != KM_SENDING_CHUNKS || KM_MUTANT(KM_MUTANT_WAIT_FOR_LOST_RECEIVER) ||
             io->events->is_reachable(io->arg, io->sender.to));
 }

@@ -42,6 +42,15 @@ bool km_raft_is_closing(const struct raft *raft)
     return raft->legacy.closing;
 }
 
+struct raft_server *km_raft_find_server(const struct raft_configuration *configuration, raft_id id)
+{
+    for (unsigned i = 0; i < configuration->n; i++)
+        if (configuration->servers[i].id == id)
+            return &configuration->servers[i];
+
+    return NULL;
+}
+
 const struct raft_configuration *km_raft_configuration(const struct raft *raft)
 {
     return &raft->configuration;
@@ -62,25 +71,16 @@ raft_index km_raft_uncommitted_configuration_index(const struct raft *raft)
     return raft->configuration_uncommitted_index;
 }
 
-static struct raft_server *find_self(const struct raft *raft)
-{
-    for (unsigned i = 0; i < raft->configuration.n; i++)
-        if (raft->configuration.servers[i].id == raft->id)
-            return &raft->configuration.servers[i];
-
-    return NULL;
-}
-
 int km_raft_own_role(const struct raft *raft)
 {
-    const struct raft_server *self = find_self(raft);
+    const struct raft_server *self = km_raft_find_server(&raft->configuration, raft->id);
 
     return self ? self->role : RAFT_SPARE;
 }
 
 void km_raft_set_own_role(struct raft *raft, int role)
 {
-    struct raft_server *self = find_self(raft);
+    struct raft_server *self = km_raft_find_server(&raft->configuration, raft->id);
 
     if (self)
         self->role = role;

@@ -31,6 +31,9 @@ bool km_raft_is_closing(const struct raft *raft);
 
 /* --- membership --- */
 
+/* Returns the entry of server `id`, which belongs to the configuration, or NULL if it has none. */
+struct raft_server *km_raft_find_server(const struct raft_configuration *configuration, raft_id id);
+
 /* Returns the latest configuration, which may be uncommitted. */
 const struct raft_configuration *km_raft_configuration(const struct raft *raft);
 

@@ -51,17 +51,6 @@ void km_changes_add(struct km_replica *replica, struct km_member_change *change)
 
 /* --- at the leader --- */
 
-static const struct raft_server *find(const struct km_replica *replica, uint64_t id)
-{
-    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
-
-    for (unsigned i = 0; i < configuration->n; i++)
-        if (configuration->servers[i].id == id)
-            return &configuration->servers[i];
-
-    return NULL;
-}
-
 /* Returns true if a member has the name in `packed`. A certificate name must identify one
  * member. */
 static bool is_name_taken(const struct km_replica *replica, const char *packed)
@@ -211,7 +200,7 @@ static void run_next_step(struct km_member_change *change, uint64_t now_us)
 {
     struct km_replica *replica = change->replica;
     struct raft *raft = replica->raft;
-    const struct raft_server *server = find(replica, change->id);
+    const struct raft_server *server = km_raft_find_server(km_raft_configuration(raft), change->id);
     bool has_started = change->term != 0;
     int rv;
 

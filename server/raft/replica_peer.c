@@ -87,21 +87,13 @@ struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id,
     return peer;
 }
 
-static bool configuration_has(const struct raft_configuration *configuration, uint64_t id)
-{
-    for (unsigned i = 0; i < configuration->n; i++)
-        if (configuration->servers[i].id == id)
-            return true;
-    return false;
-}
-
 bool km_replica_is_member(const struct km_replica *replica, uint64_t id)
 {
     struct raft *raft = replica->raft;
 
-    return configuration_has(km_raft_configuration(raft), id) &&
+    return km_raft_find_server(km_raft_configuration(raft), id) &&
            (km_raft_uncommitted_configuration_index(raft) == 0 ||
-            configuration_has(km_raft_committed_configuration(raft), id));
+            km_raft_find_server(km_raft_committed_configuration(raft), id));
 }
 
 /* A learned configuration only serves to reach the leader. Its index is not authoritative. */
@@ -166,7 +158,7 @@ static void update_lease_members(struct km_replica *replica, uint64_t now_us)
 static void update_peers(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
-    bool is_member = configuration_has(configuration, replica->conf.id);
+    bool is_member = km_raft_find_server(configuration, replica->conf.id);
     size_t kept = 0;
 
     /* Include the last committed configuration: a change that never commits must not disconnect
@@ -180,11 +172,11 @@ static void update_peers(struct km_replica *replica, uint64_t now_us)
     /* Keep removed servers while they are being notified. A server that is not a member yet
      * keeps all peers that it knows. */
     for (size_t i = 0; i < replica->n_peers; i++)
-        if (configuration_has(configuration, replica->peers[i].id) ||
-            configuration_has(&replica->learned, replica->peers[i].id) ||
+        if (km_raft_find_server(configuration, replica->peers[i].id) ||
+            km_raft_find_server(&replica->learned, replica->peers[i].id) ||
             replica->peers[i].removal_notice_until_us > now_us || !is_member ||
-            (configuration_has(km_raft_committed_configuration(replica->raft),
-                               replica->peers[i].id) &&
+            (km_raft_find_server(km_raft_committed_configuration(replica->raft),
+                                 replica->peers[i].id) &&
              !KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS)))
             replica->peers[kept++] = replica->peers[i];
 
@@ -230,7 +222,7 @@ static bool is_linked(const struct km_link_member *linked, size_t n, uint64_t id
 static void update_link(struct km_replica *replica)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
-    bool is_member = configuration_has(configuration, replica->conf.id);
+    bool is_member = km_raft_find_server(configuration, replica->conf.id);
     struct km_member members[KM_REPLICA_PEERS_MAX];
     struct km_link_member linked[KM_REPLICA_PEERS_MAX];
     size_t n = 0;
@@ -253,7 +245,7 @@ static void update_link(struct km_replica *replica)
         const struct km_member *configured = &replica->conf.peers[i];
 
         if (configured->id != replica->conf.id && !is_linked(linked, n, configured->id) &&
-            !configuration_has(configuration, configured->id))
+            !km_raft_find_server(configuration, configured->id))
             linked[n++] = link_member_of(replica, configured);
     }
 
@@ -288,7 +280,7 @@ void km_replica_check_removed(struct km_replica *replica)
 
     /* This server was removed if a committed configuration lacks it after an earlier one had it.
      * A joining server first replays configurations from before it was added. */
-    if (configuration_has(km_raft_configuration(raft), replica->conf.id))
+    if (km_raft_find_server(km_raft_configuration(raft), replica->conf.id))
         replica->was_member = true;
     else if (replica->was_member && replica->phase == KM_RUNNING && TAILQ_EMPTY(&replica->changes))
         km_replica_fatal(replica, "this server was removed from the cluster");
