@@ -3,9 +3,9 @@
 bin_PROGRAMS += keymoot
 keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFLAGS) \
 	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"' -DKM_CHART_JS='"$(CHART_JS)"'
-keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
-	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SMARTCOLS_LIBS) \
-	$(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(NGHTTP2_LIBS) $(SODIUM_LIBS) $(SYSTEMD_LIBS) -lpthread -ldl
+keymoot_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) \
+	$(SMARTCOLS_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(NGHTTP2_LIBS) $(SODIUM_LIBS) \
+	$(SYSTEMD_LIBS) -lpthread -ldl
 EXTRA_DIST += conf/client.conf
 
 kms_generated = cli/agent/kms.pb-c.c cli/agent/kms.pb-c.h

@@ -3,10 +3,8 @@
 if SERVER
 sbin_PROGRAMS += keymootd
 endif
-keymootd_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
-	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
-	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) \
-	$(SYSTEMD_LIBS)
+keymootd_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) \
+	$(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
 EXTRA_DIST += conf/server.conf
 
 keymootd_SOURCES = \
@@ -47,9 +45,10 @@ BUILT_SOURCES += $(server_generated)
 CLEANFILES += $(server_generated)
 EXTRA_DIST += $(server_protos)
 
-noinst_LTLIBRARIES += server/libkmserver.la
-server_libkmserver_la_LIBADD = $(SECCOMP_LIBS) $(JANSSON_LIBS) $(ZSTD_LIBS)
-nodist_server_libkmserver_la_SOURCES = $(server_generated)
+# Only programs link this library, so it is compiled without libtool, which is slow to start.
+noinst_LIBRARIES = server/libkmserver.a
+server_libs = server/libkmserver.a common/libkmtools.la common/libkmcommon.la $(SECCOMP_LIBS)
+nodist_server_libkmserver_a_SOURCES = $(server_generated)
 
 # The simulator compiles these a second time.
 server_raft_sources = \
@@ -412,7 +411,7 @@ server_only_sources = \
 endif
 
 # The command line links parts of the rest, which must not need the libraries of the server.
-server_libkmserver_la_SOURCES = $(server_only_sources) \
+server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/algorithms.c \
 	server/backend/algorithms.h \
 	server/backend/backend.c \

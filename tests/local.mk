@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Settings for all tests. Each directory lists its own programs in its local.mk.
-unit_libs = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
-	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(SQLITE_LIBS) \
-	$(SYSTEMD_LIBS) $(CMOCKA_LIBS)
+unit_libs = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) \
+	$(SQLITE_LIBS) $(SYSTEMD_LIBS) $(CMOCKA_LIBS)
 test_library_ldflags = $(AM_LDFLAGS) -module -avoid-version -shared -rpath /nowhere
 run_test = KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests
 
@@ -12,6 +11,9 @@ AM_TESTS_ENVIRONMENT = export KEYMOOT_BUILD='$(abs_top_builddir)' CC='$(CC)' KEY
 # A test that hangs fails after this timeout.
 LOG_COMPILER = timeout
 AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),1200)
+
+# With -Og, these many files compile in half the time. _FORTIFY_SOURCE rules out -O0.
+tests/unit/test_%.o tests/module/loop/test_%.o: CFLAGS += -Og
 
 include tests/module/loop/local.mk
 include tests/module/conform/local.mk

@@ -35,13 +35,11 @@ TESTS += $(unit_programs)
 endif
 
 common_libs = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(CMOCKA_LIBS)
-store_libs = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
-	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
-	$(CMOCKA_LIBS) -lpthread
+store_libs = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(CMOCKA_LIBS) -lpthread
 module_libs = module/libkmmodule.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(CMOCKA_LIBS) -lpthread
-net_libs = server/libkmserver.la common/libkmtools.la common/libkmcommon.la $(CRYPTO_LIBS) \
-	$(PROTOBUFC_LIBS) $(UV_LIBS) $(NNG_LIBS) $(CMOCKA_LIBS) -lpthread
+net_libs = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(UV_LIBS) $(NNG_LIBS) $(CMOCKA_LIBS) \
+	-lpthread
 manual_clock = tests/unit/manual_clock.c tests/unit/manual_clock.h
 manual_clock_ldflags = $(AM_LDFLAGS) -Wl,--wrap=km_now_ms,--wrap=km_boot_ms
 builtin_fixture = tests/unit/builtin_fixture.c tests/unit/builtin_fixture.h \
