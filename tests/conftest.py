@@ -5,6 +5,7 @@ A selected test runs unless a mark names a need that this run does not meet (fix
 """
 
 import collections
+import gc
 import os
 import pickle
 import signal
@@ -85,6 +86,16 @@ def pytest_configure(config):
 
 def is_worker(config):
     return hasattr(config, "workerinput")
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_collection():
+    """Each worker collects all tests and keeps them, so the garbage collector must not scan them.
+    That would take a third of the time."""
+    gc.disable()
+    yield
+    gc.freeze()
+    gc.enable()
 
 
 def describe(item):
