@@ -29,6 +29,9 @@ debian_root_create() {
     if [ -f /etc/apt/apt.conf.d/99proxy ]; then
         cp /etc/apt/apt.conf.d/99proxy "$root/etc/apt/apt.conf.d/"
     fi
+
+    # The root can be created again, so dpkg need not wait for the disk.
+    echo force-unsafe-io >"$root/etc/dpkg/dpkg.cfg.d/keymoot"
     : >"$root/.complete"
 } 9>"$1.lock"
 
