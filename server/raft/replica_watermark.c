@@ -7,8 +7,8 @@
  * that receives a vote or an acknowledgement also learns that it is durable. If a watermark is
  * older than the one that a peer has recorded, the peer says so and the sender stops with an
  * error. A starting server does not vote, lead or serve until a majority of the voters, counting
- * itself, has replied to its watermark. It needs that majority anyway, and the boot wait gives
- * the other servers time to object too.
+ * itself, has replied to its watermark; a member without a vote can break a tie. It needs these
+ * servers anyway, and the boot wait gives the others time to object too.
  *
  * Watermarks are also announced and saved to disk once a second. A restored copy escapes this
  * check only if all servers that know better are down, or were killed before they saved the
