@@ -88,3 +88,17 @@ def test_all_resumes_after_an_interruption_and_a_failure(run):
     assert output.endswith("\n3 passed, 0 failed, 0 skipped\n")
 
     assert run("all")[:2] == (0, ["default", "second", "third"])
+
+
+def test_an_interruption_stops_the_build_of_a_later_part(run, tmp_path):
+    with open(tmp_path / "tests/parts.ini", "a") as table:
+        table.write("[tsan]\nabout = threads\nsanitizer = thread\n")
+    (tmp_path / "build/tsan").mkdir()
+    (tmp_path / "build/tsan/Makefile").write_text("built-sources:\n\techo >../started; sleep 900\n")
+    os.mkfifo(tmp_path / "build/started")
+
+    interrupt = "open('build/started').read(); os.killpg(0, 2)"
+    assert run("ci", "tsan", second=interrupt)[:2] == (130, ["default", "second"])
+
+    # The build holds this lock for as long as any of its processes runs.
+    subprocess.run(["flock", "-w", "60", tmp_path / "build/results.lock", "true"], check=True)
