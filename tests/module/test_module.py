@@ -48,3 +48,8 @@ def test_known_answers(run_suite, per_file):
 @pytest.mark.program("softhsm2-util")
 def test_lineage(run_suite):
     run_suite("tests/module/lineage/run")
+
+
+@pytest.mark.minutes
+def test_lineage_in_five_rounds(run_suite):
+    run_suite("tests/module/lineage/run", "default_mode_discloses_no_key_in_five_rounds")

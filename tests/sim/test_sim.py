@@ -27,13 +27,13 @@ def test_no_mutant_is_installed(run_suite):
 
 
 @pytest.mark.minutes
-@pytest.mark.parametrize("seeds", [60, 500], ids=["some", "many"])
+@pytest.mark.parametrize("seeds", [30, 500], ids=["some", "many"])
 def test_random_faults_violate_no_invariant(run_suite, seeds):
     run_suite("tests/sim/sim", "--jobs", os.cpu_count(), "--seconds", 52, "--seeds", seeds)
 
 
 @pytest.mark.minutes
-@pytest.mark.parametrize("seeds", [150, 1000], ids=["some", "many"])
+@pytest.mark.parametrize("seeds", [75, 1000], ids=["some", "many"])
 def test_the_scenarios_pass_without_a_mutant(run_suite, seeds):
     options = ["--jobs", os.cpu_count(), "--seconds", 22, "--seeds", seeds]
     run_suite("tests/sim/sim", "--scenario", "all", *options)

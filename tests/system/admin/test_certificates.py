@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from unittest import mock
 
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
@@ -319,12 +320,19 @@ class Certificates(Steps, ClusterTest):
         with mock.patch.dict(os.environ, INTERRUPT_SENDS="1"):
             run([*command, "--token", "web", "--pin-file", self.file("pin", USER_PIN)])
 
+    def test_a_renewal_is_killed_and_repeated(self):
+        self.check_renewal(interruptions("kill", step=3))
+
+    @pytest.mark.minutes
     def test_a_renewal_is_killed_at_each_step_and_repeated(self):
+        self.check_renewal(interruptions("kill"))
+
+    def check_renewal(self, runs):
         first = self.start() + self.issuer
         out = self.file("out", first)
         self.store(first)
 
-        for run in interruptions("kill"):
+        for run in runs:
             old, new = out.read_text(), self.certify("--new-version")
             command = f"certificate import {self.file('answer', new)} --promote --out {out}"
             self.interrupt(run, command)

@@ -8,6 +8,8 @@ import subprocess
 import uuid
 from types import SimpleNamespace
 
+import pytest
+
 from fixture import BUILD, ClusterTest, backup, master_key, wait_until, wire
 from fixture.application import Application
 from fixture.channel import Channel
@@ -176,9 +178,16 @@ class Enrollment(EnrollmentTest):
         application.run("generate")
 
     def test_an_interrupted_enrollment_can_be_repeated(self):
+        self.check_enrollment(interruptions(step=3))
+
+    @pytest.mark.minutes
+    def test_an_enrollment_is_interrupted_at_every_write(self):
+        self.check_enrollment(interruptions())
+
+    def check_enrollment(self, runs):
         self.start()
 
-        for number, run in enumerate(interruptions()):
+        for number, run in enumerate(runs):
             invitation = invite(self.cluster, f"client/app-{number}")
             directory = self.new_directory()
             run(enroll_command(invitation, directory))

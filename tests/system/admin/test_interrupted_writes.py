@@ -171,9 +171,16 @@ class BackupFile(BackupCase):
 
 class WorkloadFiles(PodTest):
     def test_enroll_with_a_jwt(self):
+        self.check_enroll(interruptions(step=3))
+
+    @pytest.mark.minutes
+    def test_enroll_with_a_jwt_at_every_write(self):
+        self.check_enroll(interruptions())
+
+    def check_enroll(self, runs):
         self.start()
 
-        for run in interruptions():
+        for run in runs:
             with self.subTest(str(run)):
                 shutil.rmtree(self.config.parent, ignore_errors=True)
                 if run(self.enroll_command()).returncode != 0:
