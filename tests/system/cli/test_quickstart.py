@@ -90,10 +90,26 @@ def test_it_signs_through_a_leaders_death_and_the_readme_example_follows(quickst
     output = quickstart.shell(readme_example(tmp_path) * 2, SOURCE)
     assert output.count("Verified OK") == 2
 
+    assert quickstart.attempt("clean", "--help")[0] == 2
+    assert quickstart.directory.exists()
+
     (quickstart.directory / "pin").write_text("a wrong PIN")
     status, output = quickstart.attempt()
     assert status == 1
     assert re.search(r"(?s)CKR_PIN_INCORRECT.*this command failed: pkcs11-tool .* --sign", output)
+
+
+def test_a_second_run_leaves_the_directory_of_the_first_alone(quickstart):
+    with quickstart.spawn() as first:
+        try:
+            next(line for line in first.stdout if "Starting three servers" in line)
+            os.killpg(first.pid, signal.SIGSTOP)
+            status, output = quickstart.attempt()
+        finally:
+            os.killpg(first.pid, signal.SIGKILL)
+
+    assert status == 1
+    assert "another quickstart is using" in output
 
 
 def test_it_shows_the_documented_commands_and_its_subcommands_work(quickstart):
