@@ -455,14 +455,14 @@ class Rotation(MasterKeyTest):
 
         wait_until(has_begun, "resealing has begun")
 
-    def interrupt_each_step(self, size):
-        """Kills the command and all servers after each line that the command prints."""
+    def interrupt_steps(self, size, steps):
+        """Kills the command and all servers after the command has printed these numbers of lines.
+        It prints one for each prepared server, then the switch, the progress, and the end."""
         servers = self.start(size, count=100)
         config = self.cluster.directory / "operator.conf"
         command = [BUILD / "keymoot", "master-key", "rotate", "--config", config]
 
-        # One line for each prepared server, then the switch, progress, and the end.
-        for lines in range(1, size + 4):
+        for lines in steps:
             key = master_key.install_next(servers)
             with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
                 output = [process.stdout.readline() for _ in range(lines)]
@@ -484,11 +484,14 @@ class Rotation(MasterKeyTest):
         self.app.use_everything()
 
     def test_one_server_is_interrupted_at_each_step(self):
-        self.interrupt_each_step(1)
+        self.interrupt_steps(1, range(1, 5))
+
+    def test_one_of_three_servers_is_prepared(self):
+        self.interrupt_steps(3, [1])
 
     @pytest.mark.minutes
     def test_three_servers_are_interrupted_at_each_step(self):
-        self.interrupt_each_step(3)
+        self.interrupt_steps(3, range(1, 7))
 
     def test_no_call_through_the_module_fails(self):
         self.start(3, count=50)
