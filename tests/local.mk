@@ -13,7 +13,7 @@ LOG_COMPILER = timeout
 AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),1200)
 
 # With -Og, these many files compile in half the time. _FORTIFY_SOURCE rules out -O0.
-tests/unit/test_%.o tests/module/loop/test_%.o: CFLAGS += -Og
+tests/unit/%.o tests/module/%.o: CFLAGS += -Og
 
 include tests/module/loop/local.mk
 include tests/module/conform/local.mk

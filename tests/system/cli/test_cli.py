@@ -13,6 +13,11 @@ def test_commands_without_a_cluster(run_suite):
     run_suite("tests/system/cli/test_cli.sh")
 
 
+def test_help_texts(run_suite):
+    cases = "every_command_has_help", "the_manual_page_has_every_command"
+    run_suite("tests/system/cli/test_cli.sh", *cases)
+
+
 def test_members(run_suite):
     run_suite("tests/system/cli/test_members.sh")
 

@@ -1,6 +1,8 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 # Tests the commands that need no cluster: help, option parsing, `keymoot pki`, and error messages.
+#
+# Usage: tests/system/cli/test_cli.sh [TEST...]      (default: all but those of the help texts)
 # shellcheck source=tests/support/lib.sh
 . "$(dirname "$0")/../../support/lib.sh"
 
@@ -329,9 +331,7 @@ a_write_error_on_standard_output_is_a_failure() {
     grep -q "cannot write to standard output" "$output"
 }
 
-run_tests \
-    every_command_has_help \
-    the_manual_page_has_every_command \
+[ $# -gt 0 ] || set -- \
     an_invalid_command_line_exits_with_2 \
     options_cannot_be_abbreviated \
     a_ca_issues_certificates_that_verify \
@@ -345,3 +345,4 @@ run_tests \
     an_unreachable_cluster_exits_with_3 \
     cluster_init_executes_keymootd \
     a_write_error_on_standard_output_is_a_failure
+run_tests "$@"
