@@ -45,8 +45,9 @@ dist-hook:
 endif
 
 EXTRA_DIST += .ci/run .clang-format .clang-tidy .editorconfig .flake8 .git-blame-ignore-revs \
-	.github/workflows/ci.yml .gitignore .shellcheckrc tests/coverage tests/support/coverage.h \
-	.github/workflows/nightly.yml tests/source/lint tests/source/nested-conditionals
+	.github/workflows/ci.yml .gitignore .shellcheckrc tests/coverage tests/support/coverage.c \
+	tests/support/coverage.h .github/workflows/nightly.yml tests/source/lint \
+	tests/source/nested-conditionals
 .PHONY: lint format coverage
 lint: built-sources
 	$(srcdir)/tests/source/lint -std=gnu11 $(DEFS) -I$(abs_top_builddir) -I$(abs_top_srcdir) \
