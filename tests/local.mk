@@ -12,7 +12,7 @@ AM_TESTS_ENVIRONMENT = export KEYMOOT_BUILD='$(abs_top_builddir)' CC='$(CC)' KEY
 LOG_COMPILER = timeout
 AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),1200)
 
-# With -Og, these many files compile in half the time. _FORTIFY_SOURCE rules out -O0.
+# Compile these tests with -Og, which halves their build time. _FORTIFY_SOURCE rules out -O0.
 tests/unit/%.o tests/module/%.o: CFLAGS += -Og
 
 include tests/module/loop/local.mk

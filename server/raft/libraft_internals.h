@@ -31,7 +31,8 @@ bool km_raft_is_closing(const struct raft *raft);
 
 /* --- membership --- */
 
-/* Returns the entry of server `id`, which belongs to the configuration, or NULL if it has none. */
+/* Returns the server with this id, or NULL if `configuration` has none. The result points into
+ * `configuration`, and is valid until that changes. */
 struct raft_server *km_raft_find_server(const struct raft_configuration *configuration, raft_id id);
 
 /* Returns the latest configuration, which may be uncommitted. */
