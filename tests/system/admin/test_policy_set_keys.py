@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """`keymoot policy set-keys`, and the key sets that real issuers publish."""
 
+import base64
 import json
 import subprocess
 import tempfile
 import textwrap
 import unittest
 from pathlib import Path
+
+import yaml
 
 from fixture.environment import BUILD, SOURCE
 from fixture.issuer import Issuer
@@ -66,6 +69,38 @@ class SetKeys(unittest.TestCase):
         again = self.set_keys("gitlab", "--jwks", "/dev/stdin", stdin=key_set(GITLAB))
         self.assertIn("already has these keys", again)
 
+    def test_it_takes_key_sets_as_issuers_publish_them(self):
+        def without(key, *names):
+            return {name: value for name, value in key.items() if name not in names}
+
+        rsa = without(GITHUB, "x5c", "x5t")
+        (ec,) = Issuer().jwks()["keys"]
+        spire = without(ec, "alg") | {"use": "jwt-svid"}
+        entra = {"issuer": "https://login.example/{tenantid}/v2.0", "cloud_instance_name": "x"}
+        signed = base64.b64encode(b"\0" + base64.urlsafe_b64decode(rsa["n"] + "==")).decode()
+        many = [rsa | {"kid": f"{n:03}"} for n in range(100)]
+        useless = [
+            GITLAB | {"use": "enc", "alg": "RSA-OAEP"},
+            without(GITLAB, "use", "alg") | {"key_ops": ["wrapKey"]},
+            GITLAB | {"alg": "PS256"},
+            GITLAB | {"n": GITLAB["n"][:172]},
+            {"kty": "OKP", "crv": "Ed25519", "kid": "ed", "x": ec["x"]},
+        ]
+
+        for shape, published, expected in (
+            ("Entra ID", [without(GITHUB, "alg") | entra], [without(rsa, "alg")]),
+            ("Keycloak", [*useless, GITHUB | {"x5t#S256": "A" * 43}], [rsa]),
+            ("SPIRE", [without(spire, "kid") | {"use": "x509-svid"}, spire], [spire]),
+            ("padding", [rsa | {"n": rsa["n"] + "=="}], [rsa]),
+            ("leading zeros", [rsa | {"n": signed, "e": "AAEAAQ=="}], [rsa]),
+            ("other members", [rsa | {"crv": None, "key_ops": ["verify"], "_links": {}}], [rsa]),
+            ("duplicates", [GITHUB, rsa, rsa | {"alg": "RS512"}], [rsa]),
+            ("any order", many[::-1], many),
+        ):
+            self.set_keys("k8s", stdin=key_set(*published))
+            written = yaml.safe_load(self.path.read_text())["issuers"]["k8s"]["keys"]
+            self.assertEqual(written, expected, shape)
+
     def test_check_warns_of_a_workload_without_a_rule(self):
         self.path.write_text(EXAMPLE.replace("client: web", "client: wbe"))
         self.assertIn("no rule allows client/wbe anything", self.policy("check"))
@@ -90,9 +125,9 @@ class SetKeys(unittest.TestCase):
             ("k8s", "", "cannot read signing keys"),
             ("k8s", key_set(), "cannot read signing keys"),
             ("k8s", '{"kind": "Status", "code": 403}', "cannot read signing keys"),
-            ("k8s", key_set("SECRET"), "expected a public JWK"),
+            ("k8s", key_set("SECRET"), "cannot read signing keys"),
             ("k8s", key_set(GITLAB | {"d": "SECRET"}), "private or symmetric"),
-            ("k8s", key_set(GITLAB | {"kid": 'a"}\nrules: []'}), "line break"),
+            ("k8s", key_set(GITLAB | {"kid": 'a"}\nrules: []'}), "skipped key 1"),
             ("k9s", key_set(GITLAB), "has no issuer k9s"),
         ):
             output = self.set_keys(issuer, stdin=stdin, status=5)
