@@ -12,16 +12,43 @@
 
 #include <string.h>
 
-/* Services that sign a JWT with any audience for anyone who has an account. */
-static const struct public_issuer {
-    const char *url;
-    const char *owner_claims[7]; /* they name the account, up to their first slash */
-} public_issuers[] = {
-    {"https://token.actions.githubusercontent.com",
-     {"repository_owner_id", "repository_owner", "repository_id", "repository", "workflow_ref",
-      "sub"}},
-    {"https://gitlab.com", {"namespace_id", "namespace_path", "project_id", "project_path", "sub"}},
+/* A claim that names an account: after `prefix`, and up to `end` or the end of the value. */
+struct account_claim {
+    const char *name;
+    const char *prefix;
+    const char *end;
 };
+
+/* clang-format off */
+#define WHOLE(name) {name, "", ""}
+#define PATH(name) {name, "", "/"}
+#define SUB(prefix, end) {"sub", prefix, end}
+
+/* Services that sign a JWT with any audience for anyone who has an account. Customers can often
+ * choose the parts of `sub`, so it counts only if its first part is the account. */
+static const struct shared_issuer {
+    const char *host;
+    struct account_claim claims[12];
+} shared_issuers[] = {
+    {"token.actions.githubusercontent.com",
+     {WHOLE("repository_owner_id"), WHOLE("repository_owner"), WHOLE("repository_id"),
+      WHOLE("enterprise_id"), PATH("repository"), PATH("workflow_ref"), SUB("repo:", "/"),
+      SUB("repository_owner_id:", ":"), SUB("repository_owner:", ":"), SUB("repository_id:", ":")}},
+    {"gitlab.com",
+     {WHOLE("namespace_id"), WHOLE("project_id"), PATH("namespace_path"), PATH("project_path"),
+      SUB("project_path:", "/"), SUB("project_id:", ":")}},
+    {"accounts.google.com", {WHOLE("sub"), WHOLE("email"), WHOLE("hd")}},
+    {"agent.buildkite.com",
+     {WHOLE("organization_slug"), WHOLE("organization_id"), SUB("organization:", ":")}},
+    {"app.terraform.io", {WHOLE("terraform_organization_id"), SUB("organization:", ":")}},
+    {"app.eu.terraform.io", {WHOLE("terraform_organization_id"), SUB("organization:", ":")}},
+    {"api.pulumi.com",
+     {WHOLE("org"), SUB("pulumi:deploy:org:", ":"), SUB("pulumi:environments:org:", ":")}},
+    {"oidc.codefresh.io", {WHOLE("account_id"), SUB("account:", ":")}},
+    {"oidc.vercel.com", {WHOLE("owner_id"), SUB("owner:", ":")}},
+    {"scalr.io", {WHOLE("scalr_account_id"), SUB("account:", ":")}},
+};
+/* clang-format on */
 
 /* No pattern can contain a tab, so one that matches such a value matches that of any workload. */
 static const char *const any_workload[] = {"\t", "\t/\t", "system:serviceaccount:\t:\t",
@@ -41,37 +68,62 @@ static bool restricts(const struct km_claim *claim)
            strcmp(claim->name, "aud") != 0;
 }
 
-static bool has_literal_owner(const struct km_patterns *patterns)
+/* Compares only the host, because a service may use several spellings of its URL, as Google does.
+ */
+static const struct shared_issuer *find_shared_issuer(const char *url)
 {
-    for (size_t i = 0; i < patterns->n; i++)
-        if (strcspn(patterns->items[i], "*") < strcspn(patterns->items[i], "/"))
-            return false;
+    const char *scheme_end = strstr(url, "://");
+    const char *host = scheme_end ? scheme_end + strlen("://") : url;
+    size_t len = strcspn(host, ":/?#");
 
-    return true;
+    if (len > 0 && host[len - 1] == '.')
+        len--;
+
+    for (size_t i = 0; i < KM_COUNT(shared_issuers); i++)
+        if (strlen(shared_issuers[i].host) == len &&
+            strncasecmp(shared_issuers[i].host, host, len) == 0)
+            return &shared_issuers[i];
+
+    return NULL;
 }
 
-static bool names_owner(const struct km_claim *claims, const struct public_issuer *service)
+static bool is_one_account(const struct shared_issuer *service, const char *name,
+                           const char *pattern)
 {
-    for (size_t i = 0; i < claims->n_members; i++)
-        for (const char *const *name = service->owner_claims; *name; name++)
-            if (strcmp(claims->members[i].name, *name) == 0 &&
-                has_literal_owner(&claims->members[i].patterns))
-                return true;
+    for (const struct account_claim *claim = service->claims; claim->name; claim++) {
+        size_t len = strlen(claim->prefix);
+
+        if (strcmp(name, claim->name) == 0 && strncmp(pattern, claim->prefix, len) == 0)
+            return !memchr(pattern + len, '*', strcspn(pattern + len, claim->end));
+    }
+
+    return false;
+}
+
+static bool names_account(const struct km_claim *claims, const struct shared_issuer *service)
+{
+    for (size_t i = 0; i < claims->n_members; i++) {
+        const struct km_claim *claim = &claims->members[i];
+        bool is_named = claim->patterns.n > 0;
+
+        for (size_t j = 0; j < claim->patterns.n; j++)
+            is_named &= is_one_account(service, claim->name, claim->patterns.items[j]);
+        if (is_named)
+            return true;
+    }
 
     return false;
 }
 
 static enum km_err check_workload(const struct km_workload_rule *rule, struct km_error *error)
 {
-    for (size_t i = 0; i < KM_COUNT(public_issuers); i++) {
-        const struct public_issuer *service = &public_issuers[i];
+    const struct shared_issuer *service = find_shared_issuer(rule->issuer->url);
 
-        if (strcmp(rule->issuer->url, service->url) == 0 && !names_owner(&rule->claims, service))
-            return km_fail_at(error, rule->position,
-                              "other customers of %s could become client/%s; add the claim %s, "
-                              "without *",
-                              service->url, rule->client, service->owner_claims[0]);
-    }
+    if (service && !names_account(&rule->claims, service))
+        return km_fail_at(error, rule->position,
+                          "other customers of %s could become client/%s; add the claim %s, "
+                          "without *",
+                          service->host, rule->client, service->claims[0].name);
 
     if (!restricts(&rule->claims))
         return km_fail_at(error, rule->position,
