@@ -228,10 +228,9 @@ enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, 
         return KM_LOG_FAILURE(code, "applications still accept server %s; repeat this command",
                               server->name);
 
-    /* This does not depend on the policy, because issuers that are added later are affected too. */
     km_log(KM_LOG_WARN,
-           "server %s keeps its master key, which can forge workloads' certificates whenever the "
-           "policy has issuers; if you distrust that server, rotate the key and retire the old one "
+           "server %s keeps its master key, which opens later copies of the data too; "
+           "if you distrust that server, rotate the key and retire the old one "
            "as docs/reference/master-key.md describes",
            server->name);
     return CLI_OK;

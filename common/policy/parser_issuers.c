@@ -15,8 +15,10 @@
 
 #define LIFETIME_DEFAULT_MS (3600 * 1000)
 #define LIFETIME_MAX_MS (24 * 3600 * 1000)
-#define RSA_BITS_MIN 2048 /* RFC 7518 3.3 */
-#define RSA_BITS_MAX 4096 /* bounds the work that a forged JWT causes */
+#define MAX_AGE_DEFAULT_MS (3600 * 1000) /* by default, a kubelet replaces a JWT after 48 minutes \
+                                          */
+#define RSA_BITS_MIN 2048                /* RFC 7518 3.3 */
+#define RSA_BITS_MAX 4096                /* bounds the work that a forged JWT causes */
 #define RSA_EXPONENT "AQAB"
 
 /* --- digests --- */
@@ -114,8 +116,11 @@ static bool read_numbers(struct km_parser *parser, const struct km_node *node,
         jwk = json_pack("{ss ss ss ss}", "kty", "EC", "crv", member(node, "crv"), "x",
                         member(node, "x"), "y", member(node, "y"));
 
+    /* The digest covers all that decides whether the key verifies a JWT. */
+    json_auto_t *terms = json_pack("[ssO]", key->id, key->algorithm, jwk);
+
     key->jwk = encode(parser, jwk, key->digest);
-    if (!key->jwk)
+    if (!key->jwk || !encode(parser, terms, key->digest))
         return false;
 
     int bits = count_bits(jwk);
@@ -251,6 +256,7 @@ static bool read_issuer(struct km_parser *parser, const struct km_node *node, vo
     static const struct km_field fields[] = {
         KM_REQUIRED("url", km_read_text, struct km_jwt_issuer, url),
         KM_REQUIRED("audience", km_read_text, struct km_jwt_issuer, audience),
+        KM_OPTIONAL("max_age", km_read_duration, struct km_jwt_issuer, max_age_ms),
         {.key = "keys", .read = read_keys, .is_required = true},
         {.key = "workloads", .read = read_workloads, .is_required = true},
         {0},
@@ -258,6 +264,7 @@ static bool read_issuer(struct km_parser *parser, const struct km_node *node, vo
     struct km_jwt_issuer *issuer = ret;
 
     issuer->position = node->key->position;
+    issuer->max_age_ms = MAX_AGE_DEFAULT_MS;
     return km_read_name(parser, node->key, &issuer->name) &&
            km_read_fields(parser, node, fields, issuer);
 }

@@ -9,11 +9,13 @@
 
 #include "common/policy/libjose.h"
 
+#include <assert.h>
 #include <openssl/err.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
-#define CLOCK_SKEW_S 60 /* how far an issuer's clock may be ahead */
+#define TIME_MAX_S 1e12 /* later times are reduced to this */
 #define BRACKETS_MAX 64 /* in the header or the claims; bounds Jansson's recursion */
 #define BASE64URL "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
@@ -69,6 +71,14 @@ static const char *text_of(const json_t *object, const char *name)
     return text ? text : "";
 }
 
+/* Returns a time in whole seconds, or 0 if it is missing. */
+static uint64_t seconds_of(const json_t *claims, const char *name)
+{
+    double seconds = json_number_value(json_object_get(claims, name));
+
+    return seconds > 0 ? (uint64_t)MIN(seconds, TIME_MAX_S) : 0;
+}
+
 /* --- the signature --- */
 
 const struct km_jwt_key *km_jwt_find_key(const struct km_policy *policy, const char *url,
@@ -106,6 +116,33 @@ static bool is_signed_by(const json_t *jws, const json_t *header, const struct k
     return is_signed;
 }
 
+/* Returns the claims (a new reference) if one of the policy's keys has signed them, or NULL. */
+static json_t *read_signed_claims(const struct km_policy *policy, const char *jwt, size_t len,
+                                  const struct km_jwt_issuer **ret_issuer,
+                                  const struct km_jwt_key **ret_key, struct km_error *error)
+{
+    json_auto_t *jws = split(jwt, len);
+    json_auto_t *header = decode(jws, "protected");
+    json_auto_t *claims = decode(jws, "payload");
+
+    if (!json_is_object(header) || !json_is_object(claims)) {
+        km_error_set(error,
+                     "the JWT is malformed; expected HEADER.CLAIMS.SIGNATURE in base64url, of at "
+                     "most %d bytes",
+                     KM_JWT_MAX);
+        return NULL;
+    }
+
+    *ret_key = km_jwt_find_key(policy, text_of(claims, "iss"), text_of(header, "kid"), ret_issuer);
+    if (*ret_key && is_signed_by(jws, header, *ret_key))
+        return json_incref(claims);
+
+    /* All causes have one reason, so that it does not tell a stranger which issuers exist. */
+    km_error_set(error, "the JWT is not signed by an issuer in the policy; ask an officer to check "
+                        "the issuer's url and to refresh its keys");
+    return NULL;
+}
+
 /* --- claims --- */
 
 static bool is_text(const json_t *value, const char *text)
@@ -125,19 +162,25 @@ static bool has_audience(const json_t *claims, const char *audience)
 }
 
 /* Returns why the registered claims (RFC 7519 4.1) rule the JWT out, or NULL. */
-static const char *find_refusal(const json_t *claims, const char *audience, uint64_t now_ms)
+static const char *find_refusal(const json_t *claims, const struct km_jwt_issuer *issuer,
+                                uint64_t now_ms)
 {
+    const json_t *issued = json_object_get(claims, "iat");
     const json_t *expiry = json_object_get(claims, "exp");
     const json_t *start = json_object_get(claims, "nbf");
     double now_s = (double)now_ms / 1000;
 
-    if (!has_audience(claims, audience))
+    if (!has_audience(claims, issuer->audience))
         return "is for another audience; request one for the issuer's audience in the policy";
-    if (!json_is_number(expiry) || (start && !json_is_number(start)) || !*text_of(claims, "sub"))
-        return "has a missing or malformed exp, nbf or sub; correct the issuer's settings";
+    if (!json_is_number(issued) || !json_is_number(expiry) || (start && !json_is_number(start)) ||
+        !*text_of(claims, "sub"))
+        return "has a missing or malformed iat, exp, nbf or sub; correct the issuer's settings";
     if (now_s >= json_number_value(expiry))
         return "has expired; get a new one from its issuer";
-    if (now_s + CLOCK_SKEW_S < json_number_value(start))
+    if (now_s - json_number_value(issued) >= (double)issuer->max_age_ms / 1000)
+        return "is older than its issuer's max_age in the policy; get a new one, or ask an officer "
+               "to raise max_age";
+    if (now_s + KM_JWT_SKEW_S < MAX(json_number_value(issued), json_number_value(start)))
         return "is not valid yet; check the clocks of its issuer and of the servers";
 
     return NULL;
@@ -157,9 +200,8 @@ static bool matches(const struct km_claim *claim, const json_t *value)
 }
 
 /* A job's description is the path of its page at GitHub or GitLab. */
-static void describe(const json_t *claims, char ret[KM_WORKLOAD_DESCRIPTION_MAX])
+static void describe(const json_t *claims, char *ret, size_t size)
 {
-    const size_t size = KM_WORKLOAD_DESCRIPTION_MAX;
     const json_t *kubernetes = json_object_get(claims, "kubernetes.io");
     const char *pod = text_of(json_object_get(kubernetes, "pod"), "name");
     const char *repository = text_of(claims, "repository");
@@ -181,34 +223,33 @@ static void describe(const json_t *claims, char ret[KM_WORKLOAD_DESCRIPTION_MAX]
 
 /* --- workloads --- */
 
+static struct km_workload_origin origin_of(const struct km_jwt_issuer *issuer, const json_t *claims)
+{
+    struct km_workload_origin origin = {.issued_s = seconds_of(claims, "iat"),
+                                        .expires_s = seconds_of(claims, "exp")};
+
+    static_assert(sizeof(origin.binding) == KM_WORKLOAD_BINDING_LEN, "bindings differ");
+    snprintf(origin.issuer, sizeof(origin.issuer), KM_ISSUER_PREFIX "%s", issuer->name);
+    describe(claims, origin.description, sizeof(origin.description));
+    return origin;
+}
+
 enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, size_t len,
                                uint64_t now_ms, struct km_workload *ret, struct km_error *error)
 {
-    json_auto_t *jws = split(jwt, len);
-    json_auto_t *header = decode(jws, "protected");
-    json_auto_t *claims = decode(jws, "payload");
     const struct km_jwt_issuer *issuer = NULL;
+    const struct km_jwt_key *key = NULL;
 
-    if (!json_is_object(header) || !json_is_object(claims))
-        return km_fail(error, KM_ERR_IDENTITY,
-                       "the JWT is malformed; expected HEADER.CLAIMS.SIGNATURE in base64url, of at "
-                       "most %d bytes",
-                       KM_JWT_MAX);
+    json_auto_t *claims = read_signed_claims(policy, jwt, len, &issuer, &key, error);
+    if (!claims)
+        return KM_ERR_IDENTITY;
 
-    /* All causes have one reason, so that it does not tell a stranger which issuers exist. */
-    const struct km_jwt_key *key =
-        km_jwt_find_key(policy, text_of(claims, "iss"), text_of(header, "kid"), &issuer);
-    if (!key || !is_signed_by(jws, header, key))
-        return km_fail(error, KM_ERR_IDENTITY,
-                       "the JWT is not signed by an issuer in the policy; ask an officer to check "
-                       "the issuer's url and to refresh its keys");
+    *ret = (struct km_workload){.origin = origin_of(issuer, claims)};
 
-    *ret = (struct km_workload){.issuer = issuer};
-    describe(claims, ret->description);
-
-    const char *refusal = find_refusal(claims, issuer->audience, now_ms);
+    const char *refusal = find_refusal(claims, issuer, now_ms);
     if (refusal)
-        return km_fail(error, KM_ERR_DENIED, "the JWT of '%s' %s", ret->description, refusal);
+        return km_fail(error, KM_ERR_DENIED, "the JWT of '%s' %s", ret->origin.description,
+                       refusal);
 
     for (size_t i = 0; i < issuer->n_rules && !ret->rule; i++)
         if (matches(&issuer->rules[i].claims, claims))
@@ -217,11 +258,42 @@ enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, 
         return km_fail(error, KM_ERR_DENIED,
                        "the JWT of '%s' matches none of its issuer's workloads in the policy; ask "
                        "an officer to compare the claims",
-                       ret->description);
+                       ret->origin.description);
 
-    memcpy(ret->binding, ret->rule->digest, KM_WORKLOAD_DIGEST_LEN);
-    memcpy(ret->binding + KM_WORKLOAD_DIGEST_LEN, key->digest, KM_WORKLOAD_DIGEST_LEN);
+    memcpy(ret->origin.binding, ret->rule->digest, KM_WORKLOAD_DIGEST_LEN);
+    memcpy(ret->origin.binding + KM_WORKLOAD_DIGEST_LEN, key->digest, KM_WORKLOAD_DIGEST_LEN);
     return KM_OK;
+}
+
+bool km_workload_proves(const struct km_policy *policy, const char *jwt, size_t len,
+                        const struct km_workload_origin *origin)
+{
+    const struct km_workload_rule *rule = km_workload_find_rule(policy, origin->binding);
+    const struct km_jwt_issuer *issuer = NULL;
+    const struct km_jwt_key *key = NULL;
+
+    json_auto_t *claims = read_signed_claims(policy, jwt, len, &issuer, &key, NULL);
+    if (!claims || !rule || rule->issuer != issuer)
+        return false;
+
+    const struct km_workload_origin actual = origin_of(issuer, claims);
+
+    return has_audience(claims, issuer->audience) && matches(&rule->claims, claims) &&
+           memcmp(origin->binding + KM_WORKLOAD_DIGEST_LEN, key->digest, sizeof(key->digest)) ==
+               0 &&
+           origin->issued_s == actual.issued_s && origin->expires_s == actual.expires_s &&
+           strcmp(origin->issuer, actual.issuer) == 0 &&
+           strcmp(origin->description, actual.description) == 0;
+}
+
+bool km_workload_is_current(const struct km_workload_rule *rule,
+                            const struct km_workload_origin *origin, uint64_t now_ms)
+{
+    uint64_t last_exchange_s =
+        MIN(origin->expires_s, origin->issued_s + rule->issuer->max_age_ms / 1000);
+
+    return origin->issued_s <= now_ms / 1000 + KM_JWT_SKEW_S &&
+           now_ms / 1000 <= last_exchange_s + rule->lifetime_ms / 1000;
 }
 
 static bool has_key(const struct km_jwt_issuer *issuer, const uint8_t *digest)

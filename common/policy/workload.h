@@ -7,10 +7,10 @@
 #define KM_COMMON_POLICY_WORKLOAD_H
 
 #include "common/policy/policy.h"
+#include "common/util/identity.h"
 
-#define KM_JWT_MAX 8192                 /* bytes of a JWT */
-#define KM_WORKLOAD_DESCRIPTION_MAX 192 /* bytes, including the NUL */
-#define KM_WORKLOAD_BINDING_LEN 32      /* the digest of a rule, then that of an issuer's key */
+#define KM_JWT_MAX 8192            /* bytes of a JWT */
+#define KM_WORKLOAD_BINDING_LEN 32 /* the digest of a rule, then that of an issuer's key */
 #define KM_WORKLOAD_DIGEST_LEN (KM_WORKLOAD_BINDING_LEN / 2)
 
 /* A condition on a claim. It has either patterns or, for a JSON object, members. */
@@ -47,6 +47,7 @@ struct km_jwt_issuer {
     const char *name;
     const char *url;
     const char *audience;
+    uint64_t max_age_ms; /* of a JWT, from its iat */
     struct km_jwt_key *keys;
     size_t n_keys;
     struct km_workload_rule *rules;
@@ -56,10 +57,8 @@ struct km_jwt_issuer {
 
 /* What a JWT proves. */
 struct km_workload {
-    const struct km_jwt_issuer *issuer;            /* borrowed from the policy */
-    const struct km_workload_rule *rule;           /* likewise */
-    uint8_t binding[KM_WORKLOAD_BINDING_LEN];      /* for km_workload_find_rule */
-    char description[KM_WORKLOAD_DESCRIPTION_MAX]; /* the pod or job; printable ASCII, not empty */
+    const struct km_workload_rule *rule; /* borrowed from the policy */
+    struct km_workload_origin origin; /* without a generation; the description is printable ASCII */
 };
 
 /* Returns the first key with this `id` of an issuer with this `url`, and that issuer (both
@@ -71,10 +70,20 @@ const struct km_jwt_key *km_jwt_find_key(const struct km_policy *policy, const c
  * `now_ms` (RFC 7519 7.2, RFC 8725 3), and finds the first rule that its claims match. Verifies at
  * most one signature. The reason of an error is fit for the sender and for logs. Errors:
  * KM_ERR_IDENTITY (no issuer has signed it, or memory ran out), KM_ERR_DENIED (an issuer has signed
- * it, but it is not admitted; `ret` then has only the issuer and the description). */
+ * it, but it is not admitted; `ret` then has no rule and no binding). */
 enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, size_t len,
                                uint64_t now_ms, struct km_workload *ret,
                                struct km_error *error) KM_CHECKED;
+
+/* True if `jwt`, which is as for km_workload_verify, bears out all of `origin` but its generation:
+ * the binding's key has signed it, and it matches the binding's rule. The answer is the same under
+ * every policy that has the two, and at any time; km_workload_is_current checks the times. */
+bool km_workload_proves(const struct km_policy *policy, const char *jwt, size_t len,
+                        const struct km_workload_origin *origin);
+
+/* True if a certificate that `rule` gave for the JWT of `origin` can be valid at `now_ms`. */
+bool km_workload_is_current(const struct km_workload_rule *rule,
+                            const struct km_workload_origin *origin, uint64_t now_ms);
 
 /* Returns the rule (borrowed) of a `binding` that was made under any policy, or NULL if `policy`
  * lacks that rule or the key that signed the JWT. Allocates nothing. */

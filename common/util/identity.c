@@ -11,6 +11,7 @@
 #include "common/util/array.h"
 
 #include <arpa/inet.h>
+#include <inttypes.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
 #include <stdbool.h>
@@ -122,8 +123,8 @@ void km_workload_origin_format(const struct km_workload_origin *origin,
     char binding[KM_HEX_SIZE(sizeof(origin->binding))];
 
     km_hex_encode(origin->binding, sizeof(origin->binding), binding, sizeof(binding));
-    snprintf(ret, KM_ORIGIN_TEXT_MAX, "%u %s %s %s", origin->generation, binding, origin->issuer,
-             origin->description);
+    snprintf(ret, KM_ORIGIN_TEXT_MAX, "%u %" PRIu64 " %" PRIu64 " %s %s %s", origin->generation,
+             origin->issued_s, origin->expires_s, binding, origin->issuer, origin->description);
 }
 
 /* Returns false if `cert` has no comment in the format of km_workload_origin_format. */
@@ -140,6 +141,8 @@ static bool read_origin(const X509 *cert, struct km_workload_origin *ret)
     ASN1_IA5STRING_free(comment);
 
     const char *generation = strsep(&rest, " ");
+    const char *issued = strsep(&rest, " ");
+    const char *expires = strsep(&rest, " ");
     const char *binding = strsep(&rest, " ");
     const char *issuer = strsep(&rest, " ");
 
@@ -148,6 +151,8 @@ static bool read_origin(const X509 *cert, struct km_workload_origin *ret)
         return false;
 
     origin.generation = (uint32_t)strtoul(generation, NULL, 10);
+    origin.issued_s = strtoull(issued, NULL, 10);
+    origin.expires_s = strtoull(expires, NULL, 10);
     snprintf(origin.issuer, sizeof(origin.issuer), "%s", issuer);
     snprintf(origin.description, sizeof(origin.description), "%s", rest);
     km_sanitize_text(origin.description);

@@ -36,7 +36,8 @@
 /* What precedes the name of a token issuer in the table of identities. It is not a role. */
 #define KM_ISSUER_PREFIX "issuer/"
 
-#define KM_ORIGIN_TEXT_MAX 384 /* bytes of a formatted km_workload_origin, including the NUL */
+#define KM_JWT_SKEW_S 60       /* how far the clock of a JWT's issuer may be ahead */
+#define KM_ORIGIN_TEXT_MAX 400 /* bytes of a formatted km_workload_origin, including the NUL */
 
 /* The roles of callers: the enum's suffix and the word in the URI. */
 #define KM_ROLES(X)     \
@@ -52,6 +53,8 @@ enum km_role {
 /* What a workload's certificate says about the token for which it was issued. */
 struct km_workload_origin {
     uint32_t generation;     /* of the master key, from which the issuing key is derived */
+    uint64_t issued_s;       /* the JWT's iat */
+    uint64_t expires_s;      /* the JWT's exp */
     uint8_t binding[32];     /* identifies the policy's rule and the key that signed the token */
     char issuer[KM_WHO_MAX]; /* issuer/NAME */
     char description[192];   /* of the pod or job */
@@ -70,7 +73,7 @@ struct km_identity {
     uint8_t tls_key[KM_TLS_KEY_LEN];    /* SHA-256 of the subjectPublicKey, or zeros */
     bool is_enrolled;                   /* the certificate names KM_ENROLLMENT_ISSUER */
     bool is_anonymous;                  /* there is no certificate; the role is that of a client */
-    bool is_workload;                   /* it was issued for a token; implies is_enrolled */
+    bool is_workload;                   /* it was issued for a JWT; unproven if is_anonymous */
     struct km_workload_origin workload; /* zeros unless is_workload */
 };
 

@@ -7,6 +7,7 @@
 
 #include "common/crypto/issuer.h"
 
+#include <assert.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
 #include <stdio.h>
@@ -19,6 +20,10 @@ static const uint8_t p256_prefix[] = {
     0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00, 0x04,
 };
 #define P256_COORDINATES_LEN 64
+
+/* The extension with the encrypted JWT. The OID is a random UUID below the arc that Microsoft
+ * offers for those. Some parsers refuse the single large number of the arc 2.25. */
+#define JWT_OID "1.2.840.113556.1.8000.2554.570.7504.53401.17790.40468.2513388.2193082"
 
 /* Returns the key that signs the certificate of `identity`, or NULL on failure. */
 static EVP_PKEY *derive_key(struct km_backend *backend, const struct km_identity *identity)
@@ -63,30 +68,11 @@ static enum km_err init_issuer(struct km_backend *backend, const struct km_ident
                           error);
 }
 
-/* Gives a client's certificate the origin and the exact end of a workload, and signs it again. */
-static bool amend_for_workload(X509 *cert, const struct km_identity *identity, EVP_PKEY *key)
-{
-    char origin[KM_ORIGIN_TEXT_MAX];
-
-    km_workload_origin_format(&identity->workload, origin);
-
-    ASN1_IA5STRING *comment = s2i_ASN1_IA5STRING(NULL, NULL, origin);
-    bool is_signed = comment &&
-                     X509_add1_ext_i2d(cert, NID_netscape_comment, comment, 0 /* critical */,
-                                       X509V3_ADD_DEFAULT) == 1 &&
-                     ASN1_TIME_set(X509_getm_notAfter(cert), (time_t)identity->not_after) &&
-                     X509_sign(cert, key, NULL /* the default digest */) > 0;
-
-    ASN1_IA5STRING_free(comment);
-    return is_signed;
-}
-
 enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_identity *identity,
                                   ProtobufCBinaryData public_key, unsigned days, X509 **ret,
                                   struct km_error *error)
 {
     struct km_issuer issuer = {0};
-    X509 *cert = NULL;
 
     if (identity->role != KM_ROLE_CLIENT)
         return km_fail(error, KM_ERR_ARG,
@@ -100,15 +86,7 @@ enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_id
 
     enum km_err err = init_issuer(backend, identity, &issuer, error);
     if (!err)
-        err = km_issuer_certify(&issuer, identity, key, (int)days, &cert, error);
-    if (!err && identity->is_workload && !amend_for_workload(cert, identity, issuer.key))
-        err =
-            km_fail(error, KM_ERR_CRYPTO, "cannot create the certificate: %s", km_openssl_reason());
-
-    if (err)
-        X509_free(cert);
-    else
-        *ret = cert;
+        err = km_issuer_certify(&issuer, identity, key, (int)days, ret, error);
 
     km_issuer_fini(&issuer);
     EVP_PKEY_free(key);
@@ -128,4 +106,82 @@ enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert,
 
     EVP_PKEY_free(key);
     return err;
+}
+
+/* --- workloads --- */
+
+/* Encrypts or decrypts the JWT of `cert`. The random serial number gives each certificate its own
+ * key, and the certificate's signature authenticates the ciphertext. */
+static bool crypt_jwt(struct km_backend *backend, const X509 *cert, uint32_t generation,
+                      const uint8_t *in, int len, uint8_t ret[KM_JWT_MAX])
+{
+    static const uint8_t iv[16];
+    const ASN1_INTEGER *serial = X509_get0_serialNumber(cert);
+    EVP_CIPHER_CTX *cipher = EVP_CIPHER_CTX_new();
+    uint8_t key[32];
+
+    assert(len <= KM_JWT_MAX);
+    bool is_done = cipher &&
+                   backend->ops->mac(backend, "jwt", generation, ASN1_STRING_get0_data(serial),
+                                     (size_t)ASN1_STRING_length(serial), key) == KM_BE_OK &&
+                   EVP_EncryptInit(cipher, EVP_aes_256_ctr(), key, iv) == 1 &&
+                   EVP_EncryptUpdate(cipher, ret, &len, in, len) == 1;
+
+    km_wipe(key, sizeof(key));
+    EVP_CIPHER_CTX_free(cipher);
+    return is_done;
+}
+
+enum km_err km_enrollment_add_jwt(struct km_backend *backend, X509 *cert,
+                                  const struct km_identity *identity, ProtobufCBinaryData jwt)
+{
+    char origin[KM_ORIGIN_TEXT_MAX];
+    uint8_t encrypted[KM_JWT_MAX];
+    X509_EXTENSION *extension = NULL;
+
+    km_workload_origin_format(&identity->workload, origin);
+
+    EVP_PKEY *key = derive_key(backend, identity);
+    ASN1_IA5STRING *comment = s2i_ASN1_IA5STRING(NULL, NULL, origin);
+    ASN1_OBJECT *oid = OBJ_txt2obj(JWT_OID, 1 /* no_name */);
+    ASN1_OCTET_STRING *value = ASN1_OCTET_STRING_new();
+    bool is_signed = key && comment && oid && value &&
+                     crypt_jwt(backend, cert, identity->workload.generation, jwt.data, (int)jwt.len,
+                               encrypted) &&
+                     ASN1_OCTET_STRING_set(value, encrypted, (int)jwt.len) == 1 &&
+                     X509_EXTENSION_create_by_OBJ(&extension, oid, 0 /* critical */, value) &&
+                     X509_add_ext(cert, extension, -1 /* at the end */) == 1 &&
+                     X509_add1_ext_i2d(cert, NID_netscape_comment, comment, 0 /* critical */,
+                                       X509V3_ADD_DEFAULT) == 1 &&
+                     ASN1_TIME_set(X509_getm_notAfter(cert), (time_t)identity->not_after) &&
+                     X509_sign(cert, key, NULL /* the default digest */) > 0;
+
+    X509_EXTENSION_free(extension);
+    ASN1_OCTET_STRING_free(value);
+    ASN1_OBJECT_free(oid);
+    ASN1_IA5STRING_free(comment);
+    EVP_PKEY_free(key);
+    return is_signed ? KM_OK : KM_ERR_CLOSED;
+}
+
+enum km_err km_enrollment_read_jwt(struct km_backend *backend, const X509 *cert,
+                                   const struct km_identity *claimed, uint8_t ret[KM_JWT_MAX],
+                                   size_t *ret_len)
+{
+    ASN1_OBJECT *oid = OBJ_txt2obj(JWT_OID, 1 /* no_name */);
+    if (!oid)
+        return KM_ERR_CLOSED;
+
+    int position = X509_get_ext_by_OBJ(cert, oid, -1 /* from the start */);
+    const ASN1_OCTET_STRING *value = X509_EXTENSION_get_data(X509_get_ext(cert, position));
+
+    ASN1_OBJECT_free(oid);
+    if (!value || ASN1_STRING_length(value) > KM_JWT_MAX)
+        return KM_ERR_IDENTITY;
+    if (!crypt_jwt(backend, cert, claimed->workload.generation, ASN1_STRING_get0_data(value),
+                   ASN1_STRING_length(value), ret))
+        return KM_ERR_CLOSED;
+
+    *ret_len = (size_t)ASN1_STRING_length(value);
+    return KM_OK;
 }

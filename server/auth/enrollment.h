@@ -5,22 +5,37 @@
  * key rotations and restores. A signature admits a connection and vouches for the serial number and
  * the dates; the store decides whether the key may be used (store_identity.h).
  *
- * The store does not list workloads, so their certificates must end with the master key. Each
- * generation of it has its own issuing key for them. Any thread.
+ * The store does not list workloads. A workload's certificate contains its JWT instead, which each
+ * handshake verifies again. The JWT is encrypted, because a certificate is public. That key and the
+ * issuing key of workloads change with each generation of the master key. Any thread.
  */
 #ifndef KM_AUTH_ENROLLMENT_H
 #define KM_AUTH_ENROLLMENT_H
 
+#include "common/policy/workload.h"
 #include "common/util/identity.h"
 #include "server/backend/backend.h"
 
-/* Issues a certificate of `identity` that expires in `days`, or a workload's at its not_after.
+/* Issues a certificate of `identity` that expires in `days`.
  * `public_key` is a SubjectPublicKeyInfo in DER. The caller frees `*ret` with X509_free. Errors:
  * KM_ERR_ARG unless the identity is a client and the key is a valid, uncompressed point on P-256;
  * KM_ERR_CLOSED, KM_ERR_CRYPTO. */
 enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_identity *identity,
                                   ProtobufCBinaryData public_key, unsigned days, X509 **ret,
                                   struct km_error *error) KM_CHECKED;
+
+/* Turns `cert`, which km_enrollment_certify has issued for the workload `identity`, into its
+ * certificate: adds its origin, its exact not_after and `jwt` (at most KM_JWT_MAX bytes), and signs
+ * it again. Errors: KM_ERR_CLOSED. */
+enum km_err km_enrollment_add_jwt(struct km_backend *backend, X509 *cert,
+                                  const struct km_identity *identity,
+                                  ProtobufCBinaryData jwt) KM_CHECKED;
+
+/* Decrypts the JWT in `cert`, which has passed km_enrollment_verify, into `ret`, which the caller
+ * wipes. Errors: KM_ERR_IDENTITY (there is none), KM_ERR_CLOSED. */
+enum km_err km_enrollment_read_jwt(struct km_backend *backend, const X509 *cert,
+                                   const struct km_identity *claimed, uint8_t ret[KM_JWT_MAX],
+                                   size_t *ret_len) KM_CHECKED;
 
 /* Checks that `cert`, which contains `claimed`, has the issuer's signature. Errors:
  * KM_ERR_IDENTITY, KM_ERR_CLOSED (the back end is unavailable). */

@@ -80,6 +80,7 @@ struct connection {
     unsigned n_handshakes;
     bool is_closing;
     bool should_retry; /* the handshake failed only because this server is not ready */
+    bool is_unproven;  /* check_issuer has returned KM_ERR_DENIED */
     bool is_authenticated;
     struct km_identity identity; /* valid once is_authenticated is set */
     bool gets_no_share;          /* anonymous, or revoked at the time of the handshake */
@@ -373,7 +374,8 @@ static bool is_issued(void *arg, X509 *cert)
 
     enum km_err err = listener->conf.check_issuer(listener->arg, cert);
     conn->should_retry = err == KM_ERR_CLOSED;
-    return err == KM_OK;
+    conn->is_unproven = err == KM_ERR_DENIED;
+    return err == KM_OK || conn->is_unproven;
 }
 
 static bool is_revoked(const struct connection *conn)
@@ -436,6 +438,13 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     if (is_done) {
         conn->is_authenticated = true;
         conn->identity = *km_channel_peer(conn->channel);
+
+        /* Unlike a TLS alert, the refusal of a request tells an honest workload to renew. */
+        if (conn->is_unproven) {
+            conn->identity = km_identity_anonymous(conn->identity.cluster);
+            conn->identity.is_workload = true;
+        }
+
         memcpy(conn->identity.address, &conn->host, KM_ADDRESS_LEN);
 
         bool was_revoked = is_revoked(conn);

@@ -31,7 +31,8 @@ struct km_client_listener_conf {
 
     /* Checks that the cluster has issued `cert` or, for NULL, that it admits anonymous callers,
      * which are limited like revoked ones. Errors: KM_ERR_IDENTITY; KM_ERR_CLOSED if this server
-     * cannot tell yet, which ends the connection without an alert so that the client retries. */
+     * cannot tell yet, which ends the connection without an alert so that the client retries;
+     * KM_ERR_DENIED if no JWT proves a workload, which then counts as anonymous. */
     enum km_err (*check_issuer)(void *arg, X509 *cert);
 
     /* The connections of a revoked certificate get no share, and last at most handshake_ms. Their

@@ -17,7 +17,7 @@
 
 #define NOW_S 1000UL
 #define HEADER "{\"alg\":\"ES256\",\"kid\":\"ec\"}"
-#define CLAIMS "{\"iss\":\"i\",\"aud\":[\"a\"],\"exp\":2000,\"nbf\":1.5,\"sub\":"
+#define CLAIMS "{\"iss\":\"i\",\"aud\":[\"a\"],\"iat\":1,\"exp\":2000,\"nbf\":1.5,\"sub\":"
 
 static EVP_PKEY *key;
 static struct km_policy *policy;
@@ -73,9 +73,11 @@ static const struct km_workload_rule *expected_rule(json_t *claims)
     const char *subject = NULL;
     double expiry_s = 0;
     double start_s = 0;
+    double issued_s = 0;
 
-    if (json_unpack(claims, "{so ss sF s?F s?o}", "aud", &audience, "sub", &subject, "exp",
-                    &expiry_s, "nbf", &start_s, "kubernetes.io", &kubernetes) != 0)
+    if (json_unpack(claims, "{so ss sF sF s?F s?o}", "aud", &audience, "sub", &subject, "iat",
+                    &issued_s, "exp", &expiry_s, "nbf", &start_s, "kubernetes.io",
+                    &kubernetes) != 0)
         return NULL;
 
     bool has_audience = is_text(audience, "a");
@@ -83,6 +85,8 @@ static const struct km_workload_rule *expected_rule(json_t *claims)
         has_audience |= is_text(json_array_get(audience, i), "a");
 
     if (!has_audience || !*subject || expiry_s <= NOW_S || start_s > NOW_S + 60)
+        return NULL;
+    if (NOW_S - issued_s >= 3600 || issued_s > NOW_S + 60)
         return NULL;
     if ((subject[0] == 'w' && strchr(subject, 'b')) || strcmp(subject, "x") == 0)
         return &policy->issuers[0].rules[0];
@@ -108,8 +112,9 @@ static void verify(const char *jwt, size_t len, enum km_err expected,
         return;
     }
 
-    assert(km_workload_find_rule(policy, workload.binding) == workload.rule);
-    assert(workload.description[0] && km_is_printable(workload.description));
+    assert(km_workload_find_rule(policy, workload.origin.binding) == workload.rule);
+    assert(km_workload_proves(policy, jwt, len, &workload.origin));
+    assert(workload.origin.description[0] && km_is_printable(workload.origin.description));
 }
 
 static void sign_and_verify(const char *text, size_t len)
@@ -136,9 +141,9 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         HEADER "\n" CLAIMS
                "\"y\",\"kubernetes.io\":{\"namespace\":\"shop\",\"pod\":{\"name\":\"p\"}}}",
         HEADER "\n" CLAIMS "\"db\"}",
-        HEADER "\n{\"iss\":\"i\",\"aud\":\"b\",\"exp\":2000,\"sub\":\"x\"}",
-        HEADER "\n{\"iss\":\"i\",\"aud\":\"a\",\"exp\":1000,\"sub\":\"x\"}",
-        HEADER "\n{\"iss\":\"i\",\"aud\":\"a\",\"exp\":2000,\"nbf\":1061,\"sub\":\"x\"}",
+        HEADER "\n{\"iss\":\"i\",\"aud\":\"b\",\"iat\":1,\"exp\":2000,\"sub\":\"x\"}",
+        HEADER "\n{\"iss\":\"i\",\"aud\":\"a\",\"iat\":1,\"exp\":1000,\"sub\":\"x\"}",
+        HEADER "\n{\"iss\":\"i\",\"aud\":\"a\",\"iat\":1,\"exp\":2000,\"nbf\":1061,\"sub\":\"x\"}",
         "{\"alg\":\"RS256\",\"kid\":\"rsa\"}\n" CLAIMS "\"web\"}",
         "{\"alg\":\"ES256\",\"kid\":\"ec\",\"crit\":[\"b64\"],\"b64\":false}\n" CLAIMS "\"web\"}",
     };

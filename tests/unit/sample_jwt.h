@@ -6,14 +6,14 @@
 #define KM_TESTS_UNIT_SAMPLE_JWT_H
 
 #define SAMPLE_JWT                                                                             \
-    "eyJhbGciOiJFUzI1NiIsImtpZCI6ImsifQ.eyJpc3MiOiJodHRwczovL2NpIiwiYXVkIjoia2V5bW9vdCIsInN1Y" \
-    "iI6ImpvYiIsImV4cCI6NDEwMjQ0NDgwMH0.C5e73thQpmWKycYDYqQCJ7ykgDu0e84l3diAnhRv2jABBRyvQm24L" \
-    "Qwi6eNC8ZfRTW8cZZUfrfjctlOy9ECWzw"
+    "eyJhbGciOiJFUzI1NiIsImtpZCI6ImsiLCJ0eXAiOiJKV1QifQ.eyJpc3MiOiJodHRwczovL2NpIiwiYXVkIjoia" \
+    "2V5bW9vdCIsInN1YiI6ImpvYiIsImlhdCI6MSwiZXhwIjo0MTAyNDQ0ODAwfQ.bPWR_rm60zZXW7SpGRDo8fE9zQ" \
+    "WnC6IK0ZqpzO1WC_y5o4anEycmzoAPEJ4uU-EGTyvgd9LgLowOR6IcR2QWrQ"
 
 #define SAMPLE_JWT_ISSUERS                                                                         \
     "issuers: {ci: {url: \"https://ci\", audience: keymoot, keys: [{kid: k, kty: EC, crv: P-256, " \
-    "x: \"dlpcXMPG0YwOH6xHv4js_h-Q5y0g9yvOIwhLisGNCsA\", "                                         \
-    "y: \"ruLkWdkfVVSmDog7pQvpYtx2bCwoFHcN022Qf9X9J3k\"}], "                                       \
-    "workloads: [{claims: {sub: job}, client: owner, without_pin: [main]}]}}"
+    "x: \"6G8gpi3YrjEx9FXO9Dh85fGX3DRILq92EOpd87qSAAw\", "                                         \
+    "y: \"gDunuGX2PfqMj3GYkm4s9UQLW9bUfEvSMUMfiAaAAl4\"}], "                                       \
+    "max_age: 47500d, workloads: [{claims: {sub: job}, client: owner, without_pin: [main]}]}}"
 
 #endif

@@ -22,7 +22,8 @@
 
 #define ES256 "'alg':'ES256','kid':'ec'"
 #define RS256 "'alg':'RS256','kid':'rsa'"
-#define VALID "'iss':'i','aud':'a','exp':2000"
+#define UNDATED "'iss':'i','aud':'a','exp':2000"
+#define VALID UNDATED ",'iat':900"
 #define CLAIMS VALID ",'sub':'web'"
 
 static EVP_PKEY *ec;
@@ -266,7 +267,7 @@ static void an_issuer_cannot_sign_for_another(void **state)
     (void)state;
     assert_true(load(
         text_of("%s%s", usual.text, issuer("b", "j", jwk_of(other, "kid: ec").text, ci).text)));
-    assert_admitted(sign(other, ES256, "'iss':'j','aud':'a','exp':2000,'sub':'web'"));
+    assert_admitted(sign(other, ES256, "'iat':900,'iss':'j','aud':'a','exp':2000,'sub':'web'"));
     assert_forged(sign(other, ES256, CLAIMS));
 
     /* The reason does not show whether an issuer exists. */
@@ -335,7 +336,7 @@ static void depth_and_size_are_bounded(void **state)
     assert_forged(sign(ec, ES256, nested(64).text));
     assert_forged(sign(ec, ES256, nested(2900).text));
 
-    for (size_t n = 5980; n < 6020; n++) {
+    for (size_t n = 5970; n < 6010; n++) {
         struct jwt_text jwt = sign(ec, ES256, text_of(CLAIMS "%s", repeat(' ', n).text).text);
 
         assert_int_equal(verify(jwt) == KM_OK, strlen(jwt.text) <= KM_JWT_MAX);
@@ -347,21 +348,28 @@ static void depth_and_size_are_bounded(void **state)
 static void registered_claims_are_checked(void **state)
 {
     static const char *const cases[][2] = {
-        {"'iss':'i','exp':2000,'aud':['b',1,'a']", NULL},
-        {"'iss':'i','exp':2000", "another audience"},
-        {"'iss':'i','exp':2000,'aud':[]", "another audience"},
-        {"'iss':'i','exp':2000,'aud':['ab','A','*','',['a']]", "another audience"},
-        {"'iss':'i','exp':2000,'aud':{'a':'a'}", "another audience"},
+        {"'iat':900,'iss':'i','exp':2000,'aud':['b',1,'a']", NULL},
+        {"'iat':900,'iss':'i','exp':2000", "another audience"},
+        {"'iat':900,'iss':'i','exp':2000,'aud':[]", "another audience"},
+        {"'iat':900,'iss':'i','exp':2000,'aud':['ab','A','*','',['a']]", "another audience"},
+        {"'iat':900,'iss':'i','exp':2000,'aud':{'a':'a'}", "another audience"},
         {"'aud':'a','exp':2000", "not signed"},
         {"'aud':'a','exp':2000,'iss':'i/'", "not signed"},
         {"'aud':'a','exp':2000,'iss':['i']", "not signed"},
-        {"'iss':'i','aud':'a','exp':1000.5", NULL},
-        {"'iss':'i','aud':'a','exp':1000", "expired"},
-        {"'iss':'i','aud':'a','exp':0", "expired"},
-        {"'iss':'i','aud':'a','exp':-1", "expired"},
-        {"'iss':'i','aud':'a'", "malformed"},
-        {"'iss':'i','aud':'a','exp':'2000'", "malformed"},
-        {"'iss':'i','aud':'a','exp':1e999", "malformed"},
+        {"'iat':900,'iss':'i','aud':'a','exp':1000.5", NULL},
+        {"'iat':900,'iss':'i','aud':'a','exp':1000", "expired"},
+        {"'iat':900,'iss':'i','aud':'a','exp':0", "expired"},
+        {"'iat':900,'iss':'i','aud':'a','exp':-1", "expired"},
+        {"'iat':900,'iss':'i','aud':'a'", "malformed"},
+        {"'iat':900,'iss':'i','aud':'a','exp':'2000'", "malformed"},
+        {"'iat':900,'iss':'i','aud':'a','exp':1e999", "malformed"},
+        {UNDATED, "malformed"},
+        {UNDATED ",'iat':'900'", "malformed"},
+        {UNDATED ",'iat':-2599", NULL},
+        {UNDATED ",'iat':-2600", "max_age"},
+        {UNDATED ",'iat':1060", NULL},
+        {UNDATED ",'iat':1061", "not valid yet"},
+        {UNDATED ",'iat':1e300,'nbf':0", "not valid yet"},
         {VALID ",'nbf':1060", NULL},
         {VALID ",'nbf':1061", "not valid yet"},
         {VALID ",'nbf':9223372036854775807", "not valid yet"},
@@ -420,11 +428,53 @@ static void the_description_names_the_pod_or_job(void **state)
     (void)state;
     for (size_t i = 0; i < KM_COUNT(cases); i++) {
         assert_string_equal(client_of(cases[i][0]), "web");
-        assert_string_equal(workload.description, cases[i][1]);
+        assert_string_equal(workload.origin.description, cases[i][1]);
     }
 
     assert_string_equal(client_of(text_of("'sub':'web%s'", repeat('x', 999).text).text), "web");
-    assert_int_equal(strlen(workload.description), KM_WORKLOAD_DESCRIPTION_MAX - 1);
+    assert_int_equal(strlen(workload.origin.description), sizeof(workload.origin.description) - 1);
+}
+
+/* --- certificates --- */
+
+static bool proves(struct jwt_text jwt)
+{
+    return km_workload_proves(policy, jwt.text, strlen(jwt.text), &workload.origin);
+}
+
+static void only_its_own_jwt_proves_a_certificate(void **state)
+{
+    (void)state;
+    assert_true(proves(sign(ec, ES256, CLAIMS)));
+    assert_false(proves(sign(other, ES256, CLAIMS)));
+    assert_false(proves(sign(rsa, RS256, CLAIMS)));
+    assert_false(proves(sign(ec, ES256, VALID ",'sub':'web2'")));
+    assert_false(proves(sign(ec, ES256, UNDATED ",'iat':899,'sub':'web'")));
+    assert_false(proves(sign(ec, ES256, "'iss':'i','aud':'a','exp':999,'iat':900,'sub':'web'")));
+    assert_false(proves(sign(ec, ES256, "'iss':'i','aud':'b','exp':2000,'iat':900,'sub':'web'")));
+
+    strcpy(workload.origin.description, "db");
+    assert_false(proves(sign(ec, ES256, VALID ",'sub':'db'")));
+}
+
+static bool is_current_at(uint64_t now_s)
+{
+    return km_workload_is_current(workload.rule, &workload.origin, now_s * 1000);
+}
+
+static void a_certificate_outlasts_its_jwt_by_one_lifetime(void **state)
+{
+    (void)state;
+    assert_false(is_current_at(900 - 61));
+    assert_true(is_current_at(2000 + 3600));
+    assert_false(is_current_at(2001 + 3600));
+
+    assert_true(
+        load(text_of(" k: {url: i, audience: a, max_age: 200s, keys: [%s], workloads: [%s]}",
+                     jwk_of(ec, "kid: ec").text, WEB)));
+    assert_admitted(sign(ec, ES256, CLAIMS));
+    assert_true(is_current_at(1100 + 3600));
+    assert_false(is_current_at(1101 + 3600));
 }
 
 /* --- the policy --- */
@@ -432,12 +482,12 @@ static void the_description_names_the_pod_or_job(void **state)
 static bool is_still_admitted(struct jwt_text issuers)
 {
     assert_true(load(issuers));
-    return km_workload_find_rule(policy, workload.binding);
+    return km_workload_find_rule(policy, workload.origin.binding);
 }
 
 static void a_binding_ends_only_with_its_rule_or_key(void **state)
 {
-    struct jwt_text key = jwk_of(ec, "kid: renamed, use: sig");
+    struct jwt_text key = jwk_of(ec, "kid: ec, use: sig");
 
     (void)state;
     assert_true(is_still_admitted(issuer("k8s", "i", key.text, WEB)));
@@ -446,6 +496,7 @@ static void a_binding_ends_only_with_its_rule_or_key(void **state)
         usual_issuer("{claims: {sub: [web*]}, client: web, lifetime: 5m, without_pin: t}")));
 
     assert_false(is_still_admitted(issuer("k8s", "i", jwk_of(other, "kid: ec").text, WEB)));
+    assert_false(is_still_admitted(issuer("k8s", "i", jwk_of(ec, "kid: renamed").text, WEB)));
     assert_false(is_still_admitted(issuer("k9s", "i", key.text, WEB)));
     assert_false(is_still_admitted(issuer("k8s", "j", key.text, WEB)));
     assert_false(is_still_admitted(usual_issuer("{client: db, claims: {sub: web*}}")));
@@ -509,6 +560,21 @@ static void workloads_that_admit_strangers_are_refused(void **state)
         {GITHUB, "job_workflow_ref: acme/shared/*", "other customers"},
         {GITHUB, "sub: 'repo:acme/*'", NULL},
         {GITHUB, "repository_owner_id: 7", NULL},
+        {GITHUB, "sub: 'environment:prod'", "other customers"},
+        {GITHUB, "sub: 'job_workflow_ref:acme/shared/*'", "other customers"},
+        {GITHUB, "sub: ['repo:acme/*', 'ref:refs/heads/main']", "other customers"},
+        {GITHUB, "sub: 'repository_owner_id:7*'", "other customers"},
+        {GITHUB, "sub: 'repository_owner_id:7:*'", NULL},
+        {GITHUB, "sub: 'repo:acme@7/web@8:*'", NULL},
+        {GITHUB "/", "ref: main", "other customers"},
+        {"HTTPS://GitLab.com.:443", "ref: main", "other customers"},
+        {GITLAB ".example", "ref: main", NULL},
+        {"accounts.google.com", "email: '*.iam.gserviceaccount.com'", "other customers"},
+        {"https://accounts.google.com", "sub: 1234", NULL},
+        {"https://agent.buildkite.com", "pipeline_slug: web", "other customers"},
+        {"https://app.terraform.io", "sub: 'organization:acme*'", "other customers"},
+        {"https://app.terraform.io", "sub: 'organization:acme:*'", NULL},
+        {GITLAB, "sub: 'ref_type:branch:ref:main'", "other customers"},
         {GITLAB, "namespace_path: acme*", "other customers"},
         {GITLAB, "project_path: acme/*", NULL},
     };
@@ -552,6 +618,8 @@ int main(void)
         CASE(registered_claims_are_checked),
         CASE(the_first_workload_whose_claims_all_match_counts),
         CASE(the_description_names_the_pod_or_job),
+        CASE(only_its_own_jwt_proves_a_certificate),
+        CASE(a_certificate_outlasts_its_jwt_by_one_lifetime),
         CASE(a_binding_ends_only_with_its_rule_or_key),
         CASE(private_and_weak_keys_are_refused),
         CASE(workloads_that_admit_strangers_are_refused),

@@ -18,8 +18,8 @@
 
 #include <string.h>
 
-/* True if the policy would still issue a workload's certificate. Whoever has an old master key can
- * forge its certificates, so they end when the last genuine one has expired. */
+/* True if the policy would still issue a workload's certificate. Those of an old master key end
+ * when the last genuine one has expired. */
 static bool is_workload_admitted(struct km_service *service, const struct km_identity *identity)
 {
     const struct km_workload_origin *origin = &identity->workload;
@@ -32,7 +32,7 @@ static bool is_workload_admitted(struct km_service *service, const struct km_ide
         km_workload_find_rule(policies->enforced, origin->binding);
     uint64_t now_ms = km_replica_time_ms(service->replica);
     bool is_admitted = rule && strcmp(rule->client, identity->name) == 0 &&
-                       strcmp(rule->issuer->name, origin->issuer + strlen(KM_ISSUER_PREFIX)) == 0 &&
+                       km_workload_is_current(rule, origin, now_ms) &&
                        km_store_is_generation_recent(service->store, origin->generation,
                                                      now_ms - rule->lifetime_ms);
 
@@ -62,10 +62,19 @@ static enum km_flow deny(struct km_call *call, const char *rule, const char *rea
     return km_call_deny(call, &decision);
 }
 
+static enum km_flow deny_ended(struct km_call *call)
+{
+    return deny(call, "not-enrolled",
+                "this certificate has ended with its rule, its issuer's key or its master key; "
+                "exchange a new JWT");
+}
+
 enum km_flow km_caller_check_standing(struct km_call *call)
 {
     bool has_lease = km_replica_has_lease(call->service->replica);
 
+    if (call->identity->is_anonymous && call->identity->is_workload)
+        return deny_ended(call);
     if (call->identity->is_anonymous && !(call->row->flags & KM_ROW_ANONYMOUS))
         return km_call_rv(call, CKR_FUNCTION_REJECTED, "this operation requires a certificate");
 
@@ -96,9 +105,7 @@ enum km_flow km_caller_check_standing(struct km_call *call)
         if (!has_lease) /* the store may lack the enrollment */
             return km_call_no_lease(call);
         if (call->identity->is_workload)
-            return deny(call, "not-enrolled",
-                        "this certificate has ended with its rule, its issuer's key or its master "
-                        "key; exchange a new JWT");
+            return deny_ended(call);
         return deny(call, "not-enrolled",
                     "this key is not enrolled, or its invitation has expired or was withdrawn; ask "
                     "for a new invitation");
@@ -139,6 +146,29 @@ static enum km_err check_anonymous(struct km_service *service)
     return has_lease ? KM_ERR_IDENTITY : KM_ERR_CLOSED;
 }
 
+/* Whoever has the master key can sign a certificate, so only the JWT in it proves a workload. */
+static enum km_err check_jwt(struct km_service *service, const X509 *cert,
+                             const struct km_identity *claimed)
+{
+    uint8_t jwt[KM_JWT_MAX];
+    size_t len = 0;
+
+    if (!is_workload_admitted(service, claimed))
+        return KM_ERR_DENIED;
+
+    const struct km_policies *policies = km_policy_cache_get(service->policy_cache, NULL);
+    if (!policies)
+        return KM_ERR_CLOSED;
+
+    enum km_err err = km_enrollment_read_jwt(service->backend, cert, claimed, jwt, &len);
+    if (!err && !km_workload_proves(policies->enforced, (char *)jwt, len, &claimed->workload))
+        err = KM_ERR_DENIED;
+
+    km_wipe(jwt, len);
+    km_policies_unref(policies);
+    return err;
+}
+
 /* After a master key rotation, a new process has the issuing key only once it has read the log. */
 enum km_err km_service_check_issuer(void *arg, X509 *cert)
 {
@@ -156,6 +186,8 @@ enum km_err km_service_check_issuer(void *arg, X509 *cert)
     /* A restore can take the cluster back to before a workload's generation. */
     if (km_identity_of(cert, &claimed) == KM_OK && claimed.workload.generation <= generation)
         err = km_enrollment_verify(service->backend, cert, &claimed);
+    if (!err && claimed.is_workload)
+        err = check_jwt(service, cert, &claimed);
     return !err || (has_lease && has_master_key) ? err : KM_ERR_CLOSED;
 }
 

@@ -3,9 +3,12 @@
 
 import contextlib
 import json
+import re
+import time
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ed25519
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from fixture import TEST_POLICY, ClusterTest, backup, is_ok, master_key, wait_until, wire
@@ -199,8 +202,8 @@ class Certificates(WorkloadCase):
         self.apply()
         self.assert_refused(try_exchange(self.cluster, self.jwt()), REJECTED, "revoked")
         self.apply(client="app-2")
-        self.assert_ended(apps[0], "revoked")
-        self.assert_ended(others[0], "revoked")
+        self.assert_ended(apps[0].clone(), "has ended")
+        self.assert_ended(others[0].clone(), "has ended")
 
         leader = self.cluster.leader()
         survivor = next(server for server in self.cluster.servers if server is not leader)
@@ -234,9 +237,10 @@ class OldMasterKey(WorkloadCase):
         self.start()
         self.old_key = master_key.key_file(self.cluster.servers[0]).read_text()
         self.key = new_key()
-        self.model = try_exchange(self.cluster, self.jwt(), self.key).certificate.certificate
+        self.token = self.jwt(padding="x" * 5600)  # nearly the largest
+        self.model = try_exchange(self.cluster, self.token, self.key).certificate.certificate
 
-    def forge(self, old=b"app-1", new=b"app-2"):
+    def forge(self, old=b"", new=b""):
         """Connects with an edited certificate that is signed as a former server could sign it."""
         seed = master_key.mac(self.old_key, b"enrollment", b"")
         edited = x509.load_der_x509_certificate(self.model.replace(old, new))
@@ -247,9 +251,36 @@ class OldMasterKey(WorkloadCase):
         der = edited.public_bytes(Encoding.DER).replace(edited.signature, signature)
         return connect_as(self.cluster, der, self.key)
 
-    def test_retiring_it_ends_forgeries(self):
+    def encrypt(self, jwt):
+        serial = x509.load_der_x509_certificate(self.model).serial_number.to_bytes(16, "big")
+        key = master_key.mac(self.old_key, b"jwt", serial)
+        return Cipher(algorithms.AES(key), modes.CTR(bytes(16))).encryptor().update(jwt.encode())
+
+    def test_it_admits_nobody_without_the_issuers_signature(self):
+        self.forge().list_tokens()
+        self.assertNotIn(self.token[-20:].encode(), self.model)
+
+        self.assert_ended(self.forge(b"app-1", b"app-2"), "has ended")
         self.assert_ended(self.forge(b"client/app", b"client/any"), "has ended")
         self.assert_ended(self.forge(b"issuer/k8s", b"issuer/any"), "has ended")
+
+        # All but the signature can be guessed from the policy and the audit log.
+        unsigned = self.encrypt(self.token[:-20] + "A" * 20)
+        self.assert_ended(self.forge(self.encrypt(self.token), unsigned), "has ended")
+
+        # A connection that could not be checked gains nothing when its rule appears.
+        self.apply(client="renamed")
+        early = self.forge(self.encrypt(self.token), unsigned)
+        self.assert_ended(early, "has ended")
+        self.apply()
+        self.assert_ended(early, "has ended")
+
+        self.cluster.stop()
+        records = self.cluster.servers[0].audit_records()
+        blamed = {each["identity"] for each in records if each.get("rule") == "not-enrolled"}
+        self.assertEqual(blamed, {"anonymous"})
+
+    def test_retiring_it_ends_forgeries(self):
         running, forged = self.pod(), self.forge()
 
         for _ in range(2):
@@ -262,9 +293,9 @@ class OldMasterKey(WorkloadCase):
         self.assert_ended(forged, "master key")
         renewed.clone().list_tokens()
 
-        binding = self.model.partition(b" issuer/")[0][-65:]
+        origin = re.search(rb" \d+ \d+ \w{64} issuer/", self.model)[0]
         with self.assertRaises(OSError):
-            self.forge(b"0" + binding, b"2" + binding).list_tokens()
+            self.forge(b"0" + origin, b"2" + origin).list_tokens()
 
     def test_forgeries_end_one_lifetime_after_the_rotation(self):
         self.apply(lifetime="1s")

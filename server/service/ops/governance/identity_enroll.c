@@ -39,6 +39,14 @@ static enum km_flow issue(struct km_call *call, const struct km_identity *subjec
 
     enum km_err err =
         km_enrollment_certify(call->service->backend, subject, public_key, days, &cert, &error);
+    if (!err && subject->is_workload) {
+        assert(call->in->op_case == KMW__REQUEST__OP_IDENTITY_EXCHANGE);
+        err = km_enrollment_add_jwt(call->service->backend, cert, subject,
+                                    call->in->identity_exchange->jwt);
+    }
+
+    if (err)
+        X509_free(cert);
     if (err == KM_ERR_CLOSED)
         return km_call_err(call, err, "issuing the certificate");
     if (err)
@@ -222,22 +230,6 @@ KM_DEFINE_OP(km_op_identity_renew, km_effects_of_operation, .execute = execute_r
 
 /* --- the exchange of a workload's JWT --- */
 
-static struct km_workload_origin origin_of(const struct km_call *call,
-                                           const struct km_workload *workload)
-{
-    struct km_workload_origin origin = {.generation =
-                                            km_store_mac_generation(call->service->store)};
-
-    static_assert(sizeof(origin.binding) == sizeof(workload->binding), "bindings differ");
-    static_assert(sizeof(origin.description) == sizeof(workload->description),
-                  "descriptions differ");
-
-    memcpy(origin.binding, workload->binding, sizeof(origin.binding));
-    snprintf(origin.issuer, sizeof(origin.issuer), KM_ISSUER_PREFIX "%s", workload->issuer->name);
-    snprintf(origin.description, sizeof(origin.description), "%s", workload->description);
-    return origin;
-}
-
 /* Makes `workload` the caller, so that the revocations, limits and shares of its name apply. One
  * without a rule stays anonymous, but the audit log names its pod or job. */
 static enum km_flow assume_identity(struct km_call *call, const struct km_workload *workload)
@@ -259,7 +251,8 @@ static enum km_flow assume_identity(struct km_call *call, const struct km_worklo
         identity->is_workload = true;
     }
 
-    identity->workload = origin_of(call, workload);
+    identity->workload = workload->origin;
+    identity->workload.generation = km_store_mac_generation(call->service->store);
     memcpy(identity->address, call->identity->address, KM_ADDRESS_LEN);
     call->identity = identity;
     return KM_FLOW_CONTINUE;
