@@ -8,6 +8,7 @@
 
 #include "cli/commands.h"
 
+#include "cli/core/daemon.h"
 #include "cli/core/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -107,5 +108,6 @@ int main(int argc, char **argv)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize OpenSSL; check its installation");
 
     pin_init();
+    km_tls_key_set_filter(cli_unseal_tls_key);
     cli_exit(run(argc - 1, argv + 1));
 }

@@ -212,4 +212,6 @@ common_libkmcommon_la_SOURCES = \
 	common/wire/statement.h \
 	common/wire/timers.h \
 	common/wire/tls.c \
+	common/wire/tls_key.c \
+	common/wire/tls_key.h \
 	common/wire/tls.h

@@ -7,6 +7,7 @@
 #include "server/backend/builtin/key_child.h"
 #include "server/backend/pkcs11/child/child.h"
 #include "server/backend/process/channel.h"
+#include "server/backend/secret_source.h"
 #include "server/config/conf.h"
 #include "server/config/service_user.h"
 #include "server/disk/disk_full.h"
@@ -24,6 +25,7 @@
 #include "common/util/options.h"
 #include "server/tools/storage_key.h"
 #include "common/util/result.h"
+#include "common/wire/tls_key.h"
 
 #include <config.h>
 #include <signal.h>
@@ -209,6 +211,43 @@ static void raise_limits(void)
     signal(SIGPIPE, SIG_IGN);
 }
 
+/* A server cannot connect without its TLS key, so it waits for the hardware that encrypts it. The
+ * checks before the start report all other faults. Returns false if it was told to stop. */
+static bool await_tls_key(const struct km_server_conf *conf)
+{
+    enum km_protection protection = km_tls_key_protection(conf->key, NULL);
+    struct km_error error = {0};
+    struct km_error logged = {0};
+    sigset_t signals;
+    sigset_t before;
+
+    /* Only root can ask a TPM again, so fail at once, and let the unit repeat the whole start. */
+    if (protection == KM_PROTECTION_NONE || (protection == KM_PROTECTION_TPM && geteuid() != 0))
+        return true;
+
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGTERM);
+    sigaddset(&signals, SIGINT);
+    sigaddset(&signals, SIGHUP);
+    sigprocmask(SIG_BLOCK, &signals, &before);
+
+    while (km_tls_key_read(conf->key, KM_ROLE_SERVER, NULL, &error) == KM_ERR_BUSY) {
+        if (strcmp(error.reason, logged.reason) != 0) {
+            km_log(KM_LOG_ERROR, "waiting to start: %s", error.reason);
+            sd_notifyf(0, "READY=1\nSTATUS=waiting to start: %s", error.reason);
+            logged = error;
+        }
+
+        int number = sigtimedwait(&signals, NULL, &(struct timespec){.tv_sec = 1});
+        if (number == SIGTERM || number == SIGINT)
+            return false;
+    }
+
+    sd_notify(0, "STATUS=");
+    sigprocmask(SIG_SETMASK, &before, NULL);
+    return true;
+}
+
 static int run(struct daemon *daemon)
 {
     struct km_error error = {0};
@@ -222,6 +261,9 @@ static int run(struct daemon *daemon)
 
     raise_limits();
     err = km_server_separate(conf, true /* is_sandboxed */, &error);
+    if (!err && !await_tls_key(conf))
+        return EXIT_SUCCESS;
+
     uv_loop_init(&daemon->loop);
     if (!err)
         err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon,

@@ -200,6 +200,7 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
     const struct km_monitor_conf monitor = {
         .cluster = conf->cluster,
         .master_keys = {conf->master_key, conf->next_master_key},
+        .tls_key = conf->key,
         .hsm = conf->hsm.is_there ? &conf->hsm.conf : NULL,
         .readable = readable,
         .log = log,

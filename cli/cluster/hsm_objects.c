@@ -4,6 +4,7 @@
  */
 #include "cli/cluster/hsm_objects.h"
 
+#include "cli/core/daemon.h"
 #include "common/util/conf.h"
 #include "common/util/hex.h"
 
@@ -50,6 +51,7 @@ static enum cli_exit open_client(const char *config, struct km_client **ret)
 
     snprintf(server->name, sizeof(server->name), "%s", self.name);
     snprintf(server->address, sizeof(server->address), "%s", self.address);
+    cli_prepare_key_file(NULL, config);
 
     enum km_err err = km_client_new(&self.client, NULL /* previous */, ret, &error);
     if (err)

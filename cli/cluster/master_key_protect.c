@@ -1,18 +1,61 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot master-key protect: changes how this server's master key files are encrypted. It sends no
+ * keymoot master-key protect: changes how this server's key files are encrypted. It sends no
  * request; a running server notices the new files by itself. Main thread.
  */
 #include "cli/client/cluster.h"
 #include "cli/core/daemon.h"
 
 #include "common/util/log.h"
+#include "common/util/sanitize.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/secret_source.h"
 #include "server/config/conf.h"
 
+#include <libgen.h>
 #include <stdio.h>
 #include <string.h>
+
+static enum cli_exit protect_tls_key(const struct km_server_conf *conf, const char *path)
+{
+    struct km_error error = {0};
+
+    enum km_err err =
+        km_tls_key_protect((char *[]){conf->master_key, conf->next_master_key}, path, &error);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; %s, and repeat this command", error.reason,
+                              err == KM_ERR_BUSY ? KM_LOST_TLS_KEY_ADVICE : "fix the cause");
+
+    km_print(stdout, "The TLS key %s is %s.\n", path,
+             km_protection_text(km_tls_key_protection(path, NULL)));
+    return CLI_OK;
+}
+
+/* The backup timer's key is useless elsewhere once it is encrypted. It therefore stays plain until
+ * admin/ has been copied to another machine, which shows in that the CA's key is gone. */
+static enum cli_exit protect_operator_key(const struct km_server_conf *conf)
+{
+    char copy[PATH_MAX];
+    char key[PATH_MAX + 32];
+    char ca_key[PATH_MAX + 32];
+
+    snprintf(copy, sizeof(copy), "%s", conf->path);
+    const char *directory = dirname(copy);
+    snprintf(key, sizeof(key), "%s/admin/operator.key", directory);
+    snprintf(ca_key, sizeof(ca_key), "%s/admin/pki/ca.key", directory);
+
+    if (!km_file_exists(key))
+        return CLI_OK;
+    if (!km_file_exists(ca_key) || km_tls_key_protection(key, NULL) != KM_PROTECTION_NONE)
+        return protect_tls_key(conf, key);
+
+    if (km_source_protection(conf->master_key) != KM_PROTECTION_NONE)
+        km_print(stdout,
+                 "The keys in %s/admin still give a thief of this disk the cluster. Move them as "
+                 "`keymoot doctor` says, and repeat this command.\n",
+                 directory);
+    return CLI_OK;
+}
 
 static enum cli_exit protect(const struct km_server_conf *conf, const char *name)
 {
@@ -39,12 +82,17 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
     printf("The master key %s is %s.\n", path, km_protection_text(protection));
     km_result_set("file=%s encrypted=%d was_plain=%d", path, protection != KM_PROTECTION_NONE,
                   was_plain);
+
+    enum cli_exit code = protect_tls_key(conf, conf->key);
+    if (code == CLI_OK)
+        code = protect_operator_key(conf);
+
     if (protection != KM_PROTECTION_NONE)
         printf(CLUSTER_BACKUP_ADVICE, path);
     if (was_plain)
         puts("The plain key may remain in free blocks and copies of this disk. Once all\n"
              "servers are converted, run `keymoot master-key rotate --generate`.");
-    return CLI_OK;
+    return code;
 }
 
 enum cli_exit cli_master_key_protect(void)
@@ -55,7 +103,8 @@ enum cli_exit cli_master_key_protect(void)
         CLI_DEFAULT_SERVER_CONFIG_OPTION(&config), CLI_PROTECTION_OPTION(&protection), {0}};
     const struct cli_usage usage = {
         options,
-        "Run it as root on each server, which can keep running. If the file is encrypted already, "
+        "Run it as root on each server, which can keep running. The server's TLS key and "
+        "admin/operator.key get the same protection. If a file is encrypted already, "
         "the command tests that the hardware still decrypts it; with --protection, it also "
         "encrypts it anew. Repeat the command if it is interrupted.",
         "--server-config /etc/keymoot/server.conf",

@@ -11,6 +11,7 @@
 #include <errno.h>
 #include <libgen.h>
 #include <limits.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -73,4 +74,21 @@ void cli_prepare_key_file(const char *key_path, const char *config)
     if (!config && find_config_above(key_path, found))
         config = found;
     km_storage_configure(cli_find_daemon(), config);
+}
+
+enum km_err cli_unseal_tls_key(const char *path, struct km_secret *content, struct km_error *error)
+{
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+    struct km_storage_key storage;
+
+    km_storage_parse(content, &storage);
+    if (storage.protection == KM_PROTECTION_NONE)
+        return KM_OK;
+
+    /* Some commands connect to each server from a thread of its own. */
+    pthread_mutex_lock(&lock);
+    cli_prepare_key_file(path, NULL);
+    enum km_err err = km_storage_unseal(path, content, error);
+    pthread_mutex_unlock(&lock);
+    return err;
 }

@@ -6,6 +6,7 @@
 #ifndef KM_CLI_CORE_DAEMON_H
 #define KM_CLI_CORE_DAEMON_H
 
+#include "common/wire/tls_key.h"
 #include "server/backend/storage_key.h"
 
 /* For a variable that starts as KM_SERVICE_CONFIG, so that a command works as messages print it. */
@@ -24,9 +25,12 @@ const char *cli_find_daemon(void);
  */
 void cli_exec_daemon(char **arguments);
 
-/* Lets this process use master key files that are encrypted under the HSM of the server.conf
+/* Lets this process use key files that are encrypted under the HSM of the server.conf
  * `config`. If that is NULL, it is the one above the directory of `key_path`, as `cluster create`
- * writes them, or else the installed one. */
+ * writes them, or else that of an earlier call or the installed one. */
 void cli_prepare_key_file(const char *key_path, const char *config);
+
+/* Decrypts a TLS key's file, with the server.conf that cli_prepare_key_file finds for it. */
+km_tls_key_filter cli_unseal_tls_key;
 
 #endif

@@ -13,6 +13,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "server/backend/secret_source.h"
 
 #include <ctype.h>
 #include <errno.h>
@@ -415,6 +416,11 @@ static void check_server_certificates(struct doctor *doctor, long long *first_en
     }
 }
 
+static bool is_encrypted(const char *key_path)
+{
+    return key_path && km_tls_key_protection(key_path, NULL) != KM_PROTECTION_NONE;
+}
+
 static void report_unusable(struct doctor *doctor, const struct doctor_view *view)
 {
     const char *path = NULL;
@@ -423,6 +429,10 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
         (is_server_view(doctor, view) && is_open_to_others(view->conf.key))) {
         doctor_add(doctor, DOCTOR_SKIPPED, "%s: the permissions do not allow its use",
                    view->conf.certificate);
+    } else if (is_encrypted(view->conf.key)) {
+        doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+        doctor_remedy(doctor, "repair the HSM or TPM; " KM_LOST_TLS_KEY_ADVICE
+                              " (docs/reference/master-key.md)");
     } else if (view->conf.jwt) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
         doctor_remedy(doctor, "keymoot renew --config %s", view->path);
@@ -459,6 +469,21 @@ void doctor_check_certificates(struct doctor *doctor)
 
 /* --- secrets that belong elsewhere --- */
 
+/* The backup timer needs an operator's key, which must be as safe as the server's own. */
+static void check_operator_key(struct doctor *doctor, const char *who, const char *path)
+{
+    const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
+
+    if (!is_encrypted(server->conf.key) || is_encrypted(path))
+        return;
+
+    doctor_add(doctor, DOCTOR_WARNING, "a thief of this disk could act as %s with %s", who, path);
+    doctor_remedy(doctor,
+                  "move it to another machine; for admin/operator.key, take the CA's key off this "
+                  "one, and run `keymoot master-key protect --server-config %s`",
+                  server->path);
+}
+
 /* The certificate beside NAME.key tells whose key it is. */
 static void report_personal_key(struct doctor *doctor, const char *path)
 {
@@ -468,9 +493,12 @@ static void report_personal_key(struct doctor *doctor, const char *path)
 
     snprintf(certificate, sizeof(certificate), "%.*scrt", (int)(strlen(path) - strlen("key")),
              path);
-    if (pki_read_certs(certificate, &certs, NULL) == KM_OK &&
-        km_identity_of(sk_X509_value(certs, 0), &owner) == KM_OK &&
-        (owner.role == KM_ROLE_OFFICER || owner.role == KM_ROLE_CUSTODIAN)) {
+
+    bool has_owner = pki_read_certs(certificate, &certs, NULL) == KM_OK &&
+                     km_identity_of(sk_X509_value(certs, 0), &owner) == KM_OK;
+    if (has_owner && owner.role == KM_ROLE_OPERATOR)
+        check_operator_key(doctor, owner.who, path);
+    if (has_owner && (owner.role == KM_ROLE_OFFICER || owner.role == KM_ROLE_CUSTODIAN)) {
         doctor_add(doctor, DOCTOR_WARNING, "the private key of %s is on this machine: %s",
                    owner.who, path);
         doctor_remedy(doctor, "move it to that person's machine; it may be the only copy");

@@ -8,6 +8,7 @@
 
 #include "cli/client/certificate.h"
 #include "cli/client/key_template.h"
+#include "cli/core/daemon.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/conf.h"
@@ -88,6 +89,8 @@ static enum km_err read_server_conf(struct doctor_view *view)
     enum km_err err = km_conf_read_subset(view->path, server_rows, view, &view->error);
     if (err)
         return err;
+
+    cli_prepare_key_file(NULL, view->path);
 
     /* A server that has joined later need not be under [members]. */
     snprintf(self.name, sizeof(self.name), "%s", view->name);

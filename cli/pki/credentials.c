@@ -11,6 +11,7 @@
 #include "cli/pki/identity.h"
 
 #include "cli/client/server_list.h"
+#include "cli/core/daemon.h"
 #include "common/util/log.h"
 #include "server/config/conf.h"
 
@@ -52,6 +53,7 @@ static enum km_err add_server(struct credentials *list, const char *path, struct
     if (err)
         return err;
 
+    cli_prepare_key_file(NULL, path);
     err = add(list, conf.certificate, conf.key, conf.ca, error);
     km_server_conf_fini(&conf);
     return err;

@@ -13,6 +13,7 @@
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
 #include "common/wire/revocation.h"
+#include "common/wire/tls_key.h"
 #include "cli/core/diff.h"
 
 #include <openssl/pem.h>
@@ -69,7 +70,7 @@ static enum km_err sign_request(const struct km_identity *id, const char *key_pa
 {
     EVP_PKEY *key = NULL;
 
-    enum km_err err = pki_read_key(key_path, &key, error);
+    enum km_err err = km_tls_key_read(key_path, id->role, &key, error);
     if (err)
         return err;
 

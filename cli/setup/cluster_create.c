@@ -104,19 +104,36 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
     return err;
 }
 
-/* An existing TLS key is from an unfinished run, so no server has used it. */
-static enum km_err create_server_keys(const struct setup *setup, const struct km_issuer *ca,
-                                      struct km_error *error)
+/* The key stays in memory until setup_finish can encrypt it. */
+static enum cli_exit certify_server(struct setup *setup, const struct km_issuer *ca, BIO *ca_text)
 {
-    struct pki_paths paths;
+    struct km_error error = {0};
+    EVP_PKEY *key = NULL;
+    X509 *cert = NULL;
 
-    enum km_err err = pki_paths_init(&paths, setup_path(setup, "server").text, "server", error);
-    if (!err)
-        err = issue(ca, "server", setup->self->name, &paths, error);
-    return err;
+    if (km_issuer_generate_key(&key, &error) != KM_OK ||
+        pki_certify(ca, ca->cluster, "server", setup->self->name, key, &cert, &error) != KM_OK) {
+        EVP_PKEY_free(key);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    }
+
+    BIO *key_text = identity_key_pem(key);
+    BIO *cert_text = identity_certificate_pem(cert);
+    ProtobufCBinaryData pem = identity_bio_bytes(key_text);
+
+    cli_check_allocation(km_secret_new(&setup->tls_key, pem.len) == KM_OK);
+    memcpy(setup->tls_key.data, pem.data, pem.len);
+
+    enum cli_exit code =
+        setup_store_certificates(setup, identity_bio_bytes(ca_text), identity_bio_bytes(cert_text));
+    BIO_free(cert_text);
+    BIO_free(key_text);
+    X509_free(cert);
+    EVP_PKEY_free(key);
+    return code;
 }
 
-static enum cli_exit create_credentials(const struct setup *setup, const struct km_issuer *ca)
+static enum cli_exit create_credentials(struct setup *setup, const struct km_issuer *ca)
 {
     struct km_error error = {0};
     BIO *ca_text = identity_certificate_pem(ca->cert);
@@ -126,12 +143,8 @@ static enum cli_exit create_credentials(const struct setup *setup, const struct 
         if (create_administrator(setup, ca, roles[i], &error) != KM_OK)
             code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    setup_act_as_server(setup, true);
     if (code == CLI_OK)
-        code = setup_write_file(setup, "server/ca.crt", 0644, identity_bio_bytes(ca_text));
-    if (code == CLI_OK && create_server_keys(setup, ca, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
-    setup_act_as_server(setup, false);
+        code = certify_server(setup, ca, ca_text);
 
     BIO_free(ca_text);
     return code;

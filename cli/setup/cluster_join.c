@@ -115,20 +115,6 @@ static enum cli_exit check_existing_files(const struct join *job)
     return CLI_OK;
 }
 
-/* An existing pair is from an unfinished join. The certificate comes last, and marks the end. */
-static enum cli_exit write_tls_pair(const struct join *job, const struct km_secret *key)
-{
-    ProtobufCBinaryData cert = job->invitation->server_certificate;
-    struct km_error error = {0};
-
-    enum km_err err = km_file_write(setup_path(&job->setup, "server/server.key").text, 0600,
-                                    key->data, key->len, KM_FILE_REPLACE, &error);
-    if (!err)
-        err = km_file_write(setup_path(&job->setup, "server/server.crt").text, 0644, cert.data,
-                            cert.len, KM_FILE_REPLACE, &error);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
-}
-
 static enum cli_exit check_existing_master_key(const struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server/master.key");
@@ -155,23 +141,19 @@ static enum cli_exit check_existing_master_key(const struct setup *setup)
 static enum cli_exit write_credentials(struct join *job, ProtobufCBinaryData seal_key)
 {
     struct setup *setup = &job->setup;
-    struct km_secret tls_key = KM_SECRET_EMPTY;
 
-    enum cli_exit code = invitation_unseal(job->invitation, seal_key, &setup->master_key, &tls_key);
+    enum cli_exit code =
+        invitation_unseal(job->invitation, seal_key, &setup->master_key, &setup->tls_key);
     if (code == CLI_OK)
         code = check_existing_master_key(setup);
-    if (code == CLI_OK && setup->is_done) /* otherwise setup_finish stores it */
-        code = setup_store_master_key(setup);
+    if (code == CLI_OK && setup->is_done) /* otherwise setup_finish stores them */
+        code = setup_store_keys(setup);
+    if (code != CLI_OK)
+        return code;
 
-    setup_act_as_server(setup, true);
-    if (code == CLI_OK)
-        code = setup_write_file(setup, "server/ca.crt", 0644, job->invitation->ca);
-    if (code == CLI_OK)
-        code = write_tls_pair(job, &tls_key);
-    setup_act_as_server(setup, false);
-
-    km_secret_free(&tls_key);
-    return code;
+    /* Where server.conf exists, the certificate marks the end of this step, so it comes last. */
+    return setup_store_certificates(setup, job->invitation->ca,
+                                    job->invitation->server_certificate);
 }
 
 static enum cli_exit create_files(struct join *job)

@@ -474,6 +474,7 @@ void setup_close(struct setup *setup)
         close(setup->lock_fd);
     km_secret_free(&setup->hsm_pin);
     km_secret_free(&setup->master_key);
+    km_secret_free(&setup->tls_key);
     free(setup->options.hsm_set.items);
     free(setup->options.hsm_env.items);
 }
@@ -526,7 +527,40 @@ enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
 
-enum cli_exit setup_store_master_key(const struct setup *setup)
+enum cli_exit setup_store_certificates(const struct setup *setup, ProtobufCBinaryData ca,
+                                       ProtobufCBinaryData own)
+{
+    struct km_error error = {0};
+
+    setup_act_as_server(setup, true);
+    enum cli_exit code = setup_write_file(setup, "server/ca.crt", 0644, ca);
+    if (code == CLI_OK && km_file_write(setup_path(setup, "server/server.crt").text, 0644, own.data,
+                                        own.len, KM_FILE_REPLACE, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    setup_act_as_server(setup, false);
+    return code;
+}
+
+static enum km_err store_tls_key(struct setup *setup, const char *master_key_path,
+                                 struct km_error *error)
+{
+    struct km_storage_key storage;
+
+    enum km_err err = km_master_key_file_storage(master_key_path, &storage, error);
+    if (!err)
+        err = km_storage_seal(&storage, &setup->tls_key, error);
+    if (err)
+        return err;
+
+    setup_act_as_server(setup, true);
+    err = km_file_write(setup_path(setup, "server/server.key").text, 0600, setup->tls_key.data,
+                        setup->tls_key.len, KM_FILE_REPLACE, error);
+    setup_act_as_server(setup, false);
+    return err;
+}
+
+enum cli_exit setup_store_keys(struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server/master.key");
     const struct km_secret *key = setup->master_key.data ? &setup->master_key : NULL;
@@ -553,6 +587,8 @@ enum cli_exit setup_store_master_key(const struct setup *setup)
         setup_act_as_server(setup, false);
     }
 
+    if (!err)
+        err = store_tls_key(setup, path.text, &error);
     if (err)
         return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command",
                               error.reason);
@@ -580,7 +616,7 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
         err = km_file_write(pending.text, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, &error);
     BIO_free(text);
 
-    if (!err && setup_store_master_key(setup) != CLI_OK)
+    if (!err && setup_store_keys(setup) != CLI_OK)
         return CLI_FAILED;
     if (!err && !cli_run_program(init))
         err = km_fail(&error, KM_ERR_IO, "cannot create the data directory %s", setup->data_dir);

@@ -112,6 +112,7 @@ struct setup {
     gid_t gid;
     struct km_secret hsm_pin;
     struct km_secret master_key; /* from an invitation; empty: a new one */
+    struct km_secret tls_key;    /* PEM, until setup_store_keys */
     enum km_protection protection;
     int lock_fd;
     int64_t deadline_ms; /* of km_boot_ms, from setup_start on */
@@ -151,10 +152,16 @@ enum cli_exit setup_refuse_file(const struct setup *setup, const char *name);
 /* Logs that `path` is an existing server's, as the predicate `what` says. Returns CLI_FAILED. */
 enum cli_exit setup_refuse_server(const char *path, const char *what);
 
-/* Writes server/master.key unless it exists, and encrypts it as the options say. */
-enum cli_exit setup_store_master_key(const struct setup *setup);
+/* Writes the PEM texts `ca` and `own` to server/ca.crt and server/server.crt. An existing
+ * server.crt is from an unfinished run, and is replaced. */
+enum cli_exit setup_store_certificates(const struct setup *setup, ProtobufCBinaryData ca,
+                                       ProtobufCBinaryData own);
 
-/* Once the TLS files are in server/, creates the master key's file, the data directory and
+/* Writes server/master.key unless it exists, and server/server.key in place of any existing one.
+ * Both are encrypted as the options say before they reach the disk. */
+enum cli_exit setup_store_keys(struct setup *setup);
+
+/* Once the certificates are in server/, creates the key files, the data directory and
  * server.conf. With `members`, the server joins them; if `n_members` is 0, it founds the cluster.
  */
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members);

@@ -43,8 +43,9 @@ struct km_tls;
 /* Reads the certificate chain, the private key and the trusted CA from PEM files. The key file
  * must not be accessible to other users. Only identities of `cluster` are accepted, and
  * `is_server` selects this endpoint's side of the handshake. A client with a NULL `cert_path` is
- * anonymous, and reads no key. X25519MLKEM768 is preferred if OpenSSL has it. The caller frees
- * `*ret` with km_tls_unref. Errors: KM_ERR_IO, KM_ERR_TLS, KM_ERR_IDENTITY, KM_ERR_NOMEM. */
+ * anonymous, and reads no key. With a NULL `key_path`, the result serves only to check the
+ * certificates. X25519MLKEM768 is preferred if OpenSSL has it. The caller frees `*ret` with
+ * km_tls_unref. Errors: KM_ERR_IDENTITY, and those of km_tls_key_read. */
 enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *key_path,
                        const char *ca_path, bool is_server, struct km_tls **ret,
                        struct km_error *error) KM_CHECKED;

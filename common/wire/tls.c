@@ -6,7 +6,6 @@
  */
 #include "config.h"
 
-#include "common/util/broker.h"
 #include "common/wire/tls.h"
 
 #include "common/util/array.h"
@@ -14,6 +13,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/wire/tls_key.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -24,11 +24,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
-#define KEY_FILE_MAX (64 * 1024)
 #define PEM_FILE_MAX (4 * 1024 * 1024)
 #define VERIFY_DEPTH 4
 #define CIPHERS "TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256"
@@ -347,83 +345,19 @@ static enum km_err use_trust(struct km_tls *tls, struct km_error *error)
     return err;
 }
 
-/* Reads the private key file of a `role` into locked memory. */
-static enum km_err read_secret(const char *path, enum km_role role, struct km_secret *ret,
-                               struct km_error *error)
-{
-    enum km_err err;
-    struct stat st;
-    struct km_secret bytes = KM_SECRET_EMPTY;
-    int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
-
-    if (fd < 0)
-        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
-    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || st.st_size <= 0 ||
-        st.st_size > KEY_FILE_MAX) {
-        err = km_fail(error, KM_ERR_IO, "%s: not a file of 1 to %d bytes", path, KEY_FILE_MAX);
-        goto out;
-    }
-
-    if (role == KM_ROLE_SERVER && (st.st_mode & S_IRWXO)) {
-        err = km_fail(error, KM_ERR_IO, "%s: mode %04o is too open; run chmod o= %s", path,
-                      st.st_mode & 07777u, path);
-        goto out;
-    }
-
-    /* A client may have no control over the mode. A command loads its key for each server. */
-    static atomic_bool has_warned;
-    if (km_file_is_exposed(path) && !atomic_exchange(&has_warned, true))
-        km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, path);
-
-    err = km_secret_new(&bytes, (size_t)st.st_size);
-    if (err != KM_OK) {
-        err = km_fail(error, err, "%s: no locked memory for the key (see ulimit -l)", path);
-        goto out;
-    }
-
-    size_t have = 0;
-    for (ssize_t n; have < bytes.len; have += (size_t)n) {
-        n = read(fd, bytes.data + have, bytes.len - have);
-        if (n < 0 && errno == EINTR)
-            n = 0;
-        else if (n <= 0) {
-            err = km_fail(error, KM_ERR_IO, "%s: %s", path,
-                          n < 0 ? strerror(errno) : "shrank while it was read");
-            goto out;
-        }
-    }
-
-    *ret = km_secret_take(&bytes);
-
-out:
-    km_secret_free(&bytes);
-    close(fd);
-    return err;
-}
-
 static enum km_err read_key(const struct km_tls *tls, struct km_error *error)
 {
-    SSL_CTX *ctx = tls->ctx;
-    const char *path = tls->key_path;
-    struct km_secret bytes = KM_SECRET_EMPTY;
     EVP_PKEY *key = NULL;
-    BIO *bio = NULL;
-    enum km_err err = read_secret(path, tls->self.role, &bytes, error);
 
-    if (err != KM_OK)
+    enum km_err err = km_tls_key_read(tls->key_path, tls->self.role, &key, error);
+    if (err)
         return err;
 
-    bio = BIO_new_mem_buf(bytes.data, (int)bytes.len);
-    key = !bio ? NULL : PEM_read_bio_PrivateKey(bio, NULL, no_passphrase, NULL);
-    if (!key)
-        err = km_fail(error, KM_ERR_TLS, "%s: not an unencrypted PEM private key: %s", path,
-                      last_reason());
-    else if (SSL_CTX_use_PrivateKey(ctx, key) != 1 || SSL_CTX_check_private_key(ctx) != 1)
-        err = km_fail(error, KM_ERR_TLS, "%s: the key does not match the certificate", path);
+    if (SSL_CTX_use_PrivateKey(tls->ctx, key) != 1 || SSL_CTX_check_private_key(tls->ctx) != 1)
+        err =
+            km_fail(error, KM_ERR_TLS, "%s: the key does not match the certificate", tls->key_path);
 
     EVP_PKEY_free(key);
-    BIO_free(bio);
-    km_secret_free(&bytes);
     return err;
 }
 
@@ -534,7 +468,7 @@ static enum km_err use_identity(struct km_tls *tls, const struct km_tls *previou
     enum km_err err = use_certificates(tls, error);
     if (!err)
         err = check_self(tls, error);
-    if (!err)
+    if (!err && tls->key_path[0] != '\0')
         err = use_key(tls, previous, error);
     return err;
 }
@@ -620,7 +554,7 @@ enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *k
     if (strlen(cluster) > KM_NAME_MAX)
         return km_fail(error, KM_ERR_IDENTITY, "cluster name is longer than %d bytes", KM_NAME_MAX);
 
-    struct km_tls *tls = allocate(cluster, cert_path ? key_path : "", is_server);
+    struct km_tls *tls = allocate(cluster, cert_path && key_path ? key_path : "", is_server);
     if (!tls)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 

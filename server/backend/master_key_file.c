@@ -4,10 +4,13 @@
  * files with which the server can start. A lock on their directory keeps a command and the monitor
  * from changing them at the same time.
  */
+#include "config.h"
+
 #include "server/backend/master_key_file.h"
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/wire/tls_key.h"
 #include "server/backend/keyring.h"
 #include "server/backend/seal.h"
 #include "server/backend/secret_source.h"
@@ -26,6 +29,7 @@
 #include <unistd.h>
 
 #define COPIES_MAX 256
+#define TLS_KEY_MAX 8192 /* bytes; leaves room for the header within KM_KEY_FILE_MAX */
 #define CHECK_PATTERN "????????????????????????????????"
 #define COPY_PATH_SIZE (PATH_MAX + sizeof(CHECK_PATTERN))
 
@@ -121,11 +125,39 @@ static void overwrite(int read_fd, size_t len)
     close(fd);
 }
 
-static enum km_err protect_file(const char *path, const struct km_storage_key *storage,
-                                bool *was_plain, struct km_error *error)
+typedef enum km_err content_check(const char *path, const struct km_secret *content,
+                                  struct km_error *error);
+
+static enum km_err check_master_key(const char *path, const struct km_secret *content,
+                                    struct km_error *error)
+{
+    struct km_secret key = KM_SECRET_EMPTY;
+    enum km_err err =
+        km_master_key_file_decode(path, content->data, content->len, NULL, &key, error);
+
+    km_secret_free(&key);
+    return err;
+}
+
+static enum km_err check_tls_key(const char *path, const struct km_secret *content,
+                                 struct km_error *error)
+{
+    static const char certificate[] = "CERTIFICATE-----";
+
+    /* Certificates are read without the hardware, and the encrypted file must stay readable. */
+    if (memmem(content->data, content->len, certificate, strlen(certificate)) ||
+        content->len > TLS_KEY_MAX)
+        return km_fail(error, KM_ERR_CONF,
+                       "%s contains more than a private key; move the key to its own file", path);
+
+    return km_tls_key_decode(path, content, NULL, error);
+}
+
+static enum km_err convert_file(const char *path, content_check *check,
+                                const struct km_storage_key *storage, bool *was_plain,
+                                struct km_error *error)
 {
     struct km_secret content = KM_SECRET_EMPTY;
-    struct km_secret key = KM_SECRET_EMPTY;
     struct km_storage_key before;
     struct km_file_edit edit;
     uint8_t *data = NULL;
@@ -143,7 +175,7 @@ static enum km_err protect_file(const char *path, const struct km_storage_key *s
 
     err = km_storage_unseal(path, &content, error);
     if (!err)
-        err = km_master_key_file_decode(path, content.data, content.len, NULL, &key, error);
+        err = check(path, &content, error);
     if (err || km_storage_key_equal(&before, storage))
         goto out;
 
@@ -158,10 +190,15 @@ static enum km_err protect_file(const char *path, const struct km_storage_key *s
 out:
     km_wipe(data, len);
     free(data);
-    km_secret_free(&key);
     km_secret_free(&content);
     km_file_edit_end(&edit);
     return err;
+}
+
+static enum km_err protect_file(const char *path, const struct km_storage_key *storage,
+                                bool *was_plain, struct km_error *error)
+{
+    return convert_file(path, check_master_key, storage, was_plain, error);
 }
 
 static enum km_err protect_others(const struct files *files, bool *was_plain,
@@ -209,6 +246,20 @@ enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_pro
         err = protect_others(&files, ret_was_plain, error);
     if (!err)
         err = protect_file(files.current, &files.storage, ret_was_plain, error);
+
+    files_close(&files);
+    return err;
+}
+
+enum km_err km_tls_key_protect(char *const sources[KM_KEY_FILES], const char *path,
+                               struct km_error *error)
+{
+    struct files files;
+
+    enum km_err err = files_open(sources, &files, error);
+    if (!err && (files.storage.protection != KM_PROTECTION_NONE ||
+                 km_tls_key_protection(path, NULL) != KM_PROTECTION_NONE))
+        err = convert_file(path, check_tls_key, &files.storage, &(bool){false}, error);
 
     files_close(&files);
     return err;

@@ -29,6 +29,11 @@ enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_pro
                                   bool renews, bool *ret_was_plain,
                                   struct km_error *error) KM_CHECKED;
 
+/* Gives the TLS key in `path` the protection that the master key in `sources` has, and proves that
+ * it can be decrypted. Errors: KM_ERR_TLS, and those of km_master_key_protect. */
+enum km_err km_tls_key_protect(char *const sources[KM_KEY_FILES], const char *path,
+                               struct km_error *error) KM_CHECKED;
+
 /* If the file of `source` is encrypted under an HSM, proves that the HSM still decrypts it,
  * whatever this process has kept. Errors: as km_storage_key_decrypt. */
 enum km_err km_master_key_test_hsm(const char *source, struct km_error *error) KM_CHECKED;

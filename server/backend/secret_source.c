@@ -8,6 +8,7 @@
 #include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
+#include "common/wire/tls_key.h"
 
 #include <openssl/crypto.h>
 #include <openssl/err.h>
@@ -266,6 +267,33 @@ enum km_err km_master_key_file_storage(const char *path, struct km_storage_key *
     enum km_err err = read_raw(path, OTHERS, &content, error);
     km_storage_parse(&content, ret);
     km_secret_free(&content);
+    return err;
+}
+
+enum km_protection km_tls_key_protection(const char *path, struct km_storage_key *ret)
+{
+    struct km_secret content = KM_SECRET_EMPTY;
+    struct km_storage_key storage = {0};
+
+    if (read_raw(path, 0 /* forbidden */, &content, NULL) == KM_OK)
+        km_storage_parse(&content, &storage);
+    km_secret_free(&content);
+
+    if (ret)
+        *ret = storage;
+    return storage.protection;
+}
+
+enum km_err km_tls_key_file_read(const char *path, struct km_secret *ret, struct km_error *error)
+{
+    enum km_err err = read_raw(path, 0 /* forbidden */, ret, error);
+
+    if (!err)
+        err = km_storage_unseal(path, ret, error);
+    if (!err && km_tls_key_decode(path, ret, NULL, NULL) != KM_OK)
+        err = km_fail(error, KM_ERR_TLS, "%s holds no TLS key; correct key in server.conf", path);
+    if (err)
+        km_secret_free(ret);
     return err;
 }
 

@@ -53,6 +53,16 @@ enum km_err km_master_key_file_read(const char *path, struct km_secret *ret,
 enum km_err km_master_key_file_storage(const char *path, struct km_storage_key *ret,
                                        struct km_error *error) KM_CHECKED;
 
+/* Returns the protection of a TLS key's file, without using the hardware; none if it cannot be
+ * read. `ret`, unless NULL, receives its storage key. */
+enum km_protection km_tls_key_protection(const char *path, struct km_storage_key *ret);
+
+/* Reads the decrypted content of a TLS key's file into the empty `ret`, which the caller frees. Any
+ * other content, such as a master key, is refused with KM_ERR_TLS. Further errors: as
+ * km_master_key_file_read. */
+enum km_err km_tls_key_file_read(const char *path, struct km_secret *ret,
+                                 struct km_error *error) KM_CHECKED;
+
 /* Returns the protection of the file that `source` names; none if it cannot be read. */
 enum km_protection km_source_protection(const char *source);
 

@@ -43,8 +43,8 @@ static const struct {
     const char *first_line;
 } protections[KM_PROTECTIONS] = {
     [KM_PROTECTION_NONE] = {"none", "not encrypted", NULL},
-    [KM_PROTECTION_HSM] = {"hsm", "encrypted under the HSM", "keymoot master key v1 hsm\n"},
-    [KM_PROTECTION_TPM] = {"tpm", "encrypted under the TPM", "keymoot master key v1 tpm\n"},
+    [KM_PROTECTION_HSM] = {"hsm", "encrypted under the HSM", "keymoot sealed key v1 hsm\n"},
+    [KM_PROTECTION_TPM] = {"tpm", "encrypted under the TPM", "keymoot sealed key v1 tpm\n"},
 };
 
 struct known_key {
@@ -467,7 +467,7 @@ enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *
     if (!err)
         err = km_seal(&crypto, &(struct km_master_key){.secret = *value}, &header, content, &seal);
     if (err) {
-        km_error_set(error, "cannot encrypt the master key: %s", km_err_text(err));
+        km_error_set(error, "cannot encrypt a key file: %s", km_err_text(err));
     } else {
         memcpy(file.data + header.len, seal.data, seal.len);
         km_secret_free(content);

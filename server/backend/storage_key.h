@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Master key files that are encrypted under this machine's HSM or TPM. The hardware encrypts a
- * random storage key, which seals the content of the plain file. A vendor's library thus never sees
- * the master key, and a running server can read and write such files while its hardware is down.
+ * Files with a master key or a TLS key that are encrypted under this machine's HSM or TPM. The
+ * hardware encrypts a random storage key, which seals the content of the plain file. A vendor's
+ * library thus never sees that content, and a running server can read and write such files while
+ * its hardware is down.
  *
  *     one line of text that names the hardware
  *     2 bytes  the length of the next field, big-endian
@@ -18,11 +19,12 @@
 
 #define KM_STORAGE_KEY_LEN 32
 #define KM_STORAGE_ENCRYPTED_MAX 2560 /* bytes of an encrypted storage key */
-#define KM_KEY_FILE_MAX 4000          /* bytes of an encrypted file */
+#define KM_KEY_FILE_MAX 12000         /* bytes of an encrypted file */
 
 #define KM_SERVICE_CONFIG "/etc/keymoot/server.conf"
 #define KM_STORAGE_OPTION "--storage-key" /* of keymootd; see server/tools/storage_key.c */
 #define KM_NO_LOCKED_MEMORY "cannot allocate locked memory; raise the memlock limit"
+#define KM_LOST_TLS_KEY_ADVICE "if that device is lost, install a new TLS key and certificate"
 
 enum km_protection { KM_PROTECTION_NONE, KM_PROTECTION_HSM, KM_PROTECTION_TPM, KM_PROTECTIONS };
 
@@ -89,7 +91,7 @@ bool km_storage_key_take_over(const struct km_storage_key *key, struct km_secret
 
 /* --- files --- */
 
-/* Extracts the storage key from the `content` of a master key's file, which may be plain. */
+/* Extracts the storage key from the `content` of a key file, which may be plain. */
 void km_storage_parse(const struct km_secret *content, struct km_storage_key *ret);
 
 /* Replaces `content`, which was read from `path`, with its plaintext. A plain one is not changed.

@@ -80,7 +80,10 @@ static bool find_owner(const struct km_server_conf *conf, struct stat *ret)
 
     if (dir)
         closedir(dir);
-    return is_found || is_of_other_user(conf->key, ret) || stat(conf->key, ret) == 0;
+
+    /* A new server's key is written only after its HSM was used, so the certificate stands in. */
+    const char *file = km_file_exists(conf->key) ? conf->key : conf->certificate;
+    return is_found || is_of_other_user(file, ret) || stat(file, ret) == 0;
 }
 
 /* setuid(2) clears all capabilities. */

@@ -94,6 +94,11 @@ static enum km_err check_log(struct km_preflight *preflight, struct km_error *er
 static enum km_err load_certificates(struct km_preflight *preflight, struct km_error *error)
 {
     const struct km_server_conf *conf = preflight->conf;
+    const char *key = conf->key;
+
+    /* A mere check does not use the hardware, so it leaves an encrypted key alone. */
+    if (!km_monitor_is_attached() && km_tls_key_protection(key, NULL) != KM_PROTECTION_NONE)
+        key = NULL;
 
     enum km_err err = km_preflight_access(conf->certificate, R_OK, error);
     if (!err)
@@ -101,7 +106,7 @@ static enum km_err load_certificates(struct km_preflight *preflight, struct km_e
     if (!err)
         err = km_preflight_access(conf->ca, R_OK, error);
     if (!err)
-        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, true /* server */,
+        err = km_tls_new(conf->cluster, conf->certificate, key, conf->ca, true /* server */,
                          &preflight->tls, error);
     if (err)
         return err;
@@ -196,6 +201,13 @@ static enum km_err check_protection(struct km_preflight *preflight, struct km_er
                            "protect --server-config %s",
                            path, km_protection_text(best), conf->path);
     }
+
+    enum km_protection of_tls_key = km_tls_key_protection(conf->key, NULL);
+    if (preflight->tls && of_tls_key != km_source_protection(conf->master_key))
+        return km_fail(error, KM_ERR_CONF,
+                       "%s is %s, unlike the master key; keymoot master-key protect "
+                       "--server-config %s",
+                       conf->key, km_protection_text(of_tls_key), conf->path);
 
     return KM_OK;
 }

@@ -144,6 +144,20 @@ static enum km_err prepare_storage_key(struct job *job)
     return KM_OK;
 }
 
+/* No backup has the TLS key, and the restored server would wait for it in vain. */
+static enum km_err check_tls_key(const struct km_server_conf *conf)
+{
+    struct km_secret key = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+
+    if (km_tls_key_protection(conf->key, NULL) != KM_PROTECTION_NONE &&
+        km_tls_key_file_read(conf->key, &key, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s; " KM_LOST_TLS_KEY_ADVICE, error.reason);
+
+    km_secret_free(&key);
+    return KM_OK;
+}
+
 /* Reads the files that the command line names, which may be readable only by root, and continues as
  * the server's user. */
 static enum km_err read_inputs(struct job *job)
@@ -168,6 +182,8 @@ static enum km_err read_inputs(struct job *job)
                "file from the backup",
                path);
 
+    if (!err && job->is_restore)
+        err = check_tls_key(job->conf);
     if (!err && job->conf &&
         km_service_user_enter(job->conf, job->is_restore /* creates_dirs */, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);

@@ -4,7 +4,9 @@
  * instructions. The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is
  * requested from the running server, with that server's own certificate. One thread.
  */
+#include "common/wire/tls_key.h"
 #include "server/backend/master_key_file.h"
+#include "server/backend/secret_source.h"
 #include "server/config/conf.h"
 #include "server/tools/ceremony.h"
 #include "server/tools/ceremony_cluster.h"
@@ -449,7 +451,6 @@ static int status(struct work *w)
 /* A running server has kept its storage key, so it would work with a new HSM until its restart. */
 static int test_master_key(struct work *w)
 {
-    km_storage_configure(NULL, w->options->config);
     if (km_master_key_test_hsm(w->conf.master_key, &w->error) == KM_OK)
         return EXIT_SUCCESS;
 
@@ -457,6 +458,15 @@ static int test_master_key(struct work *w)
     return failed("that step has succeeded, but unless this is a spare HSM, server %s would not "
                   "serve after a restart: %s",
                   w->conf.name, w->error.reason);
+}
+
+/* Only root can use a TPM, so this fetches the storage key before the command changes its user. */
+static bool unlock_tls_key(const struct work *w, struct km_error *error)
+{
+    km_storage_configure(NULL, w->options->config);
+    km_tls_key_set_filter(km_storage_unseal);
+    return km_tls_key_protection(w->conf.key, NULL) == KM_PROTECTION_NONE ||
+           km_tls_key_read(w->conf.key, KM_ROLE_SERVER, NULL, error) == KM_OK;
 }
 
 /* Two commands at once would each add the keys that a set lacks. The lock is on server.conf,
@@ -472,7 +482,8 @@ static int run_command(struct work *w, int (*run)(struct work *w))
     if (fd < 0)
         return failed("cannot open %s: %s", w->options->config, strerror(errno));
 
-    if (!km_ceremony_files_open(&w->files, w->options, &w->conf, &error))
+    if ((run != check_token && !unlock_tls_key(w, &error)) ||
+        !km_ceremony_files_open(&w->files, w->options, &w->conf, &error))
         code = failed("%s", error.reason);
     else if (run != status && flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
         code = failed("another keymoot hsm command is using %s; wait for it to finish",

@@ -162,11 +162,13 @@ out:
 static enum km_err hand_over(const struct km_server_conf *conf, struct km_error *error)
 {
     const char *sources[] = {conf->master_key, conf->next_master_key};
-    enum km_err err = KM_OK;
+    struct km_storage_key key;
 
     alarm(DECRYPT_S);
+    km_tls_key_protection(conf->key, &key);
+
+    enum km_err err = km_storage_key_hand_over(&key, error);
     for (size_t i = 0; i < KM_KEY_FILES && !err; i++) {
-        struct km_storage_key key;
         char path[PATH_MAX];
 
         if (km_source_path(sources[i], path) &&
@@ -175,7 +177,7 @@ static enum km_err hand_over(const struct km_server_conf *conf, struct km_error 
     }
 
     if (err)
-        km_error_set(error, "the TPM has not decrypted the master key: %s", error->reason);
+        km_error_set(error, "the TPM has not decrypted the server's keys: %s", error->reason);
     return err;
 }
 

@@ -135,6 +135,28 @@ static bool send_storage_key(struct km_ipc_channel *channel, const Kmh__MonitorC
     return km_ipc_send(channel, &reply.base) == KM_OK;
 }
 
+static bool send_tls_key(struct km_ipc_channel *channel)
+{
+    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
+    struct km_secret key = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+
+    reply.status = km_tls_key_file_read(conf->tls_key, &key, &error);
+    reply.reason = error.reason;
+    reply.data = km_bytes(key.data, key.len);
+
+    bool is_sent = km_ipc_send(channel, &reply.base) == KM_OK;
+    km_secret_free(&key);
+    return is_sent;
+}
+
+/* The caller may be the event loop, so it gets its reply before the hardware is asked. */
+static void protect_tls_key(struct km_ipc_channel *channel)
+{
+    send_status(channel, KM_OK);
+    km_monitor_protect_tls_key(conf);
+}
+
 static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
 {
     Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
@@ -253,6 +275,10 @@ static void serve_network(void *arg, struct km_ipc_channel *channel)
         open_for_network(channel, call->target);
     else if (call->op == KMH__MONITOR_CALL__OP__RESOLVE)
         resolve(channel, call);
+    else if (call->op == KMH__MONITOR_CALL__OP__READ_TLS_KEY)
+        send_tls_key(channel);
+    else if (call->op == KMH__MONITOR_CALL__OP__PROTECT_TLS_KEY)
+        protect_tls_key(channel);
     else if (call->op == KMH__MONITOR_CALL__OP__GENERATE_KEY ||
              call->op == KMH__MONITOR_CALL__OP__PROMOTE_KEY)
         change_key(channel, call);

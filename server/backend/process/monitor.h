@@ -3,7 +3,7 @@
  * The monitor: the one process of a server that has no sandbox. A sandbox is inherited, and it
  * cannot allow a file that is replaced beside the master key. The monitor therefore starts the
  * child processes, opens a few configured files and resolves host names. It also keeps the storage
- * key, and writes the master key's files in a rotation.
+ * key, encrypts and decrypts the TLS key's file, and writes the master key's files in a rotation.
  */
 #ifndef KM_BACKEND_PROCESS_MONITOR_H
 #define KM_BACKEND_PROCESS_MONITOR_H
@@ -18,6 +18,7 @@
 struct km_monitor_conf {
     char *cluster;
     char *master_keys[KM_KEY_FILES]; /* sources, which only the key process may open */
+    const char *tls_key;             /* a path */
     const struct km_hsm_conf *hsm;   /* NULL: none */
     const char *const *readable;     /* files of the network process; ends with NULL */
     const char *log;                 /* the file that it may append to; NULL: none */
@@ -27,8 +28,9 @@ struct km_monitor_conf {
  * process has threads or secrets. Errors: KM_ERR_IO. */
 enum km_err km_monitor_start(const struct km_monitor_conf *conf, struct km_error *error) KM_CHECKED;
 
-/* Makes km_open, km_getaddrinfo, km_storage_key_get and km_child_request use the monitor that
- * listens at the other end of the socket `fd`. Call it before this process has threads. */
+/* Makes km_open, km_getaddrinfo, km_storage_key_get, km_tls_key_read and km_child_request use the
+ * monitor that listens at the other end of the socket `fd`. Call it before this process has
+ * threads. */
 void km_monitor_attach(int fd);
 
 /* True after km_monitor_attach. */
@@ -46,5 +48,9 @@ enum km_err km_monitor_change_key(Kmh__MonitorCall__Op op, ProtobufCBinaryData d
 /* Decrypts a storage key inside the monitor. Errors: KM_ERR_IO until an attempt has succeeded; the
  * next one starts with a later call. */
 km_storage_decrypt_fn km_monitor_decrypt;
+
+/* Inside the monitor, encrypts a plain TLS key if the master key is encrypted. It logs a failure
+ * and keeps trying, so it can block for good; a concurrent call returns at once. */
+void km_monitor_protect_tls_key(const struct km_monitor_conf *conf);
 
 #endif

@@ -7,6 +7,7 @@
 #include "common/util/broker.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
+#include "common/wire/tls_key.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -142,6 +143,23 @@ enum km_err km_monitor_change_key(Kmh__MonitorCall__Op op, ProtobufCBinaryData d
     return call_about_key(op, 0, data, NULL, error);
 }
 
+/* The storage key would also open the master key, so the monitor handles the TLS key's file. Every
+ * key that the server uses passes through here, also one that an operator has just installed. */
+static enum km_err filter_tls_key(const char *path, struct km_secret *content,
+                                  struct km_error *error)
+{
+    const ProtobufCBinaryData none = {0};
+    struct km_storage_key storage;
+
+    (void)path;
+    km_storage_parse(content, &storage);
+    if (storage.protection == KM_PROTECTION_NONE)
+        return call_about_key(KMH__MONITOR_CALL__OP__PROTECT_TLS_KEY, 0, none, NULL, error);
+
+    km_secret_free(content);
+    return call_about_key(KMH__MONITOR_CALL__OP__READ_TLS_KEY, 0, none, content, error);
+}
+
 void km_monitor_attach(int fd)
 {
     static const struct km_broker broker = {open_file, resolve};
@@ -149,6 +167,7 @@ void km_monitor_attach(int fd)
     monitor_fd = fd;
     km_broker_set(&broker);
     km_storage_set_decrypt(decrypt);
+    km_tls_key_set_filter(filter_tls_key);
 }
 
 bool km_monitor_is_attached(void)

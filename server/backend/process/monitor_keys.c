@@ -8,13 +8,19 @@
 #include "server/backend/process/monitor.h"
 
 #include "common/util/clock.h"
+#include "common/util/log.h"
+#include "server/backend/master_key_file.h"
+#include "server/backend/secret_source.h"
 #include "server/util/thread.h"
 
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <time.h>
+#include <unistd.h>
 
 #define FIRST_WAIT_MS 5000
 #define RETRY_MS 2000
+#define PROTECT_RETRY_S 60
 
 /* There is one for each storage key that has appeared in the files. */
 struct attempt {
@@ -106,4 +112,30 @@ enum km_err km_monitor_decrypt(const struct km_storage_key *key, struct km_secre
 
     pthread_mutex_unlock(&lock);
     return err;
+}
+
+void km_monitor_protect_tls_key(const struct km_monitor_conf *conf)
+{
+    static atomic_bool is_running;
+    struct km_error error = {0};
+    bool has_warned = false;
+
+    if (atomic_exchange(&is_running, true))
+        return;
+
+    while (km_source_protection(conf->master_keys[0]) != KM_PROTECTION_NONE &&
+           km_tls_key_protection(conf->tls_key, NULL) == KM_PROTECTION_NONE) {
+        /* The kept storage key may be from an HSM that was erased, so test that HSM first. */
+        if (km_master_key_test_hsm(conf->master_keys[0], &error) == KM_OK &&
+            km_tls_key_protect(conf->master_keys, conf->tls_key, &error) == KM_OK)
+            break;
+
+        if (!has_warned)
+            km_log(KM_LOG_WARN, "the TLS key is not encrypted yet: %s; run `keymoot doctor`",
+                   error.reason);
+        has_warned = true;
+        sleep(PROTECT_RETRY_S);
+    }
+
+    is_running = false;
 }

@@ -4,6 +4,7 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -15,7 +16,7 @@ from unittest import mock
 import pytest
 
 from .backup_case import KEYMOOT, QUICK_START, BackupCase, execute
-from fixture import BUILD, backup, ck, fake_hsm, keyset, master_key, outcome, process, wait_until
+from fixture import BUILD, backup, ck, fake_hsm, keyset, master_key, members, process, wait_until
 from fixture.bootstrap import BootstrapTest
 from fixture.cluster import Cluster
 from fixture.enrollment import succeeded
@@ -26,7 +27,6 @@ from fixture.master_key import key_file, next_key_file, protection_of
 from fixture.remedy import advised
 
 RSA_LABEL = b"keymoot quickstart storage"
-LOCKED = "has not decrypted its master key"
 
 
 def files_with(secret, directory):
@@ -72,6 +72,7 @@ class ProtectionCase(BackupCase):
         self.cluster.configure(hsm, QUICK_START if size == 1 else {}, "")
         self.servers = self.cluster.servers
         self.server = self.servers[0]
+        self.tls_key = self.cluster.directory / "pki/a.key"
         self.first_key = key_file(self.server).read_text()
 
         for server in self.servers:
@@ -100,9 +101,8 @@ class ProtectionCase(BackupCase):
         return ["--master-key", key_file(self.server), "--server-config", self.server.config]
 
     def assert_locked(self, server, cause):
-        reply = self.cluster.connect(server=server).call_once(token_list={})
-        self.assertEqual(outcome(reply), "RETRY_OTHER")
-        wait_until(lambda: cause in server.log(), "the log names the cause")
+        waiting = re.compile(f"waiting to start: .*{cause}")
+        wait_until(lambda: waiting.search(server.log()), "the log names the cause")
 
     def findings(self):
         """What `doctor` gets from the server's check about the master key."""
@@ -145,24 +145,22 @@ class WithHsm(ProtectionCase):
         self.assertNotEqual(try_adopt(self.cluster, "--id", key_id.hex()).returncode, 0)
         self.assertEqual(len(self.user.find(LABEL=RSA_LABEL).objects.objects), 0)
 
-    def test_a_server_whose_hsm_is_down_at_its_start_votes_and_serves_later(self):
-        self.start_protected(2)
-        a, b = self.servers
-        tokens = b.directory / "hsm/tokens"
-        self.cluster.stop()
-        (b.directory / "log").unlink()
-        tokens.rename(b.directory / "unplugged")
-        for server in a, b:
-            server.start()
+    def test_a_new_tls_key_is_encrypted_when_the_server_loads_it(self):
+        self.start_protected()
+        members.reissue(self.cluster, self.server)
 
-        self.cluster.new_token("needs both votes", server=a)
-        self.assert_locked(b, "is encrypted under the HSM")
-        wait_until(lambda: LOCKED in self.cluster.member_status(b)["problem"], "status names it")
+        wait_until(lambda: protection_of(self.tls_key) == "hsm", "the new key is encrypted")
+        self.cluster.restart()
+        self.assert_keys_work()
 
-        (b.directory / "unplugged").rename(tokens)
-        self.assert_keys_work(b)
-        master_key.wait_until_files_are_read(self.cluster)
-        self.assertNotIn("only in memory", b.log())
+    def test_the_network_process_does_not_get_the_master_key_as_its_tls_key(self):
+        self.start_protected()
+        self.server.stop()
+        shutil.copy(key_file(self.server), self.tls_key)
+        self.server.start()
+
+        self.assertEqual(self.server.wait_for_exit(), 1)
+        self.assertIn("holds no TLS key", self.server.log())
 
     def test_a_running_server_needs_its_hsm_only_once(self):
         self.start_protected()
@@ -217,6 +215,8 @@ class WithHsm(ProtectionCase):
         self.assert_fails(self.cluster.keymoot("master-key", "rotate", "--generate"), "Lost hard")
 
         master_key.rotate(self.cluster)
+        self.assert_fails(self.protect(), "install a new TLS key")
+        members.reissue(self.cluster, self.server)
         self.assert_succeeds(self.protect(), "encrypted under the HSM")
         self.cluster.restart()
         self.assert_keys_work()
@@ -265,6 +265,8 @@ class WithHsm(ProtectionCase):
         path = key_file(self.server)
         self.assert_fails(backup.try_restore(self.cluster, saved, "--master-key", path), "rename")
         path.rename(f"{path}.lost")
+        self.assert_fails(backup.try_restore(self.cluster, saved, "--master-key", path), "TLS key")
+        members.reissue(self.cluster, self.server)
         backup.restore(self.cluster, saved, "--master-key", path)
         self.assertEqual(protection_of(path), "hsm")
         user = self.cluster.connect(token=self.user.token).login()
@@ -295,6 +297,7 @@ class WithHsm(ProtectionCase):
         self.server.stop()
         plain = {path: path.read_bytes() for path in self.server.directory.glob("master.key*")}
         self.assertEqual(len(plain), 4)
+        plain[self.tls_key] = self.tls_key.read_bytes()
 
         for run in runs:
             with self.subTest(str(run)):
@@ -437,7 +440,7 @@ class WithTpm(BootstrapTest):
             succeeded(self.administer("operator", "master-key", "rotate", "--generate"))
             shares = backup.printed_shares(self.administer("operator", "backup", *saved).stdout)
 
-        self.assertEqual(set(map(protection_of, directory.glob("*/server/master.key*"))), {"tpm"})
+        self.assertEqual(set(map(protection_of, directory.glob("*/server/*.key*"))), {"tpm"})
         self.cluster.stop()
 
         with software_tpm(directory / "new-tpm"):
@@ -445,6 +448,8 @@ class WithTpm(BootstrapTest):
             self.assert_fails(protect, "is encrypted under the TPM")
 
             path.unlink()
+            issue = ["pki", "issue", "server/a", "--ca-dir", self.admin / "pki", "--force"]
+            succeeded(self.keymoot(*issue, "--out", path.parent / "server"))
             backup.wipe(self.a)
             restore = ["restore", "--alone", "--from", "all.kmb", "--master-key", path]
             restored = self.keymoot(*restore, "--config", self.a.config, stdin=shares)

@@ -64,29 +64,6 @@ class RemedyTest(BootstrapTest):
         self.assert_ok(self.keys.user.put_secret("password", b"built in"))
         self.apply_sample(self.doctor("warnings", "policy apply"))
 
-    def new_hsm(self, server):
-        directory = server.directory / "hsm"
-        server.directory.mkdir(0o755)
-        (directory / "tokens").mkdir(parents=True)
-        (directory / "softhsm2.conf").write_text(f"directories.tokendir = {directory}/tokens\n")
-        for name in ("pin", "so-pin"):
-            master_key.write_key(directory / name, name * 3)
-
-        subprocess.check_output(
-            ["softhsm2-util", "--init-token", "--free", "--label", f"keymoot-{server.name}"]
-            + ["--pin", "pin" * 3, "--so-pin", "so-pin" * 3],
-            env=os.environ | {"SOFTHSM2_CONF": str(directory / "softhsm2.conf")},
-        )
-        return self.hsm_options(server)
-
-    def hsm_options(self, server):
-        return [
-            *("--hsm-preset", "softhsm", "--hsm-library", "/usr/lib/softhsm/libsofthsm2.so"),
-            *("--hsm-token", f"keymoot-{server.name}", "--hsm-set", "min_hsms=1"),
-            *("--hsm-pin-file", server.directory / "hsm/pin"),
-            *("--hsm-env", f"SOFTHSM2_CONF={server.directory}/hsm/softhsm2.conf"),
-        ]
-
     def apply_sample(self, message):
         def pin(match):
             self.cluster.config(match[1])

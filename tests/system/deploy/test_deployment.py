@@ -52,7 +52,7 @@ SECRET = "keymoot secret {} password --token web --pin-file /etc/keymoot/web.pin
 # Decrypts a copy of the master key's files in memory, and prints the keys.
 PRINT_MASTER_KEYS = """
 cp -a /etc/keymoot/server /run/copy &&
-    sed 's|/etc/keymoot/server/master|/run/copy/master|' /etc/keymoot/server.conf >/run/copy.conf &&
+    sed '/key = /s|/etc/keymoot/server|/run/copy|' /etc/keymoot/server.conf >/run/copy.conf &&
     keymoot master-key protect --protection none --config /run/copy.conf >/dev/null &&
     cat /run/copy/master.key* && rm -r /run/copy
 """
@@ -208,10 +208,13 @@ class Deployment(unittest.TestCase):
 
         for host in SERVERS:
             disk = subprocess.run(on_host(host, COPY_DISK), capture_output=True).stdout
-            self.assertTrue(b"password" in disk and b"keymoot master key v1 hsm" in disk)
+            self.assertTrue(b"password" in disk and b"keymoot sealed key v1 hsm" in disk)
             for text in secret, *keys:
                 self.assertFalse(text.encode() in disk or bytes.fromhex(text) in disk, host)
             self.assertFalse(any(line.encode() in disk for line in custodians), host)
+
+        for host in SERVERS:
+            self.check(host, "head -n 1 /etc/keymoot/server/server.key", "... v1 hsm\n")
 
         # The thief has the PIN and all programs, but no token.
         self.check("b", "systemctl stop keymootd && mkdir hsm", "")
@@ -231,9 +234,10 @@ class Deployment(unittest.TestCase):
         self.check("a", rotation["command"], rotation["output"])
         self.check("a", "systemctl start keymoot-backup", "")
 
-        self.check("a", f"systemctl set-environment {NO_TPM} && systemctl restart keymootd", "")
+        self.check("a", f"systemctl set-environment {NO_TPM}", "")
+        self.check("a", "systemctl restart --no-block keymootd", "")
         self.wait_for_servers(2)
-        self.check("a", f"systemctl set-environment {TPM} && systemctl restart keymootd", "")
+        self.check("a", f"systemctl set-environment {TPM}", "")
         self.wait_for_servers(3)
         self.check("a", "ls /run/keymoot", "")
 
