@@ -202,6 +202,8 @@ common_libkmcommon_la_SOURCES = \
 	common/util/sha256.h \
 	common/wire/channel.c \
 	common/wire/channel.h \
+	common/wire/handshake.c \
+	common/wire/handshake.h \
 	common/wire/message.c \
 	common/wire/message.h \
 	common/wire/revocation.c \
@@ -214,4 +216,6 @@ common_libkmcommon_la_SOURCES = \
 	common/wire/tls.c \
 	common/wire/tls_key.c \
 	common/wire/tls_key.h \
-	common/wire/tls.h
+	common/wire/tls.h \
+	common/wire/x509.c \
+	common/wire/x509.h

@@ -14,6 +14,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/x509.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -438,9 +439,7 @@ enum scope { ONE_VERSION, ONE_VERSION_IF_SUPPORTED, ALL_VERSIONS };
 
 X509 *certificate_decode(const Kmw__KeyInfo *object)
 {
-    const uint8_t *der = object->certificate.data;
-
-    return der ? d2i_X509(NULL, &der, (long)object->certificate.len) : NULL;
+    return km_x509_decode(object->certificate, KM_X509_STORED);
 }
 
 static void free_stored(struct stored *stored)

@@ -14,6 +14,7 @@
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
+#include "common/wire/x509.h"
 
 #include <openssl/core_names.h>
 #include <strings.h>
@@ -70,10 +71,7 @@ enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, 
     if (code != CLI_OK || version->class_ == CKO_SECRET_KEY)
         return code;
 
-    ProtobufCBinaryData info = get_attribute(ret, CKA_PUBLIC_KEY_INFO);
-    const uint8_t *der = info.data;
-
-    ret->public_key = der ? d2i_PUBKEY(NULL, &der, (long)info.len) : NULL;
+    ret->public_key = km_x509_decode_public_key(get_attribute(ret, CKA_PUBLIC_KEY_INFO));
     if (ret->public_key)
         return CLI_OK;
 

@@ -14,6 +14,7 @@
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
 #include "common/wire/sp.h"
+#include "common/wire/x509.h"
 
 #include <pthread.h>
 #include <string.h>
@@ -287,8 +288,7 @@ static void *probe_peer_port(void *arg)
 static void note_expiry(struct doctor_view *view, const char *token, const Kmw__Object *object)
 {
     const Kmw__Attr *value = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
-    const uint8_t *der = value ? value->value.data : NULL;
-    X509 *certificate = der ? d2i_X509(NULL, &der, (long)value->value.len) : NULL;
+    X509 *certificate = value ? km_x509_decode(value->value, KM_X509_STORED) : NULL;
 
     if (!certificate)
         return;

@@ -14,6 +14,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
+#include "common/wire/x509.h"
 #include "server/backend/builtin/crypto.h"
 #include "server/store/store.h"
 
@@ -232,8 +233,7 @@ static void describe_unwrapped(struct import *import)
     if (!info || import->bundle.pkey)
         return;
 
-    import->bundle.pkey =
-        d2i_PUBKEY(NULL, &(const uint8_t *){info->value.data}, (long)info->value.len);
+    import->bundle.pkey = km_x509_decode_public_key(info->value);
     if (import->bundle.pkey)
         import->public_part = key_describe(import->bundle.pkey, CKO_PUBLIC_KEY);
 }

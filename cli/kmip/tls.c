@@ -6,6 +6,7 @@
 #include "cli/kmip/tls.h"
 
 #include "common/util/file.h"
+#include "common/wire/handshake.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -59,7 +60,7 @@ enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *erro
     if (km_file_is_exposed(path))
         return km_fail(error, KM_ERR_TLS, KM_FILE_EXPOSED, path, path);
 
-    SSL_CTX *ctx = SSL_CTX_new(TLS_server_method());
+    SSL_CTX *ctx = km_handshake_context_new(TLS_server_method());
     bool is_loaded = ctx && configure(ctx) && use_file(ctx, path);
 
     ERR_clear_error();
@@ -88,6 +89,8 @@ static enum km_err explain_failure(const SSL *ssl, struct km_error *error)
         return km_fail(error, KM_ERR_TLS,
                        "it sent more than %d bytes; give the client only its own certificate",
                        HANDSHAKE_BYTES_MAX);
+    if (km_handshake_refusal())
+        return km_fail(error, KM_ERR_TLS, "%s", km_handshake_refusal());
 
     if (SSL_get_verify_result(ssl) != X509_V_OK)
         reason = X509_verify_cert_error_string(SSL_get_verify_result(ssl));

@@ -7,6 +7,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
+#include "common/wire/x509.h"
 
 #include <openssl/pem.h>
 #include <stdlib.h>
@@ -40,8 +41,7 @@ static X509 *decode_certificate(const Kmw__Reply *reply, EVP_PKEY *key,
         reply->certificate->certificate.len == 0)
         return NULL;
 
-    const uint8_t *der = reply->certificate->certificate.data;
-    X509 *cert = d2i_X509(NULL, &der, (long)reply->certificate->certificate.len);
+    X509 *cert = km_x509_decode(reply->certificate->certificate, KM_X509_IDENTITY);
 
     if (cert && km_identity_of(cert, ret_identity) == KM_OK && X509_get0_pubkey(cert) &&
         EVP_PKEY_eq(X509_get0_pubkey(cert), key) == 1)

@@ -13,6 +13,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
+#include "common/wire/x509.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
 
@@ -198,11 +199,8 @@ static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509
     body.master_key_check = km_bytes(check, sizeof(check));
 
     enum cli_exit code = cluster_call_once(job->draft.client, &request, &reply);
-    if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_CLUSTER_INVITE) {
-        const uint8_t *der = reply->cluster_invite->certificate.data;
-
-        *ret = d2i_X509(NULL, &der, (long)reply->cluster_invite->certificate.len);
-    }
+    if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_CLUSTER_INVITE)
+        *ret = km_x509_decode(reply->cluster_invite->certificate, KM_X509_IDENTITY);
 
     if (code == CLI_OK && (!*ret || reply->cluster_invite->nonce.len == 0))
         code = KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);

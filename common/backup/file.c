@@ -17,6 +17,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
+#include "common/wire/x509.h"
 
 #include <endian.h>
 #include <errno.h>
@@ -159,20 +160,13 @@ static bool scan(struct km_backup *backup, EVP_CIPHER_CTX *cipher, uint8_t ret_t
     return is_ok;
 }
 
-static X509 *decode_certificate(ProtobufCBinaryData der)
-{
-    const uint8_t *at = der.data;
-
-    return der.len > 0 ? d2i_X509(NULL, &at, (long)der.len) : NULL;
-}
-
 /* Also sets the fingerprint. `len` is the signature's length. */
 static bool has_valid_signature(struct km_backup *backup, size_t len)
 {
     uint8_t signature[BLOCK_LEN];
     uint8_t tag[TAG_LEN];
     char text[SIGNED_TEXT_SIZE] = "";
-    X509 *certificate = decode_certificate(backup->header->certificates[0]);
+    X509 *certificate = km_x509_decode(backup->header->certificates[0], KM_X509_IDENTITY);
     EVP_PKEY *key = certificate ? X509_get0_pubkey(certificate) : NULL;
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
@@ -222,20 +216,12 @@ enum km_err km_backup_check_signer(const struct km_backup *backup, const char *c
 {
     const Kmw__BackupHeader *header = backup->header;
     struct km_error error = {0};
+    enum km_err err = KM_ERR_IDENTITY;
 
-    STACK_OF(X509) *chain = sk_X509_new_null();
-
-    for (size_t i = 0; chain && i < header->n_certificates; i++) {
-        X509 *certificate = decode_certificate(header->certificates[i]);
-
-        if (!certificate || sk_X509_push(chain, certificate) <= 0) {
-            X509_free(certificate);
-            break;
-        }
-    }
-
-    enum km_err err =
-        km_backup_check_chain(chain, ca, header->cluster, KM_ROLE_OPERATOR, ret, &error);
+    STACK_OF(X509) *chain =
+        km_x509_decode_chain(header->certificates, header->n_certificates, &error);
+    if (chain)
+        err = km_backup_check_chain(chain, ca, header->cluster, KM_ROLE_OPERATOR, ret, &error);
     sk_X509_pop_free(chain, X509_free);
     if (err)
         return KM_LOG_FAILURE(KM_ERR_IDENTITY,

@@ -6,7 +6,8 @@
  */
 #include "common/crypto/cert.h"
 
-#include <openssl/err.h>
+#include "common/wire/x509.h"
+
 #include <openssl/evp.h>
 #include <openssl/x509.h>
 
@@ -67,51 +68,23 @@ static CK_RV check_check_value(OSSL_LIB_CTX *libctx, const struct km_cert *cert,
     return CKR_OK;
 }
 
-/* Extracts the DER-encoded public key of an X.509 certificate into `*ret`, which the caller frees.
- * Returns its length, or 0 on failure. */
-static size_t read_public_key_info(OSSL_LIB_CTX *libctx, const ProtobufCBinaryData *value,
-                                   uint8_t **ret)
+static CK_RV check_public_key_info(const struct km_cert *cert, struct km_cert_derived *ret,
+                                   struct km_error *error)
 {
-    const unsigned char *at = value->data;
-    X509 *x509 = X509_new_ex(libctx, NULL);
-    unsigned char *der = NULL;
-    int len = x509 && d2i_X509(&x509, &at, (long)value->len) && at == value->data + value->len
-                  ? i2d_X509_PUBKEY(X509_get_X509_PUBKEY(x509), &der)
-                  : 0;
-
-    if (len > 0) {
-        *ret = malloc((size_t)len);
-        if (*ret)
-            memcpy(*ret, der, (size_t)len);
-        else
-            len = 0;
-    }
-
-    OPENSSL_free(der);
-    X509_free(x509);
-    ERR_clear_error();
-    return len > 0 ? (size_t)len : 0;
-}
-
-static CK_RV check_public_key_info(OSSL_LIB_CTX *libctx, const struct km_cert *cert,
-                                   struct km_cert_derived *ret, struct km_error *error)
-{
-    const ProtobufCBinaryData *given = cert->public_key_info;
-    uint8_t *info = NULL;
-    size_t len = cert->type == CKC_X_509 && !is_empty(cert->value)
-                     ? read_public_key_info(libctx, cert->value, &info)
-                     : 0;
-
-    if (len == 0)
+    if (cert->type != CKC_X_509 || is_empty(cert->value))
         return CKR_OK;
-    if (!is_empty(given) && (given->len != len || memcmp(given->data, info, len) != 0)) {
-        free(info);
+
+    const ProtobufCBinaryData *given = cert->public_key_info;
+    ProtobufCBinaryData info = km_x509_copy_key_info(*cert->value);
+
+    if (info.data && !is_empty(given) && !km_bytes_equal(*given, info)) {
+        free(info.data);
         return km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT,
                           "CKA_PUBLIC_KEY_INFO does not match the certificate");
     }
 
-    ret->public_key_info = info;
-    ret->public_key_info_len = len;
+    ret->public_key_info = info.data;
+    ret->public_key_info_len = info.len;
     return CKR_OK;
 }
 
@@ -124,7 +97,7 @@ CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_
     if (rv == CKR_OK)
         rv = check_check_value(libctx, cert, &derived, error);
     if (rv == CKR_OK)
-        rv = check_public_key_info(libctx, cert, &derived, error);
+        rv = check_public_key_info(cert, &derived, error);
     if (rv == CKR_OK)
         *ret = derived;
     return rv;

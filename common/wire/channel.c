@@ -9,6 +9,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/secret.h"
+#include "common/wire/handshake.h"
 #include "common/wire/revocation.h"
 
 #include <assert.h>
@@ -25,6 +26,7 @@ static const uint8_t magic[] = {'K', 'M', 'T', KM_FRAME_VERSION};
 
 #define RECORD_HEADER_LEN 5u       /* type, version, length */
 #define RECORD_MAX (16384u + 256u) /* RFC 8446 5.2 */
+#define RECORDS_MAX 32u            /* in a frame; each can be a KeyUpdate, which derives keys */
 #define PLAIN_KEPT 4096u           /* the largest buffer that an idle channel keeps */
 #define SMALL_PART_MAX 2048u       /* parts up to this size are encrypted from the stack */
 
@@ -55,6 +57,9 @@ static enum km_err refuse_tls(struct km_channel *channel, const char *what)
     enum km_err err = channel->state == KM_CH_FAILED ? KM_ERR_IDENTITY : KM_ERR_TLS;
     unsigned long code = ERR_peek_error();
     const char *text = code != 0 ? ERR_reason_error_string(code) : NULL;
+
+    if (km_handshake_refusal())
+        text = km_handshake_refusal();
 
     channel->state = KM_CH_FAILED;
     if (channel->error.reason[0] == '\0')
@@ -211,11 +216,11 @@ static enum km_err begin_frame(struct km_channel *channel, enum kind kind)
     return KM_OK;
 }
 
-/* True if `data` is whole TLS records and nothing else. */
+/* True if `data` is a few whole TLS records and nothing else. */
 static bool are_records(const uint8_t *data, size_t len)
 {
-    while (len > 0) {
-        if (len < RECORD_HEADER_LEN)
+    for (unsigned n = 0; len > 0; n++) {
+        if (len < RECORD_HEADER_LEN || n == RECORDS_MAX)
             return false;
 
         size_t record = (size_t)data[3] << 8 | data[4];

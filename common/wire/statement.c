@@ -6,6 +6,7 @@
 
 #include "common/wire/message.h"
 #include "common/wire/tls.h"
+#include "common/wire/x509.h"
 
 #include <openssl/err.h>
 #include <stdlib.h>
@@ -85,21 +86,6 @@ void km_statement_fini(struct km_statement *statement)
     *statement = (struct km_statement){0};
 }
 
-static bool decode_certificates(const struct km_statement *statement, STACK_OF(X509) * chain)
-{
-    for (size_t i = 0; i < statement->n_certificates; i++) {
-        const uint8_t *der = statement->certificates[i].data;
-        X509 *cert = der ? d2i_X509(NULL, &der, (long)statement->certificates[i].len) : NULL;
-
-        if (!cert || sk_X509_push(chain, cert) <= 0) {
-            X509_free(cert);
-            return false;
-        }
-    }
-
-    return statement->n_certificates > 0;
-}
-
 static bool is_trusted(STACK_OF(X509) * chain, X509_STORE *trusted, unsigned long flags)
 {
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
@@ -133,10 +119,11 @@ static bool is_signed_by(const struct km_statement *statement, X509 *signer)
 enum km_err km_statement_verify(const struct km_statement *statement, X509_STORE *trusted,
                                 unsigned long flags, struct km_identity *ret_signer)
 {
-    STACK_OF(X509) *chain = sk_X509_new_null();
+    STACK_OF(X509) *chain =
+        km_x509_decode_chain(statement->certificates, statement->n_certificates, NULL /* error */);
     enum km_err err = KM_OK;
 
-    if (!chain || statement->signature.len == 0 || !decode_certificates(statement, chain))
+    if (!chain || statement->signature.len == 0 || statement->n_certificates == 0)
         err = KM_ERR_CORRUPT;
     else if (!is_trusted(chain, trusted, flags) ||
              km_identity_of(sk_X509_value(chain, 0), ret_signer) != KM_OK)

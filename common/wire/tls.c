@@ -13,6 +13,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/wire/handshake.h"
 #include "common/wire/tls_key.h"
 
 #include <errno.h>
@@ -295,14 +296,33 @@ static enum km_err decode_pem(const struct km_pem_file *file, STACK_OF(X509) * r
     return KM_OK;
 }
 
+/* A peer would refuse the chain too, but only its own log would have the reason. */
+static enum km_err check_shape(const char *path, STACK_OF(X509) * certs, struct km_error *error)
+{
+    ProtobufCBinaryData der[KM_TLS_CHAIN_MAX] = {0};
+    struct km_error problem = {0};
+    int n = sk_X509_num(certs);
+
+    if (n > KM_TLS_CHAIN_MAX)
+        return km_fail(error, KM_ERR_TLS, "%s: more than %d certificates", path, KM_TLS_CHAIN_MAX);
+
+    for (int i = 0; i < n; i++)
+        der[i].len = (size_t)i2d_X509(sk_X509_value(certs, i), &der[i].data);
+
+    bool is_valid = km_x509_check_chain(der, (size_t)n, &problem);
+
+    for (int i = 0; i < n; i++)
+        OPENSSL_free(der[i].data);
+    return is_valid ? KM_OK : km_fail(error, KM_ERR_TLS, "%s: %s", path, problem.reason);
+}
+
 static enum km_err use_certificates(struct km_tls *tls, struct km_error *error)
 {
     STACK_OF(X509) *certs = sk_X509_new_null();
     enum km_err err = decode_pem(&tls->cert, certs, error);
 
-    if (!err && sk_X509_num(certs) > KM_TLS_CHAIN_MAX)
-        err = km_fail(error, KM_ERR_TLS, "%s: more than %d certificates", tls->cert.path,
-                      KM_TLS_CHAIN_MAX);
+    if (!err)
+        err = check_shape(tls->cert.path, certs, error);
 
     for (int i = 0; !err && i < sk_X509_num(certs); i++) {
         X509 *cert = sk_X509_value(certs, i);
@@ -403,7 +423,7 @@ static bool set_groups(SSL_CTX *ctx)
 static SSL_CTX *new_context(bool is_server)
 {
     static const unsigned char id_context[] = "keymoot";
-    SSL_CTX *ctx = SSL_CTX_new(is_server ? TLS_server_method() : TLS_client_method());
+    SSL_CTX *ctx = km_handshake_context_new(is_server ? TLS_server_method() : TLS_client_method());
 
     if (!ctx)
         return NULL;

@@ -6,6 +6,7 @@
 #include "server/auth/enrollment.h"
 
 #include "common/crypto/issuer.h"
+#include "common/wire/x509.h"
 
 #include <assert.h>
 #include <openssl/err.h>
@@ -42,12 +43,10 @@ static EVP_PKEY *derive_key(struct km_backend *backend, const struct km_identity
 /* Returns NULL if `der` is not a P-256 key. */
 static EVP_PKEY *decode_key(ProtobufCBinaryData der)
 {
-    const uint8_t *data = der.data;
-
     if (der.len != sizeof(p256_prefix) + P256_COORDINATES_LEN ||
         memcmp(der.data, p256_prefix, sizeof(p256_prefix)) != 0)
         return NULL;
-    return d2i_PUBKEY(NULL, &data, (long)der.len);
+    return km_x509_decode_public_key(der);
 }
 
 /* The issuer's certificate only supplies its name and key identifier. */

@@ -66,6 +66,7 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **s
     /* on_handshake has no argument of its own. libmicrohttpd reads this pointer only for PSKs. */
     gnutls_session_set_ptr(session_of(connection), http);
     gnutls_certificate_server_set_request(session_of(connection), GNUTLS_CERT_REQUEST);
+    km_http_tls_check_messages(session_of(connection));
 }
 
 static int on_handshake(gnutls_session_t session, const struct gnutls_cert_retr_st *info,

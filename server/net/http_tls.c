@@ -5,8 +5,13 @@
  */
 #include "server/net/http_tls.h"
 
-#include <openssl/err.h>
+#include "common/util/log_limiter.h"
+#include "common/wire/handshake.h"
+
 #include <openssl/x509.h>
+
+/* In bytes. GnuTLS needs quadratic time for the lists in a certificate. */
+#define MESSAGE_MAX 8192
 
 static int copy_certificate(const X509 *cert, gnutls_pcert_st *ret)
 {
@@ -68,25 +73,40 @@ int km_http_tls_credentials(const struct km_tls *tls, gnutls_pcert_st **ret_chai
     return 0;
 }
 
+static int on_message(gnutls_session_t session, unsigned type, unsigned when, unsigned is_incoming,
+                      const gnutls_datum_t *body)
+{
+    struct km_error error = {0};
+
+    (void)session, (void)when;
+    if (!is_incoming)
+        return 0;
+
+    if (body->size > MESSAGE_MAX)
+        km_error_set(&error, "a message is longer than %d bytes", MESSAGE_MAX);
+    else if (km_handshake_check(TLS1_3_VERSION, type, km_bytes(body->data, body->size), &error))
+        return 0;
+
+    KM_LOG_LIMITED(KM_LOG_WARN, "refused a handshake at http_address: %s", error.reason);
+    return GNUTLS_E_CERTIFICATE_ERROR;
+}
+
+void km_http_tls_check_messages(gnutls_session_t session)
+{
+    gnutls_handshake_set_hook_function(session, GNUTLS_HANDSHAKE_ANY, GNUTLS_HOOK_PRE, on_message);
+}
+
 enum km_err km_http_tls_verify(struct km_tls *tls, const gnutls_datum_t *certs, unsigned n,
                                struct km_identity *ret, struct km_error *error)
 {
-    STACK_OF(X509) *chain = sk_X509_new_null();
-    enum km_err err = KM_OK;
+    ProtobufCBinaryData der[KM_TLS_CHAIN_MAX] = {0};
+    size_t len = 0;
 
-    for (unsigned i = 0; !err && i < n; i++) {
-        const uint8_t *at = certs[i].data;
-        X509 *cert = d2i_X509(NULL, &at, certs[i].size);
+    for (; len < n && len < KM_TLS_CHAIN_MAX; len++)
+        der[len] = km_bytes(certs[len].data, certs[len].size);
 
-        if (!cert || at != certs[i].data + certs[i].size || sk_X509_push(chain, cert) <= 0) {
-            X509_free(cert);
-            ERR_clear_error();
-            err = km_fail(error, KM_ERR_IDENTITY, "cannot decode certificate %u", i + 1);
-        }
-    }
-
-    if (!err)
-        err = km_tls_verify_client(tls, chain, ret, error);
+    STACK_OF(X509) *chain = km_x509_decode_chain(der, len, error);
+    enum km_err err = chain ? km_tls_verify_client(tls, chain, ret, error) : KM_ERR_IDENTITY;
 
     sk_X509_pop_free(chain, X509_free);
     return err;

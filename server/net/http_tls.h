@@ -14,6 +14,9 @@
 int km_http_tls_credentials(const struct km_tls *tls, gnutls_pcert_st **ret_chain,
                             unsigned *ret_chain_len, gnutls_privkey_t *ret_key) KM_CHECKED;
 
+/* Makes the handshake of a TLS 1.3 session fail at a message that is costly to process. */
+void km_http_tls_check_messages(gnutls_session_t session);
+
 /* Decodes `n` certificates in DER, and passes them to km_tls_verify_client. Errors: as that. */
 enum km_err km_http_tls_verify(struct km_tls *tls, const gnutls_datum_t *certs, unsigned n,
                                struct km_identity *ret, struct km_error *error) KM_CHECKED;

@@ -20,6 +20,37 @@ def test_every_template_for_an_hsm_passes_through_the_quirks():
     assert callers == {"template.c", "proxy_child.c", "refusal_probe.c"}
 
 
+def product_files_with(pattern):
+    tops = "common", "module", "server", "cli"
+    paths = (path for top in tops for path in SOURCE.glob(f"{top}/**/*.c"))
+    return {str(path.relative_to(SOURCE)) for path in paths if re.search(pattern, path.read_text())}
+
+
+def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
+    """See docs/internals/input.md."""
+    without_keys = "ECDSA_SIG|X509_VAL|X509_ALGOR|PKCS8_PRIV_KEY_INFO"
+    der = rf"\b(d2i_(?!{without_keys})|ASN1_item_d2i|EVP_PKCS82PKEY|OSSL_DECODER_from)\w*\("
+    pem = r"\bPEM_read_(?!bio\()\w+\("
+
+    # These decode only files that their own user has named, as does all use of PEM in cli/.
+    for_own_files = {
+        "cli/audit/signature.c",
+        "cli/client/certificate.c",
+        "cli/cluster/custodian.c",
+        "cli/keys/key_bundle.c",
+        "cli/keys/key_bundle_parts.c",
+        "cli/keys/key_export.c",
+        "common/wire/tls.c",
+        "common/wire/tls_key.c",
+        "server/backend/pkcs11/ceremony/attest.c",
+    }
+
+    decoders = product_files_with(der)
+    decoders |= {path for path in product_files_with(pem) if not path.startswith("cli/")}
+    assert decoders - for_own_files == {"common/wire/x509.c"}
+    assert product_files_with(r"\bSSL_CTX_new\w*\(") == {"common/wire/handshake.c"}
+
+
 def test_documents(run_suite):
     run_suite("docs/check")
 

@@ -387,6 +387,58 @@ static void a_modified_frame_is_refused(void **state)
     }
 }
 
+static void a_frame_cannot_hold_many_key_updates(void **state)
+{
+    (void)state;
+    struct pair pair = good_pair();
+    struct km_frame_io *io = &pair.client->io;
+    const uint8_t *data;
+    size_t len;
+    bool more;
+
+    assert_int_equal(km_channel_seal(pair.client, NULL, 0, false, &data, &len), KM_OK);
+    for (int i = 0; i < 32; i++) {
+        assert_int_equal(SSL_key_update(pair.client->ssl, SSL_KEY_UPDATE_NOT_REQUESTED), 1);
+        assert_int_equal(SSL_do_handshake(pair.client->ssl), 1);
+    }
+
+    assert_int_equal(km_channel_open(pair.server, io->out, io->out_len, &data, &len, &more),
+                     KM_ERR_PROTO);
+    pair_free(&pair);
+}
+
+/* Returns a valid certificate whose key has explicit curve parameters. */
+static X509 *new_explicit_certificate(void)
+{
+    EVP_PKEY *key = EVP_EC_gen("P-256");
+    X509 *cert = X509_dup(pki.ca.cert);
+
+    assert_true(EVP_PKEY_set_utf8_string_param(key, "encoding", "explicit"));
+    assert_true(X509_set_pubkey(cert, key) && X509_sign(cert, key, EVP_sha256()));
+    EVP_PKEY_free(key);
+    return cert;
+}
+
+/* The certificate is not part of the path, so only the check of its shape refuses it. */
+static void both_ends_refuse_a_costly_certificate(void **state)
+{
+    (void)state;
+    for (int is_from_server = 0; is_from_server <= 1; is_from_server++) {
+        struct km_tls *tls[] = {pki_tls(&pki, "app", &pki, false),
+                                pki_tls(&pki, "srv", &pki, true)};
+
+        assert_true(SSL_CTX_add0_chain_cert(tls[is_from_server]->ctx, new_explicit_certificate()));
+
+        struct pair pair = handshake(tls[0], tls[1], "a", NULL);
+        struct km_channel *receiver = is_from_server ? pair.client : pair.server;
+
+        assert_null(km_channel_peer(receiver));
+        assert_non_null(strstr(receiver->error.reason, "certificate 2 has an unsupported key"));
+        assert_string_equal(receiver->claimed_uri, ""); /* nothing was decoded */
+        pair_free(&pair);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -399,6 +451,8 @@ int main(void)
         cmocka_unit_test(bad_files_are_named),
         cmocka_unit_test(garbage_fails_the_handshake),
         cmocka_unit_test(a_modified_frame_is_refused),
+        cmocka_unit_test(a_frame_cannot_hold_many_key_updates),
+        cmocka_unit_test(both_ends_refuse_a_costly_certificate),
     };
 
     return cmocka_run_group_tests(tests, setup, teardown);

@@ -7,6 +7,7 @@
 #include "server/backend/builtin/derive_wrap.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/wire/x509.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -115,29 +116,6 @@ static CK_RV normalize_ec(EVP_PKEY **pkey)
     return CKR_OK;
 }
 
-/* DSA and DH keys are rejected first: to decode them, OpenSSL computes g^x mod p with numbers of
- * the client's choice, which may take arbitrarily long. */
-static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info, struct km_error *error)
-{
-    const ASN1_OBJECT *algorithm = NULL;
-    int type;
-
-    if (PKCS8_pkey_get0(&algorithm, NULL, NULL, NULL, info) != 1)
-        return NULL;
-
-    type = EVP_PKEY_type(OBJ_obj2nid(algorithm));
-    if (type == EVP_PKEY_DSA || type == EVP_PKEY_DH || type == EVP_PKEY_DHX) {
-        km_error_set(error, "the wrapped key is a DSA or DH key, which is not supported");
-        return NULL;
-    }
-
-    EVP_PKEY *pkey = EVP_PKCS82PKEY(info);
-    if (!pkey)
-        km_error_set(error, "the wrapped PKCS#8 key is malformed or of an unknown algorithm; check "
-                            "it with `openssl pkey`");
-    return pkey;
-}
-
 /* SoftHSMv2 pads a key with zeros to a multiple of 8 bytes before it wraps it. */
 static bool is_semiblock_padding(const unsigned char *p, const unsigned char *end)
 {
@@ -155,7 +133,7 @@ static CK_RV import_private_key(Kml__Metadata *metadata, const struct km_secret 
 {
     const unsigned char *p = bytes->data;
     PKCS8_PRIV_KEY_INFO *info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &p, (long)bytes->len);
-    EVP_PKEY *pkey = info ? decode_private(info, error) : NULL;
+    EVP_PKEY *pkey = info ? km_x509_decode_private_key(info) : NULL;
     CK_RV rv = CKR_WRAPPED_KEY_INVALID;
 
     if (!info)
@@ -163,7 +141,10 @@ static CK_RV import_private_key(Kml__Metadata *metadata, const struct km_secret 
                             "convert it with `openssl pkcs8 -topk8 -nocrypt -outform DER`");
     else if (!is_padded && !is_semiblock_padding(p, bytes->data + bytes->len))
         km_error_set(error, "the wrapped PKCS#8 key is followed by other data; wrap only the key");
-    else if (pkey)
+    else if (!pkey)
+        km_error_set(error, "the wrapped PKCS#8 key is malformed, too long, or has an unsupported "
+                            "curve or algorithm, such as DSA; check it with `openssl pkey`");
+    else
         rv = check_pair(pkey, metadata, error);
     if (rv == CKR_OK && metadata->key_type == CKK_EC)
         rv = normalize_ec(&pkey);

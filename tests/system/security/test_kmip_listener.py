@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kmip.services.auth import TLS12AuthenticationSuite
 
-from fixture import ClusterTest, wait_until
+from fixture import ClusterTest, costly, wait_until
 from fixture.agent import write_private
 from fixture.clock import DAY, HOUR, Clock
 from fixture.environment import SOURCE, TIMEOUT_S
@@ -164,6 +164,9 @@ class ListenerTest(unittest.TestCase):
                 (self.gateway.certificate_file.read_bytes(), "purpose"),
             ):
                 self.assert_handshake_fails(self.context(pem, version), reason + ".*kmip add")
+
+            context = self.context(valid + costly.CHAINS["an explicit curve"], version)
+            self.assert_handshake_fails(context, "has an unsupported key")
 
         context = self.context(valid, ssl.TLSVersion.TLSv1_2)
         context.set_ciphers(TLS12AuthenticationSuite().ciphers)

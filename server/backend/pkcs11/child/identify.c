@@ -10,6 +10,7 @@
 #include "common/util/array.h"
 #include "common/util/sha256.h"
 #include "common/wire/message.h"
+#include "common/wire/x509.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -193,11 +194,7 @@ static CK_RV match_secret(const struct km_hsm_object *key, const Kmh__Locator *l
 
 static EVP_PKEY *decode_public_key(const ProtobufCBinaryData *der)
 {
-    if (!der || der->len == 0)
-        return NULL;
-
-    const uint8_t *cursor = der->data;
-    return d2i_PUBKEY(NULL, &cursor, (long)der->len);
+    return der ? km_x509_decode_public_key(*der) : NULL;
 }
 
 EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE type)
@@ -227,13 +224,12 @@ static EVP_PKEY *certificate_public_key(const struct km_hsm_object *object)
 {
     uint8_t der[16384];
     CK_ATTRIBUTE value = {CKA_VALUE, der, sizeof(der)};
-    const uint8_t *cursor = der;
 
     if (object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &value, 1) !=
         CKR_OK)
         return NULL;
 
-    X509 *certificate = d2i_X509(NULL, &cursor, (long)value.ulValueLen);
+    X509 *certificate = km_x509_decode(km_bytes(der, value.ulValueLen), KM_X509_STORED);
     EVP_PKEY *key = certificate ? X509_get_pubkey(certificate) : NULL;
     X509_free(certificate);
     return key;

@@ -11,6 +11,7 @@
 #include "common/backup/shares.h"
 #include "common/crypto/issuer.h"
 #include "common/util/clock.h"
+#include "common/wire/x509.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
 #include "server/service/ops/cluster/backup.h"
@@ -32,8 +33,7 @@
 /* Returns the certificate of custodian `i`, which is not verified, or NULL. The caller frees it. */
 static X509 *decode_custodian(const Kmw__Backup *in, size_t i, struct km_identity *ret)
 {
-    const uint8_t *der = in->custodians[i].data;
-    X509 *certificate = der ? d2i_X509(NULL, &der, (long)in->custodians[i].len) : NULL;
+    X509 *certificate = km_x509_decode(in->custodians[i], KM_X509_IDENTITY);
 
     if (certificate && km_identity_of(certificate, ret) == KM_OK)
         return certificate;
@@ -95,7 +95,8 @@ static enum km_flow refuse_revoked_custodians(struct km_call *call)
     for (size_t i = 0; i < call->in->backup->n_custodians; i++) {
         X509 *certificate = decode_custodian(call->in->backup, i, &identity);
         if (!certificate)
-            return km_call_rv(call, CKR_ARGUMENTS_BAD, "a custodian's certificate is malformed");
+            return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                              "a custodian's certificate is malformed or has an unsupported key");
 
         X509_free(certificate);
         if (km_store_is_revoked(call->service->store, identity.who, identity.tls_key)) {
