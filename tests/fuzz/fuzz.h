@@ -19,9 +19,13 @@
 void fuzz_seeds(void (*add)(const void *data, size_t len));
 
 /* Runs one input, which may be any bytes. Returns 0, or aborts if a check fails. */
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len);
+int fuzz_input(const uint8_t *data, size_t len);
 
 /* --- available to harnesses --- */
+
+/* From now on, an input fails if it needs more than `ms` of processor time. The limit must leave
+ * room for ASan. */
+void fuzz_limit_time(unsigned ms);
 
 /* Prints one line and aborts. */
 void fuzz_fail(const char *format, ...) __attribute__((noreturn, format(printf, 1, 2)));

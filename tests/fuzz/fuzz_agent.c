@@ -96,7 +96,7 @@ static void check(const struct agent_request *request, size_t body_len)
     }
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     struct agent_request request;
     struct km_error error = {0};

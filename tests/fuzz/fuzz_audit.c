@@ -96,6 +96,8 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     add_seed(add, "12345", FORGED "\"op\":\"audit.damage\",\"reason\":\"\\u00e9\\u0000\"\n");
     add_seed(add, "12", "\n" FORGED "\"op\":\"cluster.restore\"\n");
     add_seed(add, "", checkpoint);
+
+    fuzz_limit_time(1000 /* ms */);
 }
 
 static void note_finding(void *arg, const struct km_audit_finding *finding)
@@ -156,7 +158,7 @@ static void add_line(struct run *run, const char *data, size_t len)
     free(line);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     struct run run = {0};
     const struct km_verifier_conf conf = {

@@ -82,6 +82,8 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
     km_share_format(1, key.data, KM_SHARE_LEN, text);
     add(text, strlen(text));
+
+    fuzz_limit_time(1000 /* ms */);
 }
 
 static void read_as_file(const uint8_t *data, size_t len)
@@ -114,7 +116,7 @@ static void read_as_share(const uint8_t *data, size_t len)
     free(text);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     read_as_file(data, len);
     read_as_share(data, len);

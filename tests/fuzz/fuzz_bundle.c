@@ -45,7 +45,7 @@ static const struct km_secret *get_passphrase(void *arg, struct km_error *error)
     return arg;
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     struct km_secret passphrase = {.data = (uint8_t *)PASSPHRASE, .len = strlen(PASSPHRASE)};
     struct key_bundle bundle = {.get_passphrase = get_passphrase, .arg = &passphrase};

@@ -88,7 +88,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         add(texts[i], strlen(texts[i]));
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     static int fd = -1;
     static char path[64];

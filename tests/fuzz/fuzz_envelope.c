@@ -65,7 +65,7 @@ static bool has_genuine_data(const struct envelope_header *header, const uint8_t
            memcmp(header->stream, genuine_header.stream, sizeof(header->stream)) == 0;
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     int fd = memfd_create("envelope", MFD_CLOEXEC);
     const struct envelope_stream stream = {

@@ -178,7 +178,7 @@ static void free_old_replies(void)
         free(old[i].packed);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     if (api_tamper == NULL) {
         api_start();

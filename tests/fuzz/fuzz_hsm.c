@@ -45,9 +45,11 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     seal.key = (ProtobufCBinaryData){80, modulus};
     add(record, 33 + kmh__seal__pack(&seal, record + 33));
     add("", 0);
+
+    fuzz_limit_time(1000 /* ms */);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     const ProtobufCBinaryData file = {len, (uint8_t *)(uintptr_t)data};
     Kml__Object object = KML__OBJECT__INIT;

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Fuzzes identity parsing. Each input is tried as a URI, as a DER certificate, and as the text and
- * the content of an invitation file. An accepted identity must format back to the same URI.
+ * Fuzzes identities, certificates and keys. Each input is tried as a URI, as a certificate, public
+ * key and private key in DER, and as the text and the content of an invitation file. An accepted
+ * identity must format back to the same URI.
  */
 #include "tests/fuzz/fuzz.h"
 
 #include "common/crypto/invitation.h"
 #include "common/util/identity.h"
+#include "common/wire/x509.h"
 
 #include <openssl/evp.h>
 #include <openssl/pem.h>
@@ -119,6 +121,45 @@ static void check_invitation_content(const uint8_t *data, size_t len)
     BIO_free(pem);
 }
 
+static void check_certificate(ProtobufCBinaryData der, enum km_x509_use use)
+{
+    struct km_identity id;
+    X509 *cert = km_x509_decode(der, use);
+
+    if (!cert)
+        return;
+    if (km_identity_of(cert, &id) == KM_OK)
+        check(&id, id.uri);
+
+    /* The work that precedes trust: decoding the extensions, and using the sender's key. */
+    (void)X509_get_extension_flags(cert);
+    if (use == KM_X509_IDENTITY)
+        (void)X509_verify(cert, X509_get0_pubkey(cert));
+
+    /* The check must have seen the same key as OpenSSL. */
+    ProtobufCBinaryData seen = km_x509_copy_key_info(der);
+    uint8_t *info = NULL;
+    int len = i2d_X509_PUBKEY(X509_get_X509_PUBKEY(cert), &info);
+
+    assert(len > 0 && km_bytes_equal(seen, km_bytes(info, (size_t)len)));
+    free(seen.data);
+    OPENSSL_free(info);
+    X509_free(cert);
+}
+
+static void check_keys(ProtobufCBinaryData der)
+{
+    PKCS8_PRIV_KEY_INFO *info =
+        d2i_PKCS8_PRIV_KEY_INFO(NULL, &(const uint8_t *){der.data}, (long)der.len);
+
+    if (info)
+        EVP_PKEY_free(km_x509_decode_private_key(info));
+    PKCS8_PRIV_KEY_INFO_free(info);
+
+    EVP_PKEY_free(km_x509_decode_public_key(der));
+    free(km_x509_copy_key_info(der).data);
+}
+
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     static const char *const uris[] = {"spiffe://prod/server/a",
@@ -131,9 +172,11 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     add_certificate(add, "URI:spiffe://prod/server/a");
     add_certificate(add, "URI:spiffe://prod/server/a,URI:spiffe://prod/server/b");
     add_certificate(add, "DNS:a.example,email:a@example,IP:127.0.0.1,URI:spiffe://prod/client/a");
+
+    fuzz_limit_time(100 /* ms */);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     struct km_identity id;
     char *text = malloc(len + 1);
@@ -146,13 +189,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 
     free(text);
 
-    const unsigned char *der = data;
-    X509 *cert = d2i_X509(NULL, &der, (long)len);
-    if (cert != NULL && km_identity_of(cert, &id) == KM_OK)
-        check(&id, id.uri);
-
-    X509_free(cert);
-
+    check_certificate(km_bytes(data, len), KM_X509_IDENTITY);
+    check_certificate(km_bytes(data, len), KM_X509_STORED);
+    check_keys(km_bytes(data, len));
     check_invitation(data, len);
     check_invitation_content(data, len);
     return 0;

@@ -162,9 +162,11 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     }
 
     EVP_PKEY_free(stranger);
+
+    fuzz_limit_time(250 /* ms */);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     verify((const char *)data, len, KM_ERR_IDENTITY, NULL);
     if (len > 0 && len <= KM_JWT_MAX && memchr(data, '\n', len))

@@ -211,9 +211,11 @@ static void answer(const uint8_t *data, size_t len)
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     add("\x42\x00\x78\x01\0\0\0\0", TTLV_HEADER_LEN);
+
+    fuzz_limit_time(1000 /* ms */);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     n_keys = n_updates = 0;
     add_key(CKK_AES, 32); /* an administrator's key */

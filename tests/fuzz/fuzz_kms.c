@@ -126,7 +126,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     add(input, w.len);
 
     n_decryptions = 0;
-    LLVMFuzzerTestOneInput(input, w.len);
+    fuzz_input(input, w.len);
     assert(n_decryptions == 4);
 }
 
@@ -145,7 +145,7 @@ static bool feed(struct grpc_connection *connection, int fd, const void *data, s
     return is_open;
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     struct kms kms = {.key = "etcd"};
     const struct grpc_service service = kms_service(&kms);

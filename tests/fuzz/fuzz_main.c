@@ -16,10 +16,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
 #define INPUT_MAX (1024 * 1024)
 #define SETUP_TIMEOUT_S 120
+#define MEASUREMENTS 3
+
+static unsigned time_limit_ms = UINT_MAX;
 
 void fuzz_fail(const char *format, ...)
 {
@@ -96,6 +100,31 @@ static void write_seed(const void *data, size_t len)
     FILE *file = fopen(path, "we");
     if (!file || (len > 0 && fwrite(data, 1, len, file) != len) || fclose(file) != 0)
         fuzz_fail("cannot write %s: %s", path, strerror(errno));
+}
+
+void fuzz_limit_time(unsigned ms)
+{
+    time_limit_ms = ms;
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len);
+
+/* One run can also pay for a library's initialization or for a pause of the virtual machine, so an
+ * input counts as slow only if it is slow each time. */
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+{
+    long spent_ms = 0;
+
+    for (int i = 0; i < MEASUREMENTS; i++) {
+        clock_t start = clock();
+        int result = fuzz_input(data, len);
+
+        spent_ms = (clock() - start) / (CLOCKS_PER_SEC / 1000);
+        if (spent_ms <= time_limit_ms)
+            return result;
+    }
+
+    fuzz_fail("the input needs %ld ms of processor time; the limit is %u", spent_ms, time_limit_ms);
 }
 
 #ifdef KM_LIBFUZZER

@@ -10,7 +10,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     api_seeds(add);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     api_start();
     api_run(data, len);

@@ -165,7 +165,7 @@ static bool run_script(const uint8_t *data, size_t len)
     return is_ok;
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     run_script(data, len);
     return 0;
@@ -305,4 +305,6 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         if (!run_script(seed.data, seed.len))
             fuzz_fail("a step of this seed was refused: %s", seeds[i]);
     }
+
+    fuzz_limit_time(5000 /* ms */);
 }

@@ -99,7 +99,7 @@ static void receive(struct km_peer_order *order, struct km_snapshot_receiver *tr
     }
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     struct km_peer_order order = {0};
     struct km_snapshot_receiver transfer = {0};

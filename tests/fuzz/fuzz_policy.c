@@ -94,7 +94,7 @@ static void check_lookups(const struct km_policy *policy, const char *who)
     }
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     static const char *const callers[] = {"client/web-1", "client/db", "officer/a", "operator/ops"};
     struct km_policy *policy = NULL;

@@ -57,7 +57,7 @@ static size_t read_segment(void)
     return n_valid;
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     write_segment(KM_SEGMENT_PLAIN, data, len);
     size_t n_valid = read_segment();

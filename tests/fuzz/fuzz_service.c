@@ -357,7 +357,7 @@ static void trace_step(const Kmf__Step *step)
                 reply->reason);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     Kmf__Script *script = kmf__script__unpack(NULL, len, data);
     bool is_traced = getenv("FUZZ_TRACE") != NULL;

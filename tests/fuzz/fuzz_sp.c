@@ -29,9 +29,11 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     add(seed, 20);
     memset(seed + 1, 0, 8); /* an empty frame */
     add(seed, 9);
+
+    fuzz_limit_time(250 /* ms */);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     const uint8_t *reply = NULL;
     size_t reply_len = 0;

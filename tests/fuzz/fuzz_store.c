@@ -113,7 +113,7 @@ static void check_snapshot(struct km_store *store, const Kmf__Log *log)
     free(data);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     Kmf__Log *log = kmf__log__unpack(NULL, len, data);
 

@@ -247,7 +247,7 @@ static bool makes_object(const uint8_t *data, size_t len)
     return one_round();
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     makes_object(data, len);
     return 0;
@@ -271,4 +271,6 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
             found++;
         }
     }
+
+    fuzz_limit_time(250 /* ms */);
 }

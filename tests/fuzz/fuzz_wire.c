@@ -136,7 +136,7 @@ static void check(const ProtobufCMessageDescriptor *kind, const uint8_t *data, s
     free(again);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+int fuzz_input(const uint8_t *data, size_t len)
 {
     check(&kmw__request__descriptor, data, len);
     check(&kmw__reply__descriptor, data, len);

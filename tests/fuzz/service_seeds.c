@@ -1026,6 +1026,7 @@ static void check_seeds(void)
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     assert(km_log_open("fuzz_service", "none", KM_LOG_ERROR) == KM_OK);
+    fuzz_limit_time(5000 /* ms */);
 
     script_begin(&seed);
     create_tokens();
