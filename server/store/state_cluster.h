@@ -22,6 +22,10 @@ enum km_standing km_identity_standing(const struct km_state *state,
 /* Refuses the current command, and returns false, if its actor has been revoked. */
 bool km_identity_check_actor(const struct km_state *state, struct km_outcome *ret);
 
+/* Ends the used approvals that have `target`, so that their changes cannot be repeated. Approvals
+ * for objects have the target "". */
+void km_approvals_end_used(struct km_state *state, const char *target);
+
 /* --- store_cluster.c --- */
 
 /* Replaces state->cluster with a deep copy of `cluster`, which may point into the old record. Such

@@ -260,6 +260,12 @@ static bool end_if_superseded(void *arg, ProtobufCBinaryData key, const void *va
     return true;
 }
 
+void km_approvals_end_used(struct km_state *state, const char *target)
+{
+    km_table_each(state, KM_TABLE_APPROVALS, end_if_superseded,
+                  &(struct superseding){state, target});
+}
+
 bool km_apply_approval_use(struct km_state *state, const Kml__ApprovalUse *body,
                            struct km_outcome *ret)
 {
@@ -272,8 +278,7 @@ bool km_apply_approval_use(struct km_state *state, const Kml__ApprovalUse *body,
         return true;
 
     if (stored->target[0] != '\0')
-        km_table_each(state, KM_TABLE_APPROVALS, end_if_superseded,
-                      &(struct superseding){state, stored->target});
+        km_approvals_end_used(state, stored->target);
 
     Kml__Approval approval = *stored;
     approval.is_used = true;

@@ -270,6 +270,10 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
             km_series_restore(state, body->restorations[i]);
     }
 
+    /* The objects return with their former ids, so a used approval could match them again. */
+    if (creation.is_restore || body->is_adoption)
+        km_approvals_end_used(state, "" /* target */);
+
     if (body->new_version)
         km_series_add_version(state, body->new_version, creation.records, creation.n);
 
