@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot identity revoke: shuts out an identity or one of its keys. A server's certificate also
- * admits it to Raft, so a server is revoked by removing it. Main thread.
+ * keymoot identity revoke, suspend and resume: shut out an identity or one of its keys. A server's
+ * certificate also admits it to Raft, so a server is revoked by removing it. Main thread.
  */
 #include "cli/pki/identity.h"
 
@@ -37,18 +37,23 @@ static enum cli_exit revoke_server(const struct revoke_options *opt, const char 
     return cluster_confirm_and_remove(&selector, timeout_s);
 }
 
-/* Lists the identity's keys, and exits unless the user confirms. Returns false if they could not be
- * listed: the policy may forbid that, which must not prevent the revocation. */
-static bool show_and_confirm(const struct revoke_options *opt)
+/* Lists the identity's keys. Returns false if they could not be listed: the policy may forbid that,
+ * which must not prevent the change. */
+static bool show_keys(const char *who)
 {
     size_t n = 0;
 
-    enum cli_exit code = identity_print(opt->who, false /* is_json */, &n);
+    enum cli_exit code = identity_print(who, false /* is_json */, &n);
     if (code == CLI_UNREACHABLE)
         cli_exit(code);
     if (code == CLI_OK && n == 0)
-        km_log(KM_LOG_WARN, "the cluster has not seen %s; check the spelling", opt->who);
+        km_log(KM_LOG_WARN, "the cluster has not seen %s; check the spelling", who);
 
+    return code == CLI_OK;
+}
+
+static void confirm_or_exit(const struct revoke_options *opt)
+{
     if (opt->key)
         km_print(stdout, "This permanently revokes the certificates of %s for the key %s.\n",
                  opt->who, opt->key);
@@ -61,7 +66,6 @@ static bool show_and_confirm(const struct revoke_options *opt)
             "CA issues later.\n",
             opt->who);
     cli_confirm_or_exit("Revoke?");
-    return code == CLI_OK;
 }
 
 static enum cli_exit revoke_identity(const struct revoke_options *opt)
@@ -84,7 +88,9 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     body.allows_lockout = opt->allows_lockout;
     km_result_set("identity=%s key=%s", opt->who, hex);
 
-    bool is_listed = show_and_confirm(opt);
+    bool is_listed = show_keys(opt->who);
+    confirm_or_exit(opt);
+
     enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
     if (code == CLI_OK)
         printf("%s%s is revoked on all servers\n", opt->key ? "this key of " : "", opt->who);
@@ -92,6 +98,9 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
         identity_print_active_keys(opt->who);
     if (code == CLI_UNREACHABLE)
         km_log(KM_LOG_ERROR, "some servers may still serve %s; repeat this command", opt->who);
+    if (code == CLI_REFUSED && is_listed)
+        km_log(KM_LOG_WARN, "nothing is revoked; `keymoot identity suspend %s` needs no approval",
+               opt->who);
 
     return code;
 }
@@ -133,4 +142,54 @@ enum cli_exit cli_identity_revoke(void)
 
     return identity.role == KM_ROLE_SERVER ? revoke_server(&opt, identity.name)
                                            : revoke_identity(&opt);
+}
+
+/* `details` is the command's help text, and `state` the word for its result. */
+static enum cli_exit change_suspension(Kmw__IdentityRevoke__Kind kind, const char *state,
+                                       const char *details)
+{
+    Kmw__IdentityRevoke body = KMW__IDENTITY_REVOKE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    const char *who = NULL;
+    const char *reason = "";
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &who, "ROLE/NAME", .help = "the identity, or issuer/NAME",
+         .is_required = true},
+        {"reason", KM_OPT_TEXT, &reason, "TEXT", .help = "for other officers and the audit log"},
+        {0},
+    };
+    const struct cli_usage usage = {options, details, "client/web-1 --context prod-officer"};
+
+    cli_parse(&usage);
+    body.kind = kind;
+    body.who = (char *)who;
+    body.reason = (char *)reason;
+    km_result_set("identity=%s", who);
+    show_keys(who);
+
+    enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
+    if (code == CLI_OK)
+        printf("%s is %s on all servers\n", who, state);
+    if (code == CLI_UNREACHABLE)
+        km_log(KM_LOG_ERROR, "%s may not be %s on all servers; repeat this command", who, state);
+
+    return code;
+}
+
+enum cli_exit cli_identity_suspend(void)
+{
+    return change_suspension(
+        KMW__IDENTITY_REVOKE__KIND__SUSPEND, "suspended",
+        "When the command returns, no server serves the identity until `keymoot identity resume`. "
+        "It requires an officer certificate, and never needs approval. A suspended approver can "
+        "still vote.");
+}
+
+enum cli_exit cli_identity_resume(void)
+{
+    return change_suspension(
+        KMW__IDENTITY_REVOKE__KIND__RESUME, "resumed",
+        "The identity's certificates and logins work again, unless they are revoked or have "
+        "expired. "
+        "The command requires an officer certificate, and the same approval as a revocation.");
 }

@@ -39,6 +39,7 @@ const struct km_further_effect km_further_effects[] = {
     FURTHER(CLIENT, BIT(MODIFY), DESTROY, true, "if the change cannot be undone"),
     FURTHER(CLIENT, BIT(REVOKE), DESTROY, true, "with key retire"),
     FURTHER(CLIENT, BIT(ROTATE), CREATE, false, "if it supplies a secret's value"),
+    FURTHER(OFFICER, BIT(ROTATE), CREATE, false, "if it changes a secret's format"),
     FURTHER(OFFICER, BIT(ROTATE), REVOKE, false, "with --compromised"),
     FURTHER(CLIENT, BIT(SET_PIN), RESET_PIN, true, "if C_InitPIN replaces a PIN"),
     FURTHER(OPERATOR, BIT(HSM), DESTROY, true, "with hsm retire"),

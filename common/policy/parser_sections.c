@@ -472,8 +472,8 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
     if (!km_read_fields(parser, node, fields, approval))
         return false;
 
-    uint64_t refused = approval->selector.actions & ~KM_ACTIONS_APPROVABLE;
-    if (refused)
+    uint64_t refused = approval->selector.actions & KM_ACTIONS_WITHOUT_APPROVAL;
+    if (refused && approval->selector.actions != KM_ACTIONS_ALL)
         return km_parser_fail(parser, km_node_get(node, "action"),
                               "%s can never need approval; list only other actions, or restrict it "
                               "with a rule",

@@ -115,7 +115,9 @@ size_t km_query_expand(struct km_query query, enum km_role role,
 
 bool km_approval_rule_matches(const struct km_approval_rule *entry, const struct km_query *query)
 {
-    return !query->is_routine && km_selector_matches(&entry->selector, query);
+    if (query->is_routine || (KM_ACTION_BIT(query->action) & KM_ACTIONS_WITHOUT_APPROVAL))
+        return false;
+    return km_selector_matches(&entry->selector, query);
 }
 
 const struct km_key_class *km_policy_classify(const struct km_policy *policy, const char *token,

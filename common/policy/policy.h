@@ -32,16 +32,6 @@ enum km_action {
 
 #define KM_ACTION_BIT(action) (UINT64_C(1) << (action))
 
-/* What can need approval: single changes that a person can judge and the requester can repeat. */
-#define KM_ACTIONS_APPROVABLE                                                     \
-    (KM_ACTION_BIT(KM_ACTION_POLICY) | KM_ACTION_BIT(KM_ACTION_DESTROY) |         \
-     KM_ACTION_BIT(KM_ACTION_EXPORT) | KM_ACTION_BIT(KM_ACTION_BACKUP) |          \
-     KM_ACTION_BIT(KM_ACTION_MEMBERSHIP) | KM_ACTION_BIT(KM_ACTION_RESUME) |      \
-     KM_ACTION_BIT(KM_ACTION_REVOKE) | KM_ACTION_BIT(KM_ACTION_DELETE_TOKEN) |    \
-     KM_ACTION_BIT(KM_ACTION_UNLOCK) | KM_ACTION_BIT(KM_ACTION_RESET_PIN) |       \
-     KM_ACTION_BIT(KM_ACTION_INVITE) | KM_ACTION_BIT(KM_ACTION_REVOKE_IDENTITY) | \
-     KM_ACTION_BIT(KM_ACTION_REVOKE_OFFICER))
-
 /* A place in the text. Both count from 1. */
 struct km_position {
     unsigned line;

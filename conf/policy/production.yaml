@@ -94,18 +94,13 @@ custodians:
     custodian/carol: sha256:cccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccc
 
 approvals:
-  - id: two-officers
-    # Without invite and reset-pin, one officer could become any client and use its keys.
-    # delete-token also covers an officer's destruction of single keys and secrets.
-    action: [policy, revoke-officer, invite, reset-pin, delete-token, resume, backup, membership]
-    by: officers
-    need: 2
-    within: 24h
-  # Revoking a key is permanent. In an emergency, one person can suspend it.
-  - {id: revoke-key, who: officers, action: [revoke], by: officers, need: 2}
+  # Alone, an administrator can only do what can be undone, such as creating a key, or suspending a
+  # key or an identity in an emergency. docs/reference/approvals.md has the list.
+  - {id: two-officers, who: [officer/*, operator/*], action: all, by: officers, need: 2,
+     within: 24h}
+  # With the SO PIN, a client could otherwise erase a token or become its user.
+  - {id: so-pin, who: client/*, action: [delete-token, reset-pin], by: officers, need: 2}
   - {id: destroy-card-key, action: [destroy], class: cardholder, by: officers, need: 2}
-  # `keymoot hsm retire` destroys the key sets that earlier backups need.
-  - {id: retire-key-sets, who: operator/*, action: [destroy], by: officers, need: 2}
 
 alerts:
   - id: night
@@ -141,6 +136,7 @@ tests:
   - {who: client/deploy, action: destroy, token: web, class: tls, expect: allow}
   - {who: officer/ana, action: invite, expect: approval}
   - {who: officer/ana, action: revoke-officer, expect: approval}
-  - {who: officer/ana, action: revoke-identity, expect: allow}
+  - {who: officer/ana, action: revoke-identity, expect: approval}
+  - {who: operator/ops, action: master-key, expect: approval}
   - {who: operator/ops, action: suspend, token: pay, class: cardholder, expect: allow}
   - {who: operator/ops, action: policy, expect: deny, rule: role}

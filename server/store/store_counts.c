@@ -91,6 +91,8 @@ static const char *revoker_of(const Kml__Identity *record)
 
     for (size_t i = 0; i < record->n_keys && !revocation; i++)
         revocation = record->keys[i]->revocation;
+    if (!revocation)
+        revocation = record->suspension;
     return revocation ? revocation->by : "";
 }
 

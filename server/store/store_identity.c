@@ -49,6 +49,13 @@ static bool is_revoked(const struct km_state *state, const char *who, ProtobufCB
     return entry ? entry->revocation != NULL : record && record->revocation;
 }
 
+static bool is_suspended(const struct km_state *state, const char *who)
+{
+    const Kml__Identity *record = find_identity(state, who);
+
+    return record && record->suspension;
+}
+
 /* True unless `invitation` is NULL, has expired, or is from an inviter who has been revoked. */
 static bool is_invitation_open(const struct km_state *state, const Kml__Invitation *invitation)
 {
@@ -59,7 +66,8 @@ static bool is_invitation_open(const struct km_state *state, const Kml__Invitati
 static bool is_invited(const struct km_state *state, const Kml__Invitation *invitation,
                        ProtobufCBinaryData key)
 {
-    return is_invitation_open(state, invitation) && km_bytes_cmp(invitation->key, key) == 0;
+    return is_invitation_open(state, invitation) && km_bytes_cmp(invitation->key, key) == 0 &&
+           !is_suspended(state, invitation->inviter->who);
 }
 
 struct invitation_search {
@@ -100,8 +108,8 @@ static enum km_standing workload_standing(const struct km_state *state,
     return KM_STANDING_ACTIVE;
 }
 
-enum km_standing km_identity_standing(const struct km_state *state,
-                                      const Kml__Credential *credential)
+static enum km_standing certificate_standing(const struct km_state *state,
+                                             const Kml__Credential *credential)
 {
     if (credential->issuer[0] != '\0')
         return workload_standing(state, credential);
@@ -119,6 +127,18 @@ enum km_standing km_identity_standing(const struct km_state *state,
     if (record && is_invited(state, record->invitation, credential->key))
         return KM_STANDING_INVITED;
     return km_server_invitation_find(state, credential) ? KM_STANDING_JOINING : KM_STANDING_UNKNOWN;
+}
+
+enum km_standing km_identity_standing(const struct km_state *state,
+                                      const Kml__Credential *credential)
+{
+    enum km_standing standing = certificate_standing(state, credential);
+
+    if (standing == KM_STANDING_REVOKED || standing == KM_STANDING_UNKNOWN)
+        return standing;
+    if (is_suspended(state, credential->who) || is_suspended(state, credential->issuer))
+        return KM_STANDING_SUSPENDED;
+    return standing;
 }
 
 static bool may_be_forgotten(const Kml__Identity *record, const Kml__IdentityKey *entry)
@@ -260,6 +280,22 @@ static bool refuse_too_many_keys(struct km_outcome *ret)
                      KM_IDENTITY_KEYS_MAX);
 }
 
+/* True for the commands that a suspended approver's requests can cause; see KM_ROW_SUSPENDED. */
+static bool is_part_of_vote(const Kml__Command *command)
+{
+    switch (command->body_case) {
+    case KML__COMMAND__BODY_APPROVAL_REQUEST:
+    case KML__COMMAND__BODY_APPROVAL_USE:
+    case KML__COMMAND__BODY_APPROVAL_VOTE:
+    case KML__COMMAND__BODY_CLIENT_REGISTER:
+        return true;
+    case KML__COMMAND__BODY_IDENTITY_REVOKE:
+        return command->identity_revoke->kind != KML__IDENTITY_REVOKE__KIND__SUSPEND;
+    default:
+        return false;
+    }
+}
+
 bool km_identity_check_actor(const struct km_state *state, struct km_outcome *ret)
 {
     const Kml__Credential *actor = state->command->actor;
@@ -268,8 +304,11 @@ bool km_identity_check_actor(const struct km_state *state, struct km_outcome *re
     if (standing == KM_STANDING_ACTIVE || standing == KM_STANDING_INVITED ||
         standing == KM_STANDING_JOINING)
         return true;
-    return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                     "the caller's certificate was revoked, or its invitation has expired");
+    if (standing == KM_STANDING_SUSPENDED && is_part_of_vote(state->command))
+        return true;
+    return km_refuse(
+        ret, CKR_FUNCTION_REJECTED,
+        "the caller's certificate was revoked or suspended, or its invitation has expired");
 }
 
 /* --- the table's size --- */
@@ -279,7 +318,8 @@ static bool remove_if_expired(void *arg, ProtobufCBinaryData who, const void *va
 {
     struct km_state *state = arg;
     const Kml__Identity *record = value;
-    bool is_needed = record->revocation || is_invitation_open(state, record->invitation);
+    bool is_needed =
+        record->revocation || record->suspension || is_invitation_open(state, record->invitation);
 
     for (size_t i = 0; i < record->n_keys; i++)
         is_needed |=
@@ -301,7 +341,7 @@ static bool check_quota(const struct km_state *state, const char *who, struct km
 
     return km_refuse(
         ret, CKR_DEVICE_MEMORY,
-        "this officer has revoked %d identities, and can only invite or revoke those in "
+        "this officer has revoked or suspended %d identities, and can only act on those in "
         "`keymoot identity list`; ask another officer",
         KM_REVOCATIONS_PER_OFFICER);
 }
@@ -324,6 +364,18 @@ static bool make_room(struct km_state *state, const char *who, struct km_outcome
 
 /* --- the commands --- */
 
+static bool resume(struct km_state *state, struct draft *draft)
+{
+    Kml__Identity *record = &draft->record;
+
+    record->suspension = NULL;
+    if (record->revocation || record->invitation || record->n_keys > 0)
+        return draft_commit(state, draft);
+
+    km_table_remove(state, KM_TABLE_IDENTITIES, record->who, strlen(record->who));
+    return true;
+}
+
 bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke *body,
                               struct km_outcome *ret)
 {
@@ -336,7 +388,7 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
         return refuse_malformed(ret);
 
     for (size_t i = 0; i < body->n_needed; i++)
-        if (km_identity_standing(state, body->needed[i]) != KM_STANDING_ACTIVE)
+        if (km_identity_standing(state, body->needed[i]) == KM_STANDING_REVOKED)
             return km_refuse(ret, CKR_FUNCTION_REJECTED, "an officer was revoked concurrently");
     if (!check_quota(state, body->who, ret))
         return false;
@@ -345,6 +397,15 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
     revocation.reason = body->reason;
     revocation.time_ms = state->time_ms;
     draft_begin(state, body->who, &draft);
+
+    if (body->kind == KML__IDENTITY_REVOKE__KIND__RESUME)
+        return resume(state, &draft);
+    if (body->kind == KML__IDENTITY_REVOKE__KIND__SUSPEND) {
+        /* Keep the first suspension, because a new one would void the votes to end it. */
+        if (!draft.record.suspension)
+            draft.record.suspension = &revocation;
+        return draft_commit(state, &draft);
+    }
 
     if (body->key.len > 0) {
         /* An unknown key would take the place of one that may have to be revoked. */
@@ -365,6 +426,7 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
     if (!draft.record.revocation)
         draft.record.revocation = &revocation;
     draft.record.invitation = NULL;
+    draft.record.suspension = NULL;
     return draft_commit(state, &draft);
 }
 

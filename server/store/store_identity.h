@@ -12,7 +12,7 @@
 #include "server/store/store.h"
 
 /* Limits on the table's size. An entry with a revocation never expires, so it counts only against
- * the officer who revoked it. A listed identity can always be revoked. */
+ * the officer who revoked it. So does a suspended one. A listed identity can always be revoked. */
 #define KM_IDENTITIES_MAX 20000                /* for clients that are invited or seen */
 #define KM_IDENTITIES_ADMINISTRATORS_MAX 21000 /* for administrators that are seen */
 #define KM_REVOCATIONS_PER_OFFICER 10000       /* after these, the officer can add no names */
@@ -24,12 +24,13 @@
 
 /* What the holder of a valid certificate may do. */
 enum km_standing {
-    KM_STANDING_ACTIVE,  /* what its role and the policy allow */
-    KM_STANDING_INVITED, /* enroll */
-    KM_STANDING_JOINING, /* join as a server */
-    KM_STANDING_REVOKED, /* nothing */
-    KM_STANDING_UNKNOWN, /* nothing: the cluster issued it, but its key is not enrolled or invited
-                          */
+    KM_STANDING_ACTIVE,    /* what its role and the policy allow */
+    KM_STANDING_INVITED,   /* enroll */
+    KM_STANDING_JOINING,   /* join as a server */
+    KM_STANDING_SUSPENDED, /* nothing until it is resumed, but an approver can still vote */
+    KM_STANDING_REVOKED,   /* nothing */
+    KM_STANDING_UNKNOWN,   /* nothing: the cluster issued it, but its key is not enrolled or invited
+                            */
 };
 
 /* Returns the credential of a caller. It borrows from `identity`. */

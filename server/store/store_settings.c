@@ -92,6 +92,7 @@ struct km_settings km_store_settings(struct km_store *store)
     pthread_rwlock_rdlock(&store->lock);
     const Kml__Settings *settings = store->state->cluster->settings;
     if (settings) {
+        copy.index = settings->index;
         copy.election_ms = settings->election_ms;
         copy.lease_ms = settings->lease_ms;
         copy.longest_lease_ms = settings->longest_lease_ms;

@@ -12,6 +12,7 @@
 
 /* See kml.Settings. */
 struct km_settings {
+    uint64_t index; /* of the log entry that last changed them */
     unsigned election_ms;
     unsigned lease_ms;
     unsigned longest_lease_ms;

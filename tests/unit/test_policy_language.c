@@ -193,7 +193,7 @@ static void a_bad_file_gets_line_column_and_cause(void **state)
         {HEAD APPROVERS "approvals: [{id: a, action: policy, by: officer/a, need: 2}]", "only 1"},
         {HEAD APPROVERS "approvals: [{id: a, action: suspend, by: anyone, need: 1}]",
          "suspend can never need approval"},
-        {HEAD APPROVERS "approvals: [{id: a, action: all, by: anyone, need: 1}]",
+        {HEAD APPROVERS "approvals: [{id: a, action: use, by: anyone, need: 1}]",
          "sign can never need approval"},
         {HEAD "tests: [{who: client/a, action: sign, expect: deny}]", "name the token"},
         {HEAD "tests: [{who: officer/a, action: policy, token: t, expect: deny}]", "leave out"},

@@ -443,7 +443,7 @@ static void a_reader_of_a_long_table_releases_the_lock(void **state)
     assert_in_range(steps_max, 1, 256);
 }
 
-/* Invites or revokes client number `n`. */
+/* Invites or revokes client number `n`. An odd one is only suspended. */
 static uint64_t change_identity(struct fixture *f, const char *officer, Kml__Command__BodyCase kind,
                                 unsigned n)
 {
@@ -460,6 +460,8 @@ static uint64_t change_identity(struct fixture *f, const char *officer, Kml__Com
     invite.key = hash_data(2);
     invite.valid_s = 60;
     revoke.who = who;
+    if (n % 2 == 1)
+        revoke.kind = KML__IDENTITY_REVOKE__KIND__SUSPEND;
 
     command.actor = &actor;
     command.body_case = kind;
@@ -479,6 +481,7 @@ static void revoked_names_count_only_against_their_officer(void **state)
 
     while (n < 40000 && change_identity(f, "officer/chi", revoke, n) == CKR_OK)
         n++;
+    assert_int_equal(n, 10000);
 
     reload_from_snapshot(f);
     assert_int_equal(change_identity(f, "officer/chi", invite, n), CKR_DEVICE_MEMORY);

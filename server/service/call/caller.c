@@ -69,6 +69,24 @@ static enum km_flow deny_ended(struct km_call *call)
                 "exchange a new JWT");
 }
 
+bool km_caller_is_approver(const struct km_call *call)
+{
+    const uint8_t *pinned = km_policy_pinned_key(call->policy, call->identity->who);
+
+    return pinned && memcmp(pinned, call->identity->tls_key, KM_TLS_KEY_LEN) == 0;
+}
+
+enum km_flow km_caller_deny_suspended(struct km_call *call)
+{
+    if (km_caller_is_approver(call))
+        return deny(call, "suspended",
+                    "this officer is suspended, and can only approve changes and ask for votes to "
+                    "resume or revoke an identity; see `keymoot identity list`");
+    return deny(call, "suspended",
+                "this identity or its issuer is suspended; an officer sees why in `keymoot "
+                "identity list`, and can resume it");
+}
+
 enum km_flow km_caller_check_standing(struct km_call *call)
 {
     bool has_lease = km_replica_has_lease(call->service->replica);
@@ -81,6 +99,12 @@ enum km_flow km_caller_check_standing(struct km_call *call)
     switch (standing_of(call->service, call->identity)) {
     case KM_STANDING_ACTIVE:
         return KM_FLOW_CONTINUE;
+
+    case KM_STANDING_SUSPENDED:
+        /* Otherwise one officer could prevent every vote by suspending the others. */
+        if ((call->row->flags & KM_ROW_SUSPENDED) && km_caller_is_approver(call))
+            return KM_FLOW_CONTINUE;
+        return km_caller_deny_suspended(call);
 
     case KM_STANDING_INVITED:
         if (call->row->flags & KM_ROW_INVITED)
@@ -197,6 +221,9 @@ bool km_service_is_revoked(void *arg, const struct km_identity *identity)
     bool has_lease = km_replica_has_lease(service->replica);
     enum km_standing standing = standing_of(service, identity);
 
+    /* A suspended officer may need a connection to vote. */
+    if (standing == KM_STANDING_SUSPENDED)
+        return identity->role != KM_ROLE_OFFICER;
     return standing == KM_STANDING_REVOKED || (standing == KM_STANDING_UNKNOWN && has_lease);
 }
 

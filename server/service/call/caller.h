@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Checks that the caller's certificate has not been revoked. The errors of these functions are
- * CKR_FUNCTION_REJECTED, under the rule "revoked" or "not-enrolled", and RETRY_OTHER for lack of a
- * lease. They run on the call's thread and do not block.
+ * CKR_FUNCTION_REJECTED, under the rule "revoked", "suspended" or "not-enrolled", and RETRY_OTHER
+ * for lack of a lease. They run on the call's thread and do not block.
  */
 #ifndef KM_SERVICE_CALL_CALLER_H
 #define KM_SERVICE_CALL_CALLER_H
@@ -21,6 +21,12 @@ enum km_flow km_caller_authenticate(struct km_call *call);
 /* As km_caller_check_standing, but first requires a lease, unless the operation has
  * KM_ROW_NO_LEASE. With a lease, the store has every revocation that has returned. */
 enum km_flow km_caller_check(struct km_call *call);
+
+/* True if the caller is one of the policy's `approvers`, and has the key that is pinned there. */
+bool km_caller_is_approver(const struct km_call *call);
+
+/* Ends the call with the error for a suspended caller. */
+enum km_flow km_caller_deny_suspended(struct km_call *call);
 
 /* True if enough officers are not revoked to change `policy`. */
 bool km_call_is_changeable(const struct km_call *call, const struct km_policy *policy);

@@ -36,6 +36,7 @@ enum km_row_flag {
     KM_ROW_NO_LEASE = 1 << 10,
 
     KM_ROW_ANONYMOUS = 1 << 11, /* is open to a caller without a certificate */
+    KM_ROW_SUSPENDED = 1 << 12, /* is open to a suspended approver, who needs it for a vote */
 };
 
 /* The index of each operation in dispatch.def. */

@@ -149,7 +149,7 @@ static bool applies_to(const struct km_approval_rule *rule, const struct km_call
     return false;
 }
 
-static bool needs_approval(const struct km_call *call)
+bool km_call_needs_approval(const struct km_call *call)
 {
     for (size_t i = 0; i < call->policy->n_approvals; i++)
         if (applies_to(&call->policy->approvals[i], call))
@@ -220,7 +220,7 @@ enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret)
 {
     size_t n_rules = call->policy->n_approvals;
 
-    if (!needs_approval(call))
+    if (!km_call_needs_approval(call))
         return KM_FLOW_CONTINUE;
 
     struct km_subject *subject = km_call_alloc(call, 1, sizeof(*subject));

@@ -38,6 +38,9 @@ struct km_subject {
     char *lines[KM_SUBJECT_LINES_MAX];
 };
 
+/* True if one of the policy's `approvals` matches an effect of the authorized call. */
+bool km_call_needs_approval(const struct km_call *call);
+
 /* Sets `*ret` to the subject of an authorized call, which the call owns, if it needs an approval.
  * Otherwise leaves it unchanged. Errors: out of memory; the request cannot be approved. */
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret);
@@ -58,7 +61,9 @@ void km_subject_say(struct km_subject *subject, const char *format, ...)
 void km_subject_bind(struct km_subject *subject, const void *data, size_t len);
 
 /* Declares that the change cannot take effect twice. The requester may then repeat it, for example
- * after an interruption. Without this, only retries of the same request pass. */
+ * after an interruption. Without this, only retries of the same request pass. The repetition ends
+ * when another approval with the same `target` is used or, without a target, when an object is
+ * restored. */
 void km_subject_allow_repetition(struct km_subject *subject);
 
 /* Like km_subject_allow_repetition, but only for the time that retries have, and only while

@@ -15,7 +15,8 @@ void km_effects_of_operation(struct km_call *call, struct km_effects *effects);
 void km_effects_of_creation(struct km_call *call, struct km_effects *effects);
 
 /* Adds the call's own action, for an operation without keys in which only one step makes the
- * change. The others are routine, so that a command with several requests needs one approval. */
+ * change. The others are routine, so that a command with several requests needs one approval. So is
+ * a variant of a request that one person may make because it can be undone. */
 void km_effects_add_step(struct km_effects *effects, bool makes_change);
 
 /* Adds an implied effect on `object` (borrowed), which is one of arbitrarily many. To keep the list

@@ -65,11 +65,12 @@ class Questions(ProductionCase, GuideTest):
         self.variables = {"KEYMOOT_CONF": str(self.auditor.config)}
         self.variables["KEYMOOT_PIN"] = USER_PIN.decode()
         deploy = f"--token web --config {self.cluster.config('client/deploy')}"
-        ana = f"--token web --config {self.cluster.config('officer/ana')}"
         sign = f"echo text | keymoot sign --key www {deploy} >/dev/null"
 
         self.shell(f"keymoot key create www --algorithm ec-p256 {deploy} && {sign}")
-        self.shell(f"keymoot key rotate www --yes {ana} && keymoot key promote www {ana} && {sign}")
+        for command in "key rotate www --yes", "key promote www":
+            self.command_needs_approval("officer/ana", *command.split(), "--token", "web")
+        self.shell(sign)
         with self.assertRaises(AssertionError):
             self.client("web-1").login().generate_aes()
         self.command_needs_approval("officer/ana", *"key revoke www --token web --yes".split())

@@ -150,6 +150,8 @@ class Walk:
         self.step("renew --config app/client.conf", "renewed=[]")
         self.step("renew --force --config app/client.conf", "renewed")
         self.step(f"identity list {OFFICER}", "identities")
+        self.step(f"identity suspend client/old {OFFICER}", 'identity="client/old"')
+        self.step(f"identity resume client/old {OFFICER}", 'identity="client/old"')
         self.step(f"identity revoke client/old --yes {OFFICER}", 'identity="client/old"')
 
         pins = "--generate --so-pin-file web.so-pin --user-pin-file old.pin"

@@ -330,10 +330,10 @@ class Site:
 
     def rotate_master_key(self):
         guide, config = "guides/rotate-master-key.md", f"--config {OPERATOR}"
-        self.a.follow(guide, "keymoot master-key rotate --generate", options=config)
+        self.with_approval(self.a, guide, "keymoot master-key rotate --generate", options=config)
         self.take_backup()
         retire = "keymoot master-key retire"
-        self.a.follow(guide, retire, options=f"{config} --yes")
+        self.with_approval(self.a, guide, retire, options=f"{config} --yes")
 
     def pass_key_sets(self, sponsor, server):
         join = "keymoot hsm join"

@@ -248,7 +248,7 @@ class Production(Commands, ProductionCase):
         page = (SOURCE / "docs/reference/cli.md").read_text()
         guide = page.partition("### Replacing the KMIP CA")[2]
         first, *others = re.findall("(?m)^    keymoot (.*)", guide.partition("\n## ")[0])
-        self.succeeds("officer/ana", *first.split(), "--yes")
+        self.succeeds("officer/ana", *first.split())
         for line in others:
             self.command_needs_approval("officer/ana", *line.split(), "--yes")
         self.assertIn("other CA", self.succeeds("officer/ana", "kmip", "list", "--token", "kmip"))

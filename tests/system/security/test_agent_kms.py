@@ -226,9 +226,11 @@ class Production(KmsTest, ProductionCase):
         self.round_trip()
         self.agent.as_officer(snippet("rotate.sh"))
 
-        self.agent.as_officer("keymoot identity revoke client/kube-1 --yes")
-        with self.assertRaisesRegex(grpc.RpcError, "revoked"):
+        self.agent.as_officer("keymoot identity suspend client/kube-1")
+        with self.assertRaisesRegex(grpc.RpcError, "suspended"):
             self.key_id()
+        self.command_needs_approval("officer/chi", "identity", "resume", "client/kube-1")
+        self.round_trip()
         self.assertIn("kube-1", str(self.cluster.final_audit_records("use.decrypt")))
 
 

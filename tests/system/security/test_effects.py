@@ -16,7 +16,7 @@ from fixture.rotation import GCM_ONLY
 
 APPROVABLE = (
     "destroy export resume revoke delete-token unlock reset-pin policy invite revoke-identity "
-    "revoke-officer membership backup"
+    "revoke-officer membership backup rotate set-token cluster master-key hsm"
 ).split()
 
 # The operations that never count as one of those actions, or only as a routine step. Every other
@@ -24,11 +24,11 @@ APPROVABLE = (
 NEVER_NEED_VOTES = """
     token_list client_register pin_set login object_create object_copy object_find key_generate
     key_pair_generate key_encapsulate key_decapsulate use batch progress random key_list key_show
-    key_promote secret_put token_create token_set policy_get alert_list alert_clear identity_list
+    token_create policy_get alert_list alert_clear identity_list
     identity_enroll identity_renew approval_list approval_approve approval_reject hsm_list
     hsm_adopt hsm_remove audit_heads audit_read audit_copy server_list cluster_status metrics
-    cluster_join cluster_transfer cluster_set master_key_status master_key_change cluster_upgrade
-    backup_done hsm_reset hsm_survey hsm_check identity_exchange
+    cluster_join cluster_transfer master_key_status backup_done hsm_survey hsm_check
+    identity_exchange
 """.split()
 
 
@@ -71,7 +71,7 @@ class Requests:
 
         erasure = {"slot": self.token("erased").slot, "label": "erased", "so_pin": SO_PIN}
         yield "destroy delete-token", "client", "token_init", erasure
-        yield "destroy", "operator", "hsm_retire", {"step": "COMMIT", "current": 2}
+        yield "destroy hsm", "operator", "hsm_retire", {"step": "COMMIT", "current": 2}
 
     def states(self):
         for make in (self.key, self.rotated):
@@ -83,7 +83,7 @@ class Requests:
         yield "destroy revoke", "officer", "key_state", absent
 
         replacement = {"key": reference(self.key()), "compromised_version": 1}
-        yield "destroy revoke", "officer", "key_rotate", replacement
+        yield "destroy revoke rotate", "officer", "key_rotate", replacement
 
         for role in ("client", "officer"):
             version = {"id": self.rotated().id, "version": 1}
@@ -97,6 +97,36 @@ class Requests:
         saved = backup_object(self.user.cluster, erased).SerializeToString()
         require_ok(self.user.destroy(erased))
         yield "resume", "officer", "key_restore", {"objects": [saved]}
+
+    def rotations(self):
+        require_ok(self.user.put_secret("password", generate={"len": 32}))
+
+        yield "rotate", "officer", "key_rotate", {"key": reference(self.key())}
+        yield "rotate", "officer", "key_promote", {"key": {"id": self.rotated().id, "version": 1}}
+        yield "rotate", "officer", "secret_put", {"name": "password", "rotates": True}
+        yield "rotate", "officer", "secret_put", {"name": "password", "generate": {"len": 16}}
+
+        for step in {"seed": bytes(32)}, {"step": "SWITCH"}, {"step": "RETIRE"}:
+            yield "master-key", "operator", "master_key_change", step | {"check": bytes(16)}
+
+    def settings(self):
+        for change in (
+            {"election_ms": 100},
+            {"lease_ms": 100},
+            {"lease_ms": 3600_000},
+            {"sets_leader_zone": True, "leader_zone": "a"},
+        ):
+            yield "cluster", "operator", "cluster_set", change
+
+        yield "cluster", "operator", "cluster_upgrade", {"level": 2}
+        yield "hsm", "operator", "hsm_reset", {}
+        yield "set-token", "officer", "token_set", {}
+
+    def identities(self):
+        for action, who in ("revoke-identity", "client/b"), ("revoke-officer", "officer/c"):
+            require_ok(self.officer.call(identity_revoke={"who": who, "kind": "SUSPEND"}))
+            for variant in {}, {"key": bytes(32)}, {"kind": "RESUME"}:
+                yield action, "officer", "identity_revoke", variant | {"who": who}
 
     def exports(self):
         key = reference(self.key(DERIVE=True, **READABLE))
@@ -137,8 +167,6 @@ class Requests:
         yield "membership", "operator", "cluster_auto_promote", {}
         yield "backup", "operator", "backup", {}
         yield "invite", "officer", "identity_invite", {"who": "client/a", "valid_s": 60, "days": 1}
-        yield "revoke-identity", "officer", "identity_revoke", {"who": "client/b"}
-        yield "revoke-officer", "officer", "identity_revoke", {"who": "officer/c"}
         yield "unlock", "officer", "token_unlock", {}
         yield "policy", "officer", "policy_apply", {"text": self.policy.encode()}
 
@@ -147,7 +175,8 @@ class Requests:
         yield "reset-pin", "officer", "pin_reset", {"pin": b"chosen anew", "instance": 1}
 
     def rows(self):
-        return [*self.destructions(), *self.states(), *self.exports(), *self.administration()]
+        keys = [*self.destructions(), *self.states(), *self.rotations(), *self.exports()]
+        return [*keys, *self.settings(), *self.identities(), *self.administration()]
 
 
 class AllOperations(ApprovalTest):

@@ -368,7 +368,7 @@ class Anonymous(WorkloadCase):
 
 
 class Production(ProductionCase):
-    def test_an_issuer_needs_two_officers_but_one_revokes_it(self):
+    def test_an_issuer_needs_two_officers_but_one_suspends_it(self):
         _, key = self.deploy("web", "deploy", hsm=True, handshake_ms=60000).generate_ec()
         issuer = Issuer()
         path = self.cluster.directory / "issuers.yaml"
@@ -379,8 +379,11 @@ class Production(ProductionCase):
         client = exchange(self.cluster, jwt, token=self.token, source=SOURCES["web-1"]).login()
         self.assert_ok(client.sign(key))
 
-        self.succeeds("officer/ana", "identity", "revoke", "issuer/k8s", "--yes")
+        self.succeeds("officer/ana", "identity", "suspend", "issuer/k8s")
         again = self.cluster.connect(
             client.identity, self.token, client.ticket, source=SOURCES["web-1"]
         )
-        self.assert_refused(again.sign(key), REJECTED, "revoked")
+        self.assert_refused(again.sign(key), REJECTED, "suspended")
+
+        self.command_needs_approval("officer/ana", "identity", "revoke", "issuer/k8s", "--yes")
+        self.assert_refused(again.clone().sign(key), REJECTED, "revoked")

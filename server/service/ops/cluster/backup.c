@@ -99,11 +99,14 @@ static enum km_flow refuse_revoked_custodians(struct km_call *call)
                               "a custodian's certificate is malformed or has an unsupported key");
 
         X509_free(certificate);
-        if (km_store_is_revoked(call->service->store, identity.who, identity.tls_key)) {
-            km_error_set(&error,
-                         "the certificate of %s is revoked, so no backup was written; name "
-                         "another custodian in --custodians",
-                         identity.who);
+
+        const Kml__Credential custodian = km_credential_of(&identity);
+        if (km_store_standing(call->service->store, &custodian) != KM_STANDING_ACTIVE) {
+            km_error_set(
+                &error,
+                "the certificate of %s is revoked or suspended, so no backup was written; name "
+                "another custodian in --custodians",
+                identity.who);
             return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
         }
     }

@@ -12,6 +12,7 @@
 #include "server/service/state/keyset_status.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 static Kmw__HsmKeySets *encode_list(struct km_call *call, const struct km_keyset_list *list)
 {
@@ -168,8 +169,10 @@ static enum km_flow parse_retire(struct km_call *call)
 /* The HSMs destroy only the key sets that the step COMMIT has retired. */
 static void effects_of_retire(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_add_operation(effects);
-    if (call->in->hsm_retire->step == KMW__HSM_RETIRE__STEP__COMMIT)
+    bool commits = call->in->hsm_retire->step == KMW__HSM_RETIRE__STEP__COMMIT;
+
+    km_effects_add_step(effects, commits);
+    if (commits)
         km_effects_add(effects,
                        (struct km_effect){.action = KM_ACTION_DESTROY, .is_implied = true});
 }
@@ -179,6 +182,7 @@ static void describe_retire(struct km_subject *subject)
     const Kmw__HsmRetire *in = subject->call->in->hsm_retire;
 
     km_subject_allow_repetition(subject);
+    strcpy(subject->target, "key sets");
     km_subject_say(subject, "destroy the HSM key sets before number %u", in->current);
     km_subject_say(subject, "backups that need them can then no longer be restored");
 }
@@ -204,6 +208,13 @@ static enum km_flow execute_retire(struct km_call *call)
 KM_DEFINE_OP(km_op_hsm_retire, effects_of_retire, .parse = parse_retire,
              .describe = describe_retire, .execute = execute_retire);
 
+/* The numbers of key sets start again, so a used approval to retire some must end. */
+static void describe_reset(struct km_subject *subject)
+{
+    strcpy(subject->target, "key sets");
+    km_subject_say(subject, "remove all HSM key sets from the cluster's state");
+}
+
 static enum km_flow execute_reset(struct km_call *call)
 {
     Kml__KeySetReset body = KML__KEY_SET_RESET__INIT;
@@ -212,4 +223,5 @@ static enum km_flow execute_reset(struct km_call *call)
     return commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_hsm_reset, km_effects_of_operation, .execute = execute_reset);
+KM_DEFINE_OP(km_op_hsm_reset, km_effects_of_operation, .describe = describe_reset,
+             .execute = execute_reset);

@@ -4,6 +4,7 @@
  * key by check value and can be repeated. Runs on a thread that may block.
  */
 #include "common/util/array.h"
+#include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/router.h"
@@ -11,6 +12,7 @@
 
 #include <pthread.h>
 #include <stdlib.h>
+#include <string.h>
 
 #define WITHDRAW_MS 5000
 
@@ -130,6 +132,45 @@ static enum km_flow parse_change(struct km_call *call)
     call->needs_no_master_key = call->operation == KM_OPERATION_MASTER_KEY_PREPARE;
 
     return km_call_audit_hex(call, "master_key", in->check);
+}
+
+static enum km_flow prepare_change(struct km_call *call)
+{
+    call->prepared = copy_state(call);
+    KM_CHECK_MEMORY(call, call->prepared);
+    return KM_FLOW_CONTINUE;
+}
+
+/* Reporting a key that is on the server's disk changes no key, and neither does a repeated switch.
+ */
+static void effects_of_change(struct km_call *call, struct km_effects *effects)
+{
+    const Kmw__MasterKeyChange *in = call->in->master_key_change;
+    const Kml__MasterKeyState *state = call->prepared;
+    bool only_reports = in->step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE && in->seed.len == 0;
+    bool is_repeated =
+        in->step == KMW__MASTER_KEY_CHANGE__STEP__SWITCH && km_bytes_equal(in->check, state->check);
+
+    km_effects_add_step(effects, !only_reports && !is_repeated);
+}
+
+/* All steps of a rotation, at all servers, share one approval. It names the current key, and so
+ * ends with the switch. */
+static void describe_change(struct km_subject *subject)
+{
+    static const Kmw__MasterKeyChange any_step = KMW__MASTER_KEY_CHANGE__INIT;
+    const Kml__MasterKeyState *state = subject->call->prepared;
+    char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
+
+    subject->request = &any_step.base;
+    km_subject_allow_repetition(subject);
+    strcpy(subject->target, "master key");
+
+    km_hex_encode(state->check.data, state->check.len, check, sizeof(check));
+    if (subject->call->operation == KM_OPERATION_MASTER_KEY_RETIRE)
+        km_subject_say(subject, "permanently retire the master keys before %s", check);
+    else
+        km_subject_say(subject, "replace the master key %s", check);
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Command *command)
@@ -361,5 +402,5 @@ static enum km_flow execute_change(struct km_call *call)
     return flow;
 }
 
-KM_DEFINE_OP(km_op_master_key_change, km_effects_of_operation, .parse = parse_change,
-             .execute = execute_change);
+KM_DEFINE_OP(km_op_master_key_change, effects_of_change, .parse = parse_change,
+             .prepare = prepare_change, .describe = describe_change, .execute = execute_change);

@@ -400,6 +400,13 @@ static enum km_flow parse_transfer(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* Any election can have the same result. */
+static void effects_of_transfer(struct km_call *call, struct km_effects *effects)
+{
+    (void)call;
+    km_effects_add_step(effects, false /* makes_change */);
+}
+
 static enum km_flow execute_transfer(struct km_call *call)
 {
     KM_STEP(km_call_audit_proposal(call, NULL));
@@ -418,5 +425,5 @@ static enum km_flow execute_transfer(struct km_call *call)
     }
 }
 
-KM_DEFINE_OP(km_op_cluster_transfer, km_effects_of_operation, .parse = parse_transfer,
+KM_DEFINE_OP(km_op_cluster_transfer, effects_of_transfer, .parse = parse_transfer,
              .execute = execute_transfer);

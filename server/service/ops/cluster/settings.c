@@ -11,6 +11,9 @@
 #include <raft.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
+
+#define UNAPPROVED_LEASE_MAX_MS (4 * KM_ELECTION_MAX_MS) /* outlasts the longest election */
 
 static enum km_flow parse_auto_promote(struct km_call *call)
 {
@@ -60,6 +63,27 @@ static enum km_flow parse_set(struct km_call *call)
     if (in->sets_leader_zone)
         km_call_audit_text(call, "leader_zone", in->leader_zone);
     return KM_FLOW_CONTINUE;
+}
+
+/* Timers that are too short leave no server with a lease, and so prevent every vote. One operator
+ * may therefore lengthen them. */
+static void effects_of_set(struct km_call *call, struct km_effects *effects)
+{
+    const Kmw__ClusterSet *in = call->in->cluster_set;
+    const struct km_settings now = km_store_settings(call->service->store);
+    bool shortens = (in->election_ms != 0 && in->election_ms < now.election_ms) ||
+                    (in->lease_ms != 0 && in->lease_ms < now.lease_ms);
+    bool delays_revocations = in->lease_ms > MAX(now.lease_ms, UNAPPROVED_LEASE_MAX_MS);
+    bool changes_zone = in->sets_leader_zone && strcmp(in->leader_zone, now.leader_zone) != 0;
+
+    km_effects_add_step(effects, shortens || delays_revocations || changes_zone);
+}
+
+static void describe_set(struct km_subject *subject)
+{
+    km_subject_allow_repetition_while(subject,
+                                      km_store_settings(subject->call->service->store).index);
+    km_subject_describe_arguments(subject);
 }
 
 static bool has_voter_in(const struct km_member *members, size_t n, const char *zone)
@@ -144,13 +168,20 @@ static enum km_flow execute_set(struct km_call *call)
     return flow;
 }
 
-KM_DEFINE_OP(km_op_cluster_set, km_effects_of_operation, .parse = parse_set,
+KM_DEFINE_OP(km_op_cluster_set, effects_of_set, .parse = parse_set, .describe = describe_set,
              .execute = execute_set);
 
 static enum km_flow parse_upgrade(struct km_call *call)
 {
     km_call_audit_number(call, "level", call->in->cluster_upgrade->level);
     return KM_FLOW_CONTINUE;
+}
+
+static void describe_upgrade(struct km_subject *subject)
+{
+    km_subject_allow_repetition(subject);
+    km_subject_say(subject, "permanently raise the feature level to %u",
+                   subject->call->in->cluster_upgrade->level);
 }
 
 static enum km_flow execute_upgrade(struct km_call *call)
@@ -163,4 +194,4 @@ static enum km_flow execute_upgrade(struct km_call *call)
 }
 
 KM_DEFINE_OP(km_op_cluster_upgrade, km_effects_of_operation, .parse = parse_upgrade,
-             .execute = execute_upgrade);
+             .describe = describe_upgrade, .execute = execute_upgrade);

@@ -4,6 +4,7 @@
  * them. Runs on a thread that may block.
  */
 #include "common/wire/message.h"
+#include "server/service/call/caller.h"
 #include "server/service/governance/approval.h"
 #include "server/service/governance/approval_quorum.h"
 #include "server/service/ops/operations.h"
@@ -21,26 +22,9 @@ static bool is_requester(const struct km_call *call, const Kml__Approval *approv
     return km_approval_is_from(approval, caller.who, caller.key);
 }
 
-/* Returns the caller's entry in the policy's `approvers`, whatever its key, or NULL. */
-static const struct km_pinned_key *find_approver(const struct km_call *call)
-{
-    for (size_t i = 0; i < call->policy->n_approvers; i++)
-        if (strcmp(call->policy->approvers[i].who, call->identity->who) == 0)
-            return &call->policy->approvers[i];
-
-    return NULL;
-}
-
-static bool has_pinned_key(const struct km_call *call)
-{
-    const struct km_pinned_key *approver = find_approver(call);
-
-    return approver && memcmp(approver->key, call->identity->tls_key, KM_TLS_KEY_LEN) == 0;
-}
-
 static bool is_approver_of(const struct km_call *call, const Kml__Approval *approval)
 {
-    for (size_t i = 0; i < call->policy->n_approvals && has_pinned_key(call); i++) {
+    for (size_t i = 0; i < call->policy->n_approvals && km_caller_is_approver(call); i++) {
         const struct km_approval_rule *rule = &call->policy->approvals[i];
 
         if (km_quorum_applies(rule, approval) && km_patterns_match(&rule->by, call->identity->who))
@@ -272,10 +256,17 @@ static enum km_flow check_voter(struct km_call *call, const Kml__Approval *appro
         return km_call_deny(call, &refusal);
     }
 
+    if (rejects && !is_requester(call, approval) &&
+        strcmp(approval->suspender, call->identity->who) == 0) {
+        refusal.reason = "the officer who suspended an identity cannot reject its resumption; ask "
+                         "another approver";
+        return km_call_deny(call, &refusal);
+    }
+
     if (is_approver_of(call, approval) || (rejects && is_requester(call, approval)))
         return KM_FLOW_CONTINUE;
 
-    if (find_approver(call) && !has_pinned_key(call))
+    if (km_policy_pinned_key(call->policy, call->identity->who) && !km_caller_is_approver(call))
         refusal.reason = "this certificate's key is not the one that the policy pins for this "
                          "approver; compare it with `keymoot pki show`";
     else

@@ -10,7 +10,7 @@
 #include <string.h>
 
 #define PAGE_ENTRIES 128 /* a page ends with the identity that reaches this number */
-#define ENTRIES_MAX (PAGE_ENTRIES + KM_IDENTITY_KEYS_MAX + 2)
+#define ENTRIES_MAX (PAGE_ENTRIES + KM_IDENTITY_KEYS_MAX + 3)
 
 /* The names on a page. They are collected under the store's lock, and looked up afterwards. */
 struct page {
@@ -41,6 +41,11 @@ static Kmw__IdentityInfo *add_entry(Kmw__IdentityListReply *out, const Kml__Iden
     kmw__identity_info__init(info);
     info->who = record->who;
     info->state = (char *)(revocation ? "revoked" : state);
+    if (!revocation && record->suspension) {
+        info->state = (char *)"suspended";
+        revocation = record->suspension;
+    }
+
     if (revocation) {
         info->revoked_by = revocation->by;
         info->revoked_s = revocation->time_ms / 1000;
@@ -73,6 +78,8 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
 
     if (record->revocation)
         add_entry(out, record, "revoked", record->revocation);
+    if (record->suspension)
+        add_entry(out, record, "suspended", NULL);
 
     for (size_t i = 0; i < record->n_keys && i < KM_IDENTITY_KEYS_MAX; i++) {
         const Kml__IdentityKey *key = record->keys[i];

@@ -1,19 +1,33 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Revokes an identity or one of its keys. A revocation is permanent, so one that would leave nobody
- * who can change the policy is refused unless the request allows that. Runs on a thread that may
- * block.
+ * Suspends, resumes or revokes an identity, or revokes one of its keys. A revocation is permanent,
+ * so one that would leave nobody who can change the policy is refused unless the request allows
+ * that. Runs on a thread that may block.
  */
 #include "common/policy/policy.h"
+#include "common/util/array.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
+#include "server/store/store_table.h"
 
+#include <endian.h>
 #include <string.h>
 
 #define NEEDED_MAX 256
+
+#define REVOKE KMW__IDENTITY_REVOKE__KIND__REVOKE
+#define SUSPEND KMW__IDENTITY_REVOKE__KIND__SUSPEND
+#define RESUME KMW__IDENTITY_REVOKE__KIND__RESUME
+
+/* The second column is for a target that is an officer. */
+static const enum km_operation_type operations[][2] = {
+    [REVOKE] = {KM_OPERATION_IDENTITY_REVOKE, KM_OPERATION_OFFICER_REVOKE},
+    [SUSPEND] = {KM_OPERATION_IDENTITY_SUSPEND, KM_OPERATION_OFFICER_SUSPEND},
+    [RESUME] = {KM_OPERATION_IDENTITY_RESUME, KM_OPERATION_OFFICER_RESUME},
+};
 
 static enum km_flow parse_revoke(struct km_call *call)
 {
@@ -31,9 +45,14 @@ static enum km_flow parse_revoke(struct km_call *call)
     if (strlen(in->reason) > KM_REVOCATION_REASON_MAX || !km_is_printable(in->reason))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the reason must be one line of at most 200 bytes of UTF-8");
+    if ((size_t)in->kind >= KM_COUNT(operations) || (in->kind != REVOKE && in->key.len > 0))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "only a whole identity can be suspended or resumed");
+    if (in->kind == SUSPEND && strcmp(in->who, call->identity->who) == 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "this would suspend your own identity; ask another officer");
 
-    if (target.role == KM_ROLE_OFFICER)
-        call->operation = KM_OPERATION_OFFICER_REVOKE;
+    call->operation = operations[in->kind][target.role == KM_ROLE_OFFICER];
 
     km_call_audit_text(call, "target", in->who);
     km_call_audit_text(call, "reason", in->reason);
@@ -88,6 +107,8 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
 {
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
 
+    if (call->in->identity_revoke->kind != REVOKE)
+        return KM_FLOW_CONTINUE;
     if (covers(call->in->identity_revoke, call->identity->who, call->identity->tls_key))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "this would revoke your own certificate; use another officer's, or get a "
@@ -122,9 +143,61 @@ static enum km_flow prepare_revoke(struct km_call *call)
                                                     : KM_FLOW_CONTINUE;
 }
 
+/* A suspension is for emergencies. Ending it takes the same votes as making it permanent. */
+static void effects_of_revoke(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_step(effects, call->in->identity_revoke->kind != SUSPEND);
+}
+
+/* Sets call->prepared to the suspension that the request would end. */
+static enum km_flow find_suspension(struct km_call *call)
+{
+    const char *who = call->in->identity_revoke->who;
+    Kml__Identity *record =
+        km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
+
+    KM_CHECK_MEMORY(call, !record || km_call_own_message(call, &record->base));
+    if (!record || !record->suspension) {
+        KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "this identity is not suspended; `keymoot identity list` shows its state");
+    }
+
+    call->prepared = record->suspension;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow check_revoke(struct km_call *call)
+{
+    const Kml__Credential caller = km_credential_of(call->identity);
+
+    /* A suspended approver may put a change to the vote, but make none alone. */
+    if (km_store_standing(call->service->store, &caller) == KM_STANDING_SUSPENDED &&
+        !km_call_needs_approval(call))
+        return km_caller_deny_suspended(call);
+    if (call->in->identity_revoke->kind == RESUME)
+        return find_suspension(call);
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* Votes to end one suspension must not end a later one. */
+static void describe_suspension(struct km_subject *subject,
+                                const Kml__IdentityRevocation *suspension)
+{
+    uint64_t time_ms = htobe64(suspension->time_ms);
+
+    km_subject_say(subject, "suspended by %s: %s", suspension->by, suspension->reason);
+    km_subject_bind(subject, &time_ms, sizeof(time_ms));
+    subject->approval.suspender = suspension->by;
+}
+
 static void describe_revoke(struct km_subject *subject)
 {
     km_subject_describe_arguments(subject);
+    if (subject->call->in->identity_revoke->kind == RESUME)
+        describe_suspension(subject, subject->call->prepared);
     if (subject->call->operation == KM_OPERATION_OFFICER_REVOKE)
         subject->approval.excluded = subject->call->in->identity_revoke->who;
 }
@@ -136,6 +209,7 @@ static enum km_flow execute_revoke(struct km_call *call)
     Kml__IdentityRevoke body = KML__IDENTITY_REVOKE__INIT;
     Kml__Command command = km_command_of(&body.base);
 
+    body.kind = (Kml__IdentityRevoke__Kind)in->kind;
     body.who = in->who;
     body.key = in->key;
     body.reason = in->reason;
@@ -146,5 +220,6 @@ static enum km_flow execute_revoke(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_identity_revoke, km_effects_of_operation, .parse = parse_revoke,
-             .prepare = prepare_revoke, .describe = describe_revoke, .execute = execute_revoke);
+KM_DEFINE_OP(km_op_identity_revoke, effects_of_revoke, .parse = parse_revoke,
+             .prepare = prepare_revoke, .check = check_revoke, .describe = describe_revoke,
+             .execute = execute_revoke);

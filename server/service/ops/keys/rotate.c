@@ -127,7 +127,11 @@ static void describe_revocation(struct km_subject *subject)
     const Kml__Metadata *metadata = key->policy_object.metadata;
     bool is_replaced = subject->call->operation == KM_OPERATION_KEY_REPLACE;
 
-    km_subject_allow_repetition(subject);
+    /* A replacement also adds a version, which it must do only once. */
+    if (is_replaced)
+        km_subject_allow_repetition_while(subject, plan->rotation.newest);
+    else
+        km_subject_allow_repetition(subject);
     km_subject_bind(subject, key->stored->id, KM_ID_LEN);
 
     subject->is_commenting = true;
@@ -258,11 +262,21 @@ static void effects_of_rotate(struct km_call *call, struct km_effects *effects)
 {
     const struct plan *plan = call->prepared;
 
-    km_effects_add_operation(effects);
+    km_effects_add(effects, (struct km_effect){.action = KM_ACTION_ROTATE,
+                                               .object = effects->request->key,
+                                               .is_routine = plan->existing || is_refused(plan)});
     if (call->in->key_rotate->imported)
         km_effects_add_drafts(effects);
     if (plan->revoked.stored)
         effects_of_revocation(call, effects);
+}
+
+static void describe_rotate(struct km_subject *subject)
+{
+    if (subject->call->operation == KM_OPERATION_KEY_REPLACE)
+        describe_revocation(subject);
+    else
+        km_subject_describe_arguments(subject);
 }
 
 /* Describes the key as version 1, for its first rotation. */
@@ -376,7 +390,7 @@ static enum km_flow execute_rotate(struct km_call *call)
 }
 
 KM_DEFINE_OP(km_op_key_rotate, effects_of_rotate, .parse = parse_rotate, .prepare = prepare_rotate,
-             .describe = describe_revocation, .execute = execute_rotate, .reply = reply_rotate);
+             .describe = describe_rotate, .execute = execute_rotate, .reply = reply_rotate);
 
 /* --- KeyPromote and KeyRetire --- */
 
