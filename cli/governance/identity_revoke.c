@@ -98,7 +98,7 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
         identity_print_active_keys(opt->who);
     if (code == CLI_UNREACHABLE)
         km_log(KM_LOG_ERROR, "some servers may still serve %s; repeat this command", opt->who);
-    if (code == CLI_REFUSED && is_listed)
+    if (code == CLI_REFUSED && !opt->key)
         km_log(KM_LOG_WARN, "nothing is revoked; `keymoot identity suspend %s` needs no approval",
                opt->who);
 
@@ -180,9 +180,8 @@ enum cli_exit cli_identity_suspend(void)
 {
     return change_suspension(
         KMW__IDENTITY_REVOKE__KIND__SUSPEND, "suspended",
-        "When the command returns, no server serves the identity until `keymoot identity resume`. "
-        "It requires an officer certificate, and never needs approval. A suspended approver can "
-        "still vote.");
+        "When the command returns, no server serves the identity until it is resumed. It requires "
+        "an officer certificate, and never needs approval. A suspended approver can still vote.");
 }
 
 enum cli_exit cli_identity_resume(void)

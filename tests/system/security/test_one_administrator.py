@@ -10,6 +10,7 @@ from fixture.backup import backup_object
 from fixture.client import SO_PIN
 from fixture.environment import SOURCE
 from fixture.production_case import ProductionCase
+from fixture.remedy import advised
 
 from .test_effects import Requests
 
@@ -311,7 +312,9 @@ class ThreatModel(Administrators):
 
         approval = self.pending(self.ana.set_state("KEY_ACTIVE", key))
         self.assertFalse(is_ok(self.vote("operator/thief", approval, "approval_reject")))
-        self.assert_ok(self.change(ANA, "SUSPEND", "operator/thief"))
+
+        message = self.keymoot(ANA, "identity", "revoke", "operator/thief", "--yes").stderr
+        self.succeeds(ANA, *advised(message, "identity suspend"))
         self.assertFalse(self.is_served("operator/thief"))
         self.needs_approval(lambda: self.ana.set_state("KEY_ACTIVE", key))
         self.assert_ok(job.sign(key))
