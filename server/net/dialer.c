@@ -3,9 +3,8 @@
  * Speaks the REQ side of nng's wire format (SP) on an nng stream. nng's callbacks only record which
  * operation has completed and wake the loop, which starts every operation and owns every buffer.
  *
- * A REQ socket would do the framing, but it is unsafe when a connection ends under load: nng 1.5
- * and 1.10 leak the messages that are passing between its layers, and 1.5 can block its only reaper
- * thread forever, after which no connection releases its descriptor.
+ * A REQ socket would do the framing, but it is unsafe when a connection ends under load
+ * (docs/internals/workarounds.md).
  *
  *   dial --> send the greeting --> receive the greeting --> open --> closed
  *     ^------------- after any failure -------------'

@@ -31,7 +31,7 @@
 
 /* Returns how many entries, starting at `first`, belong in the next message. A message holds
  * about KM_CODEC_PART_MAX bytes, and a RAFT_CHANGE entry always starts a new one (bug B in
- * io_private.h). */
+ * workarounds.md). */
 unsigned km_codec_split(const struct raft_append_entries *args, unsigned first);
 
 /* Encodes `message`. For an AppendEntries, only the `n` entries starting at `first` are encoded:

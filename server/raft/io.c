@@ -57,15 +57,16 @@ static void *heap_realloc(void *data, void *memory, size_t size)
     return km_io_check_alloc(realloc(memory, size ? size : 1));
 }
 
-/* Counts how often libraft frees the batch of received entries. libraft gets this counter's address
- * in place of the batch, so that a second free does no harm (bug V in io_private.h). */
-static _Thread_local unsigned n_batch_frees;
+/* The batch of received entries that libraft is processing. libraft may free it twice (bug V), so
+ * the heap only records the request, and km_io_deliver carries it out once. */
+static _Thread_local void *received_batch;
+static _Thread_local bool is_batch_released;
 
 static void heap_free(void *data, void *memory)
 {
     (void)data;
-    if (memory == &n_batch_frees)
-        n_batch_frees++;
+    if (memory == received_batch)
+        is_batch_released = true;
     else
         free(memory);
 }
@@ -79,24 +80,18 @@ static struct raft_heap heap = {
     .free = heap_free,
 };
 
-enum km_err km_io_deliver(struct km_io *io, struct raft_message *message)
+void km_io_deliver(struct km_io *io, struct raft_message *message)
 {
-    void *batch = NULL;
+    assert(!received_batch);
+    if (message->type == RAFT_APPEND_ENTRIES && message->append_entries.n_entries > 0)
+        received_batch = message->append_entries.entries[0].batch;
 
-    if (message->type == RAFT_APPEND_ENTRIES) {
-        for (unsigned i = 0; i < message->append_entries.n_entries; i++) {
-            batch = message->append_entries.entries[i].batch;
-            message->append_entries.entries[i].batch = &n_batch_frees;
-        }
-    }
-
-    n_batch_frees = 0;
+    is_batch_released = false;
     io->recv(&io->raft_io, message);
 
-    raft_free(batch); /* libraft has copied the entries that it keeps */
-
-    /* libraft does not report a failure, but frees the batch twice after one. */
-    return n_batch_frees > 1 ? KM_ERR_CORRUPT : KM_OK;
+    if (is_batch_released)
+        free(received_batch);
+    received_batch = NULL;
 }
 
 /* --- storage --- */
@@ -241,7 +236,7 @@ static int io_append(struct raft_io *raft_io, struct raft_io_append *req,
     struct io_append *append = km_io_check_alloc(malloc(sizeof(*append)));
 
     for (unsigned i = 0; i < n; i++)
-        if (entries[i].type == RAFT_BARRIER)
+        if (entries[i].type == RAFT_BARRIER && entries[i].buf.len > 0) /* bug K */
             memset(entries[i].buf.base, 0, entries[i].buf.len);
     req->cb = cb;
     *append = (struct io_append){io, req, io->next_index + n - 1, entries[n - 1].term};

@@ -2,7 +2,7 @@
  *
  * Implements struct raft_io, libraft's interface to storage, network and clock, on top of struct
  * km_disk, the replica's messages and struct km_platform. It also works around the libraft bugs
- * that io_private.h lists.
+ * that docs/internals/workarounds.md lists.
  *
  * Thread: the event loop.
  */
@@ -68,8 +68,8 @@ void km_io_step_down(struct km_io *io);
 /* Decodes a Raft message from server `id`, whose address in the configuration is `address`, and
  * passes it to libraft. For an AppendEntries or InstallSnapshot, `on_leader_message` is called
  * with the message's term just before libraft sees it. Errors: KM_ERR_PROTO, KM_ERR_VERSION,
- * KM_ERR_NOMEM. After KM_ERR_CORRUPT the server must stop: the message has entries, and either they
- * conflict with a committed entry or the state machine has failed. */
+ * KM_ERR_NOMEM. After KM_ERR_CORRUPT the server must stop: the message conflicts with a committed
+ * entry, and libraft has not seen it. */
 enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, const uint8_t *data,
                           size_t len,
                           void (*on_leader_message)(void *arg, raft_term term)) KM_CHECKED;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sends and receives Raft messages, and corrects those that trigger libraft's bugs. io_private.h
- * describes the bugs by letter. Runs on the event loop.
+ * Sends and receives Raft messages, and corrects those that trigger libraft's bugs.
+ * docs/internals/workarounds.md describes the bugs by letter. Runs on the event loop.
  */
 #include "common/util/log.h"
 #include "server/raft/io_private.h"
@@ -66,7 +66,7 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
         } while (first < m.append_entries.n_entries);
         break;
     case RAFT_APPEND_ENTRIES_RESULT:
-        /* When libraft rejects a stale term, it leaves this field uninitialized. */
+        /* When libraft rejects a stale term, it leaves this field uninitialized (bug J). */
         if (io->receiving_term != 0 && m.append_entries_result.term > io->receiving_term)
             m.append_entries_result.last_log_index = 0;
 
@@ -101,6 +101,37 @@ out:
     req->cb = cb;
     cb(req, 0);
     return 0;
+}
+
+/* Returns true if the entry at `index` is committed, and cannot be from `term`. */
+static bool is_conflict(const struct raft *raft, raft_index index, raft_term term)
+{
+    if (index == 0 || index > raft_commit_index(raft))
+        return false;
+
+    /* The term of a compacted entry is unknown, but terms never decrease along a log. */
+    raft_term own = km_raft_term_of(raft, index);
+    return own != 0 ? term != own : term > km_raft_snapshot_term(raft);
+}
+
+/* Returns true if `message` shows that the leader lacks an entry that this server has committed,
+ * which libraft does not report (bug Y). Only a deposed leader may lack one (Raft 5.4). */
+static bool contradicts_commit(const struct raft *raft, const struct raft_message *message)
+{
+    const struct raft_install_snapshot *snapshot = &message->install_snapshot;
+    const struct raft_append_entries *append = &message->append_entries;
+
+    if (message->type == RAFT_INSTALL_SNAPSHOT)
+        return snapshot->term >= raft_current_term(raft) &&
+               is_conflict(raft, snapshot->last_index, snapshot->last_term);
+    if (message->type != RAFT_APPEND_ENTRIES || append->term < raft_current_term(raft))
+        return false;
+
+    for (unsigned i = 0; i < append->n_entries; i++)
+        if (is_conflict(raft, append->prev_log_index + 1 + i, append->entries[i].term))
+            return true;
+
+    return is_conflict(raft, append->prev_log_index, append->prev_log_term);
 }
 
 /* Strips the entries that this server's snapshot covers (bug N). They are committed, and
@@ -173,6 +204,11 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
     if (err != KM_OK)
         return err;
 
+    if (contradicts_commit(km_io_core(io), &m)) {
+        km_codec_free(&m);
+        return KM_ERR_CORRUPT;
+    }
+
     m.server_id = id;
     m.server_address = address;
 
@@ -223,9 +259,9 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         break;
     }
 
-    err = km_io_deliver(io, &m);
+    km_io_deliver(io, &m);
     io->receiving_term = 0;
-    return err;
+    return KM_OK;
 }
 
 void km_io_deliver_deferred(struct km_io *io)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Serves libraft's requests to read the snapshot, and sends it to followers that need it. At
- * most one read and one transfer are in progress at a time (bug E in io_private.h). Runs on the
+ * most one read and one transfer are in progress at a time (bug E in workarounds.md). Runs on the
  * event loop.
  */
 #include "common/util/log.h"

@@ -60,7 +60,8 @@
  *   disk after a start (the boot wait), unless the server has never run before.
  * - The vote request has disrupt_leader set. A server sets it after receiving TimeoutNow, which
  *   the leader sends only after km_lease_drop. libraft keeps the flag in later elections (bug H in
- *   io_private.h), so io_message.c clears it in every term but the one that follows the TimeoutNow.
+ *   workarounds.md), so io_message.c clears it in every term but the one that follows the
+ *   TimeoutNow.
  * - m hears from a leader of a later term. But X was the first.
  *
  * Theorem A does not use theorem B, so revocations are safe whatever the election timeout is.

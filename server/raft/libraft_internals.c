@@ -112,6 +112,23 @@ raft_index km_raft_compacted_index(const struct raft *raft)
     return raft->trail.offset;
 }
 
+raft_term km_raft_term_of(const struct raft *raft, raft_index index)
+{
+    const struct raft_trail *trail = &raft->trail;
+
+    if (index == trail->snapshot.index)
+        return trail->snapshot.term;
+    if (index <= trail->offset)
+        return 0;
+
+    /* The trail is a ring with the last index of each term, oldest first. */
+    for (unsigned i = trail->front; i != trail->back; i = (i + 1) % trail->size)
+        if (index <= trail->records[i].index)
+            return trail->records[i].term;
+
+    return 0;
+}
+
 bool km_raft_is_installing_snapshot(const struct raft *raft)
 {
     return raft->snapshot.installing;

@@ -5,7 +5,7 @@
  * raft.h exposes the fields of struct raft, but libraft does not promise to keep their layout or
  * meaning. All other files treat struct raft as opaque and use either libraft's functions or the
  * accessors below; tests/source/libraft-internals checks this. Before configure.ac accepts another
- * libraft version, review these accessors and the list of bugs in io_private.h, and run
+ * libraft version, review these accessors and docs/internals/workarounds.md, and run
  * `tests/run simulator`.
  *
  * Thread: the event loop. Returned pointers are valid until the next call into libraft.
@@ -67,6 +67,10 @@ raft_term km_raft_snapshot_term(const struct raft *raft);
 
 /* Returns the index of the last entry that compaction has removed from the log, or 0. */
 raft_index km_raft_compacted_index(const struct raft *raft);
+
+/* Returns the term of the entry at `index`, or 0 if that is neither in the log nor the last one of
+ * the snapshot. */
+raft_term km_raft_term_of(const struct raft *raft, raft_index index);
 
 /* Returns true while a snapshot from the leader is being written to disk. */
 bool km_raft_is_installing_snapshot(const struct raft *raft);

@@ -17,7 +17,7 @@
 enum km_mutant {
     KM_MUTANT_NONE,
 
-    /* Each of these disables the workaround for the libraft bug with that letter (io_private.h). */
+    /* Each disables the workaround for the libraft bug with that letter (workarounds.md). */
     KM_MUTANT_BUG_A,
     KM_MUTANT_BUG_B,
     KM_MUTANT_BUG_C,

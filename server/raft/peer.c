@@ -2,7 +2,7 @@
  *
  * Encodes, decodes and orders the messages between servers. A link preserves order only within
  * one connection, so messages from a closed connection can arrive late. They are dropped here,
- * because stale rejections corrupt libraft's state (bug D in io_private.h). Any thread.
+ * because stale rejections corrupt libraft's state (bug D in workarounds.md). Any thread.
  */
 #include "server/raft/peer.h"
 

@@ -120,7 +120,7 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
                    "a part is a raft_buffer");
 
     /* A configuration entry has been applied, but libraft has not marked it as committed yet, so
-     * the snapshot would store the previous configuration (bug L in io_private.h). libraft
+     * the snapshot would store the previous configuration (bug L in workarounds.md). libraft
      * retries at the next event. */
     if (km_raft_uncommitted_configuration_index(replica->raft) != 0 &&
         km_raft_uncommitted_configuration_index(replica->raft) <=

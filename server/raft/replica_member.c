@@ -214,7 +214,7 @@ static void run_next_step(struct km_member_change *change, uint64_t now_us)
         return;
     }
 
-    /* The next leader removes or demotes this server (bug P in io_private.h). */
+    /* The next leader removes or demotes this server (bug P in workarounds.md). */
     if ((change->operation == KM_MEMBER_REMOVE || change->operation == KM_MEMBER_DEMOTE) &&
         change->id == replica->conf.id && server && !KM_MUTANT(KM_MUTANT_BUG_P)) {
         if (has_other_voter(replica))

@@ -468,9 +468,6 @@ static void on_control(struct km_replica *replica, struct km_replica_peer *peer,
  * what may be the only copy of a change. */
 static void stop_at_conflict(struct km_replica *replica)
 {
-    if (replica->is_fatal) /* the state machine has failed, and there is no conflict */
-        return;
-
     replica->is_superseded = true;
     km_replica_fatal(replica, "the leader's log lacks an entry that this server has committed; "
                               "keep this data directory, which may have newer keys "

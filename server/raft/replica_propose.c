@@ -276,7 +276,7 @@ static void propose(struct km_proposal *proposal)
     raft_set_capacity_threshold(replica->raft, KM_REPLICA_RESERVE_KIB);
     rv = raft_apply(replica->raft, &proposal->apply, &buf, 1, on_applied);
     if (!KM_MUTANT(KM_MUTANT_BUG_S))
-        /* Barriers and membership changes may use the reserve (bug S in io_private.h). */
+        /* Barriers and membership changes may use the reserve (bug S in workarounds.md). */
         raft_set_capacity_threshold(replica->raft, 0);
     if (rv == 0)
         return;

@@ -9,7 +9,7 @@ import pytest
 
 from fixture.environment import SOURCE
 
-BUGS = (SOURCE / "docs/internals/bugs.md").read_text()
+BUGS = "".join((SOURCE / f"docs/internals/{x}.md").read_text() for x in ("bugs", "workarounds"))
 TABLE = Path(__file__).with_name("mutants.def").read_text()
 MUTANTS = re.findall(r'^MUTANT\("([^"]+)"', TABLE, re.MULTILINE)
 
