@@ -51,7 +51,27 @@ void km_effects_add(struct km_effects *effects, struct km_effect effect)
     effects->items[effects->n++] = effect;
 }
 
-/* These are not implied effects, so a rule must allow each of them. */
+/* Unwrapping and deriving put their result into a key, and add their own export if that can be
+ * read. Any other request that computes the same bytes returns them in the clear. */
+static void add_revealed(struct km_effects *effects, const struct km_policy_object *key)
+{
+    enum km_action own = km_operation_action(effects->request->operation);
+    const struct km_effect effect = {
+        .action = KM_ACTION_EXPORT,
+        .object = key,
+        .advice = "this can reveal wrapped or derived keys; use a key with one purpose, and wrap "
+                  "with AES-KWP",
+        .is_implied = true,
+
+        /* Many programs give their keys every usage, and encrypt or sign all the time. */
+        .is_routine = own != KM_ACTION_WRAP,
+    };
+
+    if (own != KM_ACTION_UNWRAP && own != KM_ACTION_DERIVE)
+        km_effects_add(effects, effect);
+}
+
+/* The uses are not implied effects, so a rule must allow each of them. */
 static void add_computable(struct km_effects *effects, const struct km_policy_object *key)
 {
     struct km_mech_effects computable = km_mech_effects(effects->request, key);
@@ -67,6 +87,9 @@ static void add_computable(struct km_effects *effects, const struct km_policy_ob
         if (computable.actions & KM_ACTION_BIT(use))
             km_effects_add(effects, effect);
     }
+
+    if (computable.actions & (KM_ACTION_BIT(KM_ACTION_UNWRAP) | KM_ACTION_BIT(KM_ACTION_DERIVE)))
+        add_revealed(effects, key);
 }
 
 void km_effects_add_operation(struct km_effects *effects)

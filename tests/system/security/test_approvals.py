@@ -507,6 +507,28 @@ class Coverage(ApprovalTest):
         self.assert_refused(unwrap_one_byte(), "KEY_FUNCTION_NOT_PERMITTED", "no-export")
         self.assert_ok(self.user.unwrap(transport, wrapped))
 
+    def test_wrapping_with_a_chosen_iv_is_an_export(self):
+        self.start(entry("export"))
+        chosen_iv = mechanism("AES_GCM", iv=bytes(12), tag_bits=128)
+        transport = self.user.import_secret(os.urandom(32), WRAP=True, UNWRAP=True)
+        own = self.user.generate_aes(TOKEN=False, **READABLE)
+        for_data = self.user.generate_aes()
+        for_both = self.user.generate_aes(ENCRYPT=True, UNWRAP=True)
+
+        approval = self.pending(self.user.wrap(transport, own, chosen_iv), "KEY_NOT_WRAPPABLE")
+        self.assertIn("can reveal other keys", "".join(self.show(approval)["description"]))
+        self.assert_ok(self.user.encrypt(for_both))
+
+        forbid = "rules:\n  - {id: no-export, who: anyone, forbid: [export]}"
+        self.cluster.apply_policy(self.policy.replace("rules:", forbid))
+        reply = self.user.wrap(transport, own, chosen_iv)
+        self.assert_refused(reply, "KEY_NOT_WRAPPABLE", "no-export")
+        reply = self.user.encrypt(for_both)
+        self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "wrap with AES-KWP")
+
+        self.assert_ok(self.user.wrap(transport, own, mechanism("AES_KEY_WRAP_KWP")))
+        self.assert_ok(self.user.encrypt(for_data))
+
     def test_a_pinned_key_can_be_revoked_before_its_first_use(self):
         self.start(entry("export"))
         who, fingerprint = re.findall(r"(officer/\S+): sha256:(\w+)", self.policy)[-1]

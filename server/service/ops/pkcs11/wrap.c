@@ -37,6 +37,11 @@ static void describe_wrap(struct km_subject *subject)
     km_subject_summarize(subject, "export a wrapped copy of", call->keys[KM_KEY_TARGET]);
     km_subject_add_object(subject, "wrapped under ", call->keys[KM_KEY_MAIN]);
     km_subject_say(subject, "mechanism %s", call->mech->name);
+
+    for (size_t i = 0; i < call->effects->n; i++)
+        if (call->effects->items[i].action == KM_ACTION_EXPORT &&
+            call->effects->items[i].is_implied)
+            km_subject_say(subject, "this can reveal other keys that the wrapping key protects");
 }
 
 static enum km_flow wrap_key(struct km_call *call)
