@@ -89,10 +89,16 @@ static enum km_err load(struct transit_key *key, struct km_error *error)
     return fetch_versions(key, error);
 }
 
+/* The transit API decrypts with AES keys, and verifies with all others. */
+static bool is_usable(const Kmw__KeyInfo *version)
+{
+    return version->may_verify || (version->key_type == CKK_AES && version->may_process);
+}
+
 static enum km_err check_state(const struct transit_key *key, const Kmw__KeyInfo *version,
                                struct km_error *error)
 {
-    if (signer_is_trusted(version))
+    if (is_usable(version))
         return KM_OK;
 
     return km_fail(error, KM_ERR_DENIED,
@@ -247,7 +253,7 @@ static enum km_err describe(struct transit_key *key, json_t **ret, struct km_err
     for (size_t i = 0; !err && i < show->n_versions; i++) {
         const Kmw__KeyInfo *version = show->versions[i];
 
-        if (!signer_is_trusted(version) || version->is_prepared)
+        if (!is_usable(version) || version->is_prepared)
             continue;
         if (oldest == 0)
             oldest = version->key_version;

@@ -43,11 +43,6 @@ struct login *signer_connect(void)
     return login;
 }
 
-bool signer_is_trusted(const Kmw__KeyInfo *version)
-{
-    return version->state == KMW__KEY_STATE__KEY_ACTIVE || version->may_process;
-}
-
 static const Kmw__Object *get_object(const struct signer *signer)
 {
     return signer->reply->objects->objects[0];

@@ -40,9 +40,6 @@ struct signer {
 /* As login_connect, but exits unless the caller is a client. */
 struct login *signer_connect(void);
 
-/* True if the state of `version` lets it verify signatures. */
-bool signer_is_trusted(const Kmw__KeyInfo *version);
-
 /* Reads the attributes of `version`, which is borrowed. Close `ret` also after a failure. */
 enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
                               struct km_error *error);
@@ -76,7 +73,7 @@ enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input
                           ProtobufCBinaryData *ret);
 
 /* Checks a signature here, or a MAC in the cluster. A mismatch is not a failure. The caller checks
- * signer_is_trusted. */
+ * the version's may_verify. */
 enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
                             ProtobufCBinaryData signature, bool *ret_is_valid,
                             struct km_error *error);

@@ -303,7 +303,7 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
      .help = "change only this version of a rotated key"}
 #define PROCESS_OPTION \
     {"process", KM_OPT_FLAG, &opt.may_process, NULL, \
-     .help = "still allow old data to be verified, decrypted and unwrapped"}
+     .help = "still decrypt, unwrap and, unless compromised, verify"}
 /* clang-format on */
 
 enum cli_exit cli_key_suspend(void)

@@ -188,7 +188,7 @@ static enum cli_exit write_jwks(const struct command *command, BIO *out)
         const Kmw__KeyInfo *version = command->versions->versions[i];
         SIGNER_AUTO_CLOSE struct signer key = {0};
 
-        if (!signer_is_trusted(version) ||
+        if (!version->may_verify ||
             (command->version > 0 && command->version != version->key_version))
             continue;
 
@@ -223,6 +223,7 @@ static const struct format {
 static enum cli_exit run(struct command *command, const struct format *format,
                          struct envelope_io_options *files)
 {
+    bool has_version = command->version > 0;
     struct login *login = signer_connect();
     const Kmw__KeyInfo *key =
         key_require_selected(login, &command->selector, &command->version, &command->versions);
@@ -232,7 +233,14 @@ static enum cli_exit run(struct command *command, const struct format *format,
                               "a secret %s key has no public key; name a key pair from `keymoot "
                               "key list`",
                               key->algorithm);
-    if (!signer_is_trusted(key))
+
+    /* A job that publishes the key would ignore a warning. A revocation list still needs it. */
+    if (!key->may_verify && !has_version && format->write != write_jwks)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "version %u has the state %s, so do not trust its signatures; to "
+                              "print its public key anyway, add --version %u",
+                              key->key_version, key_state_name(key->state), key->key_version);
+    if (!key->may_verify)
         km_log(KM_LOG_WARN, "version %u has the state %s; see `keymoot key show`", key->key_version,
                key_state_name(key->state));
 

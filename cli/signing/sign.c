@@ -221,7 +221,7 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
         struct km_error error = {0};
         bool is_valid = false;
 
-        if (!signer_is_trusted(version) ||
+        if (!version->may_verify ||
             (command->version > 0 && command->version != version->key_version))
             continue;
 

@@ -185,7 +185,15 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     }
 
     km_cached_object_unref(source);
-    return rv;
+    KM_TRY(rv);
+
+    /* No server sees the uses of a public session key, so it must follow its original's state. */
+    km_module_lock();
+    struct km_object_entry *entry = km_object_entry_get(*phNewObject);
+    if (entry && entry->session != 0)
+        entry->original = km_object_entry_original(hObject);
+    km_module_unlock();
+    return CKR_OK;
 }
 
 /* --- destruction and size --- */

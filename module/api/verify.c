@@ -21,6 +21,9 @@ CK_RV km_verify_finish(struct km_session *session, struct km_operation *op,
 
     KM_REQUIRE(signature, signature_len == 0 ? CKR_SIGNATURE_LEN_RANGE : CKR_ARGUMENTS_BAD);
     KM_TRY(km_message_finish(op, hash, &data, &len));
+
+    /* An operation can outlast a revocation, and a message-based one may never end. */
+    KM_TRY(km_operation_check_state(session, op));
     if (op->public_key)
         return km_local_verify(op, data, len, signature, signature_len);
 
@@ -126,8 +129,8 @@ CK_RV C_VerifyRecoverInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
 
 /* An invalid signature takes precedence over a short buffer, so a size query also recovers the
  * data. */
-static CK_RV recover(struct km_operation *op, const CK_BYTE *signature, CK_ULONG signature_len,
-                     CK_BYTE *out, CK_ULONG *out_len)
+static CK_RV recover(struct km_session *session, struct km_operation *op, const CK_BYTE *signature,
+                     CK_ULONG signature_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     struct km_buffer data = {0};
     CK_RV rv;
@@ -135,6 +138,7 @@ static CK_RV recover(struct km_operation *op, const CK_BYTE *signature, CK_ULONG
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(signature, signature_len);
     KM_REQUIRE(signature_len == km_local_block_len(op), CKR_SIGNATURE_LEN_RANGE);
+    KM_TRY(km_operation_check_state(session, op));
     rv = km_local_recover(op, signature, signature_len, &data);
     if (rv == CKR_OK)
         rv = km_copy_out(data.data, data.len, out, out_len);
@@ -148,5 +152,5 @@ CK_RV C_VerifyRecover(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULO
 {
     KM_OPERATION(session, op, hSession, KM_OP_VERIFY_RECOVER);
     return km_operation_complete_call(
-        op, recover(op, pSignature, ulSignatureLen, pData, pulDataLen), !pData);
+        op, recover(session, op, pSignature, ulSignatureLen, pData, pulDataLen), !pData);
 }

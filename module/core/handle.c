@@ -42,6 +42,15 @@ struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle)
     return object;
 }
 
+CK_OBJECT_HANDLE km_object_entry_original(CK_OBJECT_HANDLE handle)
+{
+    const struct km_object_entry *object = km_object_entry_get(handle);
+
+    if (!object)
+        return CK_INVALID_HANDLE;
+    return object->session == 0 ? handle : object->original;
+}
+
 struct km_object_entry *km_object_entry_by_id(const struct km_token_entry *token,
                                               const uint8_t id[KM_ID_LEN])
 {

@@ -37,6 +37,9 @@ struct km_object_entry {
     /* For a token object, a cache that may be NULL. For a session object, the object itself. */
     struct km_cached_object *cached;
 
+    /* For a session copy of a token object, that object, whose key state applies; otherwise 0. */
+    CK_OBJECT_HANDLE original;
+
     UT_hash_handle hh;    /* in the table by handle */
     UT_hash_handle hh_id; /* in token->objects_by_id */
 
@@ -53,6 +56,9 @@ CK_OBJECT_HANDLE km_object_entry_put(struct km_token_entry *token, CK_SESSION_HA
 
 /* Returns the entry for `handle`, or NULL. It is valid until the module lock is released. */
 struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle);
+
+/* Returns the token object that `handle` is or was copied from, or CK_INVALID_HANDLE. */
+CK_OBJECT_HANDLE km_object_entry_original(CK_OBJECT_HANDLE handle);
 
 /* As km_object_entry_get, but by token and object id. */
 struct km_object_entry *km_object_entry_by_id(const struct km_token_entry *token,

@@ -62,6 +62,7 @@ struct km_operation {
     Kmw__Mechanism *param;        /* its IV advances with each part */
     struct km_cached_object *key; /* NULL for digests */
     EVP_PKEY *public_key;         /* set if the operation is computed locally */
+    CK_OBJECT_HANDLE token_key;   /* then: the token key whose state applies, or 0 */
     EVP_MD_CTX *digest;           /* NULL unless the module hashes the input */
     uint64_t messages;            /* message-based: the number of counter IVs generated */
     struct km_buffer base;        /* message-based: the IV with which the counter is XORed */

@@ -69,16 +69,25 @@ static bool is_within_validity_period(const struct km_cached_object *key,
                                    (uint64_t)time(NULL) * 1000, applies_protection);
 }
 
-/* Checks the key's state (NIST SP 800-57 part 1, section 7). The cached state is at most
- * KM_CACHE_VALID_MS old. */
-static CK_RV check_state(const struct km_cached_object *key, enum km_operation_kind kind)
+CK_RV km_operation_check_state(struct km_session *session, const struct km_operation *op)
 {
-    bool is_allowed = key->object->state == KMW__KEY_STATE__KEY_ACTIVE ||
-                      (key->object->may_process && kind == KM_OP_VERIFY);
+    struct km_cached_object *key = NULL;
+
+    if (op->token_key == CK_INVALID_HANDLE)
+        return CKR_OK;
+
+    CK_RV rv = km_remote_get_object(session, op->token_key, false /* may_be_stale */, &key);
+    KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
+    KM_TRY(rv);
+
+    bool is_allowed = key->object->state == KMW__KEY_STATE__KEY_ACTIVE;
+    if (km_operation_base_kind(op) == KM_OP_VERIFY || op->kind == KM_OP_VERIFY_RECOVER)
+        is_allowed = key->object->may_verify;
 
     if (!is_allowed)
         km_log(KM_LOG_WARN, "the key is %s",
                key->object->state == KMW__KEY_STATE__KEY_SUSPENDED ? "suspended" : "revoked");
+    km_cached_object_unref(key);
     return is_allowed ? CKR_OK : CKR_KEY_FUNCTION_NOT_PERMITTED;
 }
 
@@ -141,7 +150,11 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
         return KM_REFUSAL(CKR_KEY_FUNCTION_NOT_PERMITTED,
                           "today is outside the key's CKA_START_DATE and CKA_END_DATE");
     if (is_local) {
-        KM_TRY(check_state(op->key, row->base_kind));
+        km_module_lock();
+        op->token_key = op->key->is_token ? handle : km_object_entry_original(handle);
+        km_module_unlock();
+
+        KM_TRY(km_operation_check_state(session, op));
         KM_TRY(km_local_public_key(op->key, &op->public_key));
     }
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)

@@ -13,4 +13,9 @@
 CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind,
                          const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key);
 
+/* If `op` is computed locally with a token key or its copy, checks that key's state (NIST SP 800-57
+ * part 1, section 7), which is at most KM_CACHE_VALID_MS old. Errors: those of a request,
+ * CKR_KEY_FUNCTION_NOT_PERMITTED, and CKR_KEY_HANDLE_INVALID if the token key is gone. */
+CK_RV km_operation_check_state(struct km_session *session, const struct km_operation *op);
+
 #endif

@@ -215,6 +215,11 @@ static struct km_decision check_state(const struct km_policy_object *key, enum k
         return KM_DENY(rv, "key-state",
                        "this version is in the pre-activation state until a backup contains it; "
                        "run `keymoot backup create`");
+
+    /* The data of a compromised key must stay readable, but its signatures prove nothing. */
+    if (action == KM_ACTION_VERIFY && key->state == KML__KEY_STATUS__STATE__COMPROMISED)
+        return KM_DENY(rv, "key-state", reasons[key->state]);
+
     if (key->state == KML__KEY_STATUS__STATE__ACTIVE ||
         (key->may_process && !km_action_protects(action)))
         return KM_ALLOW;
@@ -227,9 +232,9 @@ static struct km_decision check_state(const struct km_policy_object *key, enum k
     return KM_DENY(rv, "key-state", reasons[key->state]);
 }
 
-bool km_policy_may_process(const struct km_policy_object *key)
+bool km_policy_state_allows(const struct km_policy_object *key, enum km_action use)
 {
-    return check_state(key, KM_ACTION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED).rv == CKR_OK;
+    return check_state(key, use, CKR_KEY_FUNCTION_NOT_PERMITTED).rv == CKR_OK;
 }
 
 struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata,

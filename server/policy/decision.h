@@ -29,7 +29,8 @@ struct km_policy_object {
     Kml__KeyStatus__State state; /* session objects: active only while their source keys are */
 
     /* Set by `key suspend --process` and `key revoke --process`. The key is not active, but may
-     * still "process" old data in the sense of NIST SP 800-57: verify, decrypt and unwrap. */
+     * still "process" old data in the sense of NIST SP 800-57: decrypt, unwrap and, unless it is
+     * compromised, verify. */
     bool may_process;
 
     struct km_version version; /* token objects only; otherwise zeroed */
@@ -94,8 +95,8 @@ struct km_decision {
 struct km_decision km_policy_decide(const struct km_policy *policy,
                                     const struct km_policy_request *request, uint64_t now_ms);
 
-/* True if the key's state allows it to verify, decrypt and unwrap. */
-bool km_policy_may_process(const struct km_policy_object *key);
+/* True if the key's state allows `use`, such as KM_ACTION_VERIFY. Ignores the key's dates. */
+bool km_policy_state_allows(const struct km_policy_object *key, enum km_action use);
 
 /* True if the rules let `identity` create a token with some label. */
 bool km_policy_may_create_token(const struct km_policy *policy, const struct km_identity *identity,

@@ -106,4 +106,7 @@ bool km_subject_list_copies(struct km_subject *subject, struct km_fingerprint fi
 /* Says how many objects were only counted, if any. `what` names them, in the plural. */
 void km_subject_end_list(struct km_subject *subject, const char *what);
 
+/* Returns what a key that is not active may do with `status`, to follow "may" (static). */
+const char *km_subject_remaining_uses(Kml__KeyStatus status);
+
 #endif

@@ -165,3 +165,12 @@ void km_subject_end_list(struct km_subject *subject, const char *what)
         km_subject_say(subject, "and %zu more %s; see `keymoot key list`",
                        subject->n_listed - KM_SUBJECT_LISTED_MAX, what);
 }
+
+const char *km_subject_remaining_uses(Kml__KeyStatus status)
+{
+    if (!status.may_process)
+        return "not be used at all";
+    if (status.state != KML__KEY_STATUS__STATE__COMPROMISED)
+        return "only verify, decrypt and unwrap";
+    return "only decrypt and unwrap";
+}

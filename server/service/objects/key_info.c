@@ -188,6 +188,7 @@ static void apply_dates(const Kml__Metadata *metadata, uint64_t now_ms, Kmw__Key
         return;
 
     info->may_process = km_attr_is_within_dates(start, end, now_ms, false /* checks_end */);
+    info->may_verify = info->may_process;
     info->state =
         info->may_process ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_PRE_ACTIVATION;
     info->since_ms = 0;
@@ -258,6 +259,7 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     info->erase_ms = key->erase_ms;
     info->state = km_reply_state(key);
     info->may_process = key->may_process;
+    info->may_verify = km_policy_state_allows(key, KM_ACTION_VERIFY);
     info->since_ms =
         key->stored_status.since_ms ? key->stored_status.since_ms : metadata->created_ms;
     if (km_metadata_ulong(metadata, CKA_KEYMOOT_REVOCATION, 0) > key->stored_status.state)

@@ -67,7 +67,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     out->id = metadata->id;
     out->version = metadata->version;
     out->state = km_reply_state(object);
-    out->may_process = object->may_process && !object->version.awaits_backup;
+    out->may_verify = km_policy_state_allows(object, KM_ACTION_VERIFY);
     out->created_ms = km_metadata_is_named_secret(metadata) ? metadata->created_ms : 0;
     out->attrs = list;
 

@@ -90,7 +90,8 @@ static enum km_flow select_candidates(struct km_call *call)
 
     for (size_t i = n_versions; i-- > 0;) {
         KM_STEP(resolve_number(call, series->versions[i]->number, &candidates[n]));
-        if (candidates[n].stored && km_policy_may_process(&candidates[n].policy_object))
+        if (candidates[n].stored &&
+            km_policy_state_allows(&candidates[n].policy_object, KM_ACTION_DECRYPT))
             n++;
     }
 

@@ -243,7 +243,8 @@ void km_key_state_describe(struct km_subject *subject)
                    *hex ? "key " : "keys", hex, call->token.label);
 
     if (km_key_state_wanted(call).may_process)
-        km_subject_say(subject, "the key may then verify, decrypt and unwrap");
+        km_subject_say(subject, "the key may then %s",
+                       km_subject_remaining_uses(km_key_state_wanted(call)));
     else if (plan->series && !plan->resumes_key)
         km_subject_allow_repetition_while(subject, plan->series->newest);
     else

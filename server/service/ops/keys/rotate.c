@@ -145,8 +145,7 @@ static void describe_revocation(struct km_subject *subject)
     if (is_replaced)
         km_subject_say(subject, "it is marked as compromised, and the key gets a new version");
     km_subject_say(subject, "the revoked version and its copies may then %s",
-                   plan->status.may_process ? "only verify, decrypt and unwrap"
-                                            : "not be used at all");
+                   km_subject_remaining_uses(plan->status));
 }
 
 /* --- KeyRotate --- */
@@ -170,7 +169,7 @@ static enum km_flow parse_rotate(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* Data that a compromised version protects must stay readable. Its signatures prove nothing. */
+/* Data that a compromised version protects must stay readable. */
 static enum km_flow find_compromised(struct km_call *call, struct plan *plan, uint32_t number)
 {
     KM_STEP(
