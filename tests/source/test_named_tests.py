@@ -57,19 +57,42 @@ def as_arguments(reproducer):
     for form, arguments in forms.items():
         if match := re.fullmatch(form, reproducer):
             return match.expand(arguments)
-    pytest.fail(f"bugs.md: write `{reproducer}` as a command of tests/run")
+    pytest.fail(f"write `{reproducer}` as a command of tests/run")
 
 
-def test_ci_runs_the_reproducer_of_every_bug():
+def missing_from_ci(reproducers):
     in_ci = set(parts.select("ci", collect()))
-    cells = re.findall(r"(?m)\| ([^|]*) \|$", (SOURCE / "docs/internals/bugs.md").read_text())
-    reproducers = re.findall(r"`([^`]+)`", "".join(cells))
 
     def is_in_ci(reproducer):
         return all(tests and tests <= in_ci for tests in selections(as_arguments(reproducer)))
 
-    assert len(reproducers) > 200
-    assert [reproducer for reproducer in reproducers if not is_in_ci(reproducer)] == []
+    return [reproducer for reproducer in reproducers if not is_in_ci(reproducer)]
+
+
+@pytest.mark.parametrize("page, minimum", [("bugs.md", 200), ("workarounds.md", 30)])
+def test_ci_runs_the_reproducer_of_every_bug(page, minimum):
+    cells = re.findall(r"(?m)\| ([^|]*) \|$", (SOURCE / "docs/internals" / page).read_text())
+    reproducers = re.findall(r"`([^`]+)`", "".join(cells))
+
+    assert len(reproducers) > minimum
+    assert missing_from_ci(reproducers) == []
+
+
+def threat_model(page):
+    """Returns the cells of each row of the page's threat model, with links reduced to text."""
+    section = (SOURCE / page).read_text().split("\n## Threat model\n")[1].split("\n## ")[0]
+    section = re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", section)
+    return [row.split(" | ") for row in re.findall(r"(?m)^\| (.*) \|$", section)[1:]]
+
+
+def test_ci_tests_every_row_of_the_threat_model():
+    attackers = [row[0] for row in threat_model("SECURITY.md")]
+    rows = threat_model("docs/internals/tests.md")
+
+    assert attackers and [row[0] for row in rows] == attackers
+    for attacker, *_, cell in rows:
+        tests = re.findall(r"`([^`]+)`", cell)
+        assert tests and missing_from_ci(tests) == [], attacker
 
 
 def test_ci_runs_every_security_test():

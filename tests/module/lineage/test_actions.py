@@ -15,6 +15,11 @@ from fixture.backup import take_backup
 from fixture.environment import SOURCE
 from fixture.grants import GRANTS, POLICY, GrantsTest
 
+NO_EXPORT = """\
+  - {id: all-uses, who: client/no-export, allow: use, token: shared}
+  - {id: no-export, who: client/no-export, forbid: [export]}
+"""
+
 CLASSES = """\
 classes:
   transparent: {label: transparent, rotation: {mode: transparent, backup_first: true}}
@@ -67,7 +72,7 @@ def with_key(target, key):
 
 class Search(GrantsTest):
     def prepare(self, hsm):
-        self.start(CLASSES, hsm=hsm)
+        self.start(NO_EXPORT + CLASSES, hsm=hsm)
         self.targets = create_targets(self.user)
         self.keys = {target.key.id: target.key for target in self.targets}.values()
         self.assertEqual({key.needs_hsm for key in self.keys}, {hsm})
@@ -91,6 +96,14 @@ class Search(GrantsTest):
                 gained = sorted(target.search(self.clients[name], GRANTS[name]))
                 self.assertFalse(gained, f"{name} gains an action with {target.name}, {state}")
 
+    def check_no_export(self):
+        """The goals of `unwrap` and `derive` are the values of the resulting keys."""
+        client = self.client("no-export")
+        found = set().union(*(target.search(client) for target in self.targets))
+        revealed = sorted(result for result in found if result[0] in ("unwrap", "derive"))
+
+        self.assertFalse(revealed, "keys are revealed although a rule forbids export")
+
     def check_unusable(self, state, targets=None):
         for target in targets or self.targets:
             target.search(self.user)
@@ -106,6 +119,7 @@ class Search(GrantsTest):
             self.assertTrue(reads_old_data, f"{function} with {route} can {action}, {state}")
 
         self.check_grants(state, ["only-verify", "only-decrypt", "only-unwrap"])
+        return found
 
     def search_outside_dates(self):
         self.for_each_key(lambda key: self.user.set(key, START_DATE=b"29990101"))
@@ -144,7 +158,8 @@ class Search(GrantsTest):
         set_state = self.officer.set_state
 
         self.for_each_key(lambda key: set_state("KEY_COMPROMISED", key, may_process=True))
-        self.check_only_processes("compromised")
+        found = self.check_only_processes("compromised")
+        self.assertNotIn("verify", {function for _, function, _ in found})
 
         self.cluster.apply_policy(POLICY + CLASSES.replace("}}", "}, destruction: {wait: 1d}}"))
         self.for_each_key(self.officer.destroy_key)
@@ -155,6 +170,7 @@ class Search(GrantsTest):
         self.clients = {name: self.client(name) for name in GRANTS}
 
         self.check_grants("active")
+        self.check_no_export()
         self.search_outside_dates()
         self.search_suspended()
         self.search_versions()

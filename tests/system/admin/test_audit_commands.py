@@ -127,6 +127,30 @@ class Offline(AuditTest):
             findings = self.auditor.verify_offline(status=1)
             self.assertIn("changed after it was signed", findings[0]["details"])
 
+    def test_root_cannot_rewrite_what_a_kept_checkpoint_covers(self):
+        """The only server has no copies elsewhere, and root signs checkpoints with its key."""
+        self.start(size=1)
+        self.auditor.checkpoint()
+        self.auditor.export()
+        path = self.auditor.checkpoint_file
+        kept = path.read_text()
+
+        lines = rechain(parse("".join(self.exported_lines()).replace("client/app", "client/ann")))
+        checkpoint = json.loads(kept)
+        for head in checkpoint["heads"]:
+            head["hash"] = json.loads(lines[head["seq"] - 1])["hash"]
+
+        # The forgery is complete: it passes unless the auditor has kept the real checkpoint.
+        for shift_ms in -1, 1:
+            time_ms = checkpoint["time_ms"] + shift_ms
+            key_file = self.cluster.directory / "pki/a.key"
+            forged = sign_checkpoint(checkpoint | {"time_ms": time_ms}, key_file)
+            path.write_text(forged)
+            self.auditor.verify_offline(lines)
+
+            path.write_text(kept + forged)
+            self.assertTrue(failures(self.auditor.verify_offline(lines, status=1)))
+
     def test_forged_additions_fail_or_are_reported_as_claims(self):
         self.start(size=1)
         self.auditor.checkpoint()

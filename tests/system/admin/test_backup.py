@@ -9,7 +9,8 @@ import subprocess
 
 from .backup_case import KEYMOOT, BackupCase, execute
 from fixture import keyset, master_key, wait_until, wire
-from fixture.backup import Backup, recover, restore, take_backup, try_restore, verify
+from fixture.backup import Backup, printed_shares, recover, restore, take_backup, try_restore
+from fixture.backup import verify
 from fixture.hsm_objects import Hsm, adopt
 
 CA_CONFIG = """
@@ -49,14 +50,15 @@ def issue_expired_operator(pki):
     return pki / "expired.crt"
 
 
-def sign_again(backup, certificate, key):
-    """Returns a copy of the backup with another signer, made as PROTOCOL.md describes it."""
+def sign_again(backup, certificate, key, **fields):
+    """Returns a copy of the backup with another signer and other header fields (PROTOCOL.md)."""
     data = backup.path.read_bytes()
     (header_len,) = struct.unpack_from("<I", data, 8)
     (signature_len,) = struct.unpack("<I", data[-4:])
     ciphertext = data[12 + header_len : -4 - signature_len]
 
     header = wire.BackupHeader.FromString(data[12 : 12 + header_len])
+    header.MergeFrom(wire.BackupHeader(**fields))
     header.certificates[:] = [ssl.PEM_cert_to_DER_cert(certificate.read_text())]
     body = data[:8] + struct.pack("<I", header.ByteSize()) + header.SerializeToString() + ciphertext
 
@@ -165,6 +167,22 @@ class BuiltinKeys(RefusalCase):
         output = self.assert_succeeds(self.try_backup("--shares", "2"))
 
         self.assert_succeeds(verify(self.cluster, Backup(self.out, output)))
+
+    def test_a_stolen_backup_stays_closed_with_less_than_a_quorum(self):
+        """The thief also has one of two shares, and an operator's key to sign a changed header."""
+        self.cluster.new_token("a hidden label")
+        process = self.try_backup("--shares", "2", "--master-key", self.master_key)
+        share, _ = printed_shares(self.assert_succeeds(process)).splitlines(keepends=True)
+        key = self.master_key.read_text().strip()
+
+        for secret in b"a hidden label", key.encode(), bytes.fromhex(key):
+            self.assertNotIn(secret, self.out.read_bytes())
+
+        stolen = Backup(self.out, share)
+        lowered = sign_again(stolen, self.pki / "ops.crt", self.pki / "ops.key", quorum=1)
+        self.assert_succeeds(verify(self.cluster, stolen, "--header-only"))
+        self.assert_fails(verify(self.cluster, Backup(self.out, 2 * share)), "too few shares")
+        self.assert_fails(verify(self.cluster, lowered), "do not open")
 
     def test_verify_needs_no_server(self):
         backup = take_backup(self.cluster, "--master-key", self.master_key)

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Access control for tokens and their private objects."""
 
-from fixture import TEST_POLICY, ClusterTest, ck, mechanism, outcome, reference, wait_until, wire
+from fixture import READABLE, TEST_POLICY, USER_PIN, ClusterTest, attribute, ck, made, mechanism
+from fixture import outcome, reference, wait_until, wire
 
 
 class PrivateObjects(ClusterTest):
@@ -26,6 +27,25 @@ class PrivateObjects(ClusterTest):
 
     def test_the_so_cannot_reach_a_private_key(self):
         self.assert_key_is_out_of_reach(self.user.as_so())
+
+    def test_a_stolen_certificate_and_pin_reach_no_other_token(self):
+        """Both tokens have the same PIN, and the thief knows the other token's ids and names."""
+        thief = self.cluster.new_token("own", "client/rival")
+        own = thief.generate_aes(WRAP=True, DERIVE=True, **READABLE)
+        target = self.user.generate_aes(DERIVE=True, **READABLE)
+        self.assert_ok(self.user.put_secret("password", b"theirs"))
+        self.assert_ok(thief.put_secret("password", b"mine"))
+
+        self.assertEqual(attribute(made(thief.get_secret("password")), "VALUE"), b"mine")
+        self.assertEqual([token.label for token in thief.list_tokens().tokens], ["own"])
+        self.assert_refused(thief.wrap(own, target), "KEY_HANDLE_INVALID")
+        concatenation = mechanism("CONCATENATE_BASE_AND_KEY", other=reference(target))
+        self.assert_refused(thief.derive(own, concatenation), "KEY_HANDLE_INVALID")
+
+        thief.token = self.user.token
+        self.assert_refused(thief.try_pin(USER_PIN), "TOKEN_NOT_PRESENT")
+        self.assert_refused(thief.get_secret("password"), "TOKEN_NOT_PRESENT")
+        self.assert_key_is_out_of_reach(thief, "TOKEN_NOT_PRESENT")
 
     def test_a_key_cannot_be_reached_through_another_token(self):
         self.assert_key_is_out_of_reach(self.cluster.new_token("second"))

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 from fixture import BUILD, USER_PIN, ClusterTest, master_key, mechanism, outcome, process, reference
-from fixture import require_ok, wait_until, wire
+from fixture import TEST_POLICY, require_ok, wait_until, wire
 
 
 class SeparationTest(ClusterTest):
@@ -86,10 +86,13 @@ class Memory(SeparationTest):
                 self.assertEqual(process.find_in_memory(pid, [control, *secrets]), {control})
 
 
+@pytest.mark.root
 @pytest.mark.landlock
 class Intruder(SeparationTest):
     def setUp(self):
-        self.start(hsm=True)
+        self.start(hsm=True, policy=TEST_POLICY)
+        plain = self.cluster.new_token("plain")
+        built_in = plain.import_secret(self.marker, SENSITIVE=True, EXTRACTABLE=False)
         self.data = self.server.directory / "data"
         self.server.environment |= {
             "LD_PRELOAD": str(BUILD / "tests/system/security/intruder.so"),
@@ -100,6 +103,7 @@ class Intruder(SeparationTest):
         self.cluster.restart()
         self.user = self.user.clone()
         self.assert_key_works()
+        self.assert_ok(plain.clone().login().encrypt(built_in))
 
     def successful(self, attempts):
         (self.data / "attempts").write_text(json.dumps(attempts))
@@ -142,6 +146,15 @@ class Intruder(SeparationTest):
             f"socket.socket(socket.AF_UNIX).connect('{directory}/service')",
         ]
         self.assertEqual(self.successful(allowed + forbidden), allowed)
+
+        # The intruder can read these files and this memory, after both back ends have used the key.
+        text = master_key.key_file(self.server).read_text().strip()
+        keys = [self.marker, text.encode(), bytes.fromhex(text)]
+        files = b"".join(path.read_bytes() for path in self.data.glob("*/*") if path.is_file())
+        control = self.key.id
+        self.assertEqual({value for value in [control, *keys] if value in files}, {control})
+        found = process.find_in_memory(self.server.process.pid, [control, *keys])
+        self.assertEqual(found, {control})
 
 
 class Files(SeparationTest):
