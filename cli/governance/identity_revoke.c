@@ -16,6 +16,7 @@ struct revoke_options {
     const char *key;
     const char *reason;
     bool allows_lockout;
+    bool is_for_jwts;
 };
 
 static enum cli_exit revoke_server(const struct revoke_options *opt, const char *name)
@@ -54,7 +55,12 @@ static bool show_keys(const char *who)
 
 static void confirm_or_exit(const struct revoke_options *opt)
 {
-    if (opt->key)
+    if (opt->is_for_jwts)
+        km_print(stdout,
+                 "This revokes the JWTs that %s has now or gets within a minute, and their "
+                 "certificates. Its workloads fail until they get a later JWT.\n",
+                 opt->who);
+    else if (opt->key)
         km_print(stdout, "This permanently revokes the certificates of %s for the key %s.\n",
                  opt->who, opt->key);
     else if (km_is_issuer(opt->who))
@@ -86,13 +92,17 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     body.key = km_bytes(key, opt->key ? sizeof(key) : 0);
     body.reason = (char *)opt->reason;
     body.allows_lockout = opt->allows_lockout;
+    if (opt->is_for_jwts)
+        body.kind = KMW__IDENTITY_REVOKE__KIND__JWTS;
     km_result_set("identity=%s key=%s", opt->who, hex);
 
     bool is_listed = show_keys(opt->who);
     confirm_or_exit(opt);
 
     enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
-    if (code == CLI_OK)
+    if (code == CLI_OK && opt->is_for_jwts)
+        printf("the current JWTs of %s are revoked on all servers\n", opt->who);
+    else if (code == CLI_OK)
         printf("%s%s is revoked on all servers\n", opt->key ? "this key of " : "", opt->who);
     if (code == CLI_OK && opt->key && is_listed)
         identity_print_active_keys(opt->who);
@@ -114,6 +124,8 @@ enum cli_exit cli_identity_revoke(void)
         {"fingerprint", KM_OPT_TEXT, &opt.key, "HEX", .alias = "key",
          .help = "revoke only the certificates for this key, which the cluster has seen or the "
                  "policy pins"},
+        {"jwts", KM_OPT_FLAG, &opt.is_for_jwts, NULL,
+         .help = "revoke only the JWTs issued so far, and their certificates; needs no approval"},
         {"reason", KM_OPT_TEXT, &opt.reason, "TEXT", .help = "for the list and the audit log"},
         {"allow-lockout", KM_OPT_FLAG, &opt.allows_lockout, NULL,
          .help = "revoke an officer even if nobody can change the policy afterwards"},
@@ -125,7 +137,7 @@ enum cli_exit cli_identity_revoke(void)
         "kept. A revocation cannot be undone, but `keymoot identity invite` gives an application a "
         "new key under the same name. The command requires an officer certificate.\n"
         "issuer/NAME revokes all workloads of one of the policy's issuers. A revoked workload or "
-        "issuer needs a new name in the policy.\n"
+        "issuer needs a new name in the policy, so use --jwts for a stolen JWT.\n"
         "For server/NAME it does what `keymoot cluster remove` does, and requires an operator "
         "certificate.",
         "client/web-1 --reason 'host compromised' --context prod-officer",
@@ -133,7 +145,7 @@ enum cli_exit cli_identity_revoke(void)
     struct km_identity identity;
 
     cli_parse(&usage);
-    if (km_is_issuer(opt.who))
+    if (km_is_issuer(opt.who) || opt.is_for_jwts)
         return revoke_identity(&opt);
 
     enum cli_exit code = identity_parse(opt.who, &identity);

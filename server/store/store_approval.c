@@ -19,19 +19,29 @@ bool km_approval_is_open(const Kml__Approval *approval, uint64_t policy_version,
            now_ms < approval->expires_ms;
 }
 
+static Kml__Credential requester_of(const Kml__Approval *approval)
+{
+    Kml__Credential requester = KML__CREDENTIAL__INIT;
+
+    requester.who = approval->requester;
+    requester.key = approval->requester_key;
+    requester.issuer = approval->issuer;
+    requester.issued_s = approval->issued_s;
+    return requester;
+}
+
 const char *km_approval_final_state(struct km_store *store, const Kml__Approval *approval,
                                     uint64_t policy_version, uint64_t now_ms)
 {
+    const Kml__Credential requester = requester_of(approval);
+
     if (approval->is_used)
         return "used";
     if (approval->rejected_by[0] != '\0')
         return "rejected";
     if (now_ms >= approval->expires_ms)
         return "expired";
-    if (approval->requester_key.len == KM_TLS_KEY_LEN &&
-        km_store_is_revoked(store, approval->requester, approval->requester_key.data))
-        return "void";
-    if (km_store_is_revoked(store, approval->issuer, NULL /* key */))
+    if (km_store_standing(store, &requester) == KM_STANDING_REVOKED)
         return "void";
 
     return approval->policy_version != policy_version ? "void" : NULL;
@@ -105,11 +115,8 @@ static void count(struct share *share, const Kml__Approval *approval, bool is_fi
 
 static bool is_requester_revoked(const struct km_state *state, const Kml__Approval *approval)
 {
-    Kml__Credential requester = KML__CREDENTIAL__INIT;
+    const Kml__Credential requester = requester_of(approval);
 
-    requester.who = approval->requester;
-    requester.key = approval->requester_key;
-    requester.issuer = approval->issuer;
     return km_identity_standing(state, &requester) == KM_STANDING_REVOKED;
 }
 

@@ -93,6 +93,8 @@ static const char *revoker_of(const Kml__Identity *record)
         revocation = record->keys[i]->revocation;
     if (!revocation)
         revocation = record->suspension;
+    if (!revocation)
+        revocation = record->jwt_revocation;
     return revocation ? revocation->by : "";
 }
 

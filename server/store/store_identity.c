@@ -23,6 +23,7 @@ Kml__Credential km_credential_of(const struct km_identity *identity)
     credential.key = km_bytes(identity->tls_key, KM_TLS_KEY_LEN);
     credential.is_enrolled = identity->is_enrolled;
     credential.issuer = (char *)identity->workload.issuer;
+    credential.issued_s = identity->workload.issued_s;
     return credential;
 }
 
@@ -97,6 +98,15 @@ const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *st
     return search.found;
 }
 
+/* The issuer's clock may be ahead, so this covers every iat that was acceptable at the time. */
+static bool is_jwt_revoked(const struct km_state *state, const char *who, uint64_t issued_s)
+{
+    const Kml__Identity *record = find_identity(state, who);
+
+    return record && record->jwt_revocation &&
+           issued_s <= record->jwt_revocation->time_ms / 1000 + KM_JWT_SKEW_S;
+}
+
 /* A later enrollment under a revoked name does not readmit its workloads. */
 static enum km_standing workload_standing(const struct km_state *state,
                                           const Kml__Credential *credential)
@@ -104,6 +114,9 @@ static enum km_standing workload_standing(const struct km_state *state,
     const ProtobufCBinaryData no_key = {0};
 
     if (is_revoked(state, credential->issuer, no_key) || is_revoked(state, credential->who, no_key))
+        return KM_STANDING_REVOKED;
+    if (is_jwt_revoked(state, credential->issuer, credential->issued_s) ||
+        is_jwt_revoked(state, credential->who, credential->issued_s))
         return KM_STANDING_REVOKED;
     return KM_STANDING_ACTIVE;
 }
@@ -290,7 +303,8 @@ static bool is_part_of_vote(const Kml__Command *command)
     case KML__COMMAND__BODY_CLIENT_REGISTER:
         return true;
     case KML__COMMAND__BODY_IDENTITY_REVOKE:
-        return command->identity_revoke->kind != KML__IDENTITY_REVOKE__KIND__SUSPEND;
+        return command->identity_revoke->kind == KML__IDENTITY_REVOKE__KIND__REVOKE ||
+               command->identity_revoke->kind == KML__IDENTITY_REVOKE__KIND__RESUME;
     default:
         return false;
     }
@@ -318,8 +332,8 @@ static bool remove_if_expired(void *arg, ProtobufCBinaryData who, const void *va
 {
     struct km_state *state = arg;
     const Kml__Identity *record = value;
-    bool is_needed =
-        record->revocation || record->suspension || is_invitation_open(state, record->invitation);
+    bool is_needed = record->revocation || record->suspension || record->jwt_revocation ||
+                     is_invitation_open(state, record->invitation);
 
     for (size_t i = 0; i < record->n_keys; i++)
         is_needed |=
@@ -369,7 +383,7 @@ static bool resume(struct km_state *state, struct draft *draft)
     Kml__Identity *record = &draft->record;
 
     record->suspension = NULL;
-    if (record->revocation || record->invitation || record->n_keys > 0)
+    if (record->revocation || record->jwt_revocation || record->invitation || record->n_keys > 0)
         return draft_commit(state, draft);
 
     km_table_remove(state, KM_TABLE_IDENTITIES, record->who, strlen(record->who));
@@ -404,6 +418,11 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
         /* Keep the first suspension, because a new one would void the votes to end it. */
         if (!draft.record.suspension)
             draft.record.suspension = &revocation;
+        return draft_commit(state, &draft);
+    }
+
+    if (body->kind == KML__IDENTITY_REVOKE__KIND__JWTS) {
+        draft.record.jwt_revocation = &revocation;
         return draft_commit(state, &draft);
     }
 

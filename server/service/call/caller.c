@@ -120,8 +120,8 @@ enum km_flow km_caller_check_standing(struct km_call *call)
     case KM_STANDING_REVOKED:
         if (call->identity->is_workload)
             return deny(call, "revoked",
-                        "this workload's name or issuer is revoked; an officer sees why in "
-                        "`keymoot identity list`");
+                        "this workload's JWT, name or issuer is revoked; try a new JWT in a "
+                        "minute, or ask an officer to look in `keymoot identity list`");
         return deny(call, "revoked",
                     "this certificate is revoked; an officer sees why in `keymoot identity list`");
 

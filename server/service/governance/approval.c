@@ -88,6 +88,7 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
 
     approval.source = call->identity->is_workload ? pod : address;
     approval.issuer = (char *)workload->issuer;
+    approval.issued_s = workload->issued_s;
     approval.requester = (char *)call->identity->who;
     approval.requester_key = km_credential_of(call->identity).key;
     approval.policy_version = call->policies->version;

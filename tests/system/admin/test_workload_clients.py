@@ -25,7 +25,7 @@ from fixture.application import Application
 from fixture.backup import restore, take_backup
 from fixture.bootstrap import contents
 from fixture.child import MODULE, tool_environment
-from fixture.enrollment import succeeded
+from fixture.enrollment import revoke, succeeded
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.issuer import Issuer, pod
 from fixture.kms import STARTER_POLICY, merge
@@ -334,6 +334,19 @@ class Sidecar(ClientTest):
         self.assertTrue(self.agent.serves())
         self.assertIn("shop/web-2", self.keymoot("whoami").stdout)
         self.assertNotIn("expire", self.application.log() + self.agent.log())
+
+    def test_a_pod_recovers_from_revoked_jwts(self):
+        self.start_pod(lifetime="30s")
+        self.application.run("finish")
+
+        succeeded(revoke(self.cluster, "client/web", "--jwts"))
+        self.assertFalse(self.application.succeeds("sign"))
+        self.assertFalse(self.agent.serves())
+        self.assertIn("revoked", self.exec().stderr)
+
+        self.project_jwt(now=time.time() + 62)
+        self.wait_until_pod_works()
+        self.assert_exec_works()
 
     def test_a_certificate_that_ends_early_is_replaced(self):
         self.start_pod()

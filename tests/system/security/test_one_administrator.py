@@ -138,6 +138,12 @@ class EveryChange(Administrators):
             self.needs_approval(lambda: self.change(BEN, "RESUME", who))
             self.assertTrue(self.is_served(who))
 
+    def undo_the_revocation_of_jwts(self):
+        """test_workloads.py shows that the next JWT is accepted."""
+        self.assert_ok(self.change(CHI, "JWTS", "client/shop"))
+        self.assertTrue(self.is_served("client/shop"))
+        self.assert_refused(self.change(CHI, "JWTS", BEN), "ARGUMENTS_BAD")
+
     def undo_a_vote_or_a_rejection(self):
         def unlock():
             return self.ben.call(token_unlock={})

@@ -73,7 +73,7 @@ class Governance(WorkloadCase):
         self.assertIn("(shop/app-7)", listed)
         self.assertIn("pending", listed)
 
-        succeeded(revoke(self.cluster, "issuer/k8s"))
+        succeeded(revoke(self.cluster, "issuer/k8s", "--jwts"))
         self.assertNotIn("pending", self.cluster.run("approval", "list", "--json", config=config))
 
     def test_only_valid_jwts_raise_alerts_and_those_name_the_pod(self):
@@ -211,6 +211,33 @@ class Certificates(WorkloadCase):
         leader.kill()
         self.pod("other", server=survivor).list_tokens()
         self.cluster.connect(client.identity, server=survivor).list_tokens()
+
+    def test_revoked_jwts_stay_refused_and_later_ones_work(self):
+        self.start()
+        other = self.pod("other")
+        officer = self.cluster.connect("officer/officer")
+
+        def newest():
+            """Returns a JWT from an issuer whose clock is almost a minute ahead."""
+            return self.jwt(now=time.time() + 59.5)
+
+        for who in "client/app", "issuer/k8s":
+            stolen = newest()
+            thief = exchange(self.cluster, stolen)
+            thief.list_tokens()
+            other.list_tokens()
+
+            succeeded(revoke(self.cluster, who, "--jwts"))
+            self.assert_ended(thief, "revoked")
+            for kind in "SUSPEND", "RESUME":
+                self.assert_ok(officer.call(identity_revoke={"who": who, "kind": kind}))
+
+            wait_until(lambda: is_ok(try_exchange(self.cluster, newest())), "a later JWT works")
+            self.assert_ended(thief, "revoked")
+            self.assert_refused(try_exchange(self.cluster, stolen), REJECTED, "revoked")
+            self.assertIn("jwts-revoked", [row["state"] for row in entries(self.cluster, who)])
+
+        self.assert_ended(other, "revoked")
 
     def test_a_restore_keeps_the_certificates_and_revocations_of_its_time(self):
         self.start()

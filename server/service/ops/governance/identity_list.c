@@ -10,7 +10,7 @@
 #include <string.h>
 
 #define PAGE_ENTRIES 128 /* a page ends with the identity that reaches this number */
-#define ENTRIES_MAX (PAGE_ENTRIES + KM_IDENTITY_KEYS_MAX + 3)
+#define ENTRIES_MAX (PAGE_ENTRIES + KM_IDENTITY_KEYS_MAX + 4)
 
 /* The names on a page. They are collected under the store's lock, and looked up afterwards. */
 struct page {
@@ -80,6 +80,12 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
         add_entry(out, record, "revoked", record->revocation);
     if (record->suspension)
         add_entry(out, record, "suspended", NULL);
+    if (record->jwt_revocation && !record->revocation) {
+        Kmw__IdentityInfo *info = add_entry(out, record, "revoked", record->jwt_revocation);
+
+        info->state = (char *)"jwts-revoked";
+        info->is_enrolled = true;
+    }
 
     for (size_t i = 0; i < record->n_keys && i < KM_IDENTITY_KEYS_MAX; i++) {
         const Kml__IdentityKey *key = record->keys[i];

@@ -21,12 +21,14 @@
 #define REVOKE KMW__IDENTITY_REVOKE__KIND__REVOKE
 #define SUSPEND KMW__IDENTITY_REVOKE__KIND__SUSPEND
 #define RESUME KMW__IDENTITY_REVOKE__KIND__RESUME
+#define JWTS KMW__IDENTITY_REVOKE__KIND__JWTS
 
 /* The second column is for a target that is an officer. */
 static const enum km_operation_type operations[][2] = {
     [REVOKE] = {KM_OPERATION_IDENTITY_REVOKE, KM_OPERATION_OFFICER_REVOKE},
     [SUSPEND] = {KM_OPERATION_IDENTITY_SUSPEND, KM_OPERATION_OFFICER_SUSPEND},
     [RESUME] = {KM_OPERATION_IDENTITY_RESUME, KM_OPERATION_OFFICER_RESUME},
+    [JWTS] = {KM_OPERATION_JWT_REVOKE},
 };
 
 static enum km_flow parse_revoke(struct km_call *call)
@@ -45,6 +47,9 @@ static enum km_flow parse_revoke(struct km_call *call)
     if (strlen(in->reason) > KM_REVOCATION_REASON_MAX || !km_is_printable(in->reason))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the reason must be one line of at most 200 bytes of UTF-8");
+    if (in->kind == JWTS && (target.role != KM_ROLE_CLIENT || in->key.len > 0))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "JWTs are revoked for client/NAME or issuer/NAME, without --fingerprint");
     if ((size_t)in->kind >= KM_COUNT(operations) || (in->kind != REVOKE && in->key.len > 0))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "only a whole identity can be suspended or resumed");
@@ -143,10 +148,13 @@ static enum km_flow prepare_revoke(struct km_call *call)
                                                     : KM_FLOW_CONTINUE;
 }
 
-/* A suspension is for emergencies. Ending it takes the same votes as making it permanent. */
+/* A suspension is for emergencies. Ending it takes the same votes as making it permanent.
+ * Revoked JWTs need no undoing, because their issuer replaces them. */
 static void effects_of_revoke(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_add_step(effects, call->in->identity_revoke->kind != SUSPEND);
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+
+    km_effects_add_step(effects, in->kind != SUSPEND && in->kind != JWTS);
 }
 
 /* Sets call->prepared to the suspension that the request would end. */
