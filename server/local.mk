@@ -233,8 +233,6 @@ server_only_sources = \
 	server/jobs/scheduler.h \
 	server/jobs/voter_promotion.c \
 	server/jobs/voter_promotion.h \
-	server/net/admission.c \
-	server/net/admission.h \
 	server/net/client_listener.c \
 	server/net/client_listener.h \
 	server/net/dialer.c \
@@ -472,6 +470,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/config/offline.h \
 	server/config/service_user.c \
 	server/config/service_user.h \
+	server/net/admission.c \
+	server/net/admission.h \
 	server/net/http.c \
 	server/net/http.h \
 	server/net/http_tls.c \

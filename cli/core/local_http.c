@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Every local user can connect, and all have the same address. So that they cannot occupy all
- * connections, only LOCAL_HTTP_UNAUTHENTICATED_MAX of them may be open without having sent the
- * bearer token, and a new one displaces the oldest.
+ * Every local user can connect, from any loopback address, so all count as one source. Only
+ * UNAUTHENTICATED_MAX connections may be open without having sent the bearer token, and a new one
+ * displaces the oldest.
  */
 #include "cli/core/local_http.h"
 
@@ -14,6 +14,7 @@
 #include <sys/socket.h>
 
 #define CONNECTIONS_MAX 768u /* below the usual limit of 1024 descriptors */
+#define UNAUTHENTICATED_MAX 256u
 #define IDLE_TIMEOUT_S 30u
 #define CONNECTION_BYTES ((size_t)16 * 1024) /* for a request's headers */
 
@@ -24,48 +25,15 @@ int local_http_socket(struct MHD_Connection *connection)
     return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
 }
 
-/* The caller holds the lock. */
-static void remove_at(struct local_http *http, size_t i)
-{
-    http->n_unauthenticated--;
-    memmove(http->unauthenticated + i, http->unauthenticated + i + 1,
-            (http->n_unauthenticated - i) * sizeof(http->unauthenticated[0]));
-}
-
-static void add_unauthenticated(struct local_http *http, int fd)
-{
-    pthread_mutex_lock(&http->lock);
-    if (http->n_unauthenticated == LOCAL_HTTP_UNAUTHENTICATED_MAX) {
-        (void)shutdown(http->unauthenticated[0], SHUT_RDWR);
-        remove_at(http, 0);
-    }
-
-    http->unauthenticated[http->n_unauthenticated++] = fd;
-    pthread_mutex_unlock(&http->lock);
-}
-
-static void remove_unauthenticated(struct local_http *http, int fd)
-{
-    pthread_mutex_lock(&http->lock);
-    for (size_t i = 0; i < http->n_unauthenticated; i++) {
-        if (http->unauthenticated[i] == fd) {
-            remove_at(http, i);
-            break;
-        }
-    }
-
-    pthread_mutex_unlock(&http->lock);
-}
-
-/* The library reports the end of a connection before it closes the socket. */
-static void on_connection(void *http, struct MHD_Connection *connection, void **state,
+static void on_connection(void *arg, struct MHD_Connection *connection, void **state,
                           enum MHD_ConnectionNotificationCode code)
 {
-    (void)state;
+    struct local_http *http = arg;
+
     if (code == MHD_CONNECTION_NOTIFY_STARTED)
-        add_unauthenticated(http, local_http_socket(connection));
+        *state = km_http_admit(&http->admission, connection, (struct km_remote_source){{0}});
     else
-        remove_unauthenticated(http, local_http_socket(connection));
+        km_http_release(&http->admission, *state);
 }
 
 /* --- requests --- */
@@ -92,7 +60,10 @@ bool local_http_authenticate(struct local_http *http, struct MHD_Connection *con
         CRYPTO_memcmp(token, expected->data, expected->len) != 0)
         return false;
 
-    remove_unauthenticated(http, local_http_socket(connection));
+    struct km_admission_entry *entry =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
+    if (entry)
+        km_admission_exempt(&http->admission, entry);
     return true;
 }
 
@@ -120,7 +91,7 @@ enum km_err local_http_open(struct local_http *http, const char *address, struct
         return KM_ERR_NET;
 
     find_authority(http, fd);
-    pthread_mutex_init(&http->lock, NULL);
+    km_admission_init(&http->admission, UNAUTHENTICATED_MAX, UNAUTHENTICATED_MAX, km_http_evict);
 
     /* clang-format off */
     http->daemon = MHD_start_daemon(
@@ -144,5 +115,5 @@ enum km_err local_http_open(struct local_http *http, const char *address, struct
 void local_http_close(struct local_http *http)
 {
     MHD_stop_daemon(http->daemon);
-    pthread_mutex_destroy(&http->lock);
+    km_admission_fini(&http->admission);
 }

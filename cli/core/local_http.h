@@ -8,11 +8,9 @@
 
 #include "common/util/error.h"
 #include "common/util/secret.h"
+#include "server/net/admission.h"
 
 #include <microhttpd.h>
-#include <pthread.h>
-
-#define LOCAL_HTTP_UNAUTHENTICATED_MAX 256
 
 struct local_http {
     /* The caller sets these, and zeroes the rest. */
@@ -23,10 +21,7 @@ struct local_http {
 
     char authority[64]; /* the numeric HOST:PORT that it listens on */
     struct MHD_Daemon *daemon;
-
-    pthread_mutex_t lock;                                /* protects the members below */
-    int unauthenticated[LOCAL_HTTP_UNAUTHENTICATED_MAX]; /* sockets, oldest first */
-    size_t n_unauthenticated;
+    struct km_admission admission;
 };
 
 /* Starts serving on `address` (HOST:PORT; port 0 stands for any). `http` must not move until

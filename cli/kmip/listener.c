@@ -5,8 +5,8 @@
  *
  * A connection is unconfirmed until the cluster has accepted its certificate. Confirmed and
  * unconfirmed connections have separate limits, so strangers and revoked clients cannot displace
- * working ones. Within each kind, a group is the connections of one certificate or, during the
- * handshake, of one address. At the limit, the largest group loses one.
+ * working ones. For admission control, the source of a connection is its address during the
+ * handshake, and its certificate afterwards.
  */
 #include "config.h"
 
@@ -19,9 +19,8 @@
 #include "common/util/file.h"
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
-#include "server/net/remote_address.h"
+#include "server/net/admission.h"
 
-#include <assert.h>
 #include <errno.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -53,20 +52,19 @@ struct account {
 };
 
 struct connection {
+    struct km_admission_entry entry; /* first, so that a pointer to it is one to the connection */
     struct connection *next;
     struct kmip_listener *listener;
     pthread_t thread;
     int fd;
     SSL *ssl;
     char peer[KM_REMOTE_ADDRESS_MAX];
-    struct km_remote_source source;
     _Atomic int64_t deadline_ms; /* km_now_ms */
-    _Atomic int64_t used_us;     /* km_now_us, at its start or its last request */
     atomic_bool has_ended;       /* its thread can be joined */
 
-    struct account *account; /* NULL during the handshake */
-    bool is_confirmed;
-    unsigned group_size; /* 0 once it is closed, and then it counts towards no limit */
+    struct account *account;        /* NULL during the handshake */
+    struct km_admission *admission; /* the one that has its entry */
+    bool is_closed;
 };
 
 struct kmip_listener {
@@ -81,40 +79,24 @@ struct kmip_listener {
     struct kmip_metrics metrics;
     struct km_http *http;
 
-    pthread_mutex_t lock; /* protects the lists, the groups and the turns */
+    pthread_mutex_t lock; /* protects the lists, the turns, and all calls of admission control */
+    struct km_admission unconfirmed;
+    struct km_admission confirmed;
     struct connection *connections;
     struct account *accounts;
 };
 
 /* --- limits on connections; the caller holds the lock --- */
 
-static bool is_same_group(const struct connection *a, const struct connection *b)
-{
-    return a->is_confirmed == b->is_confirmed && a->account == b->account &&
-           (a->account || memcmp(&a->source, &b->source, sizeof(a->source)) == 0);
-}
-
-/* Returns false if the connection is already closed. */
-static bool leave_group(struct connection *connection)
-{
-    if (connection->group_size == 0)
-        return false;
-
-    connection->group_size = 0;
-    for (struct connection *other = connection->listener->connections; other; other = other->next)
-        if (other->group_size > 0 && is_same_group(connection, other))
-            other->group_size--;
-    return true;
-}
-
 /* Ends all waits of the connection's thread, except one for the cluster. */
 static void drop(struct connection *connection, const char *reason)
 {
     struct account *account = connection->account;
 
-    if (!leave_group(connection))
+    if (connection->is_closed)
         return;
 
+    connection->is_closed = true;
     if (account) {
         km_log_limited(&account->log, KM_LOG_WARN, "disconnected KMIP client '%s' at %s: %s",
                        account->client.name, connection->peer, reason);
@@ -127,36 +109,29 @@ static void drop(struct connection *connection, const char *reason)
     (void)shutdown(connection->fd, SHUT_RDWR);
 }
 
-/* Counts `connection` in its group. If its client now exceeds its share, or there are too many
- * connections of its kind (confirmed or not), drops the least recently used connection of the
- * largest group of that kind. */
-static void join_group(struct connection *connection)
+static void evict(struct km_admission_entry *entry, enum km_close_cause cause)
 {
-    const struct kmip_listener *listener = connection->listener;
-    struct connection *victim = NULL;
-    unsigned n_of_kind = 1;
-    unsigned n_in_group = 1;
+    (void)cause;
+    drop((struct connection *)entry, "it has too many connections");
+}
 
-    assert(connection->group_size == 0);
+/* Makes `connection` the newest of its certificate in `admission`, and so the last to be evicted.
+ */
+static void move_to(struct connection *connection, struct km_admission *admission)
+{
+    const uintptr_t account = (uintptr_t)connection->account;
 
-    for (struct connection *other = listener->connections; other; other = other->next) {
-        if (other->group_size == 0 || other->is_confirmed != connection->is_confirmed)
-            continue;
+    if (connection->is_closed)
+        return;
 
-        n_of_kind++;
-        if (is_same_group(connection, other))
-            n_in_group = ++other->group_size;
-        if (!victim || other->group_size > victim->group_size ||
-            (other->group_size == victim->group_size && other->used_us < victim->used_us))
-            victim = other;
-    }
+    km_admission_remove(connection->admission, &connection->entry);
 
-    connection->group_size = n_in_group;
+    /* The source of an address begins with its IP version, so this one differs from all of them. */
+    connection->entry.source = (struct km_remote_source){{0}};
+    memcpy(connection->entry.source.bytes + 1, &account, sizeof(account));
 
-    bool is_over_share =
-        connection->is_confirmed && n_in_group > listener->connections_max / CLIENT_SHARE;
-    if (victim && (is_over_share || n_of_kind > listener->connections_max))
-        drop(victim, "it has too many connections");
+    connection->admission = admission;
+    (void)km_admission_add(admission, &connection->entry);
 }
 
 static struct account *account_of(struct kmip_listener *listener, X509 *certificate,
@@ -194,7 +169,7 @@ static bool begin_turn(struct connection *connection)
     int status = 0;
 
     pthread_mutex_lock(lock);
-    while (account->n_turns == TURNS_MAX && connection->group_size > 0 && status == 0)
+    while (account->n_turns == TURNS_MAX && !connection->is_closed && status == 0)
         status = pthread_cond_clockwait(&account->turn_ended, lock, CLOCK_MONOTONIC, &until);
 
     bool has_turn = account->n_turns < TURNS_MAX;
@@ -228,11 +203,7 @@ static enum kmip_result confirm(struct connection *connection, struct km_error *
         return err == KM_ERR_DENIED ? KMIP_AUTHENTICATION_FAILED : KMIP_GENERAL_FAILURE;
 
     pthread_mutex_lock(&listener->lock);
-    if (!connection->is_confirmed && leave_group(connection)) {
-        connection->is_confirmed = true;
-        join_group(connection);
-    }
-
+    move_to(connection, &listener->confirmed);
     pthread_mutex_unlock(&listener->lock);
     return KMIP_OK;
 }
@@ -264,7 +235,6 @@ static bool respond(struct connection *connection, ProtobufCBinaryData request)
     if (!out.data)
         return false;
 
-    connection->used_us = km_now_us();
     connection->deadline_ms = NO_DEADLINE; /* requests to the cluster have their own */
 
     if (begin_turn(connection)) {
@@ -331,17 +301,17 @@ static void authenticate(struct connection *connection)
     struct km_error error = {0};
     struct kmip_client client;
 
-    enum km_err err = kmip_tls_accept(connection->ssl, connection->source, &error);
+    enum km_err err = kmip_tls_accept(connection->ssl, connection->entry.source, &error);
     X509 *certificate = SSL_get0_peer_certificate(connection->ssl);
 
     if (!err && !kmip_client_of(certificate, &client))
         err = km_fail(&error, KM_ERR_TLS, "its certificate is not from `keymoot kmip add`");
 
     pthread_mutex_lock(&listener->lock);
-    bool is_open = leave_group(connection);
+    bool is_open = !connection->is_closed;
     if (is_open && !err) {
         connection->account = account_of(listener, certificate, &client);
-        join_group(connection);
+        move_to(connection, &listener->unconfirmed);
     }
 
     pthread_mutex_unlock(&listener->lock);
@@ -369,7 +339,8 @@ static void *run_connection(void *arg)
     }
 
     pthread_mutex_lock(&connection->listener->lock);
-    leave_group(connection);
+    connection->is_closed = true;
+    km_admission_remove(connection->admission, &connection->entry);
     pthread_mutex_unlock(&connection->listener->lock);
 
     (void)shutdown(connection->fd, SHUT_WR);
@@ -408,8 +379,7 @@ static int accept_connection(struct kmip_listener *listener)
     connection->listener = listener;
     connection->fd = fd;
     connection->ssl = SSL_new(listener->tls);
-    connection->source = km_remote_source_of(peer);
-    connection->used_us = km_now_us();
+    connection->entry.source = km_remote_source_of(peer);
     connection->deadline_ms = km_now_ms() + TRANSFER_MS;
     km_remote_address_format(peer, connection->peer);
     listener->metrics.n_connections++;
@@ -419,7 +389,8 @@ static int accept_connection(struct kmip_listener *listener)
         pthread_create(&connection->thread, NULL, run_connection, connection) == 0) {
         connection->next = listener->connections;
         listener->connections = connection;
-        join_group(connection);
+        connection->admission = &listener->unconfirmed;
+        (void)km_admission_add(connection->admission, &connection->entry);
         status = 0;
     } else {
         free_connection(connection);
@@ -561,6 +532,8 @@ static void free_listener(struct kmip_listener *listener)
     if (listener->fd >= 0)
         close(listener->fd);
     SSL_CTX_free(listener->tls);
+    km_admission_fini(&listener->unconfirmed);
+    km_admission_fini(&listener->confirmed);
     pthread_mutex_destroy(&listener->lock);
     free(listener);
 }
@@ -569,13 +542,18 @@ enum cli_exit kmip_listener_open(struct login *login, struct kmip_settings *sett
                                  struct kmip_listener **ret)
 {
     struct kmip_listener *listener = cli_calloc(1, sizeof(*listener));
+    const unsigned max = choose_connections_max();
 
     listener->login = login;
     listener->certificate_file = settings->certificate_file;
     listener->fd = -1;
-    listener->connections_max = choose_connections_max();
+    listener->connections_max = max;
     pthread_mutex_init(&listener->lock, NULL);
     pthread_mutex_init(&listener->metrics.lock, NULL);
+
+    /* One address may use all free places, because the clients may be behind one proxy. */
+    km_admission_init(&listener->unconfirmed, max, max, evict);
+    km_admission_init(&listener->confirmed, max, max / CLIENT_SHARE, evict);
 
     enum cli_exit code = start(listener, settings);
     if (code == CLI_OK)

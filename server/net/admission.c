@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Admission control. A flood of connections must not lock out legitimate clients. At a limit, the
- * oldest idle connection is therefore evicted in favor of the new one; a legitimate client starts
- * its handshake at once and is not idle.
+ * Admission control. A flood of connections must not lock out legitimate clients. At a limit, an
+ * old connection is therefore evicted in favor of the new one. It is taken from the source that has
+ * the most, so a flood from one address displaces only that address's connections.
  *
- * Every unauthenticated entry is in the watched list. One lock protects everything; any thread.
+ * Every entry that counts is in the watched list. One lock protects everything; any thread.
  */
 #include "server/net/admission.h"
 
@@ -14,14 +14,15 @@
 
 #define SLOW_HANDSHAKE_MS 1000 /* after this, an active connection may be evicted too */
 
-void km_admission_init(struct km_admission *admission, unsigned unauthenticated_max,
-                       unsigned unauthenticated_per_source)
+void km_admission_init(struct km_admission *admission, unsigned total_max, unsigned per_source_max,
+                       km_admission_closer close)
 {
     memset(admission, 0, sizeof(*admission));
     pthread_mutex_init(&admission->lock, NULL);
     pthread_cond_init(&admission->empty, NULL);
-    admission->unauthenticated_max = unauthenticated_max;
-    admission->unauthenticated_per_source = unauthenticated_per_source;
+    admission->total_max = total_max;
+    admission->per_source_max = per_source_max;
+    admission->close = close;
 }
 
 void km_admission_fini(struct km_admission *admission)
@@ -34,7 +35,7 @@ void km_admission_fini(struct km_admission *admission)
 static void watch(struct km_admission *admission, struct km_admission_entry *entry)
 {
     /* A request can still be in progress after its pipe has ended. */
-    if (entry->is_watched || entry->is_removed)
+    if (entry->is_watched || !entry->is_open)
         return;
 
     entry->is_watched = true;
@@ -50,102 +51,89 @@ static void unwatch(struct km_admission *admission, struct km_admission_entry *e
     DL_DELETE(admission->watched, entry);
 }
 
+/* Whether `other` counts towards the limit of the source of `entry`. */
+static bool shares_source(const struct km_admission_entry *entry,
+                          const struct km_admission_entry *other)
+{
+    return other->n_from_source > 0 &&
+           memcmp(&entry->source, &other->source, sizeof(entry->source)) == 0;
+}
+
 static void exempt(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    if (entry->is_unauthenticated)
-        admission->n_unauthenticated--;
-
-    entry->is_unauthenticated = false;
     unwatch(admission, entry);
+    if (entry->n_from_source == 0)
+        return;
+
+    entry->n_from_source = 0;
+    admission->n_counted--;
+    for (struct km_admission_entry *other = admission->watched; other; other = other->next)
+        if (shares_source(entry, other))
+            other->n_from_source--;
 }
 
-/* A NULL `source` matches any. */
-static bool is_unauthenticated_from(const struct km_admission_entry *entry,
-                                    const struct km_remote_source *source)
+static void start_counting(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    return entry->is_unauthenticated &&
-           (!source || memcmp(source, &entry->source, sizeof(*source)) == 0);
+    entry->n_from_source = 1;
+    admission->n_counted++;
+    for (struct km_admission_entry *other = admission->watched; other; other = other->next)
+        if (shares_source(entry, other))
+            entry->n_from_source = ++other->n_from_source;
 }
 
-static bool is_source_full(const struct km_admission *admission,
-                           const struct km_remote_source *source)
+static bool is_better_victim(const struct km_admission_entry *entry,
+                             const struct km_admission_entry *older)
 {
-    unsigned n = 0;
-
-    for (const struct km_admission_entry *entry = admission->watched; entry; entry = entry->next)
-        n += is_unauthenticated_from(entry, source);
-    return n >= admission->unauthenticated_per_source;
+    if (entry->is_active != older->is_active)
+        return older->is_active;
+    return entry->n_from_source > older->n_from_source;
 }
 
-/* Returns the oldest idle connection from `source`, or else the oldest slow one, or NULL. */
-static struct km_admission_entry *
-choose_victim(struct km_admission *admission, const struct km_remote_source *source, int64_t now_ms)
+/* Evicts a connection if `entry`, which is the last in the watched list, exceeds a limit. */
+static bool make_room(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    struct km_admission_entry *slow = NULL;
+    bool is_source_full = entry->n_from_source > admission->per_source_max;
+    struct km_admission_entry *victim = NULL;
 
-    for (struct km_admission_entry *entry = admission->watched; entry; entry = entry->next) {
-        if (!is_unauthenticated_from(entry, source))
-            continue;
-        if (!entry->is_active)
-            return entry;
-        if (!slow && now_ms - entry->opened_ms > SLOW_HANDSHAKE_MS)
-            slow = entry;
-    }
-
-    return slow;
-}
-
-static bool make_room(struct km_admission *admission, const struct km_admission_entry *entry,
-                      uint32_t *ret_victim)
-{
-    const struct km_remote_source *source = NULL;
-
-    if (is_source_full(admission, &entry->source))
-        source = &entry->source;
-    else if (admission->n_unauthenticated < admission->unauthenticated_max)
+    if (!is_source_full && admission->n_counted <= admission->total_max)
         return true;
 
-    struct km_admission_entry *victim = choose_victim(admission, source, entry->opened_ms);
+    for (struct km_admission_entry *other = admission->watched; other != entry;
+         other = other->next) {
+        if (other->n_from_source == 0 || (is_source_full && !shares_source(entry, other)))
+            continue;
+        if (other->is_active && entry->opened_ms - other->opened_ms <= SLOW_HANDSHAKE_MS)
+            continue;
+        if (!victim || is_better_victim(other, victim))
+            victim = other;
+    }
+
     if (!victim)
         return false;
 
-    /* The victim stops counting now, although its pipe ends a little later. */
+    /* The victim stops counting now, although it ends a little later. */
     exempt(admission, victim);
-    *ret_victim = victim->id;
+    admission->close(victim, KM_CLOSE_EVICTED);
     return true;
 }
 
-static struct km_admission_entry *find(struct km_admission *admission, uint32_t id)
+bool km_admission_add(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    struct km_admission_entry *entry;
-
-    HASH_FIND(hh, admission->entries, &id, sizeof(id), entry);
-    return entry;
-}
-
-static bool insert(struct km_admission *admission, struct km_admission_entry *entry)
-{
-    do
-        entry->id = ++admission->last_id;
-    while (entry->id == 0 || find(admission, entry->id));
-
-    HASH_ADD(hh, admission->entries, id, sizeof(entry->id), entry);
-    if (!KM_HASH_WAS_ADDED(entry))
-        return false;
-
-    entry->is_unauthenticated = true;
-    admission->n_unauthenticated++;
-    watch(admission, entry);
-    return true;
-}
-
-bool km_admission_add(struct km_admission *admission, struct km_admission_entry *entry,
-                      uint32_t *ret_victim)
-{
-    *ret_victim = 0;
-
     pthread_mutex_lock(&admission->lock);
-    bool is_added = make_room(admission, entry, ret_victim) && insert(admission, entry);
+    assert(!entry->is_open);
+    entry->is_open = true;
+    start_counting(admission, entry);
+    watch(admission, entry);
+
+    bool is_added = make_room(admission, entry);
+    if (is_added) {
+        DL_APPEND2(admission->entries, entry, prev_open, next_open);
+        admission->n_open++;
+    } else {
+        exempt(admission, entry);
+        entry->is_open = false;
+    }
+
     pthread_mutex_unlock(&admission->lock);
     return is_added;
 }
@@ -153,10 +141,11 @@ bool km_admission_add(struct km_admission *admission, struct km_admission_entry 
 void km_admission_remove(struct km_admission *admission, struct km_admission_entry *entry)
 {
     pthread_mutex_lock(&admission->lock);
-    if (!entry->is_removed) {
-        HASH_DEL(admission->entries, entry);
+    if (entry->is_open) {
+        DL_DELETE2(admission->entries, entry, prev_open, next_open);
+        admission->n_open--;
         exempt(admission, entry);
-        entry->is_removed = true;
+        entry->is_open = false;
     }
 
     if (!admission->entries)
@@ -192,40 +181,25 @@ void km_admission_set_deadline(struct km_admission *admission, struct km_admissi
     entry->deadline_ms = deadline_ms;
     if (deadline_ms != 0)
         watch(admission, entry);
-    else if (!entry->is_unauthenticated)
+    else if (entry->n_from_source == 0)
         unwatch(admission, entry);
     pthread_mutex_unlock(&admission->lock);
 }
 
-size_t km_admission_take_expired(struct km_admission *admission, int64_t now_ms, uint32_t *ret,
-                                 size_t max, size_t *ret_unauthenticated)
+void km_admission_close_expired(struct km_admission *admission, int64_t now_ms)
 {
     struct km_admission_entry *next;
-    size_t n = 0;
-
-    *ret_unauthenticated = 0;
 
     pthread_mutex_lock(&admission->lock);
-    for (struct km_admission_entry *entry = admission->watched; entry && n < max; entry = next) {
+    for (struct km_admission_entry *entry = admission->watched; entry; entry = next) {
         next = entry->next;
         if (entry->deadline_ms > now_ms)
             continue;
 
-        *ret_unauthenticated += entry->is_unauthenticated;
-        ret[n++] = entry->id;
+        admission->close(entry, entry->n_from_source > 0 ? KM_CLOSE_TIMED_OUT : KM_CLOSE_OTHER);
         exempt(admission, entry);
     }
 
-    pthread_mutex_unlock(&admission->lock);
-    return n;
-}
-
-void km_admission_close(struct km_admission *admission, uint32_t id)
-{
-    pthread_mutex_lock(&admission->lock);
-    struct km_admission_entry *entry = find(admission, id);
-    if (entry)
-        km_pipe_close(entry->pipe);
     pthread_mutex_unlock(&admission->lock);
 }
 
@@ -233,17 +207,17 @@ void km_admission_close_if(struct km_admission *admission,
                            bool (*matches)(const struct km_admission_entry *entry))
 {
     pthread_mutex_lock(&admission->lock);
-    for (struct km_admission_entry *entry = admission->entries; entry; entry = entry->hh.next)
+    for (struct km_admission_entry *entry = admission->entries; entry; entry = entry->next_open)
         if (matches(entry))
-            km_pipe_close(entry->pipe);
+            admission->close(entry, KM_CLOSE_OTHER);
     pthread_mutex_unlock(&admission->lock);
 }
 
 void km_admission_close_all(struct km_admission *admission)
 {
     pthread_mutex_lock(&admission->lock);
-    for (struct km_admission_entry *entry = admission->entries; entry; entry = entry->hh.next)
-        km_pipe_close(entry->pipe);
+    for (struct km_admission_entry *entry = admission->entries; entry; entry = entry->next_open)
+        admission->close(entry, KM_CLOSE_OTHER);
 
     while (admission->entries)
         pthread_cond_wait(&admission->empty, &admission->lock);
@@ -253,8 +227,8 @@ void km_admission_close_all(struct km_admission *admission)
 unsigned km_admission_count(struct km_admission *admission, unsigned *ret_open)
 {
     pthread_mutex_lock(&admission->lock);
-    unsigned n = admission->n_unauthenticated;
-    *ret_open = HASH_COUNT(admission->entries);
+    unsigned n = admission->n_counted;
+    *ret_open = admission->n_open;
     pthread_mutex_unlock(&admission->lock);
     return n;
 }

@@ -1,61 +1,69 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Admission control for the client listener. Limits the number of unauthenticated connections, in
- * total and per source, and tracks the deadlines of handshakes and multi-part messages. Times are
- * those of km_now_ms(). All functions except init and fini may be called on any thread.
+ * Admission control for every TCP listener. Limits the number of unauthenticated connections, in
+ * total and per source, and tracks deadlines. Each port has its own instance, so that a flood at
+ * one port takes no places from another. Times are those of km_now_ms(). All functions except init
+ * and fini may be called on any thread.
  */
 #ifndef KM_NET_ADMISSION_H
 #define KM_NET_ADMISSION_H
 
-#include "common/util/hash_table.h"
-#include "server/net/listener.h"
 #include "server/net/remote_address.h"
 
 #include <pthread.h>
+#include <stdbool.h>
 
 /* One connection. The caller owns the memory, and zeroes it before it sets the first group. */
 struct km_admission_entry {
-    struct km_pipe *pipe;
     struct km_remote_source source;
-    int64_t opened_ms;
-    int64_t deadline_ms;
+    int64_t opened_ms;   /* needed only with km_admission_mark_active */
+    int64_t deadline_ms; /* needed only with km_admission_close_expired */
 
     /* Maintained by admission control, under its lock. */
-    uint32_t id;
-    UT_hash_handle hh;
+    struct km_admission_entry *prev_open; /* in the list of all entries */
+    struct km_admission_entry *next_open;
     struct km_admission_entry *prev; /* in the list of watched entries */
     struct km_admission_entry *next;
+    unsigned n_from_source; /* counted entries with its source, including itself; 0 if exempt */
+    bool is_open;           /* added, and not yet removed */
     bool is_watched;
-    bool is_unauthenticated; /* counts towards the limits */
-    bool is_active;          /* has begun a valid handshake */
-    bool is_removed;
+    bool is_active; /* has begun a valid handshake */
 };
+
+enum km_close_cause {
+    KM_CLOSE_EVICTED,
+    KM_CLOSE_TIMED_OUT, /* before it was exempt */
+    KM_CLOSE_OTHER,
+};
+
+/* Starts closing a connection, which its owner must remove later. Runs under the lock, so it must
+ * not call the functions below. It may run more than once for an entry. */
+typedef void (*km_admission_closer)(struct km_admission_entry *entry, enum km_close_cause cause);
 
 struct km_admission {
     pthread_mutex_t lock;
-    pthread_cond_t empty;               /* signaled when the last entry is removed */
-    struct km_admission_entry *entries; /* by id */
-    struct km_admission_entry *watched; /* the entries that have a deadline, oldest first */
-    unsigned n_unauthenticated;
-    unsigned unauthenticated_max;
-    unsigned unauthenticated_per_source;
-    uint32_t last_id;
+    pthread_cond_t empty; /* signaled when the last entry is removed */
+    struct km_admission_entry *entries;
+    struct km_admission_entry *watched; /* those that count or have a deadline, oldest first */
+    unsigned n_open;
+    unsigned n_counted;
+    unsigned total_max;
+    unsigned per_source_max;
+    km_admission_closer close;
 };
 
-/* Initializes `admission` with the two limits on unauthenticated connections. */
-void km_admission_init(struct km_admission *admission, unsigned unauthenticated_max,
-                       unsigned unauthenticated_per_source);
+/* Initializes `admission` with the two limits on connections that are not exempt. */
+void km_admission_init(struct km_admission *admission, unsigned total_max, unsigned per_source_max,
+                       km_admission_closer close);
 
 /* All entries must have been removed. */
 void km_admission_fini(struct km_admission *admission);
 
-/* Adds a new, unauthenticated connection. At a limit, another one is evicted: `*ret_victim` is then
- * its id, which the caller passes to km_admission_close, and otherwise 0. Returns false, without
- * adding `entry`, if no connection can be evicted or memory is short. */
-bool km_admission_add(struct km_admission *admission, struct km_admission_entry *entry,
-                      uint32_t *ret_victim);
+/* Adds a connection, which counts towards the limits. At a limit, another one is evicted. Returns
+ * false, without adding `entry`, if km_admission_mark_active protects all candidates. */
+bool km_admission_add(struct km_admission *admission, struct km_admission_entry *entry);
 
-/* Removes an entry whose pipe has ended. Later calls for it have no effect. */
+/* Removes an entry. Later calls for it have no effect, unless it is added again. */
 void km_admission_remove(struct km_admission *admission, struct km_admission_entry *entry);
 
 /* Records that the connection has begun a valid handshake, which protects it from eviction during
@@ -68,23 +76,18 @@ void km_admission_mark_idle(struct km_admission *admission, struct km_admission_
 /* Stops counting the connection as unauthenticated, and cancels its deadline. */
 void km_admission_exempt(struct km_admission *admission, struct km_admission_entry *entry);
 
-/* Sets the deadline of an exempt connection; 0 cancels it. */
+/* Sets the deadline of a connection; 0 cancels that of an exempt one. */
 void km_admission_set_deadline(struct km_admission *admission, struct km_admission_entry *entry,
                                int64_t deadline_ms);
 
-/* Writes the ids of up to `max` connections whose deadline has passed to `ret`, and returns their
- * number. `*ret_unauthenticated` of them were unauthenticated. Each is reported once. */
-size_t km_admission_take_expired(struct km_admission *admission, int64_t now_ms, uint32_t *ret,
-                                 size_t max, size_t *ret_unauthenticated);
+/* Closes the connections whose deadline has passed. */
+void km_admission_close_expired(struct km_admission *admission, int64_t now_ms);
 
-/* Closes the pipe of connection `id`, unless it has been removed. */
-void km_admission_close(struct km_admission *admission, uint32_t id);
-
-/* Closes the pipes of the entries for which `matches`, which runs under the lock, returns true. */
+/* Closes the connections for which `matches`, which runs under the lock, returns true. */
 void km_admission_close_if(struct km_admission *admission,
                            bool (*matches)(const struct km_admission_entry *entry));
 
-/* Closes all pipes, and waits until every entry is removed. No entry may be added meanwhile. */
+/* Closes all connections, and waits until every entry is removed. None may be added meanwhile. */
 void km_admission_close_all(struct km_admission *admission);
 
 /* Returns the number of unauthenticated connections, and the number of all in `*ret_open`. */

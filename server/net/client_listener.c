@@ -10,11 +10,11 @@
 
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"
-#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
 #include "server/net/admission.h"
+#include "server/net/listener.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>
@@ -35,7 +35,7 @@
 #define BUFFER_RESERVE (128u * 1024 * 1024)
 #define CONNECTION_RESERVE 1024u
 
-#define OWN_DESCRIPTORS 1024u /* for the database, the audit log, peers and HSM sessions */
+#define OWN_DESCRIPTORS 1024u /* for the database, the audit log, other ports and HSM sessions */
 
 static const char connections_full[] = "this identity's share of the connections is full; close "
                                        "some, or raise connections_max and the open file limit";
@@ -71,14 +71,15 @@ struct km_client_listener {
 struct connection {
     struct km_admission_entry entry; /* first, so that a pointer to it is one to the connection */
     struct km_client_listener *owner;
+    struct km_pipe *pipe;
     struct in6_addr host;
     char address[KM_REMOTE_ADDRESS_MAX];
     atomic_int refs; /* the pipe's until on_end, and the request in progress */
+    atomic_bool is_closing;
 
     /* The fields below belong to the thread that has the request in progress. */
     struct km_channel *channel;
     unsigned n_handshakes;
-    bool is_closing;
     bool should_retry; /* the handshake failed only because this server is not ready */
     bool is_unproven;  /* check_issuer has returned KM_ERR_DENIED */
     bool is_authenticated;
@@ -180,7 +181,7 @@ static void unref_conn(struct connection *conn)
     drop_request(conn);
     km_channel_free(conn->channel);
     drop_reply(conn);
-    km_pipe_unref(conn->entry.pipe);
+    km_pipe_unref(conn->pipe);
     free(conn);
     unref_listener(listener);
 }
@@ -189,7 +190,7 @@ static void unref_conn(struct connection *conn)
 static void close_connection(struct connection *conn)
 {
     conn->is_closing = true;
-    km_pipe_close(conn->entry.pipe);
+    km_pipe_close(conn->pipe);
 }
 
 /* --- replies */
@@ -223,7 +224,7 @@ static void send_reply_part(struct connection *conn, const struct km_pipe_header
     if (!has_more)
         drop_reply(conn);
     if (is_sealed)
-        km_pipe_send(conn->entry.pipe, header, frame, frame_len);
+        km_pipe_send(conn->pipe, header, frame, frame_len);
 }
 
 /* Ends the current request with a reply of at most KM_PART_MAX bytes. */
@@ -237,7 +238,7 @@ static void send_short_reply(struct connection *conn, const struct km_pipe_heade
     /* Not earlier, because `data` may point into the request. */
     drop_request(conn);
     if (is_sealed)
-        km_pipe_send(conn->entry.pipe, header, frame, frame_len);
+        km_pipe_send(conn->pipe, header, frame, frame_len);
 }
 
 static void count_refusal(struct connection *conn, const char *reason)
@@ -341,11 +342,11 @@ static void refuse_handshake(struct connection *conn, const struct km_pipe_heade
         return;
     }
 
-    /* Exempt it, so that it is not also counted as timed out. */
+    /* It keeps counting, or one address could use up the descriptors with failed handshakes. */
     conn->is_closing = true;
-    km_admission_exempt(&listener->admission, &conn->entry);
+    km_admission_mark_idle(&listener->admission, &conn->entry);
     km_admission_set_deadline(&listener->admission, &conn->entry, km_now_ms() + REFUSAL_MS);
-    km_pipe_send(conn->entry.pipe, header, frame, len);
+    km_pipe_send(conn->pipe, header, frame, len);
 }
 
 static enum km_err new_channel(struct km_client_listener *listener, struct km_channel **ret)
@@ -414,7 +415,7 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     bool is_done = false;
 
     if (!conn->channel &&
-        (km_pipe_is_reset(conn->entry.pipe) || new_channel(listener, &conn->channel) != KM_OK)) {
+        (km_pipe_is_reset(conn->pipe) || new_channel(listener, &conn->channel) != KM_OK)) {
         close_connection(conn);
         return;
     }
@@ -426,7 +427,7 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
 
     /* In a storm of connections, the work on a handshake is lost unless it is finished soon. */
     km_admission_mark_active(&listener->admission, &conn->entry);
-    km_pipe_prioritize(conn->entry.pipe);
+    km_pipe_prioritize(conn->pipe, true);
     km_channel_accept_enrolled(conn->channel, is_issued, conn);
 
     enum km_err err = km_channel_handshake(conn->channel, body, body_len, &frame, &len, &is_done);
@@ -449,7 +450,11 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
 
         bool was_revoked = is_revoked(conn);
         conn->gets_no_share = was_revoked || conn->identity.is_anonymous;
-        km_pipe_set_group(conn->entry.pipe, was_revoked ? "revoked" : conn->identity.uri);
+
+        /* Callers without a valid certificate stay within the threads for handshakes. */
+        if (!conn->gets_no_share)
+            km_pipe_set_group(conn->pipe, conn->identity.uri);
+
         if (was_revoked) {
             km_admission_mark_idle(&listener->admission, &conn->entry);
         } else if (!conn->gets_no_share && !admit(conn)) {
@@ -458,7 +463,7 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         }
     }
 
-    km_pipe_send(conn->entry.pipe, header, frame, len);
+    km_pipe_send(conn->pipe, header, frame, len);
 }
 
 /* Appends a part to conn->request_data. Returns false if no buffer is available. */
@@ -510,7 +515,7 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
     bool is_multipart = has_more || conn->request_data || conn->refusal;
 
     /* A client that times out closes the connection, and its next handshake adds to the load. */
-    if (km_pipe_is_overdue(conn->entry.pipe))
+    if (km_pipe_is_overdue(conn->pipe))
         conn->refusal = "this identity's requests wait too long for a thread; send fewer at once";
     if (conn->gets_no_share && is_multipart)
         conn->refusal = "this certificate is revoked or missing";
@@ -527,7 +532,7 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
 
     if (has_more) {
         if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
-            km_pipe_send(conn->entry.pipe, header, data, len);
+            km_pipe_send(conn->pipe, header, data, len);
     } else if (conn->refusal && conn->identity.is_workload && is_revoked(conn)) {
         /* BUSY would make the workload wait, so refuse as the service does. It then renews. */
         send_refusal(
@@ -549,6 +554,10 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
     const uint8_t *data;
     size_t len;
     bool has_more;
+
+    /* Only its first request comes before new handshakes, which it could otherwise starve. */
+    if (conn->gets_no_share)
+        km_pipe_prioritize(conn->pipe, false);
 
     /* The client reconnects, and its certificate is then verified again. */
     if (km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
@@ -598,10 +607,33 @@ static void on_end(void *arg, const char *violation)
     unref_conn(conn);
 }
 
+static void count_excess(struct connection *conn)
+{
+    atomic_fetch_add(&conn->owner->refused_limit, 1);
+    km_log_limited(&conn->owner->limiter, KM_LOG_WARN,
+                   "too many unauthenticated connections (from %s)", conn->address);
+}
+
+static void close_entry(struct km_admission_entry *entry, enum km_close_cause cause)
+{
+    struct connection *conn = (struct connection *)entry;
+    struct km_client_listener *listener = conn->owner;
+
+    /* A connection that is closing has been counted for its failure. */
+    if (cause == KM_CLOSE_EVICTED && !conn->is_closing)
+        count_excess(conn);
+    if (cause == KM_CLOSE_TIMED_OUT && !conn->is_closing) {
+        atomic_fetch_add(&listener->timed_out, 1);
+        km_log_limited(&listener->limiter, KM_LOG_WARN, "closed %s: no handshake within %u ms",
+                       conn->address, listener->conf.handshake_ms);
+    }
+
+    km_pipe_close(conn->pipe);
+}
+
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
     struct km_client_listener *listener = arg;
-    uint32_t victim;
     struct connection *conn = calloc(1, sizeof(*conn));
 
     if (!conn)
@@ -611,26 +643,18 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     atomic_fetch_add(&listener->refs, 1);
     atomic_init(&conn->refs, 1);
     conn->owner = listener;
-    conn->entry.pipe = pipe;
+    conn->pipe = pipe;
     conn->entry.opened_ms = km_now_ms();
     conn->entry.deadline_ms = conn->entry.opened_ms + listener->conf.handshake_ms;
     conn->entry.source = km_remote_source_of(from);
     conn->host = km_remote_host_of(from);
     km_remote_address_format(from, conn->address);
 
-    bool is_admitted = km_admission_add(&listener->admission, &conn->entry, &victim);
-    if (victim != 0 || !is_admitted) {
-        atomic_fetch_add(&listener->refused_limit, 1);
-        km_log_limited(&listener->limiter, KM_LOG_WARN,
-                       "too many unauthenticated connections (from %s)", conn->address);
-    }
-
-    if (victim != 0)
-        km_admission_close(&listener->admission, victim);
-    if (is_admitted)
+    if (km_admission_add(&listener->admission, &conn->entry))
         return conn;
 
-    conn->entry.pipe = NULL; /* the listener keeps its reference */
+    count_excess(conn);
+    conn->pipe = NULL; /* the listener keeps its reference */
     unref_conn(conn);
     return NULL;
 }
@@ -646,23 +670,8 @@ static bool was_revoked_since_admission(const struct km_admission_entry *entry)
 static void on_tick(void *arg)
 {
     struct km_client_listener *listener = arg;
-    uint32_t expired[64];
-    size_t n;
-    size_t n_unauthenticated;
 
-    do {
-        n = km_admission_take_expired(&listener->admission, km_now_ms(), expired, KM_COUNT(expired),
-                                      &n_unauthenticated);
-        atomic_fetch_add(&listener->timed_out, n_unauthenticated);
-        if (n_unauthenticated > 0)
-            km_log_limited(&listener->limiter, KM_LOG_WARN,
-                           "closed %zu connections: no handshake within %u ms", n_unauthenticated,
-                           listener->conf.handshake_ms);
-
-        for (size_t i = 0; i < n; i++)
-            km_admission_close(&listener->admission, expired[i]);
-    } while (n == KM_COUNT(expired));
-
+    km_admission_close_expired(&listener->admission, km_now_ms());
     if (km_now_ms() >= listener->next_sweep_ms) {
         km_admission_close_if(&listener->admission, was_revoked_since_admission);
         listener->next_sweep_ms = km_now_ms() + listener->conf.handshake_ms;
@@ -711,7 +720,7 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
     listener->tls = km_tls_ref(tls);
     pthread_mutex_init(&listener->tls_lock, NULL);
     km_admission_init(&listener->admission, conf->unauthenticated_max,
-                      conf->unauthenticated_per_source);
+                      conf->unauthenticated_per_source, close_entry);
     km_log_limiter_init(&listener->limiter);
     listener->connections = new_connection_quota(conf);
     listener->buffers = km_fair_share_new(conf->buffer_bytes_max, BUFFER_RESERVE);

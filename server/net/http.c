@@ -9,7 +9,6 @@
 #include "common/util/log_limiter.h"
 #include "common/wire/sp.h"
 #include "server/net/http_tls.h"
-#include "server/net/remote_address.h"
 #include "server/util/thread.h"
 
 #include <errno.h>
@@ -22,7 +21,8 @@
 #include <unistd.h>
 
 #define CONNECTIONS_MAX 128u
-#define CONNECTIONS_PER_ADDRESS 16u
+#define CONNECTIONS_PER_SOURCE 16u
+#define EVICTED_MAX 16u /* connections that the library has yet to close */
 #define IDLE_TIMEOUT_S 10u
 #define CONNECTION_BYTES ((size_t)8 * 1024) /* for a request with its headers */
 #define TLS_PRIORITIES "NORMAL:-VERS-ALL:+VERS-TLS1.3:-GROUP-DH-ALL"
@@ -32,10 +32,53 @@ struct km_http {
     bool is_local;
     const struct km_http_page *pages;
     void *arg;
+    struct km_admission admission; /* no connection is exempt, since each has only one request */
 
     pthread_mutex_t lock; /* for `tls` */
     struct km_tls *tls;
 };
+
+/* --- admission --- */
+
+struct admitted_socket {
+    struct km_admission_entry entry; /* must be first */
+    int fd;
+};
+
+struct km_admission_entry *km_http_admit(struct km_admission *admission,
+                                         struct MHD_Connection *connection,
+                                         struct km_remote_source source)
+{
+    int fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
+    struct admitted_socket *admitted = malloc(sizeof(*admitted));
+
+    if (!admitted) {
+        (void)shutdown(fd, SHUT_RDWR);
+        return NULL;
+    }
+
+    *admitted = (struct admitted_socket){.entry.source = source, .fd = fd};
+    (void)km_admission_add(admission, &admitted->entry);
+    return &admitted->entry;
+}
+
+void km_http_evict(struct km_admission_entry *entry, enum km_close_cause cause)
+{
+    (void)cause;
+    (void)shutdown(((struct admitted_socket *)entry)->fd, SHUT_RDWR);
+}
+
+void km_http_release(struct km_admission *admission, struct km_admission_entry *entry)
+{
+    if (entry)
+        km_admission_remove(admission, entry);
+    free(entry);
+}
+
+static const struct sockaddr *address_of(struct MHD_Connection *connection)
+{
+    return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
+}
 
 /* --- TLS --- */
 
@@ -59,8 +102,14 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **s
 {
     struct km_http *http = arg;
 
-    (void)state;
-    if (http->is_local || event != MHD_CONNECTION_NOTIFY_STARTED)
+    if (event == MHD_CONNECTION_NOTIFY_CLOSED) {
+        km_http_release(&http->admission, *state);
+        return;
+    }
+
+    *state =
+        km_http_admit(&http->admission, connection, km_remote_source_of(address_of(connection)));
+    if (http->is_local)
         return;
 
     /* on_handshake has no argument of its own. libmicrohttpd reads this pointer only for PSKs. */
@@ -113,8 +162,7 @@ static bool authenticate(struct km_http *http, struct MHD_Connection *connection
         return false;
     }
 
-    struct in6_addr host = km_remote_host_of(
-        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr);
+    struct in6_addr host = km_remote_host_of(address_of(connection));
 
     memcpy(identity->address, &host, KM_ADDRESS_LEN);
     caller->identity = identity;
@@ -274,8 +322,7 @@ static struct MHD_Daemon *start_daemon(struct km_http *http, int fd)
         MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_ITC | (http->is_local ? 0 : MHD_USE_TLS),
         0 /* port */, NULL, NULL, on_request, http,
         MHD_OPTION_LISTEN_SOCKET, fd,
-        MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX,
-        MHD_OPTION_PER_IP_CONNECTION_LIMIT, CONNECTIONS_PER_ADDRESS,
+        MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX + EVICTED_MAX,
         MHD_OPTION_CONNECTION_TIMEOUT, IDLE_TIMEOUT_S,
         MHD_OPTION_CONNECTION_MEMORY_LIMIT, CONNECTION_BYTES,
         MHD_OPTION_NOTIFY_CONNECTION, on_connection, http,
@@ -305,6 +352,7 @@ enum km_err km_http_open(const char *address, struct km_tls *tls, const struct k
     http->arg = arg;
     http->tls = tls ? km_tls_ref(tls) : NULL;
     pthread_mutex_init(&http->lock, NULL);
+    km_admission_init(&http->admission, CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE, km_http_evict);
 
     http->daemon = start_daemon(http, fd);
     if (!http->daemon) {
@@ -339,6 +387,7 @@ void km_http_close(struct km_http *http)
 
     if (http->daemon)
         MHD_stop_daemon(http->daemon);
+    km_admission_fini(&http->admission);
     km_tls_unref(http->tls);
     pthread_mutex_destroy(&http->lock);
     free(http);

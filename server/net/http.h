@@ -7,6 +7,7 @@
 #define KM_NET_HTTP_H
 
 #include "common/wire/channel.h"
+#include "server/net/admission.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -35,6 +36,21 @@ int km_tcp_listen(const char *address, struct km_error *error);
 
 /* As km_tcp_listen, but refuses an address that is not a loopback address. */
 int km_http_listen(const char *address, struct km_error *error);
+
+struct MHD_Connection;
+
+/* Adds a new connection of libmicrohttpd to `admission`, whose closer must be km_http_evict.
+ * Returns its entry for km_http_release, or NULL after shutting it down for lack of memory. */
+struct km_admission_entry *km_http_admit(struct km_admission *admission,
+                                         struct MHD_Connection *connection,
+                                         struct km_remote_source source);
+
+/* Shuts down the socket of an entry from km_http_admit. */
+void km_http_evict(struct km_admission_entry *entry, enum km_close_cause cause);
+
+/* Removes and frees `entry`, which may be NULL. Call it on MHD_CONNECTION_NOTIFY_CLOSED, which
+ * comes before the library closes the socket. */
+void km_http_release(struct km_admission *admission, struct km_admission_entry *entry);
 
 struct km_http;
 

@@ -409,9 +409,9 @@ void km_pipe_set_group(struct km_pipe *pipe, const char *name)
     pipe->group = &pipe->listener->groups[1 + hash % (GROUPS - 1)];
 }
 
-void km_pipe_prioritize(struct km_pipe *pipe)
+void km_pipe_prioritize(struct km_pipe *pipe, bool is_prioritized)
 {
-    pipe->is_prioritized = true;
+    pipe->is_prioritized = is_prioritized;
 }
 
 bool km_pipe_is_overdue(const struct km_pipe *pipe)

@@ -3,8 +3,9 @@
  * Inbound connections from other servers. A connection is accepted only if it has a server
  * certificate with a member's name, and its hello proves that it is that member.
  *
- * One I/O thread handles all messages, and the acceptor thread enforces the deadlines. Both
- * share the list of connections with the event loop under peers->lock.
+ * There are two I/O threads. Connections whose hello has not been accepted can occupy only one, and
+ * no cryptography runs under peers->lock, so a member's messages never wait for a stranger. The
+ * acceptor thread enforces the deadlines.
  */
 #include "server/net/peers_private.h"
 
@@ -15,41 +16,37 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <utlist.h>
 
-#define UNAUTHENTICATED_MAX 64
+#define UNAUTHENTICATED_MAX 128
+#define UNAUTHENTICATED_PER_SOURCE 16
 #define BUFFER_KEPT (1024u * 1024) /* bytes of buffer that a connection keeps between messages */
 
 struct inbound {
-    struct inbound *next;
+    struct km_admission_entry entry; /* first, so that a pointer to it is one to the connection */
     struct peers *owner;
     struct km_pipe *pipe;
     char from[KM_REMOTE_ADDRESS_MAX];
 
-    /* Used only by the I/O thread. */
+    /* Written only by the pipe's events. */
     struct km_channel *channel;
     bool is_authenticated;
     uint8_t reply[KM_HELLO_LEN]; /* the last hello that this server sent */
     uint8_t *buffer;             /* decrypted bytes that do not yet form a complete message */
     size_t len;
     size_t cap;
+    bool is_member; /* its hello was accepted, and it is in peers->inbound */
 
-    /* Protected by peers->lock. */
-    bool is_member; /* its hello was accepted */
+    /* Protected by peers->lock while it is in peers->inbound. */
+    struct inbound *next;
     bool is_closed; /* by this server; further messages are ignored */
     bool is_mutual; /* it has sent a message, so it has accepted this server's hello too */
     struct km_hello hello;
     int64_t opened_ms;
     int64_t last_received_ms;
-    long long not_after; /* of its certificate, in seconds since the epoch; 0 if not known yet */
+    long long not_after; /* of its certificate, in seconds since the epoch */
     char name[KM_NAME_MAX + 1];
 };
-
-static void inbound_free(struct inbound *conn)
-{
-    km_channel_free(conn->channel);
-    free(conn->buffer);
-    free(conn);
-}
 
 /* Requires peers->lock. A reply that the kernel has taken is still delivered. */
 static void inbound_close(struct inbound *conn)
@@ -60,45 +57,31 @@ static void inbound_close(struct inbound *conn)
 
 /* --- opening and closing connections */
 
+static void close_entry(struct km_admission_entry *entry, enum km_close_cause cause)
+{
+    struct inbound *conn = (struct inbound *)entry;
+
+    if (cause == KM_CLOSE_EVICTED)
+        km_log_limited(&conn->owner->limiter, KM_LOG_WARN,
+                       "peer listener: too many unauthenticated connections (from %s)", conn->from);
+    km_pipe_close(conn->pipe);
+}
+
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
     struct peers *peers = arg;
-    struct inbound *oldest = NULL;
     struct inbound *conn = calloc(1, sizeof(*conn));
-    size_t n_unauthenticated = 0;
 
     if (!conn)
         return NULL;
 
     *conn = (struct inbound){.owner = peers, .pipe = pipe, .opened_ms = km_boot_ms()};
+    conn->entry.source = km_remote_source_of(from);
+    conn->entry.deadline_ms = km_now_ms() + HANDSHAKE_MS;
     km_remote_address_format(from, conn->from);
-    pthread_mutex_lock(&peers->lock);
-    for (struct inbound *i = peers->inbound; i; i = i->next) {
-        if (i->is_member || i->is_closed)
-            continue;
 
-        n_unauthenticated++;
-        oldest = i; /* the list is ordered newest first */
-    }
-
-    /* Evict the oldest, because the new connection may be from a member that was cut off. */
-    if (n_unauthenticated >= UNAUTHENTICATED_MAX) {
-        km_log_limited(&peers->limiter, KM_LOG_WARN,
-                       "peer listener: more than %d unauthenticated connections",
-                       UNAUTHENTICATED_MAX);
-        inbound_close(oldest);
-    }
-
-    if (km_channel_new(peers->server_tls, NULL, NULL, &conn->channel) == KM_OK) {
-        km_channel_keep_buffers(conn->channel);
-        conn->next = peers->inbound;
-        peers->inbound = conn;
-    } else {
-        inbound_free(conn);
-        conn = NULL;
-    }
-
-    pthread_mutex_unlock(&peers->lock);
+    /* No connection here is marked active, so a member's new one always gets a place. */
+    (void)km_admission_add(&peers->admission, &conn->entry);
     return conn;
 }
 
@@ -111,36 +94,38 @@ static void on_end(void *arg, const char *violation)
         km_log_limited(&peers->limiter, KM_LOG_WARN, "peer listener: closed %s: %s", conn->from,
                        violation);
 
-    pthread_mutex_lock(&peers->lock);
-    struct inbound **at = &peers->inbound;
-    while (*at != conn)
-        at = &(*at)->next;
-    *at = conn->next;
+    if (conn->is_member) {
+        pthread_mutex_lock(&peers->lock);
+        LL_DELETE(peers->inbound, conn);
+        pthread_mutex_unlock(&peers->lock);
+    }
+
+    km_admission_remove(&peers->admission, &conn->entry);
     km_pipe_unref(conn->pipe);
-    inbound_free(conn);
-    if (!peers->inbound)
-        pthread_cond_signal(&peers->all_closed);
-    pthread_mutex_unlock(&peers->lock);
+    km_channel_free(conn->channel);
+    free(conn->buffer);
+    free(conn);
+}
+
+/* Requires peers->lock, and that the handshake is complete. */
+static bool must_verify_again(const struct inbound *conn)
+{
+    return km_boot_ms() - conn->opened_ms > KM_CHANNEL_AGE_MAX_S * 1000ll ||
+           conn->not_after < km_certificate_time_s() ||
+           km_channel_trust_epoch(conn->channel) < km_tls_trust_epoch(conn->owner->server_tls);
 }
 
 static void on_tick(void *arg)
 {
     struct peers *peers = arg;
-    int64_t now = km_boot_ms();
 
     pthread_mutex_lock(&peers->lock);
-    for (struct inbound *conn = peers->inbound; conn; conn = conn->next) {
-        int64_t age = now - conn->opened_ms;
-        bool must_verify_again =
-            age > KM_CHANNEL_AGE_MAX_S * 1000ll ||
-            (conn->not_after && conn->not_after < km_certificate_time_s()) ||
-            km_channel_trust_epoch(conn->channel) < km_tls_trust_epoch(peers->server_tls);
-
-        if (must_verify_again || (!conn->is_member && age > HANDSHAKE_MS))
+    for (struct inbound *conn = peers->inbound; conn; conn = conn->next)
+        if (must_verify_again(conn))
             inbound_close(conn);
-    }
-
     pthread_mutex_unlock(&peers->lock);
+
+    km_admission_close_expired(&peers->admission, km_now_ms());
     km_log_limiter_flush(&peers->limiter);
 }
 
@@ -158,13 +143,16 @@ static void report_wrong_id(struct peers *peers, const struct inbound *conn)
                                  (size_t)len + 1);
 }
 
-/* Replies to a hello or a ping with this server's hello. Requires peers->lock. */
+/* Replies to a hello or a ping with this server's hello. */
 static bool acknowledge(struct inbound *conn, const struct km_pipe_header *header,
                         enum km_hello_verdict verdict)
 {
-    struct km_hello hello = conn->owner->hello;
     const uint8_t *frame;
     size_t len;
+
+    pthread_mutex_lock(&conn->owner->lock);
+    struct km_hello hello = conn->owner->hello;
+    pthread_mutex_unlock(&conn->owner->lock);
 
     hello.verdict = verdict;
     if (!km_hello_encode(&hello, conn->owner->member_key, conn->channel, conn->reply) ||
@@ -202,7 +190,19 @@ static void report_refusal(struct peers *peers, const struct inbound *conn,
                              strlen(reason) + 1);
 }
 
-/* Handles the first message of a connection. Requires peers->lock. */
+/* Requires peers->lock. */
+static void add_member(struct peers *peers, struct inbound *conn)
+{
+    /* Messages still arriving on the member's previous connection would be out of order. */
+    for (struct inbound *other = peers->inbound; other; other = other->next)
+        if (other->hello.id == conn->hello.id)
+            inbound_close(other);
+
+    conn->is_member = true;
+    LL_PREPEND(peers->inbound, conn);
+}
+
+/* Handles the first message of a connection. */
 static bool handle_hello(struct inbound *conn, const struct km_pipe_header *header,
                          const uint8_t *data, size_t len)
 {
@@ -215,29 +215,41 @@ static bool handle_hello(struct inbound *conn, const struct km_pipe_header *head
         return false;
     }
 
+    pthread_mutex_lock(&peers->lock);
     enum km_hello_verdict verdict = km_peers_check_hello(peers, conn->name, &conn->hello);
 
     /* The listener opens before the replica has loaded the members. Until then, close without a
      * verdict; the other server connects again. */
-    if (verdict == KM_HELLO_NOT_MEMBER && !peers->members)
+    if ((verdict == KM_HELLO_NOT_MEMBER && !peers->members) || must_verify_again(conn)) {
+        pthread_mutex_unlock(&peers->lock);
         return false;
-
-    if (verdict != KM_HELLO_ACCEPTED)
-        report_refusal(peers, conn, verdict);
-    if (!acknowledge(conn, header, verdict) || verdict != KM_HELLO_ACCEPTED)
-        return false;
-
-    /* Messages still arriving on the member's previous connection would be out of order. */
-    for (struct inbound *other = peers->inbound; other; other = other->next) {
-        if (other != conn && other->is_member && other->hello.id == conn->hello.id) {
-            other->is_member = false;
-            inbound_close(other);
-        }
     }
 
-    conn->is_member = true;
-    km_pipe_prioritize(conn->pipe); /* anyone can keep the I/O thread busy with handshakes */
-    return true;
+    if (verdict == KM_HELLO_ACCEPTED)
+        add_member(peers, conn);
+    else
+        report_refusal(peers, conn, verdict);
+    pthread_mutex_unlock(&peers->lock);
+
+    if (conn->is_member) {
+        km_admission_exempt(&peers->admission, &conn->entry);
+        km_pipe_set_group(conn->pipe, "members");
+    }
+
+    return acknowledge(conn, header, verdict) && conn->is_member;
+}
+
+static bool post_message(struct inbound *conn, const uint8_t *data, size_t len)
+{
+    struct peers *peers = conn->owner;
+
+    pthread_mutex_lock(&peers->lock);
+    conn->is_mutual = true;
+    bool is_posted =
+        !conn->is_closed && km_peers_post(peers, EVENT_MESSAGE, conn->hello.id, data, len);
+    pthread_mutex_unlock(&peers->lock);
+
+    return is_posted;
 }
 
 static bool append(struct inbound *conn, const uint8_t *data, size_t len)
@@ -271,7 +283,7 @@ static void consume(struct inbound *conn, size_t n)
     conn->cap = 0;
 }
 
-/* Handles all complete messages in the buffer. Requires peers->lock. */
+/* Handles all complete messages in the buffer. */
 static bool take_messages(struct inbound *conn, const struct km_pipe_header *header)
 {
     size_t taken = 0;
@@ -287,11 +299,9 @@ static bool take_messages(struct inbound *conn, const struct km_pipe_header *hea
             break;
 
         taken = conn->len - r.len;
-        conn->is_mutual = conn->is_member;
 
-        bool is_ok = conn->is_member
-                         ? km_peers_post(conn->owner, EVENT_MESSAGE, conn->hello.id, body, n)
-                         : handle_hello(conn, header, body, n);
+        bool is_ok =
+            conn->is_member ? post_message(conn, body, n) : handle_hello(conn, header, body, n);
         if (!is_ok)
             return false;
     }
@@ -314,20 +324,22 @@ static bool handle_data(struct inbound *conn, const struct km_pipe_header *heade
         return false;
     }
 
-    if (len > 0 && !append(conn, out, len))
-        return false;
-
-    bool is_ok;
-
     /* An empty frame with has_more is a ping. */
-    pthread_mutex_lock(&peers->lock);
     if (len == 0)
-        is_ok = has_more && conn->is_member && acknowledge(conn, header, KM_HELLO_ACCEPTED);
-    else
-        is_ok = conn->is_closed || take_messages(conn, header);
+        return has_more && conn->is_member && acknowledge(conn, header, KM_HELLO_ACCEPTED);
 
-    pthread_mutex_unlock(&peers->lock);
-    return is_ok;
+    return append(conn, out, len) && take_messages(conn, header);
+}
+
+static bool open_channel(struct inbound *conn)
+{
+    pthread_mutex_lock(&conn->owner->lock);
+    struct km_tls *tls = km_tls_ref(conn->owner->server_tls);
+    pthread_mutex_unlock(&conn->owner->lock);
+
+    enum km_err err = km_channel_new(tls, NULL, NULL, &conn->channel);
+    km_tls_unref(tls);
+    return err == KM_OK;
 }
 
 static bool handle_handshake(struct inbound *conn, const struct km_pipe_header *header,
@@ -337,6 +349,10 @@ static bool handle_handshake(struct inbound *conn, const struct km_pipe_header *
     const uint8_t *out;
     size_t len;
     bool is_done = false;
+
+    if (!conn->channel && !open_channel(conn))
+        return false;
+
     enum km_err err = km_channel_handshake(conn->channel, in, in_len, &out, &len, &is_done);
 
     if (len > 0)
@@ -358,10 +374,9 @@ static bool handle_handshake(struct inbound *conn, const struct km_pipe_header *
         return false;
     }
 
-    pthread_mutex_lock(&peers->lock);
+    km_channel_keep_buffers(conn->channel);
     snprintf(conn->name, sizeof(conn->name), "%s", identity->name);
     conn->not_after = identity->not_after;
-    pthread_mutex_unlock(&peers->lock);
     conn->is_authenticated = true;
     return true;
 }
@@ -387,8 +402,7 @@ void km_inbound_check(struct peers *peers)
 {
     pthread_mutex_lock(&peers->lock);
     for (struct inbound *conn = peers->inbound; conn; conn = conn->next)
-        if (conn->is_member &&
-            km_peers_check_hello(peers, conn->name, &conn->hello) != KM_HELLO_ACCEPTED)
+        if (km_peers_check_hello(peers, conn->name, &conn->hello) != KM_HELLO_ACCEPTED)
             inbound_close(conn);
     pthread_mutex_unlock(&peers->lock);
 }
@@ -399,7 +413,7 @@ int64_t km_inbound_last_received_ms(struct peers *peers, uint64_t id)
 
     pthread_mutex_lock(&peers->lock);
     for (const struct inbound *conn = peers->inbound; conn; conn = conn->next)
-        if (conn->is_member && conn->hello.id == id)
+        if (!conn->is_closed && conn->hello.id == id)
             last_received_ms = conn->last_received_ms;
 
     pthread_mutex_unlock(&peers->lock);
@@ -425,22 +439,23 @@ enum km_err km_inbound_open(struct peers *peers, const char *address, struct km_
     struct km_listener_conf conf = {.address = address,
                                     .thread_name = "km-peer-io",
                                     .n_threads = 1,
+                                    .n_group_threads = 1,
                                     .body_max = KM_FRAME_MAX,
                                     .is_reply_optional = true};
 
-    return km_listener_open(&conf, &events, peers, &peers->listener, error);
+    km_admission_init(&peers->admission, UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_SOURCE,
+                      close_entry);
+
+    enum km_err err = km_listener_open(&conf, &events, peers, &peers->listener, error);
+    if (err)
+        km_admission_fini(&peers->admission);
+    return err;
 }
 
 void km_inbound_close(struct peers *peers)
 {
     km_listener_stop(peers->listener);
-
-    pthread_mutex_lock(&peers->lock);
-    for (struct inbound *conn = peers->inbound; conn; conn = conn->next)
-        inbound_close(conn);
-
-    while (peers->inbound)
-        pthread_cond_wait(&peers->all_closed, &peers->lock);
-    pthread_mutex_unlock(&peers->lock);
+    km_admission_close_all(&peers->admission);
     km_listener_close(peers->listener);
+    km_admission_fini(&peers->admission);
 }

@@ -3,7 +3,7 @@
  * Outbound connections: one for each other member, reopened for as long as it is a member.
  * Queued messages are sent as a length-prefixed stream, one frame at a time. A queue is limited
  * in bytes and is discarded when its connection ends. Everything here runs on the event loop
- * thread.
+ * thread, except the TLS handshake: anybody might answer at a member's address.
  *
  * A member has one or two routes: the address in this server's configuration, if that differs, and
  * the advertised one. Each attempt to connect takes the next socket address of these routes. After
@@ -16,7 +16,9 @@
 #include "common/util/log.h"
 #include "server/net/dialer.h"
 #include "server/net/lookup.h"
+#include "server/util/thread.h"
 
+#include <openssl/crypto.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -56,6 +58,18 @@ struct route {
     char last_reason[KM_LINK_REASON_MAX];
 };
 
+/* One call of km_channel_handshake, on a thread of libuv's pool. */
+struct handshake_step {
+    uv_work_t work; /* first; its data is the struct outbound */
+    enum km_err err;
+    const uint8_t *out;
+    size_t out_len;
+    bool is_done;
+    bool is_first;
+    size_t in_len;
+    uint8_t in[];
+};
+
 struct outbound {
     struct outbound *next;
     struct peers *owner;
@@ -82,6 +96,7 @@ struct outbound {
     } state;
 
     struct km_channel *channel;
+    bool is_in_step;             /* the channel belongs to a handshake_step */
     uint8_t reply[KM_HELLO_LEN]; /* while UP: the last hello that was verified on this channel */
     struct km_hello hello;       /* the same, decoded */
     unsigned n_ticks;            /* since the last ping */
@@ -219,13 +234,16 @@ static void on_disconnected(void *arg)
     struct outbound *peer = arg;
     unsigned retry_max_ms = peer->state == CONNECTING ? RETRY_MAX_MS : RETRY_REFUSED_MAX_MS;
 
+    peer->dialer = NULL;
+    if (peer->is_in_step) /* on_step_done calls this again */
+        return;
+
     if (peer->state == AWAITING_HELLO && peer->waiting_since_ms)
         report_error(peer, "no reply to the hello; see the log of that server");
     if (peer->state != UP)
         peer->address_index++;
     peer->retry_ms = MIN(MAX(2 * peer->retry_ms, RETRY_MIN_MS), retry_max_ms);
 
-    peer->dialer = NULL;
     km_channel_free(peer->channel);
     peer->channel = NULL;
     drop_queue(peer);
@@ -277,6 +295,71 @@ static bool send_hello(struct outbound *peer)
     drop_queue(peer);
     return km_hello_encode(&peer->owner->hello, peer->owner->member_key, peer->channel, hello) &&
            enqueue(peer, hello, sizeof(hello)) == KM_OK && send_next(peer);
+}
+
+/* --- the handshake. These functions return false if the connection must be closed. */
+
+static void run_step(uv_work_t *work)
+{
+    struct handshake_step *step = (struct handshake_step *)work;
+    const struct outbound *peer = work->data;
+
+    step->err = km_channel_handshake(peer->channel, step->is_first ? NULL : step->in, step->in_len,
+                                     &step->out, &step->out_len, &step->is_done);
+
+    /* libuv's threads end only after OpenSSL's exit handler, too late to free their state. */
+    OPENSSL_thread_stop();
+}
+
+static bool finish_step(struct outbound *peer, const struct handshake_step *step)
+{
+    if (step->err)
+        report_error(peer, km_channel_error(peer->channel)->reason);
+    if (step->err || !peer->dialer)
+        return false;
+
+    peer->waiting_since_ms = km_boot_ms();
+    if (!step->is_done)
+        return km_dialer_send(peer->dialer, step->out, step->out_len);
+
+    peer->state = AWAITING_HELLO;
+    peer->up_since_ms = km_boot_ms();
+    return send_hello(peer);
+}
+
+static void on_step_done(uv_work_t *work, int status)
+{
+    struct outbound *peer = work->data;
+
+    (void)status;
+    peer->is_in_step = false;
+    if (!peer->is_removed && !finish_step(peer, (struct handshake_step *)work))
+        disconnect(peer);
+
+    free(work);
+    if (!peer->dialer)
+        on_disconnected(peer);
+}
+
+/* Copies `in`, which is NULL in the first step. */
+static bool start_step(struct outbound *peer, const uint8_t *in, size_t in_len)
+{
+    struct handshake_step *step = malloc(sizeof(*step) + in_len);
+    sigset_t old;
+
+    if (!step)
+        return false;
+
+    *step = (struct handshake_step){.work.data = peer, .is_first = !in, .in_len = in_len};
+    if (in)
+        memcpy(step->in, in, in_len);
+    peer->is_in_step = true;
+
+    /* The first call starts libuv's threads. Only a NULL function makes it fail. */
+    km_thread_block_signals(&old);
+    (void)uv_queue_work(peer->owner->loop, &step->work, run_step, on_step_done);
+    km_thread_restore_signals(&old);
+    return true;
 }
 
 /* --- replies. These functions return false if the connection must be closed. */
@@ -337,43 +420,30 @@ static bool on_reply(void *arg, const uint8_t *in, size_t in_len)
     struct outbound *peer = arg;
     const uint8_t *frame;
     size_t len;
-    bool is_done = false;
     bool has_more;
 
-    if (peer->state == CONNECTING)
+    if (peer->state == CONNECTING || peer->is_in_step)
         return false;
+    if (peer->state == HANDSHAKING)
+        return start_step(peer, in, in_len);
 
+    /* This is a reply to a ping or to the hello. */
     peer->waiting_since_ms = 0;
     peer->unconfirmed_bytes = 0;
-    if (peer->state != HANDSHAKING) { /* a reply to a ping or to the hello */
-        if (km_channel_open(peer->channel, in, in_len, &frame, &len, &has_more) != KM_OK ||
-            !check_hello(peer, frame, len))
-            return false;
-        if (peer->state == UP)
-            return true;
-
-        peer->state = UP;
-        peer->retry_ms = 0;
-        for (unsigned i = 0; i < peer->n_routes; i++)
-            peer->routes[i].last_reason[0] = '\0';
-
-        km_log(KM_LOG_INFO, "peer %s at %s: connected", peer->name, peer->route->address);
-        km_peers_notify_state(peer->owner, peer->id, true /* is_up */);
-        return true;
-    }
-
-    if (km_channel_handshake(peer->channel, in, in_len, &frame, &len, &is_done) != KM_OK) {
-        report_error(peer, km_channel_error(peer->channel)->reason);
+    if (km_channel_open(peer->channel, in, in_len, &frame, &len, &has_more) != KM_OK ||
+        !check_hello(peer, frame, len))
         return false;
-    }
+    if (peer->state == UP)
+        return true;
 
-    peer->waiting_since_ms = km_boot_ms();
-    if (!is_done)
-        return km_dialer_send(peer->dialer, frame, len);
+    peer->state = UP;
+    peer->retry_ms = 0;
+    for (unsigned i = 0; i < peer->n_routes; i++)
+        peer->routes[i].last_reason[0] = '\0';
 
-    peer->state = AWAITING_HELLO;
-    peer->up_since_ms = km_boot_ms();
-    return send_hello(peer);
+    km_log(KM_LOG_INFO, "peer %s at %s: connected", peer->name, peer->route->address);
+    km_peers_notify_state(peer->owner, peer->id, true /* is_up */);
+    return true;
 }
 
 /* --- connecting */
@@ -381,9 +451,6 @@ static bool on_reply(void *arg, const uint8_t *in, size_t in_len)
 static bool on_connected(void *arg)
 {
     struct outbound *peer = arg;
-    const uint8_t *frame;
-    size_t len;
-    bool is_done;
 
     peer->state = HANDSHAKING;
     peer->waiting_since_ms = km_boot_ms();
@@ -391,8 +458,7 @@ static bool on_connected(void *arg)
     peer->wants_ping = false;
 
     return km_channel_new(peer->owner->client_tls, peer->name, NULL, &peer->channel) == KM_OK &&
-           km_channel_handshake(peer->channel, NULL, 0, &frame, &len, &is_done) == KM_OK &&
-           km_dialer_send(peer->dialer, frame, len);
+           start_step(peer, NULL, 0);
 }
 
 static bool on_sent(void *arg)

@@ -8,10 +8,9 @@
  * An empty frame with the "more" flag is a ping. The only replies are handshake frames and the
  * listener's hello, which answers both a hello and a ping.
  *
- * Outbound connections (peer_out.c) belong to the event loop. Inbound ones (peer_in.c) have
- * their own threads, so that handshakes of unauthenticated connections cannot delay the loop.
- * Those threads decrypt messages and queue them for the loop. No thread waits for the loop while
- * it holds the lock.
+ * Outbound connections (peer_out.c) belong to the event loop, except for their handshakes. Inbound
+ * ones (peer_in.c) have their own threads, which decrypt messages and queue them for the loop. No
+ * thread waits for the loop while it holds the lock.
  */
 #include "server/net/peers_private.h"
 
@@ -233,7 +232,6 @@ static void fini(struct peers *peers)
     EVP_PKEY_free(peers->member_key);
     km_tls_unref(peers->client_tls);
     km_log_limiter_fini(&peers->limiter);
-    pthread_cond_destroy(&peers->all_closed);
     pthread_mutex_destroy(&peers->lock);
     free(peers);
 }
@@ -257,7 +255,6 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     peers->server_tls = km_tls_ref(server_tls);
     peers->client_tls = km_tls_ref(client_tls);
     pthread_mutex_init(&peers->lock, NULL);
-    pthread_cond_init(&peers->all_closed, NULL);
     km_log_limiter_init(&peers->limiter);
 
     struct km_link_keys *keys = &peers->hello.keys;

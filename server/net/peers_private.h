@@ -9,9 +9,9 @@
 #include "server/net/peers.h"
 
 #include "common/util/log_limiter.h"
+#include "server/net/admission.h"
 #include "server/net/hello.h"
 #include "server/net/listener.h"
-#include "server/net/remote_address.h"
 
 #include <pthread.h>
 
@@ -55,6 +55,7 @@ struct peers {
     struct km_tls *client_tls;
     struct outbound *outbound;
     struct km_listener *listener;
+    struct km_admission admission; /* of all inbound connections; may be used on any thread */
     struct km_log_limiter limiter; /* may be used on any thread */
 
     pthread_mutex_t lock; /* protects the fields below */
@@ -64,9 +65,8 @@ struct peers {
     struct peer_event *events_head;
     struct peer_event **events_tail;
     size_t queued_bytes;
-    struct inbound *inbound;
-    pthread_cond_t all_closed;
-    struct member *members; /* NULL until the first call of set_members */
+    struct inbound *inbound; /* those whose hello was accepted, newest first */
+    struct member *members;  /* NULL until the first call of set_members */
     size_t n_members;
 };
 

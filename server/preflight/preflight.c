@@ -25,7 +25,7 @@
 
 #define LOCKED_BYTES_MIN (64 * 1024)
 #define OPEN_FILES_MIN 128
-#define OTHER_THREADS 48 /* an upper bound for the libraries, listeners and background jobs */
+#define OTHER_THREADS 53 /* an upper bound for the libraries, listeners and background jobs */
 
 static rlim_t limit_of(int resource)
 {

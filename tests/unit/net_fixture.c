@@ -215,6 +215,13 @@ static void on_request(void *arg, struct km_client_request *request,
     pthread_detach(thread);
 }
 
+static enum km_err check_issuer(void *arg, X509 *cert)
+{
+    const struct net_server *server = arg;
+
+    return !cert && server->admits_anonymous ? KM_OK : KM_ERR_IDENTITY;
+}
+
 static void start_server(struct net_server *server, const char *name, const char *host, int port,
                          unsigned connections_max, size_t buffer_bytes_max)
 {
@@ -235,6 +242,7 @@ static void start_server(struct net_server *server, const char *name, const char
         .unauthenticated_per_source = 32,
         .connections_max = connections_max,
         .buffer_bytes_max = buffer_bytes_max,
+        .check_issuer = check_issuer,
     };
     struct km_tls *tls = pki_tls(&net_fixture.pki, name, &net_fixture.pki, true);
     enum km_err err =
@@ -454,7 +462,13 @@ void net_raw_open(struct net_raw *raw, const char *who, const char *server, int 
     size_t out_len;
     bool is_done = false;
     bool is_sent;
-    struct km_tls *tls = pki_tls(&net_fixture.pki, who, &net_fixture.pki, false);
+    struct km_error error = {0};
+    struct km_tls *tls = NULL;
+
+    if (who)
+        tls = pki_tls(&net_fixture.pki, who, &net_fixture.pki, false);
+    else
+        assert(km_tls_new("c1", NULL, NULL, net_fixture.pki.ca_path, false, &tls, &error) == KM_OK);
 
     raw->id = 1000;
     assert(km_sp_dial(&raw->sp, (struct sockaddr *)&addr, sizeof(addr)) == KM_OK);

@@ -38,6 +38,7 @@ struct net_server {
     atomic_bool holds_replies; /* replies are withheld until this is cleared */
     atomic_int n_before_hold;  /* but not those to the first this many calls */
     atomic_int n_blocking; /* the first this many calls occupy their I/O threads until it is 0 */
+    atomic_bool admits_anonymous; /* as if the policy had `issuers` */
     atomic_bool lacks_hsm;
     atomic_int missing_key; /* keys whose id starts with this byte are missing; 0 for none */
     atomic_int n_calls;
@@ -111,7 +112,7 @@ struct net_raw {
     uint32_t id;
 };
 
-/* Connects with the certificate `who`, and expects the server name `server`. */
+/* Connects with the certificate `who`, or none for NULL, and expects the server name `server`. */
 void net_raw_open(struct net_raw *raw, const char *who, const char *server, int port);
 
 /* Sends one request without waiting for a reply. */

@@ -11,9 +11,16 @@
 
 static struct km_admission admission;
 static struct km_admission_entry entries[8];
+static long victim; /* the index of the entry that was closed since the last add began, or 0 */
+
+static void close_entry(struct km_admission_entry *entry, enum km_close_cause cause)
+{
+    (void)cause;
+    victim = entry - entries;
+}
 
 /* Adds entries[index]. Returns whether it was admitted. */
-static bool add(unsigned index, uint8_t source, int64_t now_ms, uint32_t *ret_victim)
+static bool add(unsigned index, uint8_t source, int64_t now_ms)
 {
     entries[index] = (struct km_admission_entry){
         .source = {{source}},
@@ -21,34 +28,34 @@ static bool add(unsigned index, uint8_t source, int64_t now_ms, uint32_t *ret_vi
         .deadline_ms = now_ms + 5000,
     };
 
-    return km_admission_add(&admission, &entries[index], ret_victim);
+    victim = 0;
+    return km_admission_add(&admission, &entries[index]);
 }
 
 static void the_oldest_idle_connection_is_evicted_at_a_limit(void **state)
 {
-    uint32_t victim;
     unsigned n_open;
 
     (void)state;
-    km_admission_init(&admission, 3, 2);
-    assert_true(add(1, 1, 0, &victim));
-    assert_true(add(2, 1, 1, &victim));
+    km_admission_init(&admission, 3, 2, close_entry);
+    assert_true(add(1, 1, 0));
+    assert_true(add(2, 1, 1));
     assert_int_equal(victim, 0);
 
     /* The limit per source is reached, and only entry 2 is idle. */
     km_admission_mark_active(&admission, &entries[1]);
-    assert_true(add(3, 1, 2, &victim));
-    assert_int_equal(victim, entries[2].id);
+    assert_true(add(3, 1, 2));
+    assert_int_equal(victim, 2);
 
     /* No connection of this source is idle, so the new one is refused. */
     km_admission_mark_active(&admission, &entries[3]);
-    assert_false(add(4, 1, 3, &victim));
+    assert_false(add(4, 1, 3));
     assert_int_equal(victim, 0);
 
     /* The total limit is reached. */
-    assert_true(add(5, 2, 4, &victim));
-    assert_true(add(6, 3, 5, &victim));
-    assert_int_equal(victim, entries[5].id);
+    assert_true(add(5, 2, 4));
+    assert_true(add(6, 3, 5));
+    assert_int_equal(victim, 5);
 
     /* Evicted connections stay open until they are removed. */
     assert_int_equal(km_admission_count(&admission, &n_open), 3);
@@ -59,20 +66,36 @@ static void the_oldest_idle_connection_is_evicted_at_a_limit(void **state)
     km_admission_fini(&admission);
 }
 
+static void the_source_with_the_most_connections_loses_one(void **state)
+{
+    static const struct {
+        uint8_t source;
+        long victim;
+    } steps[] = {{1, 0}, {2, 0}, {2, 0}, {3, 2}, {3, 4}, {4, 1}};
+
+    (void)state;
+    km_admission_init(&admission, 3, 2, close_entry);
+    for (unsigned i = 0; i < sizeof(steps) / sizeof(steps[0]); i++) {
+        assert_true(add(i + 1, steps[i].source, 0));
+        assert_int_equal(victim, steps[i].victim);
+    }
+
+    while (admission.entries)
+        km_admission_remove(&admission, admission.entries);
+    km_admission_fini(&admission);
+}
+
 /* A request that is still in progress may set a deadline after its pipe has ended. */
 static void a_removed_connection_gets_no_deadline(void **state)
 {
-    uint32_t victim;
-    uint32_t expired[8];
-    size_t n_unauthenticated;
-
     (void)state;
-    km_admission_init(&admission, 3, 2);
-    assert_true(add(1, 1, 0, &victim));
+    km_admission_init(&admission, 3, 2, close_entry);
+    assert_true(add(1, 1, 0));
     km_admission_remove(&admission, &entries[1]);
 
     km_admission_set_deadline(&admission, &entries[1], 100);
-    assert_int_equal(km_admission_take_expired(&admission, 200, expired, 8, &n_unauthenticated), 0);
+    km_admission_close_expired(&admission, 200);
+    assert_int_equal(victim, 0);
     assert_null(admission.watched);
     assert_null(admission.entries);
     km_admission_fini(&admission);
@@ -103,6 +126,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_oldest_idle_connection_is_evicted_at_a_limit),
+        cmocka_unit_test(the_source_with_the_most_connections_loses_one),
         cmocka_unit_test(a_removed_connection_gets_no_deadline),
         cmocka_unit_test(a_source_is_an_ipv6_prefix_or_a_mapped_ipv4_address),
     };

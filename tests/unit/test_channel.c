@@ -2,6 +2,7 @@
  *
  * The TLS channel, with both ends in one thread and no network.
  */
+#define _GNU_SOURCE /* memmem */
 #include <stdarg.h>
 #include <stddef.h>
 #include <setjmp.h>
@@ -439,6 +440,56 @@ static void both_ends_refuse_a_costly_certificate(void **state)
     }
 }
 
+/* The attacker holds back three requests, delivers the first, and then misuses one of them. */
+static void the_network_cannot_read_change_replay_or_redirect(void **state)
+{
+    (void)state;
+    enum attack { REPLAY, DROP, CHANGE, REFLECT, REDIRECT, N_ATTACKS };
+
+    static const int frame_of[N_ATTACKS] = {[DROP] = 2, [CHANGE] = 1};
+    static const uint8_t pin[] = "the user's PIN";
+
+    for (int attack = 0; attack < N_ATTACKS; attack++) {
+        struct pair pair = good_pair();
+        struct pair other = good_pair();
+        struct km_channel *target = pair.server;
+        uint8_t held[3][128];
+        const uint8_t *data;
+        size_t len;
+        size_t data_len;
+        bool more;
+
+        for (int i = 0; i < 3; i++) {
+            assert_int_equal(km_channel_seal(pair.client, pin, sizeof(pin), false, &data, &len),
+                             KM_OK);
+            assert_null(memmem(data, len, pin, sizeof(pin)));
+            assert_true(len <= sizeof(held[i]));
+            memcpy(held[i], data, len);
+        }
+
+        assert_int_equal(km_channel_open(target, held[0], len, &data, &data_len, &more), KM_OK);
+
+        uint8_t *frame = held[frame_of[attack]];
+        if (attack == CHANGE)
+            frame[len / 2] ^= 1;
+        if (attack == REFLECT)
+            target = pair.client;
+        if (attack == REDIRECT)
+            target = other.server;
+
+        assert_int_equal(km_channel_open(target, frame, len, &data, &data_len, &more), KM_ERR_TLS);
+        pair_free(&pair);
+        pair_free(&other);
+    }
+
+    /* It leads a connection for server b to server a. */
+    struct pair misled =
+        handshake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "b", NULL);
+
+    assert_int_equal(misled.client_err, KM_ERR_IDENTITY);
+    pair_free(&misled);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -453,6 +504,7 @@ int main(void)
         cmocka_unit_test(a_modified_frame_is_refused),
         cmocka_unit_test(a_frame_cannot_hold_many_key_updates),
         cmocka_unit_test(both_ends_refuse_a_costly_certificate),
+        cmocka_unit_test(the_network_cannot_read_change_replay_or_redirect),
     };
 
     return cmocka_run_group_tests(tests, setup, teardown);

@@ -14,6 +14,7 @@
 
 #include <arpa/inet.h>
 #include <errno.h>
+#include <limits.h>
 #include <nng/nng.h>
 #include <nng/protocol/reqrep0/req.h>
 #include <stdatomic.h>
@@ -389,6 +390,75 @@ static void an_identitys_backlog_is_overtaken_and_then_refused(void **state)
     net_server_stop(&server);
 }
 
+/* Strangers hold connections, begin messages of the largest size, and send requests that never end.
+ */
+static void strangers_get_none_of_the_clients_threads(void **state)
+{
+    (void)state;
+    enum { N_SILENT = 100, N_ANONYMOUS = 32 };
+
+    int n_threads = (int)km_listener_threads();
+    struct net_raw *clients = calloc((size_t)n_threads, sizeof(*clients));
+    struct net_server server;
+    int silent[N_SILENT];
+
+    net_server_start(&server, "a", net_free_port());
+    server.admits_anonymous = true;
+    server.n_blocking = INT_MAX;
+    for (int i = 0; i < n_threads; i++)
+        net_raw_open(&clients[i], "app", "a", server.port);
+
+    struct net_raw *anonymous = send_requests(&server, NULL, N_ANONYMOUS);
+    for (int i = 0; i < N_SILENT; i++) {
+        silent[i] = net_connect(server.port, true /* is_other_source */);
+        assert_int_equal(send(silent[i], GREETING "\0\0\0\0\0\0\xff\xff", 16, MSG_NOSIGNAL), 16);
+    }
+
+    WAIT_UNTIL(counts_of(&server).refused_limit == N_SILENT - 32 &&
+               server.n_calls >= n_threads / 4);
+    assert_int_equal(counts_of(&server).unauthenticated_now, 64);
+    assert_int_equal(server.n_calls, n_threads / 4);
+
+    for (int i = 0; i < n_threads; i++)
+        net_raw_send(&clients[i], "request", 7);
+    WAIT_UNTIL(server.n_calls == n_threads / 4 + n_threads);
+
+    server.n_blocking = 0;
+    for (int i = 0; i < N_SILENT; i++)
+        close(silent[i]);
+    close_all(anonymous, N_ANONYMOUS);
+    close_all(clients, n_threads);
+    net_server_stop(&server);
+}
+
+/* The server keeps such a connection for a moment, so that its alert arrives. */
+static void failed_handshakes_count_towards_the_limit(void **state)
+{
+    (void)state;
+    enum { N = 40 };
+
+    static const char empty_hello[] =
+        GREETING "\0\0\0\0\0\0\0\x12\x80\0\0\1\1KMT\1\x16\3\1\0\4\1\0\0\0";
+    uint8_t reply[KM_SP_GREETING_LEN + KM_SP_LENGTH_LEN];
+    struct net_server server;
+    int fds[N];
+
+    net_server_start(&server, "a", net_free_port());
+    for (int i = 0; i < N; i++) {
+        fds[i] = net_connect(server.port, false /* is_other_source */);
+        assert_true(write(fds[i], empty_hello, sizeof(empty_hello) - 1) > 0);
+        assert_int_equal(recv(fds[i], reply, sizeof(reply), MSG_WAITALL), sizeof(reply));
+    }
+
+    assert_int_equal(counts_of(&server).unauthenticated_now, 32);
+    WAIT_UNTIL(counts_of(&server).open_now == 32);
+    assert_int_equal(counts_of(&server).requests, 0);
+
+    for (int i = 0; i < N; i++)
+        close(fds[i]);
+    net_server_stop(&server);
+}
+
 static void an_abandoned_handshake_is_skipped(void **state)
 {
     (void)state;
@@ -473,6 +543,8 @@ int main(void)
         MANUAL_CLOCK_TEST(an_abandoned_handshake_is_skipped),
         MANUAL_CLOCK_TEST(a_refused_certificate_is_reported_and_counted),
         MANUAL_CLOCK_TEST(a_client_reconnects_to_a_restarted_server),
+        MANUAL_CLOCK_TEST(failed_handshakes_count_towards_the_limit),
+        MANUAL_CLOCK_TEST(strangers_get_none_of_the_clients_threads),
     };
     int n_failed = cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 

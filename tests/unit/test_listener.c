@@ -54,7 +54,7 @@ static void on_message(void *pipe, const struct km_pipe_header *header, const ui
     (void)header;
     (void)len;
     if (body[0] == PRIORITIZED) {
-        km_pipe_prioritize(pipe);
+        km_pipe_prioritize(pipe, true);
         n_prioritized++;
         return;
     }

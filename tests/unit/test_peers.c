@@ -9,6 +9,7 @@
 #include <stdint.h>
 #include <cmocka.h>
 
+#include "common/wire/tls.h"
 #include "server/net/peers.h"
 #include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
@@ -95,6 +96,27 @@ static void on_state(void *arg, uint64_t id, bool is_up)
 
 static const struct km_link_events events = {.on_message = on_message, .on_state = on_state};
 
+/* Handshakes with this context occupy their thread until it is reset. */
+static _Atomic(SSL_CTX *) stalled_context;
+static atomic_bool has_stalled;
+
+static void stall_handshake(const SSL *ssl, int where, int value)
+{
+    (void)where;
+    (void)value;
+    while (SSL_get_SSL_CTX(ssl) == stalled_context) {
+        assert_int_not_equal(gettid(), getpid()); /* the event loop */
+        has_stalled = true;
+        usleep(1000);
+    }
+}
+
+static bool is_stalled(void *arg)
+{
+    (void)arg;
+    return has_stalled;
+}
+
 static void node_open(struct node *node, uint64_t id, const char *certificate, const char *address)
 {
     struct km_error error = {0};
@@ -109,6 +131,8 @@ static void node_open(struct node *node, uint64_t id, const char *certificate, c
 
     node->server_tls = pki_tls(&pki, node->name, &pki, true);
     node->client_tls = pki_tls(&pki, certificate != NULL ? certificate : node->name, &pki, false);
+    SSL_CTX_set_info_callback(node->server_tls->ctx, stall_handshake);
+    SSL_CTX_set_info_callback(node->client_tls->ctx, stall_handshake);
 
     EVP_PKEY *member_key = EVP_PKEY_Q_keygen(NULL, NULL, "ED25519");
     assert_int_equal(km_peers_open(&loop, id, member_key, node->address, node->server_tls,
@@ -427,6 +451,80 @@ static void unauthenticated_connections_do_not_lock_out_members(void **state)
     close_three(nodes);
 }
 
+/* Connects nodes 1 and 2. Then adds node 3, and stalls one of node 1's handshakes with it. */
+static void open_with_stalled_handshake(struct node nodes[3], bool is_inbound)
+{
+    for (int i = 0; i < 3; i++)
+        node_open(&nodes[i], (uint64_t)i + 1, NULL, NULL);
+
+    set_all_members(nodes, 2);
+    assert_true(run_until(is_set, &nodes[0].is_up[2], WAIT_TIMEOUT_MS));
+    assert_true(run_until(is_set, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
+
+    has_stalled = false;
+    stalled_context = is_inbound ? nodes[0].server_tls->ctx : nodes[0].client_tls->ctx;
+    set_all_members(nodes, 3);
+    assert_true(run_until(is_stalled, NULL, WAIT_TIMEOUT_MS));
+}
+
+static void messages_do_not_wait_for_a_handshake_in_either_direction(void **state)
+{
+    (void)state;
+    static struct node nodes[3];
+
+    for (int is_inbound = 0; is_inbound < 2; is_inbound++) {
+        open_with_stalled_handshake(nodes, is_inbound);
+        send_one(&nodes[1], 1, 1, 100);
+        assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
+
+        /* The connection ends while its handshake is still computing. */
+        set_all_members(nodes, 2);
+        run_until(never, NULL, 20);
+        stalled_context = NULL;
+        close_three(nodes);
+    }
+}
+
+/* Returns a connection that the node has admitted. */
+static int connect_silently(const struct node *node, bool is_other_source)
+{
+    uint8_t greeting[KM_SP_GREETING_LEN];
+    int fd = net_connect(atoi(strchr(node->address, ':') + 1), is_other_source);
+
+    assert_int_equal(recv(fd, greeting, sizeof(greeting), MSG_WAITALL), sizeof(greeting));
+    return fd;
+}
+
+static void a_flood_displaces_only_its_own_connections(void **state)
+{
+    (void)state;
+    enum { N = 200, PER_SOURCE = 16 };
+
+    static struct node nodes[3];
+    int flood[N];
+    uint8_t byte;
+
+    open_three(nodes);
+    int distant_member = connect_silently(&nodes[0], false);
+    for (int i = 0; i < N; i++)
+        flood[i] = connect_silently(&nodes[0], true);
+
+    assert_int_equal(recv(distant_member, &byte, 1, MSG_DONTWAIT), -1);
+    for (int i = 0; i < N - PER_SOURCE; i++)
+        assert_int_equal(recv(flood[i], &byte, 1, 0), 0);
+
+    send_one(&nodes[1], 1, 1, 100);
+    assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
+
+    manual_clock_advance(6000);
+    assert_int_equal(recv(flood[N - 1], &byte, 1, 0), 0);
+
+    for (int i = 0; i < N; i++)
+        close(flood[i]);
+    close(distant_member);
+    close_three(nodes);
+}
+
 /* Enters a private network namespace in which packets can be dropped. This must happen before the
  * first thread starts, and needs root and nft. */
 static bool has_own_network;
@@ -470,6 +568,8 @@ int main(void)
         cmocka_unit_test(a_name_is_looked_up_and_all_its_addresses_are_tried),
         cmocka_unit_test(only_members_can_connect_and_send),
         cmocka_unit_test(unauthenticated_connections_do_not_lock_out_members),
+        MANUAL_CLOCK_TEST(messages_do_not_wait_for_a_handshake_in_either_direction),
+        MANUAL_CLOCK_TEST(a_flood_displaces_only_its_own_connections),
         cmocka_unit_test(a_link_comes_back_after_a_partition),
     };
 

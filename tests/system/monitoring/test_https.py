@@ -78,7 +78,7 @@ class Https(MonitoringTest):
         self.assertIn("not valid here", text)
         wait_until(lambda: "its CA is not in" in self.cluster.servers[0].log(), "it is logged")
 
-    def test_a_certificate_is_useless_without_its_key(self):
+    def test_a_stranger_gets_no_metrics_and_displaces_nobody(self):
         self.start_with_https()
         cert, key = self.files_of("auditor/prometheus")
 
@@ -88,6 +88,20 @@ class Https(MonitoringTest):
         der[20] ^= 1  # in the private scalar (RFC 5915)
         forged = self.cluster.directory / "forged.key"
         forged.write_text(ssl.DER_cert_to_PEM_cert(der).replace("CERTIFICATE", "EC PRIVATE KEY"))
+
+        scrape = self.connect_tls((cert, key), source="127.0.1.1")
+        flood = [self.connect_plain("127.0.2.1") for _ in range(2 * CONNECTIONS_MAX)]
+
+        # The server accepts in order, so it has seen the flood when it answers.
+        self.assertEqual(self.get("/health")[0], 200)
+        self.assertTrue(all(map(has_ended, flood[:-CONNECTIONS_PER_ADDRESS])))
+
+        for i in range(2 * CONNECTIONS_MAX):
+            self.connect_plain(f"127.0.2.{i % 10 + 1}").sendall(b"\x16\x03\x01\x3f\xff")
+
+        self.assertEqual(self.get("/metrics")[0], 403)
+        self.assertEqual(self.get("/metrics", connection=scrape)[0], 200)
+        self.cluster.new_token()
 
         connection = self.connect_tls((cert, forged))
         with self.assertRaises(OSError):
@@ -141,27 +155,6 @@ class Https(MonitoringTest):
         options = ["--cluster", "prod", "--role", "server", "--name", "a"]
         self.cluster.run_offline("pki", "issue", "--dir", corp, *options)
         openssl("verify -CAfile ca.crt a.crt")
-
-    def test_a_flood_from_one_address_does_not_block_another(self):
-        self.start_with_https()
-
-        flood = [self.connect_plain("127.0.2.1") for _ in range(2 * CONNECTIONS_MAX)]
-        excess = flood[CONNECTIONS_PER_ADDRESS:]
-        wait_until(lambda: all(map(has_ended, excess)), "the excess is closed")
-
-        self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
-
-    def test_a_flood_from_many_addresses_affects_only_new_http_connections(self):
-        self.start_with_https()
-        scrape = self.connect_tls(self.files_of("auditor/prometheus"), source="127.0.1.1")
-
-        flood = [self.connect_plain(f"127.0.2.{i % 10 + 1}") for i in range(2 * CONNECTIONS_MAX)]
-        self.assertEqual(self.get("/metrics", connection=scrape)[0], 200)
-        self.cluster.new_token()
-
-        for connection in flood:
-            connection.close()
-        self.assertEqual(self.get("/health")[0], 200)
 
     def test_a_handshake_that_never_ends_is_cut_off(self):
         self.start_with_https()
