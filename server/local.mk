@@ -474,6 +474,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/net/admission.h \
 	server/net/http.c \
 	server/net/http.h \
+	server/net/http_key.c \
 	server/net/http_tls.c \
 	server/net/http_tls.h \
 	server/net/remote_address.c \

@@ -481,8 +481,8 @@ static enum km_err start_http(struct km_server *server, struct km_error *error)
     if (!server->conf->http_address)
         return KM_OK;
 
-    return km_http_open(server->conf->http_address, server->server_tls, km_metrics_pages,
-                        &server->metrics, &server->http, error);
+    return km_http_open(server->conf->http_address, server->server_tls, server->conf->data_dir,
+                        km_metrics_pages, &server->metrics, &server->http, error);
 }
 
 static void on_start_aborted(void *arg, bool is_failed)

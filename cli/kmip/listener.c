@@ -504,8 +504,8 @@ static enum cli_exit start(struct kmip_listener *listener, struct kmip_settings 
                               error.reason);
 
     if (settings->metrics_address &&
-        km_http_open(settings->metrics_address, NULL /* tls */, kmip_metrics_pages,
-                     &listener->metrics, &listener->http, &error) != KM_OK)
+        km_http_open(settings->metrics_address, NULL /* tls */, NULL /* data_dir */,
+                     kmip_metrics_pages, &listener->metrics, &listener->http, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --kmip-metrics",
                               error.reason);
 

@@ -48,10 +48,9 @@ static X509_REQ *draft_request(const struct km_identity *id, EVP_PKEY *key)
     STACK_OF(X509_EXTENSION) *extensions = sk_X509_EXTENSION_new_null();
     X509_REQ *request = X509_REQ_new();
     bool is_server = id->role == KM_ROLE_SERVER;
-    char names[KM_IDENTITY_MAX + sizeof("URI:,DNS:" KM_SERVER_DNS_NAME)];
+    char names[KM_IDENTITY_MAX + sizeof("URI:")];
 
-    snprintf(names, sizeof(names), "URI:%s%s", id->uri,
-             is_server ? ",DNS:" KM_SERVER_DNS_NAME : "");
+    snprintf(names, sizeof(names), "URI:%s", id->uri);
     cli_check_allocation(extensions && request && X509_REQ_set_pubkey(request, key) == 1 &&
                          add_subject_entry(request, NID_organizationName, id->cluster) &&
                          add_subject_entry(request, NID_commonName, id->name) &&

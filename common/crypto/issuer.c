@@ -155,31 +155,11 @@ void km_issuer_fini(struct km_issuer *issuer)
     *issuer = (struct km_issuer){0};
 }
 
-static bool has_dns_subtree(const STACK_OF(GENERAL_SUBTREE) * subtrees)
-{
-    for (int i = 0; i < sk_GENERAL_SUBTREE_num(subtrees); i++)
-        if (sk_GENERAL_SUBTREE_value(subtrees, i)->base->type == GEN_DNS)
-            return true;
-    return false;
-}
-
-/* A name that a corporate CA may not certify would make the whole certificate invalid. */
-static bool restricts_dns_names(const X509 *ca)
-{
-    NAME_CONSTRAINTS *constraints = X509_get_ext_d2i(ca, NID_name_constraints, NULL, NULL);
-    bool restricts = constraints && (has_dns_subtree(constraints->permittedSubtrees) ||
-                                     has_dns_subtree(constraints->excludedSubtrees));
-
-    NAME_CONSTRAINTS_free(constraints);
-    return restricts;
-}
-
 enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_identity *id,
                               EVP_PKEY *key, int days, X509 **ret, struct km_error *error)
 {
     struct km_issuer for_cluster = {issuer->cert, issuer->key, ""};
-    bool has_dns_name = id->role == KM_ROLE_SERVER && !restricts_dns_names(issuer->cert);
-    char alt_name[KM_IDENTITY_MAX + sizeof("URI:,DNS:" KM_SERVER_DNS_NAME)];
+    char alt_name[KM_IDENTITY_MAX + sizeof("URI:")];
     const struct km_cert_extension extensions[] = {
         {NID_basic_constraints, "critical,CA:FALSE"},
         {NID_key_usage, "critical,digitalSignature"},
@@ -190,8 +170,7 @@ enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_id
         {0},
     };
 
-    snprintf(alt_name, sizeof(alt_name), "URI:%s%s", id->uri,
-             has_dns_name ? ",DNS:" KM_SERVER_DNS_NAME : "");
+    snprintf(alt_name, sizeof(alt_name), "URI:%s", id->uri);
     snprintf(for_cluster.cluster, sizeof(for_cluster.cluster), "%s", id->cluster);
     return km_issuer_sign(&for_cluster, id->name, extensions, key, days, ret, error);
 }

@@ -14,10 +14,6 @@
 
 #define KM_CA_COMMON_NAME "keymoot CA" /* of a CA from km_issuer_init */
 
-/* HTTPS clients such as Prometheus verify a DNS name, and cannot verify a URI. All servers share
- * this one, which never has to resolve; .internal is reserved for private use. */
-#define KM_SERVER_DNS_NAME "keymoot.internal"
-
 /* A cluster's certificate authority (CA). */
 struct km_issuer {
     X509 *cert;

@@ -82,10 +82,6 @@ struct km_validity km_tls_ca_validity(const struct km_tls *tls);
 enum km_err km_tls_verify_client(struct km_tls *tls, STACK_OF(X509) * chain,
                                  struct km_identity *ret, struct km_error *error) KM_CHECKED;
 
-/* Returns certificate `i` of the endpoint's chain, where 0 is its own, or NULL after the last. It
- * lives as long as `tls`. */
-const X509 *km_tls_certificate(const struct km_tls *tls, unsigned i);
-
 /* Returns the endpoint's private key. It lives as long as `tls`. */
 const EVP_PKEY *km_tls_key(const struct km_tls *tls);
 

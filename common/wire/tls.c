@@ -802,17 +802,6 @@ const struct km_identity *km_tls_self(const struct km_tls *tls)
     return &tls->self;
 }
 
-const X509 *km_tls_certificate(const struct km_tls *tls, unsigned i)
-{
-    STACK_OF(X509) *chain = NULL;
-
-    if (i == 0)
-        return SSL_CTX_get0_certificate(tls->ctx);
-
-    SSL_CTX_get0_chain_certs(tls->ctx, &chain);
-    return sk_X509_value(chain, (int)i - 1);
-}
-
 const EVP_PKEY *km_tls_key(const struct km_tls *tls)
 {
     return SSL_CTX_get0_privatekey(tls->ctx);

@@ -22,7 +22,8 @@ scrape_configs:
   - job_name: keymoot
     scheme: https
     tls_config:
-      ca_file: keymoot/ca.crt
+      # The /var/lib/keymoot/metrics.crt of every server, one after the other.
+      ca_file: keymoot/metrics.crt
       # From `keymoot pki issue auditor/prometheus`.
       cert_file: keymoot/prometheus.crt
       key_file: keymoot/prometheus.key

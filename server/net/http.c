@@ -33,9 +33,11 @@ struct km_http {
     const struct km_http_page *pages;
     void *arg;
     struct km_admission admission; /* no connection is exempt, since each has only one request */
+    char certificate_path[PATH_MAX];
 
-    pthread_mutex_t lock; /* for `tls` */
+    pthread_mutex_t lock; /* protects the fields below */
     struct km_tls *tls;
+    struct km_issuer own; /* the port's certificate and key */
 };
 
 /* --- admission --- */
@@ -123,17 +125,20 @@ static int on_handshake(gnutls_session_t session, const struct gnutls_cert_retr_
                         gnutls_ocsp_data_st **ret_ocsp, unsigned *ret_ocsp_len,
                         gnutls_privkey_t *ret_key, unsigned *ret_flags)
 {
-    struct km_tls *tls = current_tls(gnutls_session_get_ptr(session));
-    int rc = km_http_tls_credentials(tls, ret_chain, ret_chain_len, ret_key);
+    struct km_http *http = gnutls_session_get_ptr(session);
 
     (void)info;
-    km_tls_unref(tls);
+    pthread_mutex_lock(&http->lock);
+    int rc = km_http_tls_credentials(&http->own, ret_chain, ret_key);
+    pthread_mutex_unlock(&http->lock);
+
     if (rc != 0) {
-        KM_LOG_LIMITED(KM_LOG_WARN, "http_address: cannot use the server's certificate: %s",
+        KM_LOG_LIMITED(KM_LOG_WARN, "http_address: cannot use its certificate: %s",
                        gnutls_strerror(rc));
         return -1;
     }
 
+    *ret_chain_len = 1;
     *ret_ocsp = NULL;
     *ret_ocsp_len = 0;
     *ret_flags = GNUTLS_CERT_RETR_DEINIT_ALL;
@@ -334,8 +339,9 @@ static struct MHD_Daemon *start_daemon(struct km_http *http, int fd)
     return daemon;
 }
 
-enum km_err km_http_open(const char *address, struct km_tls *tls, const struct km_http_page *pages,
-                         void *arg, struct km_http **ret, struct km_error *error)
+enum km_err km_http_open(const char *address, struct km_tls *tls, const char *data_dir,
+                         const struct km_http_page *pages, void *arg, struct km_http **ret,
+                         struct km_error *error)
 {
     int fd = km_tcp_listen(address, error);
     if (fd < 0)
@@ -354,6 +360,17 @@ enum km_err km_http_open(const char *address, struct km_tls *tls, const struct k
     pthread_mutex_init(&http->lock, NULL);
     km_admission_init(&http->admission, CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE, km_http_evict);
 
+    if (!http->is_local) {
+        snprintf(http->certificate_path, PATH_MAX, "%s/metrics.crt", data_dir);
+
+        enum km_err err = km_http_tls_load(tls, http->certificate_path, &http->own, error);
+        if (err) {
+            close(fd);
+            km_http_close(http);
+            return err;
+        }
+    }
+
     http->daemon = start_daemon(http, fd);
     if (!http->daemon) {
         bool lacks_tls = !http->is_local && MHD_is_feature_supported(MHD_FEATURE_TLS) != MHD_YES;
@@ -369,14 +386,27 @@ enum km_err km_http_open(const char *address, struct km_tls *tls, const struct k
 
 void km_http_set_tls(struct km_http *http, struct km_tls *tls)
 {
-    if (!http)
+    struct km_error error = {0};
+    struct km_issuer own;
+
+    if (!http || http->is_local)
         return;
+
+    enum km_err err = km_http_tls_load(tls, http->certificate_path, &own, &error);
+    if (err) {
+        km_log(KM_LOG_WARN, "http_address keeps its previous certificate: %s", error.reason);
+        km_issuer_fini(&own);
+    }
 
     pthread_mutex_lock(&http->lock);
     struct km_tls *old = http->tls;
     http->tls = km_tls_ref(tls);
-    pthread_mutex_unlock(&http->lock);
+    if (!err) {
+        km_issuer_fini(&http->own);
+        http->own = own;
+    }
 
+    pthread_mutex_unlock(&http->lock);
     km_tls_unref(old);
 }
 
@@ -388,6 +418,7 @@ void km_http_close(struct km_http *http)
     if (http->daemon)
         MHD_stop_daemon(http->daemon);
     km_admission_fini(&http->admission);
+    km_issuer_fini(&http->own);
     km_tls_unref(http->tls);
     pthread_mutex_destroy(&http->lock);
     free(http);

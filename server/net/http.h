@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A small HTTP server for monitoring. On a loopback address it speaks plain HTTP. On any other
- * address it speaks TLS with the server's certificate, and accepts but does not demand a client's.
+ * address it speaks TLS with its own certificate, and accepts but does not demand a client's.
  */
 #ifndef KM_NET_HTTP_H
 #define KM_NET_HTTP_H
@@ -54,14 +54,16 @@ void km_http_release(struct km_admission *admission, struct km_admission_entry *
 
 struct km_http;
 
-/* Starts serving on `address` (host:port), and takes a reference to `tls`. `pages` and `arg` are
- * borrowed until km_http_close. Errors, with `error`: KM_ERR_NET (cannot listen or start),
- * KM_ERR_NOMEM. If `tls` is NULL, every address is treated like a loopback address. */
-enum km_err km_http_open(const char *address, struct km_tls *tls, const struct km_http_page *pages,
-                         void *arg, struct km_http **ret, struct km_error *error) KM_CHECKED;
+/* Starts serving on `address` (host:port). Takes a reference to `tls`, which verifies clients, and
+ * keeps the port's certificate in `data_dir`. If both are NULL, every address is treated like a
+ * loopback address. `pages` and `arg` are borrowed until km_http_close. Errors, with `error`:
+ * KM_ERR_NET (cannot listen or start), KM_ERR_NOMEM, and those of km_http_tls_load. */
+enum km_err km_http_open(const char *address, struct km_tls *tls, const char *data_dir,
+                         const struct km_http_page *pages, void *arg, struct km_http **ret,
+                         struct km_error *error) KM_CHECKED;
 
-/* Makes new handshakes and requests use `tls`, and takes a reference to it. `http` may be NULL. Any
- * thread. */
+/* Makes new requests use `tls`, and takes a reference to it. If its key is new, so is the port's
+ * certificate. Logs errors. `http` may be NULL. One thread at a time. */
 void km_http_set_tls(struct km_http *http, struct km_tls *tls);
 
 /* Waits for a page that is being written, then stops and frees the server. `http` may be NULL. */

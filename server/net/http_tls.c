@@ -43,32 +43,25 @@ static int copy_key(const EVP_PKEY *key, gnutls_privkey_t to)
     return rc;
 }
 
-int km_http_tls_credentials(const struct km_tls *tls, gnutls_pcert_st **ret_chain,
-                            unsigned *ret_chain_len, gnutls_privkey_t *ret_key)
+int km_http_tls_credentials(const struct km_issuer *own, gnutls_pcert_st **ret_cert,
+                            gnutls_privkey_t *ret_key)
 {
-    gnutls_pcert_st *chain = gnutls_calloc(KM_TLS_CHAIN_MAX, sizeof(*chain));
+    gnutls_pcert_st *cert = gnutls_calloc(1, sizeof(*cert));
     gnutls_privkey_t key = NULL;
-    unsigned n = 0;
 
-    int rc = chain ? gnutls_privkey_init(&key) : GNUTLS_E_MEMORY_ERROR;
+    int rc = cert ? gnutls_privkey_init(&key) : GNUTLS_E_MEMORY_ERROR;
     if (rc == 0)
-        rc = copy_key(km_tls_key(tls), key);
-
-    while (rc == 0 && km_tls_certificate(tls, n)) {
-        rc = copy_certificate(km_tls_certificate(tls, n), &chain[n]);
-        n += rc == 0;
-    }
+        rc = copy_key(own->key, key);
+    if (rc == 0)
+        rc = copy_certificate(own->cert, cert);
 
     if (rc != 0) {
-        while (n > 0)
-            gnutls_pcert_deinit(&chain[--n]);
-        gnutls_free(chain);
+        gnutls_free(cert);
         gnutls_privkey_deinit(key);
         return rc;
     }
 
-    *ret_chain = chain;
-    *ret_chain_len = n;
+    *ret_cert = cert;
     *ret_key = key;
     return 0;
 }

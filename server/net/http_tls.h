@@ -5,14 +5,21 @@
 #ifndef KM_NET_HTTP_TLS_H
 #define KM_NET_HTTP_TLS_H
 
+#include "common/crypto/issuer.h"
 #include "common/wire/channel.h"
 
 #include <gnutls/abstract.h>
 
-/* Copies the certificate chain and the private key of `tls`. The caller passes them to GnuTLS with
+/* Derives the port's own key from that of `tls`, and reads its self-signed certificate from `path`.
+ * If that file is missing or for another key, writes a new one. The caller calls km_issuer_fini on
+ * `ret`, also after a failure. Errors: KM_ERR_CRYPTO and those of km_file_write. */
+enum km_err km_http_tls_load(const struct km_tls *tls, const char *path, struct km_issuer *ret,
+                             struct km_error *error) KM_CHECKED;
+
+/* Copies the certificate and the key from km_http_tls_load. The caller passes them to GnuTLS with
  * GNUTLS_CERT_RETR_DEINIT_ALL, which frees them. Returns 0 or a GnuTLS error code. */
-int km_http_tls_credentials(const struct km_tls *tls, gnutls_pcert_st **ret_chain,
-                            unsigned *ret_chain_len, gnutls_privkey_t *ret_key) KM_CHECKED;
+int km_http_tls_credentials(const struct km_issuer *own, gnutls_pcert_st **ret_cert,
+                            gnutls_privkey_t *ret_key) KM_CHECKED;
 
 /* Makes the handshake of a TLS 1.3 session fail at a message that is costly to process. */
 void km_http_tls_check_messages(gnutls_session_t session);

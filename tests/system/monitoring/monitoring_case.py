@@ -34,6 +34,10 @@ def https_address(server):
     return (server.address[0], server.https_port)
 
 
+def metrics_certificate(server):
+    return server.directory / "data/metrics.crt"
+
+
 class _Post(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         self.body = self.rfile.read(int(self.headers["Content-Length"]))
@@ -88,6 +92,7 @@ class MonitoringTest(ClusterTest):
                 return probe.connect_ex(https_address(server)) == 0
 
         wait_until(is_listening, f"server {server.name} listens for HTTPS")
+        wait_until(metrics_certificate(server).exists, "it has written its certificate")
 
     def files_of(self, identity):
         """The paths of an identity's certificate and key."""
@@ -95,9 +100,13 @@ class MonitoringTest(ClusterTest):
         prefix = self.cluster.directory / "pki" / identity.partition("/")[2]
         return f"{prefix}.crt", f"{prefix}.key"
 
+    def trusted(self):
+        """The content of Prometheus's ca_file."""
+        return "".join(metrics_certificate(server).read_text() for server in self.cluster.servers)
+
     def connect_tls(self, files=None, source=None):
         """Connects to the first server and verifies its certificate and name."""
-        context = ssl.create_default_context(cafile=self.cluster.directory / "pki/ca.crt")
+        context = ssl.create_default_context(cadata=self.trusted())
         if files:
             context.load_cert_chain(*files)
 

@@ -2,14 +2,20 @@
 """/metrics and /health on an address that is not a loopback address."""
 
 import contextlib
+import hmac
+import re
 import socket
 import ssl
 import subprocess
 
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from fixture.channel import Channel
 from fixture.cluster import TEST_POLICY
 from fixture.enrollment import revoke, succeeded
 from fixture.environment import TIMEOUT_S, wait_until
-from .monitoring_case import SERVER_NAME, MonitoringTest, https_address
+from .monitoring_case import SERVER_NAME, MonitoringTest, https_address, metrics_certificate
 
 CONNECTIONS_MAX = 128
 CONNECTIONS_PER_ADDRESS = 16
@@ -23,6 +29,16 @@ def has_ended(connection):
         return False
     except ConnectionError:
         return True
+
+
+def derive_metrics_key(tls_key_pem):
+    """Returns the PEM text of the key that a fault in GnuTLS could disclose."""
+    form = serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
+    tls_key = serialization.load_pem_private_key(tls_key_pem, None)
+    secret = tls_key.private_bytes(serialization.Encoding.DER, *form)
+    scalar = int.from_bytes(hmac.digest(secret, b"keymoot metrics key", "sha256")) % 2**255
+    key = ec.derive_private_key(scalar, ec.SECP256R1())
+    return key.private_bytes(serialization.Encoding.PEM, *form)
 
 
 class Https(MonitoringTest):
@@ -110,7 +126,7 @@ class Https(MonitoringTest):
 
     def test_tls_1_2_is_refused(self):
         self.start_with_https()
-        context = ssl.create_default_context(cafile=self.cluster.directory / "pki/ca.crt")
+        context = ssl.create_default_context(cadata=self.trusted())
         context.maximum_version = ssl.TLSVersion.TLSv1_2
 
         with self.assertRaises(OSError):
@@ -125,36 +141,48 @@ class Https(MonitoringTest):
         self.assertEqual(self.get("/health"), (503, "unavailable\n"))
         self.assertIn("\nkeymoot_healthy 0\n", self.get("/metrics", "auditor/prometheus")[1])
 
-    def test_a_renewed_certificate_is_used_without_a_restart(self):
+    def test_the_ports_key_is_good_for_nothing_else(self):
         self.start_with_https()
+        server = self.cluster.servers[0]
         pki = self.cluster.directory / "pki"
+        cert, key = metrics_certificate(server), pki / "stolen.key"
+        key.write_bytes(derive_metrics_key((pki / "a.key").read_bytes()))
 
-        self.cluster.run_offline("pki", "renew", pki / "a.crt", "--dir", pki, "--days", "99")
-        renewed = ssl.PEM_cert_to_DER_cert((pki / "a.crt").read_text())
+        # Clients trust only the CA.
+        context = ssl.create_default_context(cafile=pki / "ca.crt")
+        context.check_hostname = False
+        with self.assertRaises(ssl.SSLCertVerificationError):
+            context.wrap_socket(self.connect_plain("127.0.2.1"))
 
-        def is_presented():
-            with self.connect_tls() as connection:
-                return connection.getpeercert(True) == renewed
+        with self.assertRaisesRegex(ssl.SSLError, "MISMATCH"):
+            context.load_cert_chain(pki / "a.crt", key)
 
-        wait_until(is_presented, "it is presented")
-        self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
+        context.load_cert_chain(cert, key)
+        peer = re.search(r"^peer_address = (.*):(.*)", server.config.read_text(), re.M)
+        for address in server.address, (peer[1], int(peer[2])):
+            with self.assertRaises(OSError), contextlib.closing(Channel(address, context)) as link:
+                link.receive()
 
-    def test_a_ca_that_restricts_dns_names_still_issues_valid_certificates(self):
+        wait_until(lambda: server.log().count("self-signed") == 2, "both ports log the refusal")
+        self.assertEqual(self.get("/metrics", connection=self.connect_tls((cert, key)))[0], 403)
+
+    def test_the_certificate_changes_only_with_the_tls_key(self):
         self.start_with_https()
-        corp = self.cluster.directory / "corp"
-        corp.mkdir()
+        server = self.cluster.servers[0]
+        pki = self.cluster.directory / "pki"
+        trusted = self.trusted()
 
-        def openssl(arguments):
-            command = ["openssl", *arguments.split()]
-            subprocess.run(command, cwd=corp, check=True, capture_output=True)
+        self.cluster.stop()
+        self.cluster.start()
+        self.cluster.run_offline("pki", "renew", pki / "a.crt", "--dir", pki, "--days", "99")
+        wait_until(lambda: "reloaded the" in server.log(), "it uses the renewed certificate")
+        self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
+        self.assertEqual(self.trusted(), trusted)
 
-        openssl(
-            "req -x509 -noenc -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=corp -days 999"
-            " -addext nameConstraints=critical,permitted;DNS:example.com -keyout ca.key -out ca.crt"
-        )
-        options = ["--cluster", "prod", "--role", "server", "--name", "a"]
-        self.cluster.run_offline("pki", "issue", "--dir", corp, *options)
-        openssl("verify -CAfile ca.crt a.crt")
+        self.cluster.run_offline("pki", "issue", "server/a", "--dir", pki, "--force")
+        wait_until(lambda: server.log().count("reloaded the") == 2, "it uses the new key")
+        self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
+        self.assertNotEqual(self.trusted(), trusted)
 
     def test_a_handshake_that_never_ends_is_cut_off(self):
         self.start_with_https()

@@ -78,7 +78,8 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
         directory = self.cluster.directory / "prometheus"
         shutil.copytree(CONTRIB, directory)
         (directory / "keymoot").mkdir()
-        for path in (*self.files_of("auditor/prometheus"), self.cluster.directory / "pki/ca.crt"):
+        (directory / "keymoot/metrics.crt").write_text(self.trusted())
+        for path in self.files_of("auditor/prometheus"):
             shutil.copy(path, directory / "keymoot")
 
         targets = ["%s:%d" % https_address(server) for server in self.cluster.servers]
