@@ -448,6 +448,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/hsm_record.h \
 	server/backend/key_cache.c \
 	server/backend/key_cache.h \
+	server/backend/key_envelope.c \
+	server/backend/key_envelope.h \
 	server/backend/keyring.c \
 	server/backend/keyring.h \
 	server/backend/loaded_key.c \

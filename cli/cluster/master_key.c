@@ -13,7 +13,6 @@
 #include "server/backend/master_key_file.h"
 
 #include <inttypes.h>
-#include <openssl/rand.h>
 #include <stdio.h>
 #include <string.h>
 #include <time.h>
@@ -23,7 +22,7 @@
 #define POLL_MS 250
 #define PRINT_MS 2000
 #define STALL_S 60
-#define GENERATE_MS 45000 /* a server first tests its HSM */
+#define PREPARE_MS 45000 /* a server first tests its HSM */
 
 static const struct timespec poll_pause = {.tv_nsec = POLL_MS * 1000000};
 
@@ -103,8 +102,8 @@ static enum cli_exit send_change(const Kmw__Server *server, Kmw__MasterKeyChange
     Kmw__Request request = km_request_of(&body->base);
     struct km_error error = {0};
 
-    if (body->seed.len > 0)
-        request.timeout_ms = GENERATE_MS;
+    if (body->step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE)
+        request.timeout_ms = PREPARE_MS;
 
     enum cli_exit code = call_server(server, &request, ret, &error);
     if (code != CLI_OK && server)
@@ -326,51 +325,39 @@ static enum cli_exit prepare_members(const struct survey *survey, ProtobufCBinar
     return code;
 }
 
-/* True if the reply names a new key, and the same one as the first reply, which sets `check`. */
-static bool take_check(const struct survey *survey, const Kmw__Reply *reply, bool is_first,
-                       uint8_t check[KM_MASTER_CHECK_LEN])
-{
-    if (reply->result_case != KMW__REPLY__RESULT_MASTER_KEY_STATUS)
-        return false;
-
-    ProtobufCBinaryData named = reply->master_key_status->check;
-    if (is_first && named.len == KM_MASTER_CHECK_LEN)
-        memcpy(check, named.data, named.len);
-    return km_master_check_is(named, check) && !is_same_key(named, survey->state->check);
-}
-
-/* Has all members derive the same new key. A key that an earlier run has left is never used,
- * because whoever chose its seed may know it. */
+/* Has one member draw a key, and all store it. It travels between them through the log. */
 static enum cli_exit generate_key(const struct survey *survey,
                                   uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
     Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
-    struct km_secret seed = KM_SECRET_EMPTY;
-    enum cli_exit code = cli_disable_core_dumps();
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    enum cli_exit code = CLI_OK;
 
     for (size_t i = 0; i < survey->n_members; i++)
         if (!answers(&survey->members[i]))
             code = CLI_REFUSED;
 
-    if (km_secret_new(&seed, KM_MASTER_SEED_LEN) != KM_OK ||
-        RAND_priv_bytes(seed.data, KM_MASTER_SEED_LEN) != 1)
-        code = KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
-
-    body.step = KMW__MASTER_KEY_CHANGE__STEP__PREPARE;
+    body.step = KMW__MASTER_KEY_CHANGE__STEP__GENERATE;
     body.check = survey->state->check;
-    body.seed = km_bytes(seed.data, seed.len);
 
-    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++) {
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++)
+        code = run_step(survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__OFFER, body.check);
+    if (code == CLI_OK)
+        code = send_change(survey->members[0].server, &body, &reply);
+    if (code != CLI_OK)
+        return code;
 
-        code = send_change(survey->members[i].server, &body, &reply);
-        if (code == CLI_OK && !take_check(survey, reply, i == 0, ret_check))
-            code = KM_LOG_FAILURE(
-                CLI_FAILED, "server %s reports an unexpected key; check its version and its log",
-                survey->members[i].server->name);
-    }
+    if (reply->result_case != KMW__REPLY__RESULT_MASTER_KEY_STATUS ||
+        reply->master_key_status->check.len != KM_MASTER_CHECK_LEN ||
+        is_same_key(reply->master_key_status->check, body.check))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "server %s reports an unexpected key; check its version and its log",
+                              survey->members[0].server->name);
 
-    km_secret_free(&seed);
+    memcpy(ret_check, reply->master_key_status->check.data, KM_MASTER_CHECK_LEN);
+    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++)
+        code = run_step(survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE,
+                        reply->master_key_status->check);
     return code;
 }
 

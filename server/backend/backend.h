@@ -191,6 +191,14 @@ struct km_key_file {
 bool km_key_files_hold(const struct km_key_file files[KM_KEY_FILES],
                        const uint8_t check[KM_MASTER_CHECK_LEN]);
 
+/* What the monitor does in a rotation to a generated key (key_envelope.h), in this order. */
+enum km_key_step {
+    KM_KEY_STEP_OFFER,    /* replaces its ephemeral key pair, and returns the public key */
+    KM_KEY_STEP_GENERATE, /* takes public keys, and returns a new key's envelope for each */
+    KM_KEY_STEP_ACCEPT,   /* takes an envelope, and writes its key to next_master_key */
+    KM_KEY_STEP_PROMOTE,  /* takes that key's check value, and moves the file to master_key */
+};
+
 /* The operations that only the built-in back end has. `state` is a packed kml.MasterKeyState.
  * Errors: KM_ERR_CLOSED if the key process is unavailable, or KM_ERR_BUSY if that is because its
  * files cannot be decrypted; KM_ERR_EXISTS for a change from the key
@@ -212,10 +220,9 @@ struct km_master_key_ops {
     enum km_err (*rotate)(struct km_backend *backend, ProtobufCBinaryData state,
                           ProtobufCBinaryData check, ProtobufCBinaryData *ret);
 
-    /* Have the monitor call km_master_key_generate and km_master_key_promote. NULL in a process
-     * that has no monitor. */
-    enum km_err (*generate)(ProtobufCBinaryData seed, struct km_error *error);
-    enum km_err (*promote)(ProtobufCBinaryData check, struct km_error *error);
+    /* Has the monitor call km_master_key_step. NULL in a process that has no monitor. */
+    enum km_err (*step)(enum km_key_step step, ProtobufCBinaryData data, struct km_secret *ret,
+                        struct km_error *error);
 };
 
 struct km_backend {

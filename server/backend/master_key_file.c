@@ -11,8 +11,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/wire/tls_key.h"
-#include "server/backend/keyring.h"
-#include "server/backend/seal.h"
+#include "server/backend/key_envelope.h"
 #include "server/backend/secret_source.h"
 
 #include <openssl/rand.h>
@@ -21,6 +20,7 @@
 #include <fcntl.h>
 #include <glob.h>
 #include <libgen.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -285,6 +285,11 @@ enum km_err km_master_key_test_hsm(const char *source, struct km_error *error)
 
 /* --- rotating --- */
 
+/* What the monitor remembers between two steps. */
+static pthread_mutex_t step_lock = PTHREAD_MUTEX_INITIALIZER;
+static EVP_PKEY *offered_pair;
+static char unused_copy[COPY_PATH_SIZE]; /* of the key that was accepted but not promoted, or "" */
+
 static const char *copy_path(const char *current, const uint8_t check[KM_MASTER_CHECK_LEN],
                              char ret[COPY_PATH_SIZE])
 {
@@ -327,89 +332,152 @@ static bool next_has_copy(char *const sources[KM_KEY_FILES], uint8_t ret_check[K
     return is_read && km_master_key_has_copy(sources[0], ret_check);
 }
 
-static enum km_err derive(const char *source, const uint8_t seed[KM_MASTER_SEED_LEN],
-                          struct km_secret *ret, struct km_error *error)
+static enum km_err offer(struct km_secret *ret, struct km_error *error)
 {
-    struct km_algorithms crypto = {0};
-    struct km_secret current = KM_SECRET_EMPTY;
+    if (km_secret_new(ret, KM_ENVELOPE_KEY_LEN) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 
-    enum km_err err = km_master_key_read(source, NULL, &current, error);
-    if (!err &&
-        (km_secret_new(ret, KM_MASTER_KEY_LEN) != KM_OK || km_algorithms_open(&crypto) != KM_OK ||
-         km_seal_derive(&crypto, &current, seed, KM_MASTER_SEED_LEN, "keymoot next master key v1",
-                        ret->data, ret->len) != KM_OK))
-        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+    EVP_PKEY_free(offered_pair);
+    offered_pair = km_key_envelope_new_pair(ret->data);
+    if (!offered_pair)
+        return km_fail(error, KM_ERR_CRYPTO, "OpenSSL cannot generate an X25519 key");
+    return KM_OK;
+}
 
-    km_algorithms_close(&crypto);
-    km_secret_free(&current);
+static enum km_err generate(const struct km_secret *current, ProtobufCBinaryData public_keys,
+                            struct km_secret *ret, struct km_error *error)
+{
+    size_t n = public_keys.len / KM_ENVELOPE_KEY_LEN;
+    struct km_secret key = KM_SECRET_EMPTY;
+
+    if (km_secret_new(ret, n * sizeof(struct km_key_envelope)) != KM_OK ||
+        km_secret_new(&key, KM_MASTER_KEY_LEN) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+
+    enum km_err err = RAND_priv_bytes(key.data, KM_MASTER_KEY_LEN) == 1 ? KM_OK : KM_ERR_CRYPTO;
+    for (size_t i = 0; i < n && !err; i++)
+        err = km_key_envelope_seal(current, &key, public_keys.data + i * KM_ENVELOPE_KEY_LEN,
+                                   (struct km_key_envelope *)ret->data + i);
+
+    km_secret_free(&key);
+    if (err)
+        km_error_set(error, "cannot generate a master key: %s", km_err_text(err));
     return err;
 }
 
-enum km_err km_master_key_generate(char *const sources[KM_KEY_FILES],
-                                   const uint8_t seed[KM_MASTER_SEED_LEN], struct km_error *error)
+static enum km_err check_next_is_writable(char *const sources[KM_KEY_FILES],
+                                          const struct files *files, struct km_error *error)
+{
+    uint8_t check[KM_MASTER_CHECK_LEN];
+
+    /* An operator's key may already have replaced the one in master_key, which an intruder may
+     * know. The intruder could then make an envelope, and rotate to its key. */
+    if (km_file_exists(files->next) && !next_has_copy(sources, check))
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s seems to be installed by hand; move it away, unless you have put it "
+                       "there and want to rotate to it without --generate",
+                       files->next);
+    if (files->copies.gl_pathc >= COPIES_MAX)
+        return km_fail(
+            error, KM_ERR_FULL,
+            "there are %d earlier keys beside %s; move them and any %s to another directory",
+            COPIES_MAX, files->current, files->next);
+
+    /* This precedes the login, whose failure could not be recorded in such a directory either. */
+    if (faccessat(files->lock_fd, ".", W_OK, 0) != 0)
+        return km_fail(
+            error, KM_ERR_IO,
+            "the server cannot write beside %s: %s; allow that, or install a key by hand",
+            files->current, strerror(errno));
+
+    /* The new key exists nowhere else, so it must not be entrusted to an HSM that was erased. */
+    return km_master_key_test_hsm(sources[0], error);
+}
+
+static enum km_err accept_key(char *const sources[KM_KEY_FILES], const struct files *files,
+                              const struct km_secret *current,
+                              const struct km_key_envelope *envelope, struct km_error *error)
 {
     struct km_secret key = KM_SECRET_EMPTY;
     uint8_t check[KM_MASTER_CHECK_LEN];
-    struct files files;
+    char path[COPY_PATH_SIZE];
 
-    enum km_err err = files_open(sources, &files, error);
+    enum km_err err = check_next_is_writable(sources, files, error);
+    if (err)
+        return err;
+    if (km_key_envelope_open(current, offered_pair, envelope, &key) != KM_OK)
+        return km_fail(error, KM_ERR_CRYPTO,
+                       "cannot decrypt the new master key after a restart or another rotation; "
+                       "repeat `rotate --generate`");
 
-    /* An operator's key may already have replaced the one in master_key, which an intruder may
-     * know. The intruder would then also know the derived key, and could rotate to it. */
-    if (!err && km_file_exists(files.next) && !next_has_copy(sources, check))
-        err = km_fail(error, KM_ERR_EXISTS,
-                      "%s seems to be installed by hand; move it away, unless you have put it "
-                      "there and want to rotate to it without --generate",
-                      files.next);
-    if (!err && files.copies.gl_pathc >= COPIES_MAX)
-        err = km_fail(
-            error, KM_ERR_FULL,
-            "there are %d earlier keys beside %s; move them and any %s to another directory",
-            COPIES_MAX, files.current, files.next);
+    /* Each offer opens one envelope, so a reported key stays until the next offer withdraws it. */
+    EVP_PKEY_free(offered_pair);
+    offered_pair = NULL;
 
-    /* This precedes the login, whose failure could not be recorded in such a directory either. */
-    if (!err && faccessat(files.lock_fd, ".", W_OK, 0) != 0)
-        err = km_fail(error, KM_ERR_IO,
-                      "the server cannot write beside %s: %s; allow that, or install a key by hand",
-                      files.current, strerror(errno));
+    /* Keep a key that root has moved, or that is from before a restart and so perhaps a restore. */
+    bool discards = next_has_copy(sources, check) &&
+                    strcmp(copy_path(files->current, check, path), unused_copy) == 0;
 
-    /* The new key exists nowhere else, so it must not be entrusted to an HSM that was erased. */
+    err = write_copy(files, &key, error);
     if (!err)
-        err = km_master_key_test_hsm(sources[0], error);
+        err = km_master_key_write(files->next, &key, &files->storage, KM_FILE_REPLACE, error);
+    if (!err && discards)
+        unlink(unused_copy);
     if (!err)
-        err = derive(sources[0], seed, &key, error);
-    if (!err)
-        err = write_copy(&files, &key, error);
-    if (!err)
-        err = km_master_key_write(files.next, &key, &files.storage, KM_FILE_REPLACE, error);
+        copy_path(files->current, envelope->check, unused_copy);
 
     km_secret_free(&key);
-    files_close(&files);
     return err;
 }
 
-enum km_err km_master_key_promote(char *const sources[KM_KEY_FILES],
-                                  const uint8_t check[KM_MASTER_CHECK_LEN], struct km_error *error)
+static enum km_err promote(char *const sources[KM_KEY_FILES], const struct files *files,
+                           const struct km_secret *replaced, ProtobufCBinaryData check,
+                           struct km_error *error)
 {
-    struct km_secret replaced = KM_SECRET_EMPTY;
     uint8_t found[KM_MASTER_CHECK_LEN];
+
+    if (!next_has_copy(sources, found) || !km_master_check_is(check, found))
+        return KM_ERR_NOT_FOUND;
+
+    unused_copy[0] = '\0';
+
+    enum km_err err = write_copy(files, replaced, error);
+    return err ? err : km_file_rename(files->next, files->current, error);
+}
+
+enum km_err km_master_key_step(char *const sources[KM_KEY_FILES], enum km_key_step step,
+                               ProtobufCBinaryData data, struct km_secret *ret,
+                               struct km_error *error)
+{
+    struct km_secret current = KM_SECRET_EMPTY;
     struct files files;
 
     /* A server keeps asking while an operator's key is in the file, so that case takes no lock. */
-    if (!km_master_key_has_copy(sources[0], check))
+    if (step == KM_KEY_STEP_PROMOTE &&
+        (data.len != KM_MASTER_CHECK_LEN || !km_master_key_has_copy(sources[0], data.data)))
         return KM_ERR_NOT_FOUND;
 
+    pthread_mutex_lock(&step_lock);
     enum km_err err = files_open(sources, &files, error);
-    if (!err && !(next_has_copy(sources, found) && memcmp(found, check, sizeof(found)) == 0))
-        err = KM_ERR_NOT_FOUND;
     if (!err)
-        err = km_master_key_read(sources[0], NULL, &replaced, error);
-    if (!err)
-        err = write_copy(&files, &replaced, error);
-    if (!err)
-        err = km_file_rename(files.next, files.current, error);
+        err = km_master_key_read(sources[0], NULL, &current, error);
+    if (err)
+        goto out;
 
-    km_secret_free(&replaced);
+    if (step == KM_KEY_STEP_OFFER)
+        err = offer(ret, error);
+    else if (step == KM_KEY_STEP_GENERATE)
+        err = generate(&current, data, ret, error);
+    else if (step == KM_KEY_STEP_ACCEPT && data.len == sizeof(struct km_key_envelope))
+        err = accept_key(sources, &files, &current, (const void *)data.data, error);
+    else if (step == KM_KEY_STEP_PROMOTE)
+        err = promote(sources, &files, &current, data, error);
+    else
+        err = KM_ERR_ARG;
+
+out:
+    km_secret_free(&current);
     files_close(&files);
+    pthread_mutex_unlock(&step_lock);
     return err;
 }

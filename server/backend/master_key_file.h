@@ -2,8 +2,8 @@
  *
  * Writes master key files; secret_source.h reads them. Any thread.
  *
- * A server never destroys a master key. It replaces a file only while a copy of the key is beside
- * master_key, with a dot and the key's check value appended to that name.
+ * A server never destroys a key that has been in master_key. It replaces that file only while a
+ * copy of the key is beside it, with a dot and the key's check value appended to the name.
  */
 #ifndef KM_BACKEND_MASTER_KEY_FILE_H
 #define KM_BACKEND_MASTER_KEY_FILE_H
@@ -11,8 +11,6 @@
 #include "common/util/file.h"
 #include "server/backend/backend.h"
 #include "server/backend/storage_key.h"
-
-#define KM_MASTER_SEED_LEN 32
 
 /* Writes a file with `key`, or with a new key if that is NULL, encrypted under `storage`. Errors:
  * those of km_file_write and km_storage_seal. */
@@ -41,17 +39,15 @@ enum km_err km_master_key_test_hsm(const char *source, struct km_error *error) K
 /* True if the key with this check value has a copy beside the file of `source`. Reads no file. */
 bool km_master_key_has_copy(const char *source, const uint8_t check[KM_MASTER_CHECK_LEN]);
 
-/* Derives a key from the one in master_key and `seed`, and writes it to next_master_key with the
- * same protection. The caller may be hostile: it learns nothing about either key. Errors:
- * KM_ERR_EXISTS (an operator has installed a key there), KM_ERR_FULL, and those above. */
-enum km_err km_master_key_generate(char *const sources[KM_KEY_FILES],
-                                   const uint8_t seed[KM_MASTER_SEED_LEN],
-                                   struct km_error *error) KM_CHECKED;
-
-/* Moves next_master_key to master_key, if km_master_key_generate has written it and its check value
- * is `check`. Errors: KM_ERR_NOT_FOUND otherwise, and those above. */
-enum km_err km_master_key_promote(char *const sources[KM_KEY_FILES],
-                                  const uint8_t check[KM_MASTER_CHECK_LEN],
-                                  struct km_error *error) KM_CHECKED;
+/* Runs one step of a rotation to a generated key, which gets the protection of master_key. The
+ * caller may be hostile: it can neither learn nor choose a key. It frees `ret`, also after a
+ * failure. KM_KEY_STEP_ACCEPT discards the key that it wrote before, unless that was promoted, so
+ * the caller must know that the cluster cannot switch to that key any more.
+ *
+ * Errors: KM_ERR_ARG, KM_ERR_CRYPTO, KM_ERR_EXISTS (an operator has installed a key), KM_ERR_FULL,
+ * KM_ERR_NOT_FOUND (no such generated key to promote), and those above. */
+enum km_err km_master_key_step(char *const sources[KM_KEY_FILES], enum km_key_step step,
+                               ProtobufCBinaryData data, struct km_secret *ret,
+                               struct km_error *error) KM_CHECKED;
 
 #endif

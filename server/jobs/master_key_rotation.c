@@ -62,7 +62,7 @@ static void report_initial_key(const struct km_job_env *env, const Kml__MasterKe
     uint8_t check[KM_MASTER_CHECK_LEN];
 
     if (!km_master_keys_own_check(km_service_master_keys(env->service), check) ||
-        km_master_key_is_reported(state, env->server_id, check))
+        km_master_check_is(km_master_key_report_of(state, env->server_id)->check, check))
         return;
 
     body.server = env->server_id;

@@ -290,9 +290,9 @@ uint64_t km_store_free_slot(const struct km_store *store);
 /* Returns the master key's part of `cluster` (borrowed), or an empty one; never NULL. */
 const Kml__MasterKeyState *km_cluster_master_key(const Kml__ClusterState *cluster);
 
-/* True if the latest report of `server` names the key with the 16-byte value `check`. */
-bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server,
-                               const uint8_t *check);
+/* Returns the latest report of `server`, borrowed from `keys`, or an empty one. */
+const Kml__MasterKeyReport *km_master_key_report_of(const Kml__MasterKeyState *keys,
+                                                    uint64_t server);
 
 /* Returns the former master key with this check value (borrowed), retired or not; or NULL. */
 const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys,

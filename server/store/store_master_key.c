@@ -30,13 +30,15 @@ uint32_t km_store_mac_generation(const struct km_store *store)
     return atomic_load(&store->mac_generation);
 }
 
-bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server,
-                               const uint8_t *check)
+const Kml__MasterKeyReport *km_master_key_report_of(const Kml__MasterKeyState *keys,
+                                                    uint64_t server)
 {
+    static const Kml__MasterKeyReport none = KML__MASTER_KEY_REPORT__INIT;
+
     for (size_t i = 0; i < keys->n_reports; i++)
         if (keys->reports[i]->server == server)
-            return km_master_check_is(keys->reports[i]->check, check);
-    return false;
+            return keys->reports[i];
+    return &none;
 }
 
 const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys,
@@ -75,6 +77,15 @@ static void put_keys(struct km_state *state, Kml__MasterKeyState *keys)
     km_cluster_put(state, &cluster);
 }
 
+void km_master_key_cancel_rotation(struct km_state *state)
+{
+    Kml__MasterKeyState keys = *km_cluster_master_key(state->cluster);
+
+    keys.n_reports = 0;
+    if (keys.check.len > 0)
+        put_keys(state, &keys);
+}
+
 bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyReport *body,
                                 struct km_outcome *ret)
 {
@@ -90,6 +101,12 @@ bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyRepo
         return true;
     if (km_master_key_find_old(&keys, body->check))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the master key changed during the request");
+
+    /* A delayed report must not name a key that its server has discarded since. */
+    if (body->public_key.len > 0 && km_bytes_cmp(body->check, keys.check) != 0 &&
+        km_bytes_cmp(body->public_key, km_master_key_report_of(&keys, body->server)->public_key) !=
+            0)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "another rotation began during the request");
 
     for (size_t i = 0; i < keys.n_reports && n_reports < REPORTS_MAX; i++) {
         if (keys.reports[i]->server == body->server)
@@ -115,7 +132,8 @@ static bool check_members(const Kml__MasterKeyState *keys, const Kml__MasterKeyU
                           struct km_outcome *ret)
 {
     for (size_t i = 0; i < body->n_members; i++)
-        if (!km_master_key_is_reported(keys, body->members[i], body->state->check.data))
+        if (!km_master_check_is(km_master_key_report_of(keys, body->members[i])->check,
+                                body->state->check.data))
             return km_refuse(ret, CKR_ACTION_PROHIBITED,
                              "server %" PRIu64 " has not confirmed that it has the new master key",
                              body->members[i]);
@@ -188,6 +206,8 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
     after.switch_index = is_switch ? state->index : before->switch_index;
     after.reports = before->reports;
     after.n_reports = is_switch ? 0 : before->n_reports;
+    if (is_switch)
+        after.envelopes.len = 0;
     put_keys(state, &after);
     return true;
 }

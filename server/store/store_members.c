@@ -199,9 +199,15 @@ bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *bod
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no server has this id");
 
     Kml__ServerRecord record = *old;
+    bool was_member = !old->is_removed;
+
     record.is_removed = true;
     record.has_lease_expired |= body->has_lease_expired;
     put_record(state, old, &record);
+
+    /* The server may have the key that is being prepared. */
+    if (was_member)
+        km_master_key_cancel_rotation(state);
     return true;
 }
 

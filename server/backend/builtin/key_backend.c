@@ -368,18 +368,8 @@ static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData state,
     return err;
 }
 
-static enum km_err generate_file(ProtobufCBinaryData seed, struct km_error *error)
-{
-    return km_monitor_change_key(KMH__MONITOR_CALL__OP__GENERATE_KEY, seed, error);
-}
-
-static enum km_err promote_file(ProtobufCBinaryData check, struct km_error *error)
-{
-    return km_monitor_change_key(KMH__MONITOR_CALL__OP__PROMOTE_KEY, check, error);
-}
-
-static const struct km_master_key_ops master_key_ops = {read_files, load, rotate, generate_file,
-                                                        promote_file};
+static const struct km_master_key_ops master_key_ops = {read_files, load, rotate,
+                                                        km_monitor_change_key};
 
 enum km_err km_key_backend_open(struct km_backend **ret, struct km_error *error)
 {

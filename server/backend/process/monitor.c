@@ -161,16 +161,15 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
 {
     Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
     struct km_error error = {0};
+    struct km_secret result = KM_SECRET_EMPTY;
 
-    reply.status = KM_ERR_ARG;
-    if (call->op == KMH__MONITOR_CALL__OP__GENERATE_KEY && call->data.len == KM_MASTER_SEED_LEN)
-        reply.status = km_master_key_generate(conf->master_keys, call->data.data, &error);
-    if (call->op == KMH__MONITOR_CALL__OP__PROMOTE_KEY && call->data.len == KM_MASTER_CHECK_LEN)
-        reply.status = km_master_key_promote(conf->master_keys, call->data.data, &error);
-
-    km_wipe(call->data.data, call->data.len);
+    reply.status = km_master_key_step(conf->master_keys, call->number, call->data, &result, &error);
     reply.reason = error.reason;
-    return km_ipc_send(channel, &reply.base) == KM_OK;
+    reply.data = km_bytes(result.data, result.len);
+
+    bool is_sent = km_ipc_send(channel, &reply.base) == KM_OK;
+    km_secret_free(&result);
+    return is_sent;
 }
 
 /* --- child processes --- */
@@ -279,8 +278,7 @@ static void serve_network(void *arg, struct km_ipc_channel *channel)
         send_tls_key(channel);
     else if (call->op == KMH__MONITOR_CALL__OP__PROTECT_TLS_KEY)
         protect_tls_key(channel);
-    else if (call->op == KMH__MONITOR_CALL__OP__GENERATE_KEY ||
-             call->op == KMH__MONITOR_CALL__OP__PROMOTE_KEY)
+    else if (call->op == KMH__MONITOR_CALL__OP__CHANGE_KEY)
         change_key(channel, call);
     else
         run_child(channel, call);

@@ -40,10 +40,10 @@ bool km_monitor_is_attached(void);
  * caller frees, or NULL with errno set. Exits this process if the monitor has ended. Any thread. */
 Kmh__MonitorReply *km_monitor_call(struct km_ipc_channel *channel, const Kmh__MonitorCall *call);
 
-/* Sends GENERATE_KEY or PROMOTE_KEY with `data`, and returns its result, or KM_ERR_IO. Any thread.
- */
-enum km_err km_monitor_change_key(Kmh__MonitorCall__Op op, ProtobufCBinaryData data,
-                                  struct km_error *error) KM_CHECKED;
+/* Has the monitor call km_master_key_step, and returns its result, or KM_ERR_IO. `ret` is NULL for
+ * a step that returns nothing. Any thread. */
+enum km_err km_monitor_change_key(enum km_key_step step, ProtobufCBinaryData data,
+                                  struct km_secret *ret, struct km_error *error) KM_CHECKED;
 
 /* Decrypts a storage key inside the monitor. Errors: KM_ERR_IO until an attempt has succeeded; the
  * next one starts with a later call. */

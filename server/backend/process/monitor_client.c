@@ -137,10 +137,10 @@ static enum km_err decrypt(const struct km_storage_key *key, struct km_secret *r
     return call_about_key(KMH__MONITOR_CALL__OP__DECRYPT, key->protection, data, ret, error);
 }
 
-enum km_err km_monitor_change_key(Kmh__MonitorCall__Op op, ProtobufCBinaryData data,
-                                  struct km_error *error)
+enum km_err km_monitor_change_key(enum km_key_step step, ProtobufCBinaryData data,
+                                  struct km_secret *ret, struct km_error *error)
 {
-    return call_about_key(op, 0, data, NULL, error);
+    return call_about_key(KMH__MONITOR_CALL__OP__CHANGE_KEY, step, data, ret, error);
 }
 
 /* The storage key would also open the master key, so the monitor handles the TLS key's file. Every

@@ -109,10 +109,10 @@ void km_master_keys_promote(struct km_master_keys *keys, ProtobufCBinaryData cur
     struct km_error error = {0};
 
     km_master_keys_files(keys, files);
-    if (!ops->promote || !files[1].has_key || !km_master_check_is(current, files[1].check))
+    if (!ops->step || !files[1].has_key || !km_master_check_is(current, files[1].check))
         return;
 
-    enum km_err err = ops->promote(current, &error);
+    enum km_err err = ops->step(KM_KEY_STEP_PROMOTE, current, NULL, &error);
     if (err && err != KM_ERR_NOT_FOUND)
         KM_LOG_LIMITED(KM_LOG_WARN, "cannot move next_master_key to master_key: %s", error.reason);
 }

@@ -6,6 +6,7 @@
 #include "common/util/array.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
+#include "server/backend/key_envelope.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/router.h"
 #include "server/service/ops/operations.h"
@@ -13,8 +14,6 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
-
-#define WITHDRAW_MS 5000
 
 /* Returns a copy of the master key state that the call owns, or NULL if out of memory. */
 static Kml__MasterKeyState *copy_state(struct km_call *call)
@@ -116,15 +115,14 @@ static enum km_flow parse_change(struct km_call *call)
         [KMW__MASTER_KEY_CHANGE__STEP__PREPARE] = KM_OPERATION_MASTER_KEY_PREPARE,
         [KMW__MASTER_KEY_CHANGE__STEP__SWITCH] = KM_OPERATION_MASTER_KEY_SWITCH,
         [KMW__MASTER_KEY_CHANGE__STEP__RETIRE] = KM_OPERATION_MASTER_KEY_RETIRE,
+        [KMW__MASTER_KEY_CHANGE__STEP__OFFER] = KM_OPERATION_MASTER_KEY_PREPARE,
+        [KMW__MASTER_KEY_CHANGE__STEP__GENERATE] = KM_OPERATION_MASTER_KEY_PREPARE,
     };
     const Kmw__MasterKeyChange *in = call->in->master_key_change;
 
     if ((size_t)in->step >= KM_COUNT(operations) || in->check.len != KM_MASTER_CHECK_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the request needs a known step and a check value of 16 bytes");
-    if (in->seed.len > 0 &&
-        (in->seed.len != KM_MASTER_SEED_LEN || in->step != KMW__MASTER_KEY_CHANGE__STEP__PREPARE))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "only the first step takes a seed, of 32 bytes");
 
     call->operation = operations[in->step];
 
@@ -187,23 +185,31 @@ static enum km_flow commit(struct km_call *call, Kml__Command *command)
     return km_call_done(call);
 }
 
+static enum km_flow list_members(struct km_call *call, uint64_t ret[KM_REPLICA_MEMBERS_MAX],
+                                 size_t *ret_n)
+{
+    struct km_member *members = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*members));
+    struct km_replica_status status;
+
+    KM_CHECK_MEMORY(call, members);
+
+    km_replica_status(call->service->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members; i++)
+        ret[i] = members[i].id;
+
+    *ret_n = status.n_members;
+    return KM_FLOW_CONTINUE;
+}
+
 /* Returns once no server with a lease uses the previous state. A repeated step therefore commits
  * the unchanged state again: its first attempt may have ended before that. */
 static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *state)
 {
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
     Kml__Command command = km_command_of(&body.base);
-    struct km_replica_status status;
     uint64_t ids[KM_REPLICA_MEMBERS_MAX];
 
-    struct km_member *members = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*members));
-
-    KM_CHECK_MEMORY(call, members);
-
-    km_replica_status(call->service->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members; i++)
-        ids[body.n_members++] = members[i].id;
-
+    KM_STEP(list_members(call, ids, &body.n_members));
     body.members = ids;
     body.state = state;
     return commit(call, &command);
@@ -232,97 +238,122 @@ static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData chec
     return refuse_missing_key(call);
 }
 
-static Kml__Command report_command(const struct km_call *call, ProtobufCBinaryData check,
-                                   Kml__MasterKeyReport *body)
+static enum km_flow report_key(struct km_call *call, ProtobufCBinaryData check,
+                               ProtobufCBinaryData public_key)
 {
-    Kml__Command command = KML__COMMAND__INIT;
-
-    kml__master_key_report__init(body);
-    body->server = call->service->conf.server_id;
-    body->check = check;
-    command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
-    command.master_key_report = body;
-    return command;
-}
-
-static enum km_flow report_key(struct km_call *call, ProtobufCBinaryData check)
-{
-    Kml__MasterKeyReport body;
-    Kml__Command command = report_command(call, check, &body);
+    Kml__MasterKeyReport body = KML__MASTER_KEY_REPORT__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(sync_key_file(call, check));
+
+    body.server = call->service->conf.server_id;
+    body.check = check;
+    body.public_key = public_key;
     return commit(call, &command);
 }
 
-/* Once this has succeeded, no switch to the key in next_master_key has committed, and none can. */
-static enum km_flow withdraw_report(struct km_call *call, ProtobufCBinaryData current)
-{
-    Kml__MasterKeyReport body;
-    Kml__Command command = report_command(call, current, &body);
-    Kml__Result *result = NULL;
-
-    bool is_done = km_service_propose(call->service, &command, WITHDRAW_MS, &result) == KM_OK &&
-                   result->rv == CKR_OK;
-    kml__result__free_unpacked(result, NULL);
-    if (!is_done)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the leader or the master key changed during the request");
-    return KM_FLOW_CONTINUE;
-}
-
-/* Replies with the new key's check value, so that the caller switches to no other. */
-static enum km_flow generate_key(struct km_call *call, ProtobufCBinaryData current)
+/* `current` is the cluster's check value. The call owns the result, unless `ret` is NULL. */
+static enum km_flow ask_monitor(struct km_call *call, ProtobufCBinaryData current,
+                                enum km_key_step step, ProtobufCBinaryData data,
+                                ProtobufCBinaryData *ret)
 {
     const struct km_master_key_ops *ops = km_router_builtin(call->service->backend)->master_key_ops;
-    struct status *status = km_call_alloc(call, 1, sizeof(*status));
+    struct km_key_file files[KM_KEY_FILES];
+    struct km_secret result = KM_SECRET_EMPTY;
     struct km_error error = {0};
 
-    KM_CHECK_MEMORY(call, status);
-
     /* An interrupted command may be repeated before the job has finished the last rotation. */
-    struct km_key_file *files = status->files;
     km_master_keys_promote(call->service->master_keys, current);
     km_master_keys_read_files(call->service->master_keys, files);
-    if (!ops->generate || !files[0].has_key || !km_master_check_is(current, files[0].check))
+    if (!ops->step || !files[0].has_key || !km_master_check_is(current, files[0].check))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the cluster's key is not in this server's master_key; see `keymoot "
                           "master-key status`");
 
-    KM_STEP(withdraw_report(call, current));
-    if (ops->generate(call->in->master_key_change->seed, &error) != KM_OK)
+    if (ops->step(step, data, ret ? &result : NULL, &error) != KM_OK)
         return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+    if (!ret)
+        return KM_FLOW_CONTINUE;
 
-    km_master_keys_read_files(call->service->master_keys, files);
-    kmw__master_key_status_reply__init(&status->reply);
-    status->reply.check = km_bytes(files[1].check, KM_MASTER_CHECK_LEN);
+    *ret = km_bytes(km_call_alloc(call, result.len, 1), result.len);
+    if (ret->data)
+        memcpy(ret->data, result.data, result.len);
+    km_secret_free(&result);
+    return ret->data ? KM_FLOW_CONTINUE : km_call_no_memory(call);
+}
 
-    enum km_flow flow = report_key(call, status->reply.check);
+/* The offer replaces this server's last report. Once it is in the log, no switch to the key in
+ * next_master_key has committed, and none can. Only then can there be an envelope for it. */
+static enum km_flow offer_public_key(struct km_call *call, ProtobufCBinaryData current)
+{
+    ProtobufCBinaryData public_key = {0, NULL};
+
+    KM_STEP(ask_monitor(call, current, KM_KEY_STEP_OFFER, km_bytes(NULL, 0), &public_key));
+    return report_key(call, current, public_key);
+}
+
+/* Replies with the new key's check value, so that the caller switches to no other. */
+static enum km_flow generate_key(struct km_call *call, Kml__MasterKeyState state)
+{
+    Kmw__MasterKeyStatusReply *out = km_call_alloc(call, 1, sizeof(*out));
+    uint8_t public_keys[KM_REPLICA_MEMBERS_MAX][KM_ENVELOPE_KEY_LEN];
+    uint64_t ids[KM_REPLICA_MEMBERS_MAX];
+    size_t n = 0;
+
+    KM_CHECK_MEMORY(call, out);
+    KM_STEP(list_members(call, ids, &n));
+
+    for (size_t i = 0; i < n; i++) {
+        const Kml__MasterKeyReport *offer = km_master_key_report_of(&state, ids[i]);
+
+        if (offer->public_key.len != KM_ENVELOPE_KEY_LEN ||
+            !km_bytes_equal(offer->check, state.check))
+            return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                              "a server is not ready for a new key; repeat `rotate --generate`");
+        memcpy(public_keys[i], offer->public_key.data, KM_ENVELOPE_KEY_LEN);
+    }
+
+    KM_STEP(ask_monitor(call, state.check, KM_KEY_STEP_GENERATE,
+                        km_bytes(public_keys, n * KM_ENVELOPE_KEY_LEN), &state.envelopes));
+
+    kmw__master_key_status_reply__init(out);
+    out->check = km_bytes(state.envelopes.data, KM_MASTER_CHECK_LEN); /* the first field */
+
+    enum km_flow flow = commit_state(call, &state);
     if (call->is_committed) {
         call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
-        call->out.master_key_status = &status->reply;
+        call->out.master_key_status = out;
     }
 
     return flow;
 }
 
-static enum km_flow prepare_key(struct km_call *call, ProtobufCBinaryData check, bool generates)
+static enum km_flow prepare_key(struct km_call *call, const Kml__MasterKeyState *state,
+                                ProtobufCBinaryData check)
 {
-    /* Keeps one request from reporting a key that another is about to replace. */
-    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-    const char *source = call->service->conf.master_keys[0];
+    const struct km_service_conf *conf = &call->service->conf;
+    const struct km_key_envelope *envelopes = (const void *)state->envelopes.data;
+    ProtobufCBinaryData offered = km_master_key_report_of(state, conf->server_id)->public_key;
+    bool is_written =
+        conf->master_keys[0] && km_master_key_has_copy(conf->master_keys[0], check.data);
 
-    /* Whoever chose the seed of a generated key may know that key. */
-    if (!generates && source && km_master_key_has_copy(source, check.data))
+    for (size_t i = 0; i < state->envelopes.len / sizeof(*envelopes); i++) {
+        if (!km_master_check_is(check, envelopes[i].check) ||
+            !km_bytes_equal(offered, km_bytes(envelopes[i].recipient, KM_ENVELOPE_KEY_LEN)))
+            continue;
+
+        if (!is_written)
+            KM_STEP(ask_monitor(call, state->check, KM_KEY_STEP_ACCEPT,
+                                km_bytes(&envelopes[i], sizeof(*envelopes)), NULL));
+        return report_key(call, check, offered);
+    }
+
+    /* A server that was removed since may have that key. */
+    if (is_written)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the key in next_master_key is left from an unfinished `rotate "
                           "--generate`; repeat that, or put your own key into that file");
-    if (pthread_mutex_trylock(&lock) != 0)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "another request is preparing a master key");
-
-    enum km_flow flow = generates ? generate_key(call, check) : report_key(call, check);
-    pthread_mutex_unlock(&lock);
-    return flow;
+    return report_key(call, check, km_bytes(NULL, 0));
 }
 
 static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
@@ -374,13 +405,18 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
     if (!state || state->check.len == 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED, "the cluster has no master key yet");
 
-    bool generates = call->in->master_key_change->seed.len > 0;
-    bool retires = call->operation == KM_OPERATION_MASTER_KEY_RETIRE;
-    if ((generates || retires) && !km_bytes_equal(state->check, check))
+    Kmw__MasterKeyChange__Step step = call->in->master_key_change->step;
+    bool names_new_key = step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE ||
+                         step == KMW__MASTER_KEY_CHANGE__STEP__SWITCH;
+    if (!names_new_key && !km_bytes_equal(state->check, check))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the master key has changed; repeat the command");
 
-    if (retires) {
+    if (step == KMW__MASTER_KEY_CHANGE__STEP__OFFER)
+        return offer_public_key(call, check);
+    if (step == KMW__MASTER_KEY_CHANGE__STEP__GENERATE)
+        return generate_key(call, *state);
+    if (step == KMW__MASTER_KEY_CHANGE__STEP__RETIRE) {
         km_master_key_state_retire(state);
         return commit_state(call, state);
     }
@@ -389,15 +425,25 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
         return km_call_rv(
             call, CKR_ACTION_PROHIBITED,
             "this key was the master key before; make a new one with `keymoot pki master-key`");
-    return call->operation == KM_OPERATION_MASTER_KEY_PREPARE ? prepare_key(call, check, generates)
+    return call->operation == KM_OPERATION_MASTER_KEY_PREPARE ? prepare_key(call, state, check)
                                                               : switch_key(call, state, check);
 }
 
 static enum km_flow execute_change(struct km_call *call)
 {
+    /* Keeps one request from reporting a key that another is about to replace. */
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+    bool prepares = call->operation == KM_OPERATION_MASTER_KEY_PREPARE;
+
+    if (prepares && pthread_mutex_trylock(&lock) != 0)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "another request is preparing a master key");
+
     Kml__ClusterState *cluster = km_store_cluster(call->service->store);
     enum km_flow flow = run_step(call, cluster->master_key, call->in->master_key_change->check);
 
+    if (prepares)
+        pthread_mutex_unlock(&lock);
     kml__cluster_state__free_unpacked(cluster, NULL);
     return flow;
 }
