@@ -8,19 +8,24 @@
 
 #include <assert.h>
 #include <openssl/crypto.h>
+#include <openssl/err.h>
+#include <openssl/evp.h>
 #include <openssl/rand.h>
 #include <string.h>
 
-#define TICKET_VERSION 4
-#define MAC_LEN 32
+#define TICKET_VERSION 5
+#define MAC_LEN 32 /* also of both halves of an Ed25519 key pair */
+#define SIGNATURE_LEN 64
 #define SALT_LEN (32 - KM_PIN_DIGEST_LEN) /* a verifier is the salt, then the digest */
 
 #define IDENTITY_MAX (sizeof(((struct km_ticket *)0)->identity) - 1)
 #define BINDING_LEN (KM_ID_LEN + 3 * 8)
 
-/* Version, token, six numbers and history id; then the proof and the length of the identity. */
-#define TICKET_PROOF_AT (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN)
-#define TICKET_HEADER_LEN (TICKET_PROOF_AT + MAC_LEN + 1)
+/* Version, token, six numbers and history id; then the public key and the length of the identity.
+ */
+#define TICKET_KEY_AT (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN)
+#define TICKET_HEADER_LEN (TICKET_KEY_AT + MAC_LEN + 1)
+#define TICKET_TRAILER_LEN (SIGNATURE_LEN + MAC_LEN)
 
 static uint8_t *put_u64(uint8_t *at, uint64_t value)
 {
@@ -67,12 +72,12 @@ static enum km_err toggle_mask(struct km_backend *backend, uint32_t generation,
 }
 
 static enum km_err compute_digest(struct km_backend *backend, uint32_t generation,
-                                  const uint8_t proof[MAC_LEN], uint8_t ret[KM_PIN_DIGEST_LEN])
+                                  const uint8_t public_key[MAC_LEN], uint8_t ret[KM_PIN_DIGEST_LEN])
 {
     uint8_t data[1 + MAC_LEN] = {'D'};
     uint8_t full[MAC_LEN];
 
-    memcpy(data + 1, proof, MAC_LEN);
+    memcpy(data + 1, public_key, MAC_LEN);
 
     enum km_err err = mac(backend, "pin", generation, data, sizeof(data), full);
     if (!err)
@@ -83,7 +88,7 @@ static enum km_err compute_digest(struct km_backend *backend, uint32_t generatio
 
 static enum km_err compute_proof(struct km_backend *backend, uint32_t generation,
                                  const struct km_pin_binding *binding, const uint8_t salt[SALT_LEN],
-                                 const uint8_t *pin, size_t pin_len, uint8_t ret[MAC_LEN])
+                                 const uint8_t *pin, size_t pin_len, struct km_pin_proof *ret)
 {
     uint8_t data[1 + BINDING_LEN + SALT_LEN + KM_PIN_LEN_MAX] = {'V'};
 
@@ -96,8 +101,16 @@ static enum km_err compute_proof(struct km_backend *backend, uint32_t generation
     if (pin_len > 0)
         memcpy(at, pin, pin_len);
 
-    enum km_err err = mac(backend, "pin", generation, data, (size_t)(at - data) + pin_len, ret);
+    enum km_err err =
+        mac(backend, "pin", generation, data, (size_t)(at - data) + pin_len, ret->value);
     km_wipe(data, sizeof(data));
+    if (err)
+        return err;
+
+    EVP_PKEY *key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, ret->value, MAC_LEN);
+    if (!key || EVP_PKEY_get_raw_public_key(key, ret->public_key, &(size_t){MAC_LEN}) != 1)
+        err = KM_ERR_CRYPTO;
+    EVP_PKEY_free(key);
     return err;
 }
 
@@ -107,7 +120,7 @@ static enum km_err compare_proof(struct km_backend *backend, uint32_t generation
 {
     uint8_t digest[KM_PIN_DIGEST_LEN];
 
-    enum km_err err = compute_digest(backend, generation, proof->value, digest);
+    enum km_err err = compute_digest(backend, generation, proof->public_key, digest);
     proof->is_right = !err && CRYPTO_memcmp(digest, verifier + SALT_LEN, sizeof(digest)) == 0;
     return err;
 }
@@ -116,15 +129,15 @@ enum km_err km_pin_verifier(struct km_backend *backend, uint32_t mac_generation,
                             const struct km_pin_binding *binding, const uint8_t *pin,
                             size_t pin_len, uint8_t ret[32])
 {
-    uint8_t proof[MAC_LEN];
+    struct km_pin_proof proof;
 
     if (RAND_bytes(ret, SALT_LEN) != 1)
         return KM_ERR_CRYPTO;
 
-    enum km_err err = compute_proof(backend, mac_generation, binding, ret, pin, pin_len, proof);
+    enum km_err err = compute_proof(backend, mac_generation, binding, ret, pin, pin_len, &proof);
     if (!err)
-        err = compute_digest(backend, mac_generation, proof, ret + SALT_LEN);
-    km_wipe(proof, sizeof(proof));
+        err = compute_digest(backend, mac_generation, proof.public_key, ret + SALT_LEN);
+    km_wipe(&proof, sizeof(proof));
     return err;
 }
 
@@ -169,7 +182,7 @@ enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *toke
 
     enum km_err err = km_pin_remask(backend, token, user_type, made_in, verifier);
     if (!err)
-        err = compute_proof(backend, made_in, &binding, verifier, pin, pin_len, ret->value);
+        err = compute_proof(backend, made_in, &binding, verifier, pin, pin_len, ret);
     if (!err)
         err = compare_proof(backend, made_in, verifier, ret);
     return err;
@@ -192,13 +205,45 @@ enum km_err km_pin_attempt_id(struct km_backend *backend, const char *identity,
     return err;
 }
 
+/* Appends the signature of `len` bytes to `data`. */
+static enum km_err sign(const struct km_pin_proof *proof, uint8_t *data, size_t len)
+{
+    EVP_PKEY *key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, proof->value, MAC_LEN);
+    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    bool is_signed = key && ctx && EVP_DigestSignInit(ctx, NULL, NULL, NULL, key) == 1 &&
+                     EVP_DigestSign(ctx, data + len, &(size_t){SIGNATURE_LEN}, data, len) == 1;
+
+    EVP_MD_CTX_free(ctx);
+    EVP_PKEY_free(key);
+    return is_signed ? KM_OK : KM_ERR_CRYPTO;
+}
+
+/* Checks the signature that follows `len` bytes of `data`. */
+static enum km_err verify(const uint8_t public_key[MAC_LEN], const uint8_t *data, size_t len)
+{
+    EVP_PKEY *key = EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, public_key, MAC_LEN);
+    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    enum km_err err = KM_OK;
+
+    if (!key || !ctx || EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, key) != 1)
+        err = KM_ERR_CRYPTO;
+    else if (EVP_DigestVerify(ctx, data + len, SIGNATURE_LEN, data, len) != 1)
+        err = KM_ERR_DENIED;
+
+    ERR_clear_error();
+    EVP_MD_CTX_free(ctx);
+    EVP_PKEY_free(key);
+    return err;
+}
+
 enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
                             const struct km_pin_proof *proof, uint8_t *ret, size_t *ret_len)
 {
     uint32_t generation = (uint32_t)ticket->mac_generation;
     size_t identity_len = strlen(ticket->identity);
 
-    assert(identity_len <= 0xff && TICKET_HEADER_LEN + identity_len + MAC_LEN <= KM_TICKET_MAX);
+    assert(identity_len <= 0xff &&
+           TICKET_HEADER_LEN + identity_len + TICKET_TRAILER_LEN <= KM_TICKET_MAX);
     uint8_t *at = ret;
     *at++ = TICKET_VERSION;
     memcpy(at, ticket->token, KM_ID_LEN);
@@ -210,14 +255,18 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
     at = put_u64(at, generation);
     memcpy(at, ticket->history, KM_HISTORY_LEN);
     at += KM_HISTORY_LEN;
-    memcpy(at, proof->value, MAC_LEN);
+    memcpy(at, proof->public_key, MAC_LEN);
     at += MAC_LEN;
     *at++ = (uint8_t)identity_len;
     memcpy(at, ticket->identity, identity_len);
     at += identity_len;
 
     /* The random epoch and the time make the nonce unique. */
-    enum km_err err = toggle_mask(backend, generation, ret, TICKET_PROOF_AT, ret + TICKET_PROOF_AT);
+    enum km_err err = toggle_mask(backend, generation, ret, TICKET_KEY_AT, ret + TICKET_KEY_AT);
+    if (!err)
+        err = sign(proof, ret, (size_t)(at - ret));
+
+    at += SIGNATURE_LEN;
     if (!err)
         err = mac(backend, "ticket", generation, ret, (size_t)(at - ret), at);
     if (!err)
@@ -231,7 +280,8 @@ bool km_ticket_decode(const uint8_t *data, size_t len, struct km_ticket *ret)
         return false;
 
     size_t identity_len = data[TICKET_HEADER_LEN - 1];
-    if (len != TICKET_HEADER_LEN + identity_len + MAC_LEN || identity_len >= sizeof(ret->identity))
+    if (len != TICKET_HEADER_LEN + identity_len + TICKET_TRAILER_LEN ||
+        identity_len >= sizeof(ret->identity))
         return false;
 
     const uint8_t *at = data + 1;
@@ -264,16 +314,16 @@ enum km_err km_ticket_verify(struct km_backend *backend, const struct km_ticket 
     if (CRYPTO_memcmp(expected, data + len - MAC_LEN, MAC_LEN) != 0)
         return KM_ERR_DENIED;
 
-    memcpy(proof.value, data + TICKET_PROOF_AT, MAC_LEN);
-    err = toggle_mask(backend, generation, data, TICKET_PROOF_AT, proof.value);
+    memcpy(proof.public_key, data + TICKET_KEY_AT, MAC_LEN);
+    err = toggle_mask(backend, generation, data, TICKET_KEY_AT, proof.public_key);
     if (!err)
         err = km_pin_remask(backend, token, ticket->user_type, made_in, verifier);
     if (!err)
         err = compare_proof(backend, made_in, verifier, &proof);
     if (!err && !proof.is_right)
         err = KM_ERR_DENIED;
-
-    km_wipe(&proof, sizeof(proof));
+    if (!err)
+        err = verify(proof.public_key, data, len - TICKET_TRAILER_LEN);
     return err;
 }
 

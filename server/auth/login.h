@@ -2,18 +2,19 @@
  *
  * PIN verifiers and login tickets.
  *
- *   PIN --HMAC with a salt--> proof --HMAC--> digest
+ *   PIN --HMAC with a salt--> proof --Ed25519--> public key --HMAC--> digest
  *
  * The store holds the salt and the digest, together called the verifier. Only back ends hold the
  * HMAC key, so neither the log nor a snapshot allows offline guessing.
  *
- * A ticket holds the proof. An attacker who has a master key and the store therefore still needs
- * the PIN to forge one, and tickets can outlive the master key.
+ * A ticket holds the public key, and is signed with the proof. An attacker who has a master key,
+ * the store and other tickets therefore still needs the PIN to forge or alter one, and tickets can
+ * outlive the master key.
  *
  * Without the PIN, a verifier cannot be made again under the MAC keys of a new generation. A
  * rotation therefore masks it: it is XORed with an HMAC of its binding under the new key. The mask
  * covers the salt, with which an old key would allow guessing through forged tickets, which are not
- * counted. The proof in a ticket is masked likewise, under the ticket's own generation.
+ * counted. The key in a ticket is masked likewise, under the ticket's own generation.
  *
  * Servers do not store tickets. They check a ticket against the store on every use, so it becomes
  * invalid when the PIN changes or the token is reinitialized. The policy can limit its age.
@@ -46,8 +47,9 @@ struct km_pin_binding {
 
 /* Shows that a PIN is known, without revealing it. */
 struct km_pin_proof {
-    uint8_t value[32];
-    bool is_right; /* `value` matches the verifier */
+    uint8_t value[32]; /* an Ed25519 private key, RFC 8032 5.1.5 */
+    uint8_t public_key[32];
+    bool is_right; /* `public_key` matches the verifier */
 };
 
 /* Returns the binding of the PIN of `user_type`, which borrows from `token`. */
@@ -95,8 +97,8 @@ struct km_ticket {
     char identity[224];
 };
 
-/* Encodes and authenticates `ticket` and `proof` into `ret` (KM_TICKET_MAX bytes). Errors:
- * KM_ERR_CLOSED (the back end is unavailable). */
+/* Encodes `ticket` into `ret` (KM_TICKET_MAX bytes), and signs it with `proof`. Errors:
+ * KM_ERR_CRYPTO, KM_ERR_CLOSED (the back end is unavailable). */
 enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
                             const struct km_pin_proof *proof, uint8_t *ret,
                             size_t *ret_len) KM_CHECKED;
@@ -105,9 +107,9 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
  * both km_ticket_is_valid and km_ticket_verify. */
 bool km_ticket_decode(const uint8_t *data, size_t len, struct km_ticket *ret);
 
-/* Verifies the MAC of `data`, from which `ticket` was decoded, and its proof of the PIN of `token`.
- * A former master key can yield the MAC, but not the proof. Errors: KM_ERR_DENIED, KM_ERR_CLOSED
- * (also if the back end lacks the ticket's generation). */
+/* Verifies the MAC of `data`, from which `ticket` was decoded, and its signature by the PIN of
+ * `token`. A former master key can yield the MAC, but not the signature. Errors: KM_ERR_DENIED,
+ * KM_ERR_CRYPTO, KM_ERR_CLOSED (also if the back end lacks the ticket's generation). */
 enum km_err km_ticket_verify(struct km_backend *backend, const struct km_ticket *ticket,
                              const uint8_t *data, size_t len,
                              const struct km_token *token) KM_CHECKED;
