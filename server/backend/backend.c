@@ -53,14 +53,17 @@ CK_RV km_unwrap_refusal(struct km_error *error)
                       "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
 }
 
-enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t newest, const uint8_t *data,
-                                  size_t len, const uint8_t mac[32])
+enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t *generation,
+                                  const uint8_t *data, size_t len, const uint8_t mac[32])
 {
+    const uint32_t newest = *generation;
     uint8_t expected[32];
 
     for (uint32_t age = 0; age <= newest; age++) {
+        *generation = newest - age;
+
         enum km_backend_result result =
-            backend->ops->mac(backend, "session", newest - age, data, len, expected);
+            backend->ops->mac(backend, "session", *generation, data, len, expected);
 
         if (result == KM_BE_BAD_RECORD)
             break;

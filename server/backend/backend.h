@@ -232,11 +232,12 @@ struct km_backend {
     struct km_keyring *keyring; /* NULL unless this comes from km_builtin_open */
 };
 
-/* Checks a "session" MAC in constant time, with the keys of generation `newest` and of all earlier
- * ones that are not retired. Errors: KM_ERR_DENIED (wrong MAC), KM_ERR_CLOSED (the back end
- * failed). */
-enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t newest, const uint8_t *data,
-                                  size_t len, const uint8_t mac[32]) KM_CHECKED;
+/* Checks a "session" MAC in constant time, with the keys of `*generation` and of all earlier ones
+ * that are not retired. Sets `*generation` to the one that matches. Errors: KM_ERR_DENIED (wrong
+ * MAC), KM_ERR_CLOSED (the back end failed). */
+enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t *generation,
+                                  const uint8_t *data, size_t len,
+                                  const uint8_t mac[32]) KM_CHECKED;
 
 /* Makes the calling thread's RSA key generations in the built-in back end fail once
  * `is_canceled(arg)` returns true. NULL removes the check. */

@@ -324,6 +324,7 @@ static enum km_flow resolve(struct km_call *call)
         KM_STEP(check_master_key(call)); /* the keys may be newer than the keyring */
     if (call->row->functions->prepare)
         KM_STEP(call->row->functions->prepare(call));
+    KM_STEP(km_confine_outdated_keys(call));
     if (call->operation != call->row->operation)
         KM_STEP(check_role(call, km_operation_name(call->operation)));
 

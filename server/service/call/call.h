@@ -36,6 +36,8 @@ struct km_resolved_object {
     struct km_policy_object policy_object;
     const struct km_object *stored; /* NULL: a session object */
     Kml__Object record;             /* the form that back ends take */
+    bool is_outdated;               /* a session object whose tag is under a replaced master key */
+    uint32_t tag_generation;        /* of that key */
 };
 
 /* A key that a request names, before it is resolved. */

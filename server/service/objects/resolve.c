@@ -447,10 +447,19 @@ static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData 
                                 uint8_t ret[TAG_LEN])
 {
     struct km_backend *backend = call->service->backend;
+    uint32_t generation = KM_MAC_CURRENT;
+
+    /* What is made from an outdated object is no more trustworthy, and ends with it. */
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
+        const struct km_resolved_object *key = call->keys[role];
+
+        if (key && key->is_outdated && key->tag_generation < generation)
+            generation = key->tag_generation;
+    }
 
     return km_call_backend(
         call,
-        backend->ops->mac(backend, "session", KM_MAC_CURRENT, blob->data, blob->len - TAG_LEN, ret),
+        backend->ops->mac(backend, "session", generation, blob->data, blob->len - TAG_LEN, ret),
         NULL);
 }
 
@@ -556,13 +565,17 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
         return km_call_rv(call, invalid, forged);
 
     uint32_t newest = km_store_mac_generation(call->service->store);
+    uint32_t found = newest;
     size_t len = blob->len - TAG_LEN;
     enum km_err err =
-        km_backend_verify_mac(call->service->backend, newest, blob->data, len, blob->data + len);
+        km_backend_verify_mac(call->service->backend, &found, blob->data, len, blob->data + len);
     if (err == KM_ERR_DENIED)
         return km_call_rv(call, invalid, forged);
     if (err)
         return km_call_err(call, err, "verifying the session object");
+
+    ret->is_outdated = found < newest;
+    ret->tag_generation = found;
 
     KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->policy_object.metadata));
     KM_STEP(check_key_set(call, &ret->record, invalid));
@@ -648,6 +661,36 @@ enum km_flow km_resolve_keys(struct km_call *call)
     }
 
     return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_confine_outdated_keys(struct km_call *call)
+{
+    bool reaches_token = false;
+    CK_RV invalid = CKR_OK;
+
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
+        const struct km_resolved_object *key = call->keys[role];
+
+        if (!key)
+            continue;
+
+        /* A forger learns nothing from having the forged key wrapped. */
+        if (key->is_outdated && role != KM_KEY_TARGET)
+            invalid = call->named[role].invalid;
+
+        /* The main key's ancestors are safe from that key itself, but not from a second one. */
+        if (role != KM_KEY_MAIN || call->keys[KM_KEY_OTHER])
+            reaches_token |= key->stored || key->policy_object.metadata->n_ancestors > 0;
+    }
+
+    for (size_t i = 0; i < call->n_drafts; i++)
+        reaches_token |= !call->drafts[i]->is_session;
+
+    if (invalid == CKR_OK || !reaches_token)
+        return KM_FLOW_CONTINUE;
+    return km_call_rv(call, invalid,
+                      "a session object from before a master key rotation cannot wrap, derive "
+                      "from or create a token object; create the session object again");
 }
 
 static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_object *key,

@@ -24,6 +24,11 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error);
  * given to km_call_name_key for a key that is missing, forged, expired or not visible. */
 enum km_flow km_resolve_keys(struct km_call *call);
 
+/* Whoever has a replaced master key can forge session objects with any value and attributes. This
+ * refuses a call in which such an object could disclose a token key or what was made from one, or
+ * give rise to a token object. Requires call->drafts. Errors: as km_resolve_keys. */
+enum km_flow km_confine_outdated_keys(struct km_call *call);
+
 /* Reads call->token again and checks the login against it. Errors: CKR_USER_NOT_LOGGED_IN. */
 enum km_flow km_recheck_login(struct km_call *call);
 
