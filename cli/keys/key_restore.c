@@ -79,8 +79,10 @@ static enum km_err read_master_keys(struct job *job)
             KM_ERR_NOT_FOUND,
             "%s does not include its master key; name that file with --master-key", job->from);
 
-    snprintf(source, sizeof(source), "file:%s", job->reseal);
-    cli_prepare_key_file(job->reseal, job->server_config);
+    bool is_passphrase = strncmp(job->reseal, "passphrase-file:", strlen("passphrase-file:")) == 0;
+
+    snprintf(source, sizeof(source), "%s%s", is_passphrase ? "" : "file:", job->reseal);
+    cli_prepare_key_file(strchr(source, ':') + 1, job->server_config);
     if (km_master_key_read(source, header->cluster, &key, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "--reseal: %s", error.reason);
 
@@ -120,6 +122,26 @@ static enum km_err reseal(const struct job *job, const Kml__Object *record,
         err = km_keyring_seal(job->new_backend->keyring, &record->metadata, &value, ret);
 
     km_secret_free(&value);
+    return err;
+}
+
+/* Moves the tag of `object` to the current master key, in place. The half of the key that
+ * identifies the cluster stays, so the servers still refuse another cluster's backup. */
+static enum km_err retag(const struct job *job, const Kml__BackupObject *object)
+{
+    uint8_t old[KM_BACKUP_TAG_KEY_LEN];
+    uint8_t new[KM_BACKUP_TAG_KEY_LEN];
+    enum km_err err = KM_ERR_CORRUPT;
+
+    if (km_backup_tag_key(job->old_backend, old) == KM_BE_OK &&
+        km_backup_tag_key(job->new_backend, new) == KM_BE_OK &&
+        km_backup_object_is_authentic(object, old)) {
+        memcpy(new, old, sizeof(old) / 2);
+        err = km_backup_object_tag(object, new, object->tag.data);
+    }
+
+    km_wipe(old, sizeof(old));
+    km_wipe(new, sizeof(new));
     return err;
 }
 
@@ -217,6 +239,8 @@ static enum km_err select_object(void *arg, const Kml__BackupObject *found)
     }
 
     source.record = &record;
+    if (job->reseal && !err)
+        err = retag(job, &source);
     add_object(job, &source, metadata, key);
     km_object_unref(key);
     free(seal.data);
@@ -575,7 +599,7 @@ enum cli_exit cli_key_restore(void)
         {"new-label", KM_OPT_TEXT, &job.new_label, "LABEL",
          .help = "restore the key under this label"},
         {"reseal", KM_OPT_TEXT, &job.reseal, "FILE",
-         .help = "the current master key; needed if the backup's is retired"},
+         .help = "the current master key; needed if the backup has another"},
         CLI_KEY_CONFIG_OPTION(&job.server_config),
         {"master-key", KM_OPT_TEXT, &job.master_key, "FILE",
          .help = "with --reseal: the backup's master key, unless it includes that"},

@@ -20,7 +20,13 @@
 enum km_backend_result km_backup_tag_key(struct km_backend *backend,
                                          uint8_t ret[KM_BACKUP_TAG_KEY_LEN])
 {
-    return backend->ops->mac(backend, "backup", KM_MAC_FIRST, (const uint8_t *)"T", 1, ret);
+    enum km_backend_result result =
+        backend->ops->mac(backend, "backup", KM_MAC_FIRST, NULL, 0, ret);
+
+    if (result != KM_BE_OK)
+        return result;
+    return backend->ops->mac(backend, "backup", KM_MAC_CURRENT, NULL, 0,
+                             ret + KM_BACKUP_TAG_KEY_LEN / 2);
 }
 
 enum km_err km_backup_object_tag(const Kml__BackupObject *object,
@@ -45,6 +51,16 @@ enum km_err km_backup_object_tag(const Kml__BackupObject *object,
 
     memcpy(ret, mac, KM_BACKUP_TAG_LEN);
     return KM_OK;
+}
+
+bool km_backup_object_is_authentic(const Kml__BackupObject *object,
+                                   const uint8_t key[KM_BACKUP_TAG_KEY_LEN])
+{
+    uint8_t tag[KM_BACKUP_TAG_LEN];
+
+    return object->record && object->tag.len == sizeof(tag) &&
+           km_backup_object_tag(object, key, tag) == KM_OK &&
+           CRYPTO_memcmp(tag, object->tag.data, sizeof(tag)) == 0;
 }
 
 struct walk {

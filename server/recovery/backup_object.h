@@ -12,10 +12,11 @@
 #include "server/store/store.h"
 
 #define KM_BACKUP_TAG_LEN 16
-#define KM_BACKUP_TAG_KEY_LEN 32
+#define KM_BACKUP_TAG_KEY_LEN 64
 
-/* Derives the cluster's key for tags, which survives rotations and restores. The caller wipes it.
- * Errors: those of the back end's `mac`. */
+/* Derives the key for tags. Its first half identifies the cluster and never changes. Its second
+ * half depends only on the current master key, so that a former server cannot make tags. The
+ * caller wipes it. Errors: those of the back end's `mac`. */
 enum km_backend_result km_backup_tag_key(struct km_backend *backend,
                                          uint8_t ret[KM_BACKUP_TAG_KEY_LEN]);
 
@@ -24,6 +25,10 @@ enum km_backend_result km_backup_tag_key(struct km_backend *backend,
 enum km_err km_backup_object_tag(const Kml__BackupObject *object,
                                  const uint8_t key[KM_BACKUP_TAG_KEY_LEN],
                                  uint8_t ret[KM_BACKUP_TAG_LEN]) KM_CHECKED;
+
+/* True if `object` has a record, and the tag that `key` gives. */
+bool km_backup_object_is_authentic(const Kml__BackupObject *object,
+                                   const uint8_t key[KM_BACKUP_TAG_KEY_LEN]);
 
 /* Appends the tags of all objects to the malloc'ed `snapshot`, in the order of km_store_walk. It
  * may be moved, and stays the caller's. `store` is as for km_backup_each_object. Errors:

@@ -215,6 +215,10 @@ static enum km_err take_snapshot(struct km_call *call, struct copy *copy,
     struct km_store *view = km_store_new();
     if (view)
         err = km_store_snapshot_view(call->service->store, view, &copy->parts, &copy->n_parts);
+
+    /* The tags must be under the snapshot's master key. */
+    if (!err && call->mac_generation != km_store_mac_generation(call->service->store))
+        err = KM_ERR_CLOSED;
     if (!err)
         err = km_contents_summarize(view, ret_summary);
     if (!err && !km_call_own(call, ret_summary->data, ret_summary->len))

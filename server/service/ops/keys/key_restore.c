@@ -17,7 +17,6 @@
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
 
-#include <openssl/crypto.h>
 #include <string.h>
 
 #define NEW_LABEL_MAX 255
@@ -66,18 +65,15 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, con
     const char *label = call->token.label;
     struct km_error error = {0};
     Kml__BackupObject *source = NULL;
-    uint8_t tag[KM_BACKUP_TAG_LEN];
 
     if (km_message_check(&kml__backup_object__descriptor, packed.data, packed.len, &error) == KM_OK)
         source = kml__backup_object__unpack(&call->arena.allocator, packed.len, packed.data);
 
-    if (!source || !source->record || source->tag.len != sizeof(tag) ||
-        km_backup_object_tag(source, key, tag) != KM_OK ||
-        CRYPTO_memcmp(tag, source->tag.data, sizeof(tag)) != 0 || !source->place ||
+    if (!source || !km_backup_object_is_authentic(source, key) || !source->place ||
         source->place->series.len != KM_ID_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the backup is from another cluster or an earlier release, or it was "
-                          "altered; use another backup");
+                          "the backup is from another cluster, was altered, or has an earlier "
+                          "master key; in that case, give the current key's file with --reseal");
     if (strlen(source->token) != km_token_label_len(label) ||
         strncmp(source->token, label, strlen(source->token)) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
@@ -306,14 +302,21 @@ static enum km_flow make_record(struct km_call *call, struct item *item)
     if (!km_store_has_keyset_of(call->service->store, &old.seal))
         return refuse(call, item, "needs an HSM key set that is retired; use a newer backup");
 
+    /* The tag does not cover the seal, which a former server can make under its master key. */
+    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
+    bool is_outdated =
+        km_seal_is_outdated(old.seal.data, old.seal.len, km_cluster_master_key(cluster)->check);
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    if (is_outdated)
+        return refuse(call, item,
+                      "is sealed under an earlier master key; give the current key's file with "
+                      "--reseal");
+
     enum km_backend_result result =
         backend->ops->reseal(backend, &old, item->metadata, record, &error);
-    if (result == KM_BE_BAD_RECORD && km_seal_is_hsm(&old.seal))
-        return refuse(call, item, "is damaged; use another backup");
     if (result == KM_BE_BAD_RECORD)
-        return refuse(call, item,
-                      "needs a master key that is retired; use a newer backup, or give the current "
-                      "master key's file with --reseal");
+        return refuse(call, item, "is damaged; use another backup");
     KM_STEP(km_call_backend(call, result, &error));
 
     bool is_owned = km_call_own(call, record->metadata.data, record->metadata.len);
