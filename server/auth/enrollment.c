@@ -9,6 +9,7 @@
 #include "common/wire/x509.h"
 
 #include <assert.h>
+#include <endian.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
 #include <stdio.h>
@@ -38,6 +39,55 @@ static EVP_PKEY *derive_key(struct km_backend *backend, const struct km_identity
 
     km_wipe(seed, sizeof(seed));
     return key;
+}
+
+/* A serial number has 16 bytes: a random part, and then the stamp. */
+#define NONCE_LEN 4
+#define STAMP_LEN 12
+
+/* Computes the MAC of a certificate's nonce, key and end under the current master key. */
+static enum km_err compute_stamp(struct km_backend *backend, X509 *cert, uint8_t ret[32])
+{
+    const ASN1_INTEGER *serial = X509_get0_serialNumber(cert);
+    uint8_t data[NONCE_LEN + KM_TLS_KEY_LEN + sizeof(uint64_t)];
+    struct km_identity identity;
+
+    if (ASN1_STRING_length(serial) != NONCE_LEN + STAMP_LEN ||
+        km_identity_of(cert, &identity) != KM_OK)
+        return KM_ERR_IDENTITY;
+
+    uint64_t end_s = htole64((uint64_t)identity.not_after);
+    memcpy(data, ASN1_STRING_get0_data(serial), NONCE_LEN);
+    memcpy(data + NONCE_LEN, identity.tls_key, KM_TLS_KEY_LEN);
+    memcpy(data + NONCE_LEN + KM_TLS_KEY_LEN, &end_s, sizeof(end_s));
+
+    if (backend->ops->mac(backend, "enrollment", KM_MAC_CURRENT, data, sizeof(data), ret) !=
+        KM_BE_OK)
+        return KM_ERR_CLOSED;
+    return KM_OK;
+}
+
+/* Puts the stamp into the serial number, and signs the certificate again. */
+static bool add_stamp(struct km_backend *backend, X509 *cert, EVP_PKEY *key)
+{
+    ASN1_INTEGER *serial = X509_get_serialNumber(cert);
+    uint8_t bytes[NONCE_LEN + 32];
+
+    memcpy(bytes, ASN1_STRING_get0_data(serial), NONCE_LEN);
+    return compute_stamp(backend, cert, bytes + NONCE_LEN) == KM_OK &&
+           ASN1_STRING_set(serial, bytes, NONCE_LEN + STAMP_LEN) == 1 &&
+           X509_sign(cert, key, NULL /* the default digest */) > 0;
+}
+
+enum km_err km_enrollment_check_stamp(struct km_backend *backend, X509 *cert)
+{
+    const uint8_t *serial = ASN1_STRING_get0_data(X509_get0_serialNumber(cert));
+    uint8_t stamp[32];
+
+    enum km_err err = compute_stamp(backend, cert, stamp);
+    if (!err && CRYPTO_memcmp(stamp, serial + NONCE_LEN, STAMP_LEN) != 0)
+        return KM_ERR_IDENTITY;
+    return err;
 }
 
 /* Returns NULL if `der` is not a P-256 key. */
@@ -72,6 +122,7 @@ enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_id
                                   struct km_error *error)
 {
     struct km_issuer issuer = {0};
+    X509 *cert = NULL;
 
     if (identity->role != KM_ROLE_CLIENT)
         return km_fail(error, KM_ERR_ARG,
@@ -85,7 +136,14 @@ enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_id
 
     enum km_err err = init_issuer(backend, identity, &issuer, error);
     if (!err)
-        err = km_issuer_certify(&issuer, identity, key, (int)days, ret, error);
+        err = km_issuer_certify(&issuer, identity, key, (int)days, &cert, error);
+    if (!err && !identity->is_workload && !add_stamp(backend, cert, issuer.key))
+        err = km_fail(error, KM_ERR_CLOSED, "cannot stamp the certificate");
+
+    if (err)
+        X509_free(cert);
+    else
+        *ret = cert;
 
     km_issuer_fini(&issuer);
     EVP_PKEY_free(key);

@@ -2,8 +2,9 @@
  *
  * The cluster's own certificate issuer, for invitations and enrolled clients. Its Ed25519 key is
  * derived from the root of the back end's MAC keys, so all servers have it, and it outlives master
- * key rotations and restores. A signature admits a connection and vouches for the serial number and
- * the dates; the store decides whether the key may be used (store_identity.h).
+ * key rotations and restores. A former server has it too, so a certificate also needs either the
+ * log's word for its key and its end, or a stamp: a MAC under the current master key, in its serial
+ * number. The store decides whether the key may be used (store_identity.h).
  *
  * The store does not list workloads. A workload's certificate contains its JWT instead, which each
  * handshake verifies again. The JWT is encrypted, because a certificate is public. That key and the
@@ -41,5 +42,9 @@ enum km_err km_enrollment_read_jwt(struct km_backend *backend, const X509 *cert,
  * KM_ERR_IDENTITY, KM_ERR_CLOSED (the back end is unavailable). */
 enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert,
                                  const struct km_identity *claimed) KM_CHECKED;
+
+/* Checks that `cert`, which is not a workload's, was issued under the current master key. Errors:
+ * as km_enrollment_verify. */
+enum km_err km_enrollment_check_stamp(struct km_backend *backend, X509 *cert) KM_CHECKED;
 
 #endif

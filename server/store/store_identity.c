@@ -81,9 +81,14 @@ static bool match_invitation(void *arg, ProtobufCBinaryData name, const void *va
 {
     struct invitation_search *search = arg;
     const Kml__ServerInvitation *record = value;
+    ProtobufCBinaryData current = km_cluster_master_key(search->state->cluster)->check;
 
+    /* A used invitation has given out its master key, and ends with that key. An unused one is
+     * refused when it is claimed. */
     (void)name;
-    if (is_invited(search->state, record->invitation, search->key))
+    if (is_invited(search->state, record->invitation, search->key) &&
+        (record->invitation->used_by.len == 0 ||
+         km_bytes_cmp(record->master_key_check, current) == 0))
         search->found = record;
     return !search->found;
 }
@@ -585,6 +590,25 @@ enum km_standing km_store_standing(struct km_store *store, const Kml__Credential
     enum km_standing standing = km_identity_standing(store->state, credential);
     pthread_rwlock_unlock(&store->lock);
     return standing;
+}
+
+bool km_store_vouches_for(struct km_store *store, const struct km_identity *identity,
+                          uint64_t now_s)
+{
+    const Kml__Credential credential = km_credential_of(identity);
+    uint64_t end_s = (uint64_t)identity->not_after;
+
+    pthread_rwlock_rdlock(&store->lock);
+    const Kml__IdentityKey *entry =
+        km_identity_key(find_identity(store->state, identity->who), credential.key);
+    bool vouches = km_identity_standing(store->state, &credential) != KM_STANDING_UNKNOWN;
+
+    /* The log learns of a renewal only at its first use. Allow a day for the issuer's clock. */
+    if (entry && end_s > entry->not_after_s)
+        vouches &= now_s <= entry->not_after_s && end_s <= now_s + (entry->days + 1ull) * 24 * 3600;
+
+    pthread_rwlock_unlock(&store->lock);
+    return vouches;
 }
 
 Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,

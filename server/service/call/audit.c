@@ -417,6 +417,15 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
         return KM_OK;
 
     describe(call, &record);
+
+    /* Whoever has the master key can make up any number of names, so they share one budget. */
+    if (km_caller_is_unlisted(call)) {
+        event->identity = KM_ANONYMOUS;
+        event->on_behalf_of = NULL;
+        record.args[event->n_args++] =
+            (struct km_audit_arg){.name = "claimed", .text = call->identity->who};
+    }
+
     event->outcome = outcomes[call->out.verdict];
     event->rv = call->out.rv;
     event->rule = call->rule ? call->rule : call->allowing_rule;

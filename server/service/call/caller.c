@@ -150,6 +150,12 @@ enum km_flow km_caller_check(struct km_call *call)
     return km_caller_check_standing(call);
 }
 
+bool km_caller_is_unlisted(const struct km_call *call)
+{
+    return !call->has_valid_certificate && !call->identity->is_workload &&
+           standing_of(call->service, call->identity) == KM_STANDING_UNKNOWN;
+}
+
 bool km_call_is_changeable(const struct km_call *call, const struct km_policy *policy)
 {
     return km_policy_is_changeable(policy, km_replica_time_ms(call->service->replica),
@@ -157,6 +163,18 @@ bool km_call_is_changeable(const struct km_call *call, const struct km_policy *p
 }
 
 /* --- for the client listener --- */
+
+/* A former server has the issuing key, so the signature of an enrolled certificate is not enough.
+ */
+static enum km_err check_enrolled(struct km_service *service, X509 *cert,
+                                  const struct km_identity *claimed, bool is_current)
+{
+    if (km_store_vouches_for(service->store, claimed, km_replica_time_ms(service->replica) / 1000))
+        return KM_OK;
+
+    /* Without a lease and the cluster's key, the keyring may be from before a rotation. */
+    return is_current ? km_enrollment_check_stamp(service->backend, cert) : KM_ERR_CLOSED;
+}
 
 static enum km_err check_anonymous(struct km_service *service)
 {
@@ -212,6 +230,8 @@ enum km_err km_service_check_issuer(void *arg, X509 *cert)
         err = km_enrollment_verify(service->backend, cert, &claimed);
     if (!err && claimed.is_workload)
         err = check_jwt(service, cert, &claimed);
+    if (!err && !claimed.is_workload)
+        err = check_enrolled(service, cert, &claimed, has_lease && has_master_key);
     return !err || (has_lease && has_master_key) ? err : KM_ERR_CLOSED;
 }
 

@@ -28,6 +28,9 @@ bool km_caller_is_approver(const struct km_call *call);
 /* Ends the call with the error for a suspended caller. */
 enum km_flow km_caller_deny_suspended(struct km_call *call);
 
+/* True if the call was refused, and has an enrolled certificate whose key the log does not list. */
+bool km_caller_is_unlisted(const struct km_call *call);
+
 /* True if enough officers are not revoked to change `policy`. */
 bool km_call_is_changeable(const struct km_call *call, const struct km_policy *policy);
 
