@@ -344,6 +344,10 @@ class Attacks(BootstrapTest):
         reply = holder.call(cluster_join={"claim": b"x" * 32, "is_ready": True})
         self.assert_refused(reply, "ACTION_PROHIBITED", "has been used")
 
+        succeeded(self.administer("operator", "master-key", "rotate", "--generate"))
+        body = {"claim": CLAIM, "is_ready": True}
+        self.assertRaises(OSError, lambda: holder.clone().call(cluster_join=body))
+
         records = self.cluster.final_audit_records("cluster.join")
         self.assertIn('"invited_by": "operator/admin"', json.dumps(records))
 

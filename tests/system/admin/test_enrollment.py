@@ -9,6 +9,7 @@ import uuid
 from types import SimpleNamespace
 
 import pytest
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from fixture import BUILD, ClusterTest, backup, master_key, wait_until, wire
 from fixture.application import Application
@@ -19,6 +20,7 @@ from fixture.enrollment import entries, fingerprint, invite, read_invitation, re
 from fixture.enrollment import try_enroll, wait_until_seen
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
+from fixture.workload import connect_as
 
 FILES = ["ca.crt", "client.conf", "client.crt", "client.key"]
 OPERATIONS = [field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields]
@@ -152,6 +154,20 @@ class Enrollment(EnrollmentTest):
 
         self.assert_fails(renew_on(5), "has expired")
         self.assertIn("client/app expired", self.cluster.run("cluster", "status"))
+
+    def test_a_replaced_master_key_does_not_revive_an_expired_key(self):
+        renew_on = self.start_with_clocks()
+        key = load_pem_private_key(self.certificate.with_suffix(".key").read_bytes(), None)
+        old = master_key.key_file(self.cluster.servers[0]).read_text()
+        new = master_key.rotate(self.cluster)
+        self.assert_fails(renew_on(5), "has expired")
+
+        def connect(stamp_key):
+            forged = master_key.forge_certificate(old, stamp_key, "client/app", key, days=6)
+            connect_as(self.cluster, forged, key).list_tokens()
+
+        self.assertRaises(OSError, connect, old)
+        connect(new)
 
     def test_a_renewal_that_is_not_saved_does_not_hide_the_expiry(self):
         renew_on = self.start_with_clocks()

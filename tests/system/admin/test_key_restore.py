@@ -9,6 +9,7 @@ from unittest import mock
 from fixture import BUILD, SO_PIN, USER_PIN, attribute, ck, is_ok, keyset, made, master_key
 from fixture.approval import ApprovalTest, entry, id_in
 from fixture.backup import backup_object, restore, take_backup
+from fixture.cluster import Cluster
 from fixture.enrollment import succeeded
 from fixture.interrupt import interruptions
 from fixture.rotation import GCM_ONLY, RotationTest, new_version
@@ -439,13 +440,36 @@ class ProtectingKeys(RestoreTest):
             self.assert_ok(self.user.destroy(key))
 
         master_key.rotate(self.cluster)
-        self.restore(backup, "--label", "one")
+        self.assertIn("--reseal", self.refusal(backup, "--label", "one"))
+        self.restore(backup, "--label", "one", "--reseal", path)
         self.cluster.run("master-key", "retire", "--yes")
         self.assertIn("--reseal", self.refusal(backup, "--label", "two"))
         self.restore(backup, "--label", "two", "--reseal", path)
 
         for key, ciphertexts in keys.values():
             self.assert_decrypts(key, ciphertexts)
+
+    def test_resealing_takes_a_passphrase_but_no_backup_of_another_cluster(self):
+        def lose_a_key(passphrase):
+            self.cluster = Cluster(1)
+            self.addCleanup(self.cluster.close)
+            self.cluster.configure(False, {}, "")
+            (server,) = self.cluster.servers
+            master_key.use_own_file(server, passphrase, "passphrase-file")
+            self.cluster.start()
+
+            user = self.cluster.new_token()
+            key = user.generate_aes(LABEL=b"one")
+            backup = take_backup(self.cluster, "--master-key", master_key.key_file(server))
+            self.assert_ok(user.destroy(key))
+            return backup, f"passphrase-file:{master_key.key_file(server)}"
+
+        foreign, _ = lose_a_key("the passphrase of another cluster")
+        own, source = lose_a_key("the first passphrase of this cluster")
+        master_key.rotate(self.cluster)
+
+        self.assertIn("another cluster", self.refusal(foreign, "--all", "--reseal", source))
+        self.restore(own, "--all", "--reseal", source)
 
     def test_the_key_set_was_rotated_and_then_retired(self):
         self.start(hsm=True)

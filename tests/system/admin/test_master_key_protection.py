@@ -323,10 +323,14 @@ class WithHsm(ProtectionCase):
 
 
 class Generated(ProtectionCase):
-    def generate(self, server, seed=None, check=None):
-        check = check or bytes.fromhex(master_key.status(self.cluster)["master_key"])
-        body = {"step": "PREPARE", "check": check, "seed": seed or os.urandom(32)}
-        return self.cluster.operator(server=server).call(master_key_change=body)
+    def current(self):
+        return master_key.check_value(key_file(self.server).read_text())
+
+    def generate(self, n_prepared=None):
+        return master_key.generate(self.cluster, self.current(), n_prepared)
+
+    def step(self, name, check):
+        return master_key.step(self.cluster, self.server, name, check)
 
     def rotate(self):
         return self.cluster.keymoot("master-key", "rotate", "--generate")
@@ -357,9 +361,8 @@ class Generated(ProtectionCase):
         self.start(3, hsm=False)
 
         for n_requests in range(1, 5):
-            before, seed = key_file(self.server).read_text(), os.urandom(32)
-            for server in self.servers[:n_requests]:
-                self.assert_ok(self.generate(server, seed))
+            before = key_file(self.server).read_text()
+            self.generate(n_requests)
 
             left = next_key_file(self.server).read_text()
             if n_requests > len(self.servers):
@@ -370,45 +373,61 @@ class Generated(ProtectionCase):
                 self.servers[-1].start()
                 master_key.wait_until_files_are_read(self.cluster)
 
-            # Whoever chose the seed may know the key, so the command must not use it.
             self.assert_succeeds(self.rotate())
             (after,) = {key_file(server).read_text() for server in self.servers}
             self.assertNotIn(after, [before, left])
-            self.assertEqual(files_with(seed, self.cluster.directory), [])
             self.assert_keys_work(self.servers[-1])
 
-    def test_a_switch_that_races_with_another_seed_leaves_the_key_in_the_files(self):
+    def test_a_switch_that_races_with_another_rotation_leaves_the_key_in_the_files(self):
         self.start(2, hsm=False)
-        a, b = self.servers
-        operator = self.cluster.operator(server=a)
+        operator = self.cluster.operator()
+        rivals = [self.cluster.operator(server=server) for server in reversed(self.servers)]
+
+        def compete(current):
+            for rival in rivals:
+                rival.call(master_key_change={"step": "OFFER", "check": current})
+            reply = rival.call(master_key_change={"step": "GENERATE", "check": current})
+            body = {"step": "PREPARE", "check": reply.master_key_status.check}
+            for rival in rivals:
+                rival.call(master_key_change=body)
 
         for delay_ms in range(8):
-            current, seed = master_key.check_value(key_file(a).read_text()), os.urandom(32)
-            for server in a, b:
-                check = self.assert_ok(self.generate(server, seed)).master_key_status.check
-
-            rival = self.cluster.operator(server=b)
-            body = {"step": "PREPARE", "check": current, "seed": os.urandom(32)}
-            thread = threading.Timer(delay_ms / 1000, rival.call, [], {"master_key_change": body})
+            check = self.generate()
+            thread = threading.Timer(delay_ms / 1000, compete, [self.current()])
             thread.start()
             operator.call(master_key_change={"step": "SWITCH", "check": check})
             thread.join()
             master_key.wait_until_files_are_read(self.cluster)
 
-    def test_a_key_that_was_left_behind_is_not_taken_for_the_operators(self):
+    def test_only_keys_that_can_never_become_current_are_discarded(self):
+        def copies():
+            paths = self.server.directory.glob("master.key." + "?" * 32)
+            return {bytes.fromhex(path.suffix[1:]) for path in paths}
+
         self.start(hsm=False)
-        self.assert_ok(self.generate(self.server))
+        first = self.current()
+        *withdrawn, last = [self.generate() for _ in range(3)]
+        self.assertEqual(copies(), {last})
+        for check in withdrawn:
+            self.assert_refused(self.step("SWITCH", check), "ACTION_PROHIBITED")
+
+        self.assert_refused(self.step("GENERATE", first), "ACTION_PROHIBITED", "not ready")
+        self.assert_ok(self.step("PREPARE", last))
+        self.assert_ok(self.step("SWITCH", last))
+        following = master_key.generate(self.cluster, last)
+        self.assertEqual(copies(), {first, last, following})
+
+        self.assert_ok(self.step("OFFER", last))
         self.assert_fails(self.cluster.keymoot("master-key", "rotate"), "left from an unfinished")
 
     def test_refusals_change_no_file(self):
         self.start(hsm=False)
         self.assert_fails(self.protect(), "neither an HSM nor a TPM")
         self.assert_fails(self.protect("--protection", "hsm"), "has no HSM")
-        self.assert_refused(self.generate(self.server, b"short"), "ARGUMENTS_BAD")
-        self.assert_refused(self.generate(self.server, check=bytes(16)), "ACTION_PROHIBITED")
+        self.assert_refused(self.step("OFFER", bytes(16)), "ACTION_PROHIBITED")
 
         installed = master_key.install_next(self.servers)
-        self.assert_refused(self.generate(self.server), "ACTION_PROHIBITED", "installed by hand")
+        self.assert_fails(self.rotate(), "installed by hand")
         texts = [path.read_text() for path in sorted(self.server.directory.glob("master.key*"))]
         self.assertEqual(texts, [self.first_key, installed])
 

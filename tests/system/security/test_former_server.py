@@ -2,22 +2,42 @@
 """What a server that left before a master key rotation can do with later data. Each attack also
 runs with the current key, where it must succeed."""
 
+import hmac
+import os
 import re
 import struct
 
-from fixture import SO_PIN, USER_PIN, ClusterTest, backup, ck, log, master_key, require_ok
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from fixture import SO_PIN, USER_PIN, ClusterTest, backup, ck, is_ok, log, made, master_key
+from fixture import TEST_POLICY, require_ok, wire
 from fixture.approval import ApprovalTest, entry
-from fixture.master_key import mac
+from fixture.cluster import Cluster
+from fixture.enrollment import connect_enrolled, enroll
+from fixture.master_key import check_value, derive, forge_certificate, key_file, mac
+from fixture.workload import connect_as, new_key
 
 IDENTITY_MAX = 223
 NEW_PIN = b"a later PIN"
 PINS = {ck.CKU_SO: SO_PIN, ck.CKU_USER: USER_PIN}
 TICKET_GENERATION = slice(57, 65)
-TICKET_PROOF = slice(81, 113)
+TICKET_KEY = slice(81, 113)
+ENVELOPE_LEN = 177
 
 
 def toggle_mask(key, nonce, value):
     return bytes(a ^ b for a, b in zip(value, mac(key, b"mask", nonce)))
+
+
+def public_key_of(proof):
+    key = Ed25519PrivateKey.from_private_bytes(proof).public_key()
+    return key.public_bytes(Encoding.Raw, PublicFormat.Raw)
 
 
 def confirm_guess(keys, token, user_type, guess):
@@ -28,20 +48,172 @@ def confirm_guess(keys, token, user_type, guess):
     for verifier in [pin.verifier] + [toggle_mask(key, binding, pin.verifier) for key in keys]:
         for key in keys:
             proof = mac(key, b"pin", b"V" + binding + verifier[:16] + guess)
-            if mac(key, b"pin", b"D" + proof)[:16] == verifier[16:]:
+            if mac(key, b"pin", b"D" + public_key_of(proof))[:16] == verifier[16:]:
                 return proof
     return None
 
 
-def proof_in(key, ticket):
-    return toggle_mask(key, ticket[: TICKET_PROOF.start], ticket[TICKET_PROOF])
-
-
 def forge_ticket(key, generation, model, proof):
-    body = bytearray(model[:-32])
+    body = bytearray(model[:-96])
     body[TICKET_GENERATION] = struct.pack("<Q", generation)
-    body[TICKET_PROOF] = toggle_mask(key, body[: TICKET_PROOF.start], proof)
+    body[TICKET_KEY] = toggle_mask(key, body[: TICKET_KEY.start], public_key_of(proof))
+    body += Ed25519PrivateKey.from_private_bytes(proof).sign(bytes(body))
     return bytes(body) + mac(key, b"ticket", body)
+
+
+def cipher_of(key, header):
+    derived = HKDF(SHA256(), 44, header[1:33], b"keymoot seal v1").derive(bytes.fromhex(key))
+    return AESGCM(derived[:32]), derived[32:]
+
+
+def unseal(key, metadata, sealed):
+    """Returns the secret, or None."""
+    cipher, iv = cipher_of(key, sealed)
+    try:
+        return cipher.decrypt(iv, sealed[49:], sealed[:49] + metadata)
+    except InvalidTag:
+        return None
+
+
+def seal(key, metadata, secret):
+    header = b"\1" + os.urandom(32) + check_value(key)
+    cipher, iv = cipher_of(key, header)
+    return header + cipher.encrypt(iv, secret, header + metadata)
+
+
+def forge_session_key(key, model, secret):
+    """Returns a key with the attributes of `model`, and a value that the forger knows."""
+    record = log.Object.FromString(model.sealed)
+    record.seal = seal(key, record.metadata, secret)
+    body = record.SerializeToString()[:-32]
+    tag = hmac.digest(derive(bytes.fromhex(key), b"keymoot mac v1 session"), body, "sha256")
+    return wire.Object(id=model.id, sealed=body + tag)
+
+
+def snapshot_of(cluster):
+    data = require_ok(cluster.operator().call(backup={})).backup.data
+    return log.Snapshot.FromString(data.removeprefix(b"KMSNAP"))
+
+
+class WithEverything(ClusterTest):
+    """The attacker has a removed server's keys, all earlier and later state, a ticket, and the
+    certificates of an operator, an officer and two clients."""
+
+    def test_a_former_server_with_accomplices_gains_nothing(self):
+        self.start()
+        cluster, user = self.cluster, self.user
+        a, _, former = cluster.servers
+
+        # The operator tries to finish a rotation whose key the removed server has.
+        known = master_key.generate(cluster, check_value(self.first))
+        cluster.run("cluster", "remove", former.name, "--yes")
+        former.kill()
+        cluster.servers.remove(former)
+        for step in ("PREPARE", "SWITCH"):
+            self.assert_refused(master_key.step(cluster, a, step, known), "ACTION_PROHIBITED")
+
+        check = master_key.generate(cluster, check_value(self.first))
+        self.assert_envelopes_stay_closed(master_key.next_key_file(a).read_text())
+        self.assert_ok(master_key.step(cluster, a, "SWITCH", check))
+        cluster.run("master-key", "rotate", "--generate")
+
+        gains = self.attack(self.first)
+        self.assertEqual([name for name, works in gains.items() if works], [])
+        self.assertEqual(self.attack(key_file(a).read_text()), dict.fromkeys(gains, True))
+        self.assertFalse(self.passes_on_the_ticket())
+
+        connect_enrolled(cluster, self.enrolled).list_tokens()
+        self.assert_ok(user.encrypt(self.session_key))
+        cluster.run("master-key", "retire", "--yes")
+        self.assert_refused(user.encrypt(self.session_key), "KEY_HANDLE_INVALID")
+
+    def start(self):
+        self.cluster = Cluster(3)
+        self.addCleanup(self.cluster.close)
+        self.cluster.configure(False, {}, "")
+        for server in self.cluster.servers:
+            master_key.use_own_file(server)
+        self.cluster.start()
+
+        self.first = key_file(server).read_text()
+        self.cluster.apply_policy(TEST_POLICY)
+        self.user = self.cluster.new_token(identity="client/rival")
+        self.enrolled = enroll(self.cluster, "client/web")
+        self.session_key = self.user.generate_aes(TOKEN=False)
+
+    def assert_envelopes_stay_closed(self, new):
+        """Tries each value that the log has about the rotation as the missing secret."""
+        state = snapshot_of(self.cluster).cluster.master_key
+        self.assertEqual(len(state.envelopes), 2 * ENVELOPE_LEN)
+        header, sealed = state.envelopes[:80], state.envelopes[80:ENVELOPE_LEN]
+
+        logged = bytes(32) + state.SerializeToString()
+        self.assertNotIn(bytes.fromhex(new), logged)
+        for at in range(len(logged)):
+            key = derive(bytes.fromhex(self.first), b"keymoot key envelope v1", logged[at:][:32])
+            self.assertIsNone(unseal(key.hex(), header, sealed))
+
+    def attack(self, key):
+        """Returns for each attack whether it works with this master key."""
+        user = self.user
+        earlier = log.Object.FromString(self.session_key.sealed)
+        secret = unseal(self.first, earlier.metadata, earlier.seal)
+        tls_key = load_pem_private_key((self.enrolled / "client.key").read_bytes(), None)
+
+        target = user.generate_aes(SENSITIVE=False, EXTRACTABLE=True)
+        unused = dict.fromkeys(["ENCRYPT", "DECRYPT", "SIGN", "VERIFY", "UNWRAP", "DERIVE"], False)
+        model = user.generate_aes(TOKEN=False, WRAP=True, SENSITIVE=True, **unused)
+        session = log.Object.FromString(model.sealed)
+        forged = forge_session_key(key, model, secret)
+        (token,) = backup.tokens_in(snapshot_of(self.cluster))
+
+        lost = user.generate_aes()
+        saved = backup.backup_object(self.cluster, lost)
+        self.assert_ok(user.destroy(lost))
+
+        gains = {
+            "open a record": unseal(key, saved.record.metadata, saved.record.seal),
+            "open a session key": unseal(key, session.metadata, session.seal),
+            "guess a PIN": confirm_guess([self.first, key], token, ck.CKU_USER, USER_PIN),
+            "make up a name": self.connects(key, "client/invented", new_key()),
+            "prolong a certificate": self.connects(key, "client/web", tls_key),
+            "wrap a token key": is_ok(user.wrap(forged, target)),
+            "wrap it with a copy": is_ok(user.wrap(made(user.copy(forged)), target)),
+            "plant a token key": is_ok(user.copy(forged, TOKEN=True)),
+            "tag a backup's object": self.restores(self.retagged(key, saved)),
+        }
+        saved.record.seal = seal(key, saved.record.metadata, secret)
+        gains["replace a backup's key"] = self.restores(saved)
+        return {name: bool(result) for name, result in gains.items()}
+
+    def connects(self, key, who, tls_key):
+        certificate = forge_certificate(self.first, key, who, tls_key, days=3650)
+        try:
+            connect_as(self.cluster, certificate, tls_key).call(token_list={})
+        except OSError:
+            return False
+        return True
+
+    def retagged(self, key, saved):
+        forged = log.BackupObject(token=saved.token, place=saved.place, time_ms=1)
+        forged.record.metadata = saved.record.metadata
+        tag_key = mac(self.first, b"backup", b"") + mac(key, b"backup", b"")
+        forged.tag = hmac.digest(tag_key, forged.SerializeToString(), "sha256")[:16]
+        forged.record.seal = saved.record.seal
+        return forged
+
+    def restores(self, saved):
+        body = {"objects": [saved.SerializeToString()], "dry_run": True}
+        return is_ok(self.cluster.officer(self.user.token).call(key_restore=body))
+
+    def passes_on_the_ticket(self):
+        def logs_in(who):
+            body = self.user.ticket[:-32].replace(b"client/rival", who.encode())
+            ticket = body + mac(self.first, b"ticket", body)
+            return is_ok(self.cluster.connect(who, self.user.token, ticket).call(object_find={}))
+
+        self.assertTrue(logs_in("client/rival"))
+        return logs_in("client/other")
 
 
 class FormerServer(ClusterTest):
@@ -64,12 +236,8 @@ class FormerServer(ClusterTest):
         for server in self.cluster.servers:
             self.step(server, "PREPARE")
 
-    def snapshot(self):
-        data = require_ok(self.cluster.operator().call(backup={})).backup.data
-        return log.Snapshot.FromString(data.removeprefix(b"KMSNAP"))
-
     def assert_guesses_need_the_current_key(self, pins=PINS):
-        tokens = backup.tokens_in(self.snapshot())
+        tokens = backup.tokens_in(snapshot_of(self.cluster))
         self.assertEqual(len(tokens), len(self.users))
         for token in tokens:
             for user_type, pin in pins.items():
@@ -83,6 +251,21 @@ class FormerServer(ClusterTest):
                 self.assert_ok(client.call(object_find={}))
                 for user_type, pin in PINS.items():
                     self.assert_ok(client.login(pin, user_type).call(object_find={}))
+
+    def test_unlisted_certificates_are_one_anonymous_caller(self):
+        self.start()
+        (key,), tls_key = self.keys, new_key()
+        for n in range(3):
+            certificate = forge_certificate(key, key, f"client/invented-{n}", tls_key, days=1)
+            client = connect_as(self.cluster, certificate, tls_key)
+            self.assert_refused(client.call(token_list={}), "FUNCTION_REJECTED", "not enrolled")
+            self.assertFalse(is_ok(client.call(token_list={}, version=99)))
+
+        metrics = self.assert_ok(self.cluster.auditor().call(metrics={}))
+        self.assertNotIn("invented", str(metrics))
+        self.cluster.stop()
+        records = [each for each in self.cluster.servers[0].audit_records() if "inven" in str(each)]
+        self.assertEqual({record["identity"] for record in records}, {"anonymous"})
 
     def test_unused_and_new_pins_cannot_be_guessed(self):
         self.start()
@@ -109,7 +292,7 @@ class FormerServer(ClusterTest):
 
         number = struct.pack("<I", request.DESCRIPTOR.fields_by_name["pin_init"].number)
         change = b"C" + number + so.token.id + request.pin_init.SerializeToString()
-        stored = self.snapshot().SerializeToString()
+        stored = snapshot_of(self.cluster).SerializeToString()
         identity = re.search(rb"spiffe://[\w.-]+/client/app", stored)[0]
         for data in (change, b"W" + bytes(32) + identity.ljust(IDENTITY_MAX, b"\0")):
             found = [mac(key, b"pin", data)[:16] in stored for key in self.keys]
@@ -125,15 +308,17 @@ class FormerServer(ClusterTest):
             forged = forge_ticket(key, generation, self.user.ticket, proof)
             return self.user.call(object_find={}, ticket=forged)
 
-        for proof in (ticket[TICKET_PROOF], proof_in(old, ticket)):
-            self.assert_refused(use(old, 0, proof), "USER_NOT_LOGGED_IN")
+        # Not even the ticket's own master key finds the proof in it.
+        unmasked = toggle_mask(new, ticket[: TICKET_KEY.start], ticket[TICKET_KEY])
+        self.assert_refused(use(old, 0, unmasked), "USER_NOT_LOGGED_IN")
 
-        proof = proof_in(new, ticket)
+        (token,) = backup.tokens_in(snapshot_of(self.cluster))
+        proof = confirm_guess(self.keys, token, ck.CKU_USER, USER_PIN)
         self.assert_ok(use(new, 1, proof))
         for generation in (1, 2, 2**32 - 1, 2**32):
             self.assert_refused(use(old, generation, proof), "USER_NOT_LOGGED_IN")
 
-        # A proof that the server saw while it was a member lasts until the PIN is set again.
+        # A PIN that the server saw while it was a member lasts until it is set again.
         self.assert_ok(use(old, 0, proof))
         self.assert_ok(self.user.as_so().call(pin_init={"pin": USER_PIN}))
         self.user.login()
@@ -193,8 +378,7 @@ class Approvals(ApprovalTest):
             return so.call(pin_init={"pin": NEW_PIN})
 
         def digest_of(approval):
-            data = require_ok(self.cluster.operator().call(backup={})).backup.data
-            rows = log.Snapshot.FromString(data.removeprefix(b"KMSNAP")).entries
+            rows = snapshot_of(self.cluster).entries
             prefix = log.Approval(id=int(approval, 16)).SerializeToString()
             (value,) = [row.value for row in rows if row.value.startswith(prefix)]
             return log.Approval.FromString(value).digest
