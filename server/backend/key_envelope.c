@@ -37,7 +37,7 @@ static enum km_err agree(const struct km_secret *current, EVP_PKEY *own, const u
     if (!err)
         err = km_secret_new(ret, KM_MASTER_KEY_LEN);
     if (!err)
-        err = km_seal_derive(crypto, current, shared, len, "keymoot key envelope v1", ret->data,
+        err = km_seal_derive(crypto, current, shared, len, "keymoot envelope v1", ret->data,
                              ret->len);
 
     km_wipe(shared, sizeof(shared));

@@ -150,7 +150,7 @@ class WithEverything(ClusterTest):
         logged = bytes(32) + state.SerializeToString()
         self.assertNotIn(bytes.fromhex(new), logged)
         for at in range(len(logged)):
-            key = derive(bytes.fromhex(self.first), b"keymoot key envelope v1", logged[at:][:32])
+            key = derive(bytes.fromhex(self.first), b"keymoot envelope v1", logged[at:][:32])
             self.assertIsNone(unseal(key.hex(), header, sealed))
 
     def attack(self, key):
