@@ -106,8 +106,8 @@ class Requests:
         yield "rotate", "officer", "secret_put", {"name": "password", "rotates": True}
         yield "rotate", "officer", "secret_put", {"name": "password", "generate": {"len": 16}}
 
-        for step in {"seed": bytes(32)}, {"step": "SWITCH"}, {"step": "RETIRE"}:
-            yield "master-key", "operator", "master_key_change", step | {"check": bytes(16)}
+        for step in "OFFER", "GENERATE", "PREPARE", "SWITCH", "RETIRE":
+            yield "master-key", "operator", "master_key_change", {"step": step, "check": bytes(16)}
 
     def settings(self):
         for change in (

@@ -139,17 +139,15 @@ static enum km_flow prepare_change(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* Reporting a key that is on the server's disk changes no key, and neither does a repeated switch.
- */
+/* A repeated switch changes nothing. Any other step could at least disturb an approved rotation. */
 static void effects_of_change(struct km_call *call, struct km_effects *effects)
 {
     const Kmw__MasterKeyChange *in = call->in->master_key_change;
     const Kml__MasterKeyState *state = call->prepared;
-    bool only_reports = in->step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE && in->seed.len == 0;
     bool is_repeated =
         in->step == KMW__MASTER_KEY_CHANGE__STEP__SWITCH && km_bytes_equal(in->check, state->check);
 
-    km_effects_add_step(effects, !only_reports && !is_repeated);
+    km_effects_add_step(effects, !is_repeated);
 }
 
 /* All steps of a rotation, at all servers, share one approval. It names the current key, and so
