@@ -15,11 +15,12 @@
 
 #define LIFETIME_DEFAULT_MS (3600 * 1000)
 #define LIFETIME_MAX_MS (24 * 3600 * 1000)
-#define MAX_AGE_DEFAULT_MS (3600 * 1000) /* by default, a kubelet replaces a JWT after 48 minutes \
-                                          */
-#define RSA_BITS_MIN 2048                /* RFC 7518 3.3 */
-#define RSA_BITS_MAX 4096                /* bounds the work that a forged JWT causes */
+#define RSA_BITS_MIN 2048 /* RFC 7518 3.3 */
+#define RSA_BITS_MAX 4096 /* bounds the work that a forged JWT causes */
 #define RSA_EXPONENT "AQAB"
+
+/* By default, a kubelet replaces a JWT after 48 minutes. */
+#define MAX_AGE_DEFAULT_MS (3600 * 1000)
 
 /* --- digests --- */
 
