@@ -90,8 +90,9 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
     if (protection != KM_PROTECTION_NONE)
         printf(CLUSTER_BACKUP_ADVICE, path);
     if (was_plain)
-        puts("The plain key may remain in free blocks and copies of this disk. Once all\n"
-             "servers are converted, run `keymoot master-key rotate --generate`.");
+        puts("The plain keys may remain in free blocks and copies of this disk. Once all\n"
+             "servers are converted, run `keymoot master-key rotate --generate`.\n"
+             "Then replace one server at a time, which revokes its old TLS key.");
     return code;
 }
 

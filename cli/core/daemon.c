@@ -90,5 +90,9 @@ enum km_err cli_unseal_tls_key(const char *path, struct km_secret *content, stru
     cli_prepare_key_file(path, NULL);
     enum km_err err = km_storage_unseal(path, content, error);
     pthread_mutex_unlock(&lock);
+
+    if (err == KM_ERR_BUSY && error)
+        km_error_set(error, "%s; meanwhile, use an administrator's key on another machine",
+                     error->reason);
     return err;
 }

@@ -236,7 +236,11 @@ static bool find_views(struct doctor *doctor)
     if (km_file_exists(in_dir(doctor, "client.conf", path)))
         add_client(doctor, path, DOCTOR_APPLICATION);
 
-    for (size_t i = 0; i < KM_COUNT(admins); i++)
+    /* Hardware that fails to decrypt the server's key would also fail for the operator's. */
+    const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
+    size_t first = !server->tls && doctor_is_encrypted(server->conf.key) ? 1 : 0;
+
+    for (size_t i = first; i < KM_COUNT(admins); i++)
         if (access(in_dir(doctor, admins[i], path), R_OK) == 0)
             add_client(doctor, path, DOCTOR_ADMIN);
 

@@ -118,6 +118,9 @@ void doctor_view_read(struct doctor_view *view, const char *path, bool is_server
 /* Frees the content of `view` and zeroes it. */
 void doctor_view_fini(struct doctor_view *view);
 
+/* True if the TLS key in `key_path`, which may be NULL, is encrypted under an HSM or a TPM. */
+bool doctor_is_encrypted(const char *key_path);
+
 /* Asks all configured servers at once, and then the members that were not among them. Each request
  * has `timeout_ms`. Fills the views, `best` and `report`. */
 void doctor_probe_all(struct doctor *doctor, unsigned timeout_ms);

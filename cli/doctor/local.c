@@ -137,7 +137,8 @@ void doctor_check_server(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_SKIPPED, "the server's files: see the problem above");
     } else if (json_is_false(json_object_get(check, "running"))) {
         doctor_add(doctor, DOCTOR_ERROR, "the server is not running");
-        doctor_remedy(doctor, "systemctl start keymootd; if that fails, journalctl -u keymootd");
+        doctor_remedy(doctor,
+                      "systemctl start keymootd; if that does not help, journalctl -u keymootd");
     } else if (!has_server_errors(doctor)) {
         doctor_add(
             doctor, DOCTOR_OK,
@@ -281,7 +282,7 @@ static void look_for_ca_key(struct doctor *doctor, const char *directory, const 
             doctor_remedy(doctor, "move %s to offline storage", resolved);
         else
             doctor_remedy(doctor,
-                          "copy %s to an administrator's machine, then delete pki/ and officer.* "
+                          "copy %s to an administrator's machine, then shred pki/ and officer.* "
                           "here; the backup timer needs the other files",
                           directory);
     } else if (errno == EACCES) {
@@ -416,7 +417,7 @@ static void check_server_certificates(struct doctor *doctor, long long *first_en
     }
 }
 
-static bool is_encrypted(const char *key_path)
+bool doctor_is_encrypted(const char *key_path)
 {
     return key_path && km_tls_key_protection(key_path, NULL) != KM_PROTECTION_NONE;
 }
@@ -429,7 +430,7 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
         (is_server_view(doctor, view) && is_open_to_others(view->conf.key))) {
         doctor_add(doctor, DOCTOR_SKIPPED, "%s: the permissions do not allow its use",
                    view->conf.certificate);
-    } else if (is_encrypted(view->conf.key)) {
+    } else if (doctor_is_encrypted(view->conf.key)) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
         doctor_remedy(doctor, "repair the HSM or TPM; " KM_LOST_TLS_KEY_ADVICE
                               " (docs/reference/master-key.md)");
@@ -474,7 +475,7 @@ static void check_operator_key(struct doctor *doctor, const char *who, const cha
 {
     const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
 
-    if (!is_encrypted(server->conf.key) || is_encrypted(path))
+    if (!doctor_is_encrypted(server->conf.key) || doctor_is_encrypted(path))
         return;
 
     doctor_add(doctor, DOCTOR_WARNING, "a thief of this disk could act as %s with %s", who, path);

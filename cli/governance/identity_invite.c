@@ -170,7 +170,7 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
     if (code == CLI_OK && opt->token)
         code = add_token(opt, &draft.file, &pin);
     if (code == CLI_OK)
-        code = invitation_draft_pending_key(&draft, &key);
+        code = invitation_draft_pending_key(&draft, NULL /* master_key */, &key);
     if (code == CLI_OK)
         code = certify_key(opt, draft.client, key, &cert);
     if (code == CLI_OK)

@@ -9,12 +9,14 @@
 
 #include "cli/pki/invitation.h"
 
+#include "common/util/hex.h"
 #include "common/util/log.h"
 #include "server/backend/keyring.h"
 #include "server/backend/seal.h"
 
 #include <byteswap.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <openssl/pem.h>
 #include <stdlib.h>
@@ -89,19 +91,56 @@ enum cli_exit invitation_draft_open(struct invitation_draft *draft, const char *
     return read_ca(draft);
 }
 
-enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft, EVP_PKEY **ret)
+/* Returns NULL if there is no usable key. */
+static EVP_PKEY *read_pending_key(const char *path, char *passphrase)
 {
-    struct km_error error = {0};
     struct stat st;
 
     /* Another user could have put a key of their own into a shared directory. */
-    if (lstat(draft->pending, &st) == 0 && st.st_uid == geteuid() &&
-        pki_read_key(draft->pending, ret, NULL) == KM_OK)
-        return CLI_OK;
+    if (lstat(path, &st) != 0 || st.st_uid != geteuid() || (st.st_mode & (S_IRWXG | S_IRWXO)))
+        return NULL;
 
-    enum km_err err = km_issuer_generate_key(ret, &error);
-    if (!err)
-        err = km_pem_write_key(draft->pending, *ret, KM_FILE_REPLACE, &error);
+    BIO *file = BIO_new_file(path, "re");
+    EVP_PKEY *key = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, passphrase) : NULL;
+
+    BIO_free(file);
+    return key;
+}
+
+static enum km_err create_pending_key(const char *path, char *passphrase, EVP_PKEY **ret,
+                                      struct km_error *error)
+{
+    enum km_err err = km_issuer_generate_key(ret, error);
+    if (err)
+        return err;
+
+    const EVP_CIPHER *cipher = passphrase[0] != '\0' ? EVP_aes_256_cbc() : NULL;
+    BIO *pem = BIO_new(BIO_s_secmem());
+
+    cli_check_allocation(
+        pem && PEM_write_bio_PKCS8PrivateKey(pem, *ret, cipher, NULL, 0, NULL, passphrase) == 1);
+
+    ProtobufCBinaryData text = identity_bio_bytes(pem);
+    err = km_file_write(path, 0600, text.data, text.len, KM_FILE_REPLACE, error);
+    BIO_free(pem);
+    return err;
+}
+
+enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft,
+                                           const struct km_secret *master_key, EVP_PKEY **ret)
+{
+    char passphrase[KM_HEX_SIZE(KM_MASTER_KEY_LEN)] = "";
+    struct km_error error = {0};
+    enum km_err err = KM_OK;
+
+    if (master_key)
+        km_hex_encode(master_key->data, master_key->len, passphrase, sizeof(passphrase));
+
+    *ret = read_pending_key(draft->pending, passphrase);
+    if (!*ret)
+        err = create_pending_key(draft->pending, passphrase, ret, &error);
+
+    km_wipe(passphrase, sizeof(passphrase));
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
 
@@ -142,7 +181,7 @@ static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBin
         return err ? err : km_file_rename(draft->pending, draft->out, error);
     }
 
-    if (unlink(draft->pending) != 0)
+    if (unlink(draft->pending) != 0 && errno != ENOENT)
         return km_fail(error, KM_ERR_IO, "cannot remove %s: %s", draft->pending, strerror(errno));
     if (!km_result_write_secret("invitation", text.data, text.len))
         return km_fail(error, KM_ERR_IO, "cannot write to standard output: %s", strerror(errno));
@@ -166,7 +205,14 @@ enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert,
     cli_check_allocation(text && km_invitation_encode(&draft->file, text) == KM_OK);
 
     ProtobufCBinaryData bytes = identity_bio_bytes(text);
+    int pending = open(draft->pending, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     enum km_err err = write_text(draft, bytes, &error);
+
+    /* A later thief of this disk may have the master key, under which that file was encrypted. */
+    if (pending >= 0) {
+        km_file_erase_unlinked(pending);
+        close(pending);
+    }
 
     km_wipe(bytes.data, bytes.len);
     BIO_free(text);

@@ -48,8 +48,10 @@ enum cli_exit invitation_draft_open(struct invitation_draft *draft, const char *
                                     const char *out, bool is_forced);
 
 /* Returns a new private key, or the same one as in an earlier run that wrote no invitation. Free it
- * with EVP_PKEY_free. */
-enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft, EVP_PKEY **ret);
+ * with EVP_PKEY_free. A server's key outlasts its invitation, so its file is encrypted under
+ * `master_key`, which is NULL for an application. */
+enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft,
+                                           const struct km_secret *master_key, EVP_PKEY **ret);
 
 /* Adds the holder's certificate and key and the cluster's servers, and writes the invitation. */
 enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert, EVP_PKEY *key);

@@ -80,7 +80,10 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
     enum km_err err = pki_paths_init(&names, NULL, role, error);
     if (!err)
         err = pki_paths_init(&paths, setup_path(setup, "admin").text, role, error);
-    if (!err && !km_file_exists(paths.cert))
+
+    /* A copy of admin/ from a lost server can have a key that only its hardware decrypted. */
+    if (!err && (!km_file_exists(paths.cert) ||
+                 km_tls_key_protection(paths.key, NULL) != KM_PROTECTION_NONE))
         err = issue(ca, role, ADMIN_NAME, &paths, error);
     if (err)
         return err;
@@ -235,10 +238,10 @@ static void print_advice(const struct setup *setup)
         km_print(stdout, "Add two servers with `keymoot cluster invite --config %s`.\n",
                  config.text);
 
-    km_print(
-        stdout,
-        "Then run `keymoot doctor`, which says how to take the CA's key in %s off this machine.\n",
-        setup_path(setup, "admin").text);
+    km_print(stdout,
+             "Then run `keymoot doctor`, which says how to take the CA's key in %s off this "
+             "machine. Until then, a thief of this disk can take over the cluster.\n",
+             setup_path(setup, "admin").text);
     if (setup->options.hsm_library)
         km_print(stdout,
                  "Create the HSM's first key set with `keymoot hsm init --server-config %s`.\n",

@@ -89,7 +89,7 @@ static enum cli_exit issue_certificate(struct invite *job, const char *dir, STAC
     else if (pki_ca_read(dir, &ca, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     else
-        code = invitation_draft_pending_key(&job->draft, &job->tls_key);
+        code = invitation_draft_pending_key(&job->draft, &job->master_key, &job->tls_key);
 
     if (code == CLI_OK && pki_certify(&ca, job->draft.conf.cluster, "server", job->server.name,
                                       job->tls_key, &cert, &error) != KM_OK)

@@ -439,6 +439,28 @@ void km_file_edit_end(struct km_file_edit *edit)
         close(edit->dir_fd);
 }
 
+void km_file_erase_unlinked(int fd)
+{
+    char path[32];
+    struct stat st;
+
+    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || st.st_nlink > 0)
+        return;
+
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
+
+    int out = open(path, O_WRONLY | O_CLOEXEC);
+    if (out < 0)
+        return;
+
+    void *zeros = calloc(1, (size_t)st.st_size + 1);
+    if (zeros && km_file_write_all(out, zeros, (size_t)st.st_size))
+        fsync(out);
+
+    free(zeros);
+    close(out);
+}
+
 bool km_file_exists(const char *path)
 {
     struct stat st;

@@ -77,6 +77,10 @@ enum km_err km_file_edit_create(const struct km_file_edit *edit, mode_t mode, co
 /* Closes the file and its directory. */
 void km_file_edit_end(struct km_file_edit *edit);
 
+/* Overwrites the small file that `fd` has open for reading, if it has no name any more. Flash
+ * memory and some file systems keep the old blocks anyway, so a failure is not reported. */
+void km_file_erase_unlinked(int fd);
+
 /* Repeats write(2) until all `len` bytes are written; does not sync. Returns false with errno set.
  */
 bool km_file_write_all(int fd, const void *data, size_t len);

@@ -25,7 +25,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #define COPIES_MAX 256
@@ -106,25 +105,6 @@ static void files_close(struct files *files)
 
 /* --- changing the protection --- */
 
-/* Overwrites a file that has no name any more. Flash memory and some file systems keep the old
- * blocks anyway, so a failure is not reported. */
-static void overwrite(int read_fd, size_t len)
-{
-    static const uint8_t zeros[KM_KEY_FILE_MAX];
-    char path[32];
-    struct stat st;
-
-    snprintf(path, sizeof(path), "/proc/self/fd/%d", read_fd);
-
-    int fd = open(path, O_WRONLY | O_CLOEXEC);
-    if (fd < 0)
-        return;
-
-    if (fstat(fd, &st) == 0 && st.st_nlink == 0 && km_file_write_all(fd, zeros, len))
-        fsync(fd);
-    close(fd);
-}
-
 typedef enum km_err content_check(const char *path, const struct km_secret *content,
                                   struct km_error *error);
 
@@ -183,7 +163,7 @@ static enum km_err convert_file(const char *path, content_check *check,
     if (!err)
         err = km_file_edit_commit(&edit, content.data, content.len, error);
     if (!err && before.protection == KM_PROTECTION_NONE) {
-        overwrite(edit.fd, len);
+        km_file_erase_unlinked(edit.fd);
         *was_plain = true;
     }
 

@@ -397,7 +397,12 @@ class Attacks(BootstrapTest):
         self.assert_fails(self.try_invite(self.b, "--standby"), "is pending")
         key_file = self.cluster.directory / "b.invitation.pending"
         saved = key_file.read_text()
-        succeeded(self.try_invite(self.b))
+
+        # A thief of the inviter's disk must not find the new server's key, now or later.
+        self.assertIn("BEGIN ENCRYPTED PRIVATE KEY", saved)
+        with key_file.open("rb") as former:
+            succeeded(self.try_invite(self.b))
+            self.assertEqual(former.read(), bytes(len(saved)))
 
         # The approval is used up, even for the same key.
         succeeded(self.administer("operator", "cluster", "invite", "--name", "b", "--withdraw"))

@@ -475,3 +475,11 @@ class WithTpm(BootstrapTest):
             self.assertIn("encrypted under the TPM", succeeded(restored).stdout)
             self.start(self.a)
             self.assert_ok(self.cluster.connect(token=user.token).login().encrypt(key))
+
+    def test_a_new_machine_replaces_an_operators_key_from_lost_hardware(self):
+        self.admin.mkdir(parents=True)
+        (self.admin / "operator.crt").touch()
+        master_key.write_key(self.admin / "operator.key", "keymoot sealed key v1 tpm\nlost")
+
+        self.create()
+        succeeded(self.administer("operator", "cluster", "status"))

@@ -387,7 +387,7 @@ class OneServer(RemedyTest):
         message = self.refusal(APP, "renew")
         self.follow(message, "pki renew", "pki/app.crt", "--dir", "pki", who=None)
 
-        self.doctor("ca-key", "delete pki/ and officer.*")
+        self.doctor("ca-key", "shred pki/ and officer.*")
         offline = shutil.copytree(self.admin, self.directory / "offline")
         (self.admin / "pki/ca.key").unlink()
         auditor = ["--dir", "pki", "--role", "auditor", "--name", "new"]

@@ -75,6 +75,11 @@ class StolenDisk(BootstrapTest):
             with self.assertRaises(ConnectionRefusedError):
                 socket.create_connection((a.address[0], port))
 
+        # The auditor's key needs no hardware, so `doctor` uses it instead of the operator's.
+        report = self.keymoot("doctor", "--dir", a.directory, "--timeout", "1").stdout
+        self.assertIn("repair the HSM", report)
+        self.assertNotIn("operator.key", report)
+
         # With the HSM, the same files work, and the server returns by itself.
         hsm.rename(a.directory / "hsm/tokens")
         self.assertIn(secret, user.clone().get_secret("password").SerializeToString())
