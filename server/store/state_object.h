@@ -54,7 +54,7 @@ struct km_stored_metadata {
     size_t n_attrs;
 };
 
-/* Reads `packed`, and checks that it is canonical and fits a token object. The caller frees
+/* Reads `packed`, and checks that it is canonical and consistent. The caller frees
  * `ret->fields`, also after a failure. Errors: KM_ERR_VERSION (unknown fields), KM_ERR_CORRUPT. */
 enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored_metadata *ret,
                                     struct km_error *error) KM_CHECKED;

@@ -59,6 +59,12 @@ struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
 /* The same for unpacked metadata. A new object may have none before its back end has sealed it. */
 struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata);
 
+#define KM_ANCESTORS_MAX 16 /* token keys that one session object descends from */
+
+/* True if the untrusted metadata `packed` passes the store's checks, has valid attribute values,
+ * and is that of a session object exactly if `is_session`. */
+bool km_metadata_is_well_formed(ProtobufCBinaryData packed, bool is_session);
+
 /* Copies a fingerprint from a message. The result has length 0 unless it has KM_FINGERPRINT_LEN
  * bytes. */
 struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData fingerprint);

@@ -253,8 +253,9 @@ static enum km_err check_fields(const Kml__Metadata *metadata, struct km_error *
         return km_fail(error, KM_ERR_CORRUPT, "the object has an invalid id or token id");
     if (metadata->version == 0)
         return km_fail(error, KM_ERR_CORRUPT, "the object has no version");
-    if (metadata->is_session)
-        return km_fail(error, KM_ERR_CORRUPT, "session objects cannot be stored");
+    if (metadata->n_ancestors > KM_ANCESTORS_MAX ||
+        metadata->n_ancestors != metadata->n_ancestors_revised)
+        return km_fail(error, KM_ERR_CORRUPT, "the object's ancestors are malformed");
     if (metadata->secret_id.len != 0 && metadata->secret_id.len != SECRET_ID_LEN)
         return km_fail(error, KM_ERR_CORRUPT, "the object's fingerprint has the wrong length");
 
@@ -295,4 +296,22 @@ enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored
 
     free(rest);
     return err;
+}
+
+bool km_metadata_is_well_formed(ProtobufCBinaryData packed, bool is_session)
+{
+    struct km_stored_metadata stored;
+
+    if (packed.len == 0 ||
+        km_message_check(&kml__metadata__descriptor, packed.data, packed.len, NULL) != KM_OK)
+        return false;
+
+    bool is_valid = km_metadata_read_stored(packed, &stored, NULL) == KM_OK &&
+                    stored.fields->is_session == is_session;
+
+    for (struct km_stored_attr *attr = stored.attrs; attr < stored.attrs + stored.n_attrs; attr++)
+        is_valid &= km_attr_is_valid(attr->type, attr->value.data, attr->value.len);
+
+    kml__metadata__free_unpacked(stored.fields, NULL);
+    return is_valid;
 }

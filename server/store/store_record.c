@@ -167,6 +167,8 @@ enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
     enum km_err err =
         km_metadata_read_stored(km_object_record(&record->object).metadata, &stored, error);
     Kml__Metadata *metadata = stored.fields;
+    if (!err && metadata->is_session)
+        err = km_fail(error, KM_ERR_CORRUPT, "session objects cannot be stored");
     if (err)
         goto out;
 

@@ -3,7 +3,8 @@
  * Encodes keys for sealing as a packed kmw.Template of their secret attributes, so unsealing an
  * object also reveals them. The public part comes from the metadata, which the seal authenticates.
  * PKCS#8 is avoided because OpenSSL 3.0 needs about a millisecond to decode it, on every cache
- * miss. Decoding uses locked memory, which is wiped afterwards. No state; any thread.
+ * miss. Decoding uses locked memory, which is wiped afterwards. It checks all sizes, because a
+ * former server can make seals until its master key is retired. No state; any thread.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -175,7 +176,8 @@ static BIGNUM *secret_number(const Kmw__Template *t, CK_ATTRIBUTE_TYPE type)
 {
     const Kmw__Attr *attr = km_attr_find(t->attrs, t->n_attrs, type);
 
-    return attr ? km_secret_bn_decode(&attr->value) : NULL;
+    return attr && attr->value.len <= KM_RSA_BITS_MAX / 8 ? km_secret_bn_decode(&attr->value)
+                                                          : NULL;
 }
 
 static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
@@ -193,6 +195,8 @@ static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
     }
 
     is_complete = bld && numbers[0] && numbers[1] &&
+                  km_rsa_check_public(numbers[0], numbers[1], KM_RSA_BITS_MIN, KM_RSA_BITS_MAX,
+                                      NULL) == CKR_OK &&
                   OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, numbers[0]) == 1 &&
                   OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_E, numbers[1]) == 1;
     for (size_t i = 0; i < RSA_SECRETS && is_complete; i++) {
@@ -265,7 +269,8 @@ static bool load_key(const Kml__Metadata *metadata, const Kmw__Template *t,
 
     if (metadata->class_ == CKO_PRIVATE_KEY)
         return load_private_key(metadata, t, key);
-    if (metadata->class_ != CKO_SECRET_KEY || !value || value->value.len == 0 ||
+    if (metadata->class_ != CKO_SECRET_KEY || !value ||
+        !km_secret_len_is_valid(metadata->key_type, value->value.len) ||
         km_secret_new(&key->raw, value->value.len) != KM_OK)
         return false;
 

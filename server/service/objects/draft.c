@@ -26,8 +26,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define ANCESTORS_MAX 16
-
 static const Kmw__Template *or_empty(const Kmw__Template *template)
 {
     static const Kmw__Template empty = KMW__TEMPLATE__INIT;
@@ -82,7 +80,7 @@ static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryDa
         if (metadata->ancestors[i].len == id->len &&
             !memcmp(metadata->ancestors[i].data, id->data, id->len))
             return KM_OK;
-    if (n >= ANCESTORS_MAX)
+    if (n >= KM_ANCESTORS_MAX)
         return KM_ERR_ARG;
 
     ProtobufCBinaryData *ids = realloc(metadata->ancestors, (n + 1) * sizeof(*ids));

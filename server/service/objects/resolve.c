@@ -447,15 +447,10 @@ static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData 
                                 uint8_t ret[TAG_LEN])
 {
     struct km_backend *backend = call->service->backend;
-    uint32_t generation = KM_MAC_CURRENT;
+    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
 
     /* What is made from an outdated object is no more trustworthy, and ends with it. */
-    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
-        const struct km_resolved_object *key = call->keys[role];
-
-        if (key && key->is_outdated && key->tag_generation < generation)
-            generation = key->tag_generation;
-    }
+    uint32_t generation = source && source->is_outdated ? source->tag_generation : KM_MAC_CURRENT;
 
     return km_call_backend(
         call,
@@ -574,6 +569,13 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
     if (err)
         return km_call_err(call, err, "verifying the session object");
 
+    /* A former server can make tags until its master key is retired. */
+    const Kml__Object *record =
+        km_message_decode(&kml__object__descriptor, &call->arena.allocator, blob->data, blob->len);
+    if (!record || record->seal.len == 0 ||
+        !km_metadata_is_well_formed(record->metadata, true /* is_session */))
+        return km_call_rv(call, invalid, forged);
+
     ret->is_outdated = found < newest;
     ret->tag_generation = found;
 
@@ -665,32 +667,23 @@ enum km_flow km_resolve_keys(struct km_call *call)
 
 enum km_flow km_confine_outdated_keys(struct km_call *call)
 {
-    bool reaches_token = false;
-    CK_RV invalid = CKR_OK;
+    bool has_outdated = false;
+    size_t n_objects = 0;
 
+    /* Even a second outdated key is unsafe: a forger can put an old tag on a new session key. */
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
-        const struct km_resolved_object *key = call->keys[role];
-
-        if (!key)
-            continue;
-
-        /* A forger learns nothing from having the forged key wrapped. */
-        if (key->is_outdated && role != KM_KEY_TARGET)
-            invalid = call->named[role].invalid;
-
-        /* The main key's ancestors are safe from that key itself, but not from a second one. */
-        if (role != KM_KEY_MAIN || call->keys[KM_KEY_OTHER])
-            reaches_token |= key->stored || key->policy_object.metadata->n_ancestors > 0;
+        has_outdated |= call->keys[role] && call->keys[role]->is_outdated;
+        n_objects += call->keys[role] != NULL;
     }
 
     for (size_t i = 0; i < call->n_drafts; i++)
-        reaches_token |= !call->drafts[i]->is_session;
+        n_objects += !call->drafts[i]->is_session;
 
-    if (invalid == CKR_OK || !reaches_token)
+    if (!has_outdated || n_objects == 1)
         return KM_FLOW_CONTINUE;
-    return km_call_rv(call, invalid,
-                      "a session object from before a master key rotation cannot wrap, derive "
-                      "from or create a token object; create the session object again");
+    return km_call_rv(call, CKR_FUNCTION_REJECTED,
+                      "a session key from before a master key rotation cannot be used with "
+                      "another key or create a token object; create the session key again");
 }
 
 static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_object *key,

@@ -25,8 +25,8 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error);
 enum km_flow km_resolve_keys(struct km_call *call);
 
 /* Whoever has a replaced master key can forge session objects with any value and attributes. This
- * refuses a call in which such an object could disclose a token key or what was made from one, or
- * give rise to a token object. Requires call->drafts. Errors: as km_resolve_keys. */
+ * refuses a call that has such an object and either a second key or a new token object. Requires
+ * call->drafts. Errors: CKR_FUNCTION_REJECTED. */
 enum km_flow km_confine_outdated_keys(struct km_call *call);
 
 /* Reads call->token again and checks the login against it. Errors: CKR_USER_NOT_LOGGED_IN. */
