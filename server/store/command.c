@@ -226,6 +226,13 @@ static void set_time(struct km_state *state, uint64_t time_ms)
         state->time_ms = time_ms;
         km_client_rewind(state);
     }
+
+    if (time_ms != 0 && state->cluster->restored_index > 0 && state->cluster->restored_ms == 0) {
+        Kml__ClusterState cluster = *state->cluster;
+
+        cluster.restored_ms = time_ms;
+        km_cluster_put(state, &cluster);
+    }
 }
 
 /* False if the command has no secret that the state lacks, and removes none except through

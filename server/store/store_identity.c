@@ -592,23 +592,36 @@ enum km_standing km_store_standing(struct km_store *store, const Kml__Credential
     return standing;
 }
 
-bool km_store_vouches_for(struct km_store *store, const struct km_identity *identity,
-                          uint64_t now_s)
+enum km_err km_store_check_enrolled(struct km_store *store, const struct km_identity *identity,
+                                    uint64_t now_s)
 {
     const Kml__Credential credential = km_credential_of(identity);
-    uint64_t end_s = (uint64_t)identity->not_after;
+    enum km_err err = KM_OK;
 
     pthread_rwlock_rdlock(&store->lock);
+    const struct km_state *state = store->state;
     const Kml__IdentityKey *entry =
-        km_identity_key(find_identity(store->state, identity->who), credential.key);
-    bool vouches = km_identity_standing(store->state, &credential) != KM_STANDING_UNKNOWN;
+        km_identity_key(find_identity(state, identity->who), credential.key);
 
-    /* The log learns of a renewal only at its first use. Allow a day for the issuer's clock. */
-    if (entry && end_s > entry->not_after_s)
-        vouches &= now_s <= entry->not_after_s && end_s <= now_s + (entry->days + 1ull) * 24 * 3600;
+    if (km_identity_standing(state, &credential) == KM_STANDING_UNKNOWN) {
+        err = KM_ERR_NOT_FOUND;
+    } else if (entry) {
+        /* Allow a day for the issuer's clock. */
+        int64_t issued_s = identity->not_after - (entry->days + 1ll) * 24 * 3600;
+        uint64_t restored_s = state->cluster->restored_ms / 1000;
+
+        if (state->cluster->restored_index > 0 && restored_s == 0) /* not yet recorded */
+            restored_s = now_s;
+
+        /* The log learns of a renewal only at its first use, and a restore forgets renewals. */
+        if (issued_s > (int64_t)now_s)
+            err = KM_ERR_IDENTITY;
+        else if (issued_s > (int64_t)MAX(entry->not_after_s, restored_s))
+            err = KM_ERR_NOT_FOUND;
+    }
 
     pthread_rwlock_unlock(&store->lock);
-    return vouches;
+    return err;
 }
 
 Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,

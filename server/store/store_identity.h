@@ -39,11 +39,11 @@ Kml__Credential km_credential_of(const struct km_identity *identity);
 /* Returns the standing of a certificate as of the last applied command. */
 enum km_standing km_store_standing(struct km_store *store, const Kml__Credential *credential);
 
-/* True if the log lists the key of an enrolled or invited `identity`, and its certificate ends no
- * later than the one in the log, or than one that its holder could get by renewing at `now_s`.
- * Forging such a certificate does not prolong its holder's access. */
-bool km_store_vouches_for(struct km_store *store, const struct km_identity *identity,
-                          uint64_t now_s);
+/* Checks that the log lists the key of an enrolled or invited `identity`, and that its holder could
+ * have got this certificate by renewing. Errors: KM_ERR_IDENTITY (it ends more than the key's
+ * lifetime after `now_s`, so it is forged), KM_ERR_NOT_FOUND (the log cannot account for it). */
+enum km_err km_store_check_enrolled(struct km_store *store, const struct km_identity *identity,
+                                    uint64_t now_s) KM_CHECKED;
 
 /* Returns the validity of the identity's certificate for the key with the fingerprint `pinned`
  * (KM_TLS_KEY_LEN bytes, or NULL), or else of the one that expires last. Ignores revoked keys, and

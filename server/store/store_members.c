@@ -43,6 +43,7 @@ void km_history_end(struct km_state *state, bool is_recovery)
         memcpy(digest, cluster.history.data, KM_HISTORY_LEN);
     cluster.origin = km_bytes(digest, KM_HISTORY_LEN);
     cluster.restored_index = state->index;
+    cluster.restored_ms = 0;
     cluster.history.len = 0;
     cluster.settings = NULL; /* the new servers may be in other zones */
 

@@ -169,8 +169,10 @@ bool km_call_is_changeable(const struct km_call *call, const struct km_policy *p
 static enum km_err check_enrolled(struct km_service *service, X509 *cert,
                                   const struct km_identity *claimed, bool is_current)
 {
-    if (km_store_vouches_for(service->store, claimed, km_replica_time_ms(service->replica) / 1000))
-        return KM_OK;
+    enum km_err err = km_store_check_enrolled(service->store, claimed,
+                                              km_replica_time_ms(service->replica) / 1000);
+    if (err != KM_ERR_NOT_FOUND)
+        return err;
 
     /* Without a lease and the cluster's key, the keyring may be from before a rotation. */
     return is_current ? km_enrollment_check_stamp(service->backend, cert) : KM_ERR_CLOSED;
@@ -232,6 +234,10 @@ enum km_err km_service_check_issuer(void *arg, X509 *cert)
         err = check_jwt(service, cert, &claimed);
     if (!err && !claimed.is_workload)
         err = check_enrolled(service, cert, &claimed, has_lease && has_master_key);
+
+    /* A workload without proof is an anonymous caller. */
+    if (err == KM_ERR_DENIED && check_anonymous(service) != KM_OK)
+        err = KM_ERR_IDENTITY;
     return !err || (has_lease && has_master_key) ? err : KM_ERR_CLOSED;
 }
 

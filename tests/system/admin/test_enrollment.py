@@ -160,14 +160,29 @@ class Enrollment(EnrollmentTest):
         key = load_pem_private_key(self.certificate.with_suffix(".key").read_bytes(), None)
         old = master_key.key_file(self.cluster.servers[0]).read_text()
         new = master_key.rotate(self.cluster)
-        self.assert_fails(renew_on(5), "has expired")
+        self.assert_fails(renew_on(9), "has expired")
 
         def connect(stamp_key):
-            forged = master_key.forge_certificate(old, stamp_key, "client/app", key, days=6)
+            forged = master_key.forge_certificate(old, stamp_key, "client/app", key, days=10)
             connect_as(self.cluster, forged, key).list_tokens()
 
         self.assertRaises(OSError, connect, old)
         connect(new)
+
+    def test_a_renewal_that_the_log_lacks_survives_a_rotation(self):
+        renew_on = self.start_with_clocks()
+        early = backup.take_backup(self.cluster)
+        first = master_key.key_file(self.cluster.servers[0]).read_text()
+
+        # The client is idle from its renewal until its earlier certificate has expired.
+        succeeded(renew_on(3))
+        master_key.rotate(self.cluster)
+        self.assertIn("Renewed", succeeded(renew_on(6)).stdout)
+
+        master_key.write_key(master_key.key_file(self.cluster.servers[0]), first)
+        backup.restore(self.cluster, early)
+        self.cluster.new_token(identity="client/other")  # the log gets the time
+        connect_enrolled(self.cluster, self.certificate.parent).list_tokens()
 
     def test_a_renewal_that_is_not_saved_does_not_hide_the_expiry(self):
         renew_on = self.start_with_clocks()

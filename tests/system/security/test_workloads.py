@@ -302,6 +302,11 @@ class OldMasterKey(WorkloadCase):
         self.apply()
         self.assert_ended(early, "has ended")
 
+        # Without issuers, there are no anonymous callers.
+        self.cluster.apply_policy(TEST_POLICY)
+        with self.assertRaises(OSError):
+            self.forge().call(server_list={})
+
         self.cluster.stop()
         records = self.cluster.servers[0].audit_records()
         blamed = {each["identity"] for each in records if each.get("rule") == "not-enrolled"}
