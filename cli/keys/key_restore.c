@@ -133,8 +133,8 @@ static enum km_err retag(const struct job *job, const Kml__BackupObject *object)
     uint8_t new[KM_BACKUP_TAG_KEY_LEN];
     enum km_err err = KM_ERR_CORRUPT;
 
-    if (km_backup_tag_key(job->old_backend, old) == KM_BE_OK &&
-        km_backup_tag_key(job->new_backend, new) == KM_BE_OK &&
+    if (km_backup_tag_key(job->old_backend, KM_MAC_CURRENT, old) == KM_BE_OK &&
+        km_backup_tag_key(job->new_backend, KM_MAC_CURRENT, new) == KM_BE_OK &&
         km_backup_object_is_authentic(object, old)) {
         memcpy(new, old, sizeof(old) / 2);
         err = km_backup_object_tag(object, new, object->tag.data);
@@ -599,7 +599,7 @@ enum cli_exit cli_key_restore(void)
         {"new-label", KM_OPT_TEXT, &job.new_label, "LABEL",
          .help = "restore the key under this label"},
         {"reseal", KM_OPT_TEXT, &job.reseal, "FILE",
-         .help = "the current master key; needed if the backup has another"},
+         .help = "the current master key; needed if the backup's is retired"},
         CLI_KEY_CONFIG_OPTION(&job.server_config),
         {"master-key", KM_OPT_TEXT, &job.master_key, "FILE",
          .help = "with --reseal: the backup's master key, unless it includes that"},

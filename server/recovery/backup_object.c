@@ -17,7 +17,7 @@
 #define COPIES_MAX 16
 #define KEY_NAMES_MAX (1 + 2 * COPIES_MAX)
 
-enum km_backend_result km_backup_tag_key(struct km_backend *backend,
+enum km_backend_result km_backup_tag_key(struct km_backend *backend, uint32_t generation,
                                          uint8_t ret[KM_BACKUP_TAG_KEY_LEN])
 {
     enum km_backend_result result =
@@ -25,7 +25,7 @@ enum km_backend_result km_backup_tag_key(struct km_backend *backend,
 
     if (result != KM_BE_OK)
         return result;
-    return backend->ops->mac(backend, "backup", KM_MAC_CURRENT, NULL, 0,
+    return backend->ops->mac(backend, "backup", generation, NULL, 0,
                              ret + KM_BACKUP_TAG_KEY_LEN / 2);
 }
 

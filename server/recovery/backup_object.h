@@ -15,9 +15,9 @@
 #define KM_BACKUP_TAG_KEY_LEN 64
 
 /* Derives the key for tags. Its first half identifies the cluster and never changes. Its second
- * half depends only on the current master key, so that a former server cannot make tags. The
+ * half depends only on the master key of `generation`, so that tags end with that key. The
  * caller wipes it. Errors: those of the back end's `mac`. */
-enum km_backend_result km_backup_tag_key(struct km_backend *backend,
+enum km_backend_result km_backup_tag_key(struct km_backend *backend, uint32_t generation,
                                          uint8_t ret[KM_BACKUP_TAG_KEY_LEN]);
 
 /* Computes a truncated HMAC-SHA-256 of `object`, which must have a record, without its tag and its

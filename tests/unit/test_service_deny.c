@@ -68,7 +68,7 @@ static ProtobufCBinaryData *key_from_backup(void)
     object.place = &place;
     object.tag = (ProtobufCBinaryData){sizeof(tag), tag};
 
-    assert_int_equal(km_backup_tag_key(fixture_service->backend, key), KM_BE_OK);
+    assert_int_equal(km_backup_tag_key(fixture_service->backend, KM_MAC_CURRENT, key), KM_BE_OK);
     assert_int_equal(km_backup_object_tag(&object, key, tag), KM_OK);
     assert_true(kml__backup_object__get_packed_size(&object) <= sizeof(data));
     packed.len = kml__backup_object__pack(&object, data);

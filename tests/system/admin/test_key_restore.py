@@ -440,10 +440,12 @@ class ProtectingKeys(RestoreTest):
             self.assert_ok(self.user.destroy(key))
 
         master_key.rotate(self.cluster)
-        self.assertIn("--reseal", self.refusal(backup, "--label", "one"))
-        self.restore(backup, "--label", "one", "--reseal", path)
+        self.restore(backup, "--label", "one")
         self.cluster.run("master-key", "retire", "--yes")
         self.assertIn("--reseal", self.refusal(backup, "--label", "two"))
+        wrong = self.cluster.directory / "wrong.key"
+        master_key.write_key(wrong, bytes(range(32)).hex())
+        self.assertIn("or wrong", self.refusal(backup, "--label", "two", "--reseal", wrong))
         self.restore(backup, "--label", "two", "--reseal", path)
 
         for key, ciphertexts in keys.values():

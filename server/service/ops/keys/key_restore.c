@@ -16,6 +16,7 @@
 #include "server/recovery/backup_object.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
+#include "server/store/store_identity.h"
 
 #include <string.h>
 
@@ -59,21 +60,40 @@ static enum km_flow parse_restore(struct km_call *call)
 
 /* --- prepare --- */
 
-static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, const uint8_t *key,
-                           struct item *ret)
+/* Accepts a tag under any master key that is not retired. */
+static enum km_flow check_tag(struct km_call *call, const Kml__BackupObject *source)
+{
+    struct km_service *service = call->service;
+    uint8_t *key = km_call_alloc(call, KM_BACKUP_TAG_KEY_LEN, 1); /* the call wipes it */
+
+    KM_CHECK_MEMORY(call, key);
+
+    for (uint32_t generation = km_store_mac_generation(service->store);
+         km_store_is_generation_recent(service->store, generation, 0 /* since_ms */);
+         generation--) {
+        KM_STEP(km_call_backend(call, km_backup_tag_key(service->backend, generation, key), NULL));
+        if (km_backup_object_is_authentic(source, key))
+            return KM_FLOW_CONTINUE;
+    }
+
+    return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                      "the backup is from another cluster or was altered, or its master key or the "
+                      "one given with --reseal is retired or wrong; --reseal takes the file that "
+                      "master_key names in server.conf");
+}
+
+static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, struct item *ret)
 {
     const char *label = call->token.label;
-    struct km_error error = {0};
-    Kml__BackupObject *source = NULL;
+    Kml__BackupObject *source = km_message_decode(&kml__backup_object__descriptor,
+                                                  &call->arena.allocator, packed.data, packed.len);
 
-    if (km_message_check(&kml__backup_object__descriptor, packed.data, packed.len, &error) == KM_OK)
-        source = kml__backup_object__unpack(&call->arena.allocator, packed.len, packed.data);
-
-    if (!source || !km_backup_object_is_authentic(source, key) || !source->place ||
-        source->place->series.len != KM_ID_LEN)
+    if (!source || !source->record || !source->place || source->place->series.len != KM_ID_LEN ||
+        !km_metadata_is_well_formed(source->record->metadata, false /* is_session */))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the backup is from another cluster, was altered, or has an earlier "
-                          "master key; in that case, give the current key's file with --reseal");
+                          "an object of the backup was altered; use another backup");
+
+    KM_STEP(check_tag(call, source));
     if (strlen(source->token) != km_token_label_len(label) ||
         strncmp(source->token, label, strlen(source->token)) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
@@ -82,8 +102,6 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, con
     ret->source = source;
     ret->metadata = km_metadata_unpack(source->record);
     KM_CHECK_MEMORY(call, ret->metadata && km_call_own_message(call, &ret->metadata->base));
-    if (ret->metadata->id.len != KM_ID_LEN || ret->metadata->token.len != KM_ID_LEN)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an object of the backup is malformed");
 
     ret->facts.metadata = ret->metadata;
     ret->fingerprint = km_fingerprint_of_metadata(ret->metadata);
@@ -206,15 +224,13 @@ static enum km_flow prepare_restore(struct km_call *call)
 {
     const Kmw__KeyRestore *in = call->in->key_restore;
     struct item *items = km_call_alloc(call, in->n_objects, sizeof(*items));
-    uint8_t *key = km_call_alloc(call, KM_BACKUP_TAG_KEY_LEN, 1); /* the call wipes it */
 
-    KM_CHECK_MEMORY(call, items && key);
+    KM_CHECK_MEMORY(call, items);
 
     KM_STEP(km_call_sync(call));
-    KM_STEP(km_call_backend(call, km_backup_tag_key(call->service->backend, key), NULL));
 
     for (size_t i = 0; i < in->n_objects; i++) {
-        KM_STEP(decode(call, in->objects[i], key, &items[i]));
+        KM_STEP(decode(call, in->objects[i], &items[i]));
         KM_STEP(draft(call, &items[i]));
 
         for (size_t j = 0; j < i; j++) {
@@ -302,21 +318,14 @@ static enum km_flow make_record(struct km_call *call, struct item *item)
     if (!km_store_has_keyset_of(call->service->store, &old.seal))
         return refuse(call, item, "needs an HSM key set that is retired; use a newer backup");
 
-    /* The tag does not cover the seal, which a former server can make under its master key. */
-    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
-    bool is_outdated =
-        km_seal_is_outdated(old.seal.data, old.seal.len, km_cluster_master_key(cluster)->check);
-
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    if (is_outdated)
-        return refuse(call, item,
-                      "is sealed under an earlier master key; give the current key's file with "
-                      "--reseal");
-
     enum km_backend_result result =
         backend->ops->reseal(backend, &old, item->metadata, record, &error);
-    if (result == KM_BE_BAD_RECORD)
+    if (result == KM_BE_BAD_RECORD && km_seal_is_hsm(&old.seal))
         return refuse(call, item, "is damaged; use another backup");
+    if (result == KM_BE_BAD_RECORD)
+        return refuse(call, item,
+                      "needs a master key that is retired; use a newer backup, or give the current "
+                      "master key's file with --reseal");
     KM_STEP(km_call_backend(call, result, &error));
 
     bool is_owned = km_call_own(call, record->metadata.data, record->metadata.len);
