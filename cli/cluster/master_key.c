@@ -197,7 +197,7 @@ static struct cli_table *member_table(const struct survey *survey, bool is_json)
 static void print_old_keys(const Kmw__MasterKeyStatusReply *state)
 {
     for (size_t i = 0; i < state->n_old_keys; i++)
-        km_print(stdout, "Old key:    %s, accepted for session keys until it is retired\n",
+        km_print(stdout, "Old key:    %s, accepted until it is retired\n",
                  format_check(state->old_keys[i]->check).text);
 }
 
@@ -460,7 +460,10 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
     if (!generates && survey->cluster->is_master_key_encrypted)
         puts("If you installed a plain file, encrypt it with `keymoot master-key protect`.");
 
-    puts("If the old key was disclosed, also run `keymoot master-key retire`.");
+    puts("Earlier session keys still work, but can no longer wrap, be wrapped, be combined\n"
+         "with another key, or create a token object.\n"
+         "If a former server or anyone else has the old key, the rotation is complete only\n"
+         "after `keymoot master-key retire`.");
     return generates ? wait_for_files(survey, target, stall_s) : CLI_OK;
 }
 
@@ -499,6 +502,7 @@ static enum cli_exit retire(const struct survey *survey)
         print_old_keys(survey->state);
         puts("Retiring destroys the session keys that applications made under these keys.\n"
              "Workloads with a certificate from before the rotation must get a new one.\n"
+             "Restoring single keys from an earlier backup will need --reseal.\n"
              "Logins, token objects and PINs are not affected.\n"
              "If an old key was disclosed, also change the PINs, which ends all logins.");
 

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from fixture import SO_PIN, USER_PIN, ClusterTest, backup, ck, is_ok, log, made, master_key
-from fixture import TEST_POLICY, require_ok, wire
+from fixture import TEST_POLICY, mechanism, require_ok, template, wire
 from fixture.approval import ApprovalTest, entry
 from fixture.cluster import Cluster
 from fixture.enrollment import connect_enrolled, enroll
@@ -81,13 +81,53 @@ def seal(key, metadata, secret):
     return header + cipher.encrypt(iv, secret, header + metadata)
 
 
-def forge_session_key(key, model, secret):
-    """Returns a key with the attributes of `model`, and a value that the forger knows."""
-    record = log.Object.FromString(model.sealed)
-    record.seal = seal(key, record.metadata, secret)
+def tagged(key, record):
     body = record.SerializeToString()[:-32]
     tag = hmac.digest(derive(bytes.fromhex(key), b"keymoot mac v1 session"), body, "sha256")
-    return wire.Object(id=model.id, sealed=body + tag)
+    return wire.Object(sealed=body + tag)
+
+
+def forge_session_key(key, model, secret, metadata=None):
+    """Returns a key with a value that the forger knows, by default with the metadata of `model`."""
+    record = log.Object.FromString(model.sealed)
+    if metadata is not None:
+        record.metadata = metadata.SerializeToString()
+    record.seal = seal(key, record.metadata, secret)
+    return tagged(key, record)
+
+
+def edited(message, **fields):
+    kept = {field.name: value for field, value in message.ListFields()}
+    return type(message)(**(kept | fields))
+
+
+def with_attribute(message, kind, value):
+    """Returns metadata or a template with another value of an attribute; None removes it."""
+    attrs = [attr for attr in message.attrs if attr.type != kind]
+    if value is not None:
+        attrs.append(type(message.attrs[0])(type=kind, value=value))
+    return edited(message, attrs=sorted(attrs, key=lambda attr: attr.type))
+
+
+def mutations(message):
+    for field, _ in message.ListFields():
+        yield edited(message, **{field.name: None})
+    for attr in message.attrs:
+        for value in (None, b"", b"\xff" * 8, b"\xff" * 3000):
+            yield with_attribute(message, attr.type, value)
+
+
+def metadata_mutations(metadata):
+    yield from mutations(metadata)
+    yield edited(metadata, scope=99, lineage={"origin": 99, "unwrap_template": b"\xff"})
+    yield edited(metadata, key_class="x" * 3000, first_label=bytes(3000), has_first_label=True)
+    yield with_attribute(metadata, 0x7777, b"unknown")
+
+    types = (ck.CKK_RSA, ck.CKK_EC, ck.CKK_AES, ck.CKK_EC_EDWARDS, 0x7777)
+    numbers = [("class", ck.CKA_CLASS, range(6)), ("key_type", ck.CKA_KEY_TYPE, types)]
+    for field, kind, values in numbers:
+        for value in values:
+            yield with_attribute(edited(metadata, **{field: value}), kind, struct.pack("<Q", value))
 
 
 def snapshot_of(cluster):
@@ -103,6 +143,11 @@ class WithEverything(ClusterTest):
         self.start()
         cluster, user = self.cluster, self.user
         a, _, former = cluster.servers
+
+        # The log would record this certificate's end, and so let it outlast the rotation.
+        tls_key = load_pem_private_key((self.enrolled / "client.key").read_bytes(), None)
+        self.assertTrue(self.connects(self.first, "client/web", tls_key))
+        self.assertFalse(self.connects(self.first, "client/web", tls_key, days=3650))
 
         # The operator tries to finish a rotation whose key the removed server has.
         known = master_key.generate(cluster, check_value(self.first))
@@ -124,8 +169,10 @@ class WithEverything(ClusterTest):
 
         connect_enrolled(cluster, self.enrolled).list_tokens()
         self.assert_ok(user.encrypt(self.session_key))
+        self.assertEqual(self.forges_a_backup(self.first), [True, True])
         cluster.run("master-key", "retire", "--yes")
         self.assert_refused(user.encrypt(self.session_key), "KEY_HANDLE_INVALID")
+        self.assertEqual(self.forges_a_backup(self.first), [False, False])
 
     def start(self):
         self.cluster = Cluster(3)
@@ -158,7 +205,6 @@ class WithEverything(ClusterTest):
         user = self.user
         earlier = log.Object.FromString(self.session_key.sealed)
         secret = unseal(self.first, earlier.metadata, earlier.seal)
-        tls_key = load_pem_private_key((self.enrolled / "client.key").read_bytes(), None)
 
         target = user.generate_aes(SENSITIVE=False, EXTRACTABLE=True)
         unused = dict.fromkeys(["ENCRYPT", "DECRYPT", "SIGN", "VERIFY", "UNWRAP", "DERIVE"], False)
@@ -167,27 +213,38 @@ class WithEverything(ClusterTest):
         forged = forge_session_key(key, model, secret)
         (token,) = backup.tokens_in(snapshot_of(self.cluster))
 
-        lost = user.generate_aes()
-        saved = backup.backup_object(self.cluster, lost)
-        self.assert_ok(user.destroy(lost))
+        saved = backup.backup_object(self.cluster, target)
+        kek = user.generate_aes(WRAP=True, SENSITIVE=True, **unused)
+        later = user.generate_aes(TOKEN=False, EXTRACTABLE=True, WRAP=False, UNWRAP=False)
+        backdated = tagged(key, log.Object.FromString(later.sealed))
 
         gains = {
             "open a record": unseal(key, saved.record.metadata, saved.record.seal),
             "open a session key": unseal(key, session.metadata, session.seal),
             "guess a PIN": confirm_guess([self.first, key], token, ck.CKU_USER, USER_PIN),
             "make up a name": self.connects(key, "client/invented", new_key()),
-            "prolong a certificate": self.connects(key, "client/web", tls_key),
             "wrap a token key": is_ok(user.wrap(forged, target)),
             "wrap it with a copy": is_ok(user.wrap(made(user.copy(forged)), target)),
             "plant a token key": is_ok(user.copy(forged, TOKEN=True)),
-            "tag a backup's object": self.restores(self.retagged(key, saved)),
+            "plant it by wrapping": is_ok(user.wrap(kek, forge_session_key(key, later, secret))),
+            "wrap a later session key": is_ok(user.wrap(forged, later)),
+            "wrap it under an earlier tag": is_ok(user.wrap(forged, backdated)),
         }
-        saved.record.seal = seal(key, saved.record.metadata, secret)
-        gains["replace a backup's key"] = self.restores(saved)
         return {name: bool(result) for name, result in gains.items()}
 
-    def connects(self, key, who, tls_key):
-        certificate = forge_certificate(self.first, key, who, tls_key, days=3650)
+    def forges_a_backup(self, key):
+        """Returns whether `key restore` accepts a tag, and a seal, under this master key."""
+        lost = self.user.generate_aes()
+        saved = backup.backup_object(self.cluster, lost)
+        self.assert_ok(self.user.destroy(lost))
+
+        retagged = self.retagged(key, saved)
+        secret = template(VALUE=bytes(32)).SerializeToString()
+        saved.record.seal = seal(key, saved.record.metadata, secret)
+        return [self.restores(retagged), self.restores(saved)]
+
+    def connects(self, key, who, tls_key, days=1):
+        certificate = forge_certificate(self.first, key, who, tls_key, days)
         try:
             connect_as(self.cluster, certificate, tls_key).call(token_list={})
         except OSError:
@@ -251,6 +308,53 @@ class FormerServer(ClusterTest):
                 self.assert_ok(client.call(object_find={}))
                 for user_type, pin in PINS.items():
                     self.assert_ok(client.login(pin, user_type).call(object_find={}))
+
+    def test_malformed_session_keys_with_a_valid_tag_do_no_harm(self):
+        self.start()
+        (old,), user = self.keys, self.user
+        stored = user.generate_aes()
+        usable = {"TOKEN": False, "SENSITIVE": False, "EXTRACTABLE": True, "SIGN": True}
+        aes = user.generate_aes(DERIVE=True, **usable)
+        rsa = user.generate_rsa({"TOKEN": False}, **usable)[1]
+        ec = user.generate_ec({"TOKEN": False}, **usable)[1]
+        master_key.rotate(self.cluster)
+        user.list_tokens()
+        user.submit = user.exchange  # a key that cannot be loaded gets RETRY_OTHER
+
+        def derive_from(key):
+            mech = mechanism("AES_ECB_ENCRYPT_DATA", shared_data=bytes(16))
+            return user.derive(key, mech, CLASS=ck.CKO_SECRET_KEY, KEY_TYPE=ck.CKK_AES)
+
+        def sign_rsa(key):
+            return user.sign(key, mechanism("SHA256_RSA_PKCS"))
+
+        for model, use in (aes, derive_from), (rsa, sign_rsa), (ec, user.sign):
+            record = log.Object.FromString(model.sealed)
+            metadata = log.Metadata.FromString(record.metadata)
+            value = wire.Template.FromString(unseal(old, record.metadata, record.seal))
+
+            def forge(metadata=metadata, value=value):
+                return forge_session_key(old, model, value.SerializeToString(), metadata)
+
+            for fields in {"token": b""}, {"ancestors": [stored.id]}, {"is_session": False}:
+                self.assert_refused(use(forge(edited(metadata, **fields))), "KEY_HANDLE_INVALID")
+
+            theirs = backup.backup_object(self.cluster, stored).record
+            for fields in {"metadata": theirs.metadata}, {}:
+                borrowed = tagged(old, edited(record, seal=theirs.seal, **fields))
+                self.assert_refused(use(borrowed), "KEY_HANDLE_INVALID")
+
+            for attr in value.attrs:
+                long = with_attribute(value, attr.type, b"\xff" * 3000)
+                self.assertFalse(is_ok(use(forge(value=long))))
+
+            # Any answer will do for these.
+            forged = [forge(each) for each in metadata_mutations(metadata)]
+            for key in forged + [forge(value=each) for each in mutations(value)]:
+                for reply in use(key), user.get(key), user.copy(key), user.set(key, SIGN=False):
+                    self.assertNotIn("key process", reply.reason)
+
+            self.assert_ok(use(forge()))
 
     def test_unlisted_certificates_are_one_anonymous_caller(self):
         self.start()
