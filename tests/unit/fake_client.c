@@ -69,6 +69,7 @@ static Kmw__Object *make_object(const struct object *object)
     uint8_t value[8];
 
     kmw__object__init(o);
+    o->may_verify = true;
     o->id.data = calloc(1, 16);
     o->id.len = 16;
     o->id.data[0] = object->id;
