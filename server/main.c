@@ -37,6 +37,8 @@
 #include <systemd/sd-daemon.h>
 #include <unistd.h>
 
+#define START_WAIT_S 30 /* how long `systemctl start` waits for an HSM */
+
 enum { EXIT_USAGE = 2, EXIT_CONF = 78 /* EX_CONFIG */ };
 
 struct daemon {
@@ -218,6 +220,7 @@ static bool await_tls_key(const struct km_server_conf *conf)
     enum km_protection protection = km_tls_key_protection(conf->key, NULL);
     struct km_error error = {0};
     struct km_error logged = {0};
+    unsigned waited_s = 0;
     sigset_t signals;
     sigset_t before;
 
@@ -234,16 +237,18 @@ static bool await_tls_key(const struct km_server_conf *conf)
     while (km_tls_key_read(conf->key, KM_ROLE_SERVER, NULL, &error) == KM_ERR_BUSY) {
         if (strcmp(error.reason, logged.reason) != 0) {
             km_log(KM_LOG_ERROR, "waiting to start: %s", error.reason);
-            sd_notifyf(0, "READY=1\nSTATUS=waiting to start: %s", error.reason);
             logged = error;
         }
+
+        /* A slow HSM must hold up a rolling restart, but a dead one must not hold up the boot. */
+        if (++waited_s == START_WAIT_S)
+            sd_notify(0, "READY=1");
 
         int number = sigtimedwait(&signals, NULL, &(struct timespec){.tv_sec = 1});
         if (number == SIGTERM || number == SIGINT)
             return false;
     }
 
-    sd_notify(0, "STATUS=");
     sigprocmask(SIG_SETMASK, &before, NULL);
     return true;
 }
