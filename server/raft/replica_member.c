@@ -17,6 +17,8 @@
  * change ends soon after the request that authorized it. A repeated request resumes the change. */
 #define CHANGE_MS 5000
 #define RETRY_US 100000
+#define CONTACT_WAIT_US 3000000 /* members hear from each other every second */
+#define DRAIN_PAUSE_ELECTIONS 3
 
 static void finish(struct km_member_change *change, enum km_err err)
 {
@@ -41,8 +43,9 @@ void km_changes_add(struct km_replica *replica, struct km_member_change *change)
 
     change->replica = replica;
     change->stage = KM_STAGE_WAITING;
+    change->added_us = km_replica_now_us(replica);
     if (change->deadline_us == 0)
-        change->deadline_us = km_replica_now_us(replica) + CHANGE_MS * 1000;
+        change->deadline_us = change->added_us + CHANGE_MS * 1000;
 
     TAILQ_INSERT_TAIL(&replica->changes, change, link);
     if (!is_first)
@@ -147,10 +150,27 @@ static void start_draining(struct km_member_change *change, const struct raft_se
         finish(change, KM_OK);
     } else if (!peer || !km_replica_is_peer_up(replica, peer)) {
         finish(change, KM_ERR_NET);
+    } else if (peer->heard_us <= change->added_us) {
+        /* A server that has just failed still counts as up, so wait for a new message. */
+        if (now_us >= change->added_us + CONTACT_WAIT_US)
+            finish(change, KM_ERR_NET);
+    } else if (now_us < peer->next_drain_us) {
+        finish(change, KM_ERR_TIMEOUT);
     } else {
         change->stage = KM_STAGE_DRAINING;
         change->drain_end_us = now_us + 1000 * (uint64_t)replica->election_ms;
     }
+}
+
+/* Proposals wait during each attempt, so a slow server gets no new one for a while. */
+static void give_up_draining(struct km_member_change *change, uint64_t now_us)
+{
+    uint64_t election_us = 1000 * (uint64_t)change->replica->election_ms;
+    struct km_replica_peer *peer = km_replica_peer(change->replica, change->id, false);
+
+    if (peer)
+        peer->next_drain_us = now_us + DRAIN_PAUSE_ELECTIONS * election_us;
+    finish(change, KM_ERR_TIMEOUT);
 }
 
 /* The transfer starts only once the next leader has the whole log. Until then the leader keeps its
@@ -163,7 +183,7 @@ static void run_draining(struct km_member_change *change, uint64_t now_us)
     if (raft_state(replica->raft) != RAFT_LEADER || replica->phase != KM_RUNNING)
         change->stage = KM_STAGE_WAITING;
     else if (now_us >= change->drain_end_us || now_us >= change->deadline_us)
-        finish(change, KM_ERR_TIMEOUT);
+        give_up_draining(change, now_us);
     else if (km_proposals_are_drained(replica) &&
              raft_match_index(replica->raft, change->id, &matched) == 0 &&
              matched == raft_last_index(replica->raft))

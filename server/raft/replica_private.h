@@ -117,6 +117,7 @@ struct km_member_change {
     struct raft_change change;
     uint64_t id;
     char address[KM_MEMBER_PACKED_MAX];
+    uint64_t added_us;
     uint64_t deadline_us;
     uint64_t drain_end_us;
     uint64_t retry_us;
@@ -134,6 +135,7 @@ struct km_replica_peer {
     uint64_t id;
     struct km_peer_order order;
     uint64_t heard_us;
+    uint64_t next_drain_us; /* leadership is not transferred to it before this time */
     bool is_up;
     char down_reason[KM_LINK_REASON_MAX]; /* the link's last connection error */
 
