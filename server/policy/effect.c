@@ -8,6 +8,7 @@
 #include "common/policy/action.h"
 #include "server/policy/lineage.h"
 #include "server/policy/mech_effects.h"
+#include "server/policy/separation.h"
 
 #include <assert.h>
 #include <string.h>
@@ -51,29 +52,31 @@ void km_effects_add(struct km_effects *effects, struct km_effect effect)
     effects->items[effects->n++] = effect;
 }
 
-/* Unwrapping and deriving put their result into a key, and add their own export if that can be
- * read. Any other request that computes the same bytes returns them in the clear. */
-static void add_revealed(struct km_effects *effects, const struct km_policy_object *key)
+/* True if the action `own`, which can compute `actions`, counts as an export of `key`. */
+static bool reveals_keys(enum km_action own, uint64_t actions, const Kml__Metadata *key)
 {
-    enum km_action own = km_operation_action(effects->request->operation);
-    const struct km_effect effect = {
-        .action = KM_ACTION_EXPORT,
-        .object = key,
-        .advice = "this can reveal wrapped or derived keys; use a key with one purpose, and wrap "
-                  "with AES-KWP",
-        .is_implied = true,
+    bool unwraps = actions & KM_ACTION_BIT(KM_ACTION_UNWRAP);
+    bool derives = actions & KM_ACTION_BIT(KM_ACTION_DERIVE);
 
-        /* Many programs give their keys every usage, and encrypt or sign all the time. */
-        .is_routine = own != KM_ACTION_WRAP,
-    };
+    /* These put their result into a key, and add their own export if that can be read. */
+    if (own == KM_ACTION_UNWRAP || own == KM_ACTION_DERIVE)
+        return false;
+    if (own == KM_ACTION_WRAP)
+        return unwraps || derives;
 
-    if (own != KM_ACTION_UNWRAP && own != KM_ACTION_DERIVE)
-        km_effects_add(effects, effect);
+    /* Many programs give their data keys every usage. Other uses therefore count only if the key
+     * was evidently made to protect its results. */
+    if (unwraps && key->key_type == CKK_AES && key->lineage &&
+        !(key->lineage->usages & KM_USAGE_DECRYPT))
+        return true;
+    return (unwraps && km_separation_protects_results(key, CKA_UNWRAP_TEMPLATE)) ||
+           (derives && km_separation_protects_results(key, CKA_DERIVE_TEMPLATE));
 }
 
 /* The uses are not implied effects, so a rule must allow each of them. */
 static void add_computable(struct km_effects *effects, const struct km_policy_object *key)
 {
+    enum km_action own = km_operation_action(effects->request->operation);
     struct km_mech_effects computable = km_mech_effects(effects->request, key);
 
     for (enum km_action use = KM_ACTION_SIGN; use <= KM_ACTION_DERIVE; use++) {
@@ -88,8 +91,15 @@ static void add_computable(struct km_effects *effects, const struct km_policy_ob
             km_effects_add(effects, effect);
     }
 
-    if (computable.actions & (KM_ACTION_BIT(KM_ACTION_UNWRAP) | KM_ACTION_BIT(KM_ACTION_DERIVE)))
-        add_revealed(effects, key);
+    const struct km_effect revealed = {
+        .action = KM_ACTION_EXPORT,
+        .object = key,
+        .advice = "this can reveal wrapped or derived keys; use a key with one purpose, and wrap "
+                  "with AES-KWP",
+        .is_implied = true,
+    };
+    if (key && reveals_keys(own, computable.actions, key->metadata))
+        km_effects_add(effects, revealed);
 }
 
 void km_effects_add_operation(struct km_effects *effects)

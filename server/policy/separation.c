@@ -65,6 +65,15 @@ static bool imposes_protection(const Kmw__Template *imposed)
            !km_attr_bool(imposed->attrs, imposed->n_attrs, CKA_EXTRACTABLE, true);
 }
 
+bool km_separation_protects_results(const Kml__Metadata *key, CK_ATTRIBUTE_TYPE type)
+{
+    Kmw__Template *imposed = km_lineage_template(key, type);
+    bool protects = !imposed || imposes_protection(imposed);
+
+    kmw__template__free_unpacked(imposed, NULL);
+    return protects;
+}
+
 static bool has_origin(const Kml__Metadata *key, Kml__Lineage__Origin origin)
 {
     return key->lineage && key->lineage->origin == origin;

@@ -13,6 +13,10 @@
  * drafts, and for an unwrapping its key. Lack of memory yields true. */
 bool km_separation_may_reveal(const struct km_policy_request *request, const Kml__Metadata *base);
 
+/* True if the key's template attribute `type` makes its results sensitive or unextractable. Lack
+ * of memory yields true. */
+bool km_separation_protects_results(const Kml__Metadata *key, CK_ATTRIBUTE_TYPE type);
+
 /* True for an unextractable key that was not created in the mode "off". Lowering the mode does not
  * expose such a key, because a back end's process cannot tell that from an attack. */
 bool km_separation_binds(const Kml__Metadata *key);

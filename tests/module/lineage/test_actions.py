@@ -10,7 +10,7 @@ import re
 import subprocess
 
 from action_routes import BACKWARD, HASHES, create_targets
-from fixture import attribute, ck, wire
+from fixture import attribute, ck, template, wire
 from fixture.backup import take_backup
 from fixture.environment import SOURCE
 from fixture.grants import GRANTS, POLICY, GrantsTest
@@ -99,10 +99,18 @@ class Search(GrantsTest):
     def check_no_export(self):
         """The goals of `unwrap` and `derive` are the values of the resulting keys."""
         client = self.client("no-export")
-        found = set().union(*(target.search(client) for target in self.targets))
-        revealed = sorted(result for result in found if result[0] in ("unwrap", "derive"))
 
-        self.assertFalse(revealed, "keys are revealed although a rule forbids export")
+        def revealing_functions(targets):
+            found = set().union(*(target.search(client) for target in targets))
+            return {function for action, function, _ in found if action in ("unwrap", "derive")}
+
+        self.assertFalse(revealing_functions(self.targets) & {"wrap", "unwrap", "derive"})
+
+        sensitive = template(SENSITIVE=True)
+        protecting = create_targets(self.user, UNWRAP_TEMPLATE=sensitive, DERIVE_TEMPLATE=sensitive)
+        self.assertFalse(revealing_functions(protecting))
+        for key in {target.key.id: target.key for target in protecting}.values():
+            self.assert_ok(self.user.destroy(key))
 
     def check_unusable(self, state, targets=None):
         for target in targets or self.targets:
