@@ -10,6 +10,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/service/call/audit.h"
+#include "server/store/store_approval.h"
 
 #include <inttypes.h>
 #include <raft.h>
@@ -104,6 +105,45 @@ static const struct km_member *find_candidate(const struct membership *cluster)
     return first;
 }
 
+struct used_approval {
+    char target[32];
+    uint64_t now_ms;
+    uint64_t id;
+};
+
+/* There is at most one, because each use ends the earlier ones. */
+static bool find_used_approval(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct used_approval *used = arg;
+    const Kml__Approval *approval = value;
+
+    (void)key;
+    if (approval->is_used && strcmp(approval->target, used->target) == 0 &&
+        km_approval_is_open(approval, approval->policy_version, used->now_ms))
+        used->id = approval->id;
+    return used->id == 0;
+}
+
+/* A used approval to change this server can be repeated, and would take effect a second time. */
+static enum km_err end_used_approval(const struct km_job_env *env, uint64_t server_id)
+{
+    struct used_approval used = {.now_ms = km_replica_time_ms(env->replica)};
+    Kml__Voter voter = KML__VOTER__INIT;
+    Kml__ApprovalVote body = KML__APPROVAL_VOTE__INIT;
+    Kml__Command command = km_command_of(&body.base);
+
+    snprintf(used.target, sizeof(used.target), KM_APPROVAL_SERVER_TARGET, server_id);
+    km_store_table_each(env->store, KM_TABLE_APPROVALS, find_used_approval, &used);
+    if (used.id == 0)
+        return KM_OK;
+
+    voter.who = "auto-promote";
+    body.id = used.id;
+    body.voter = &voter;
+    body.rejects = true;
+    return km_service_propose(env->service, &command, ASSIGN_TIMEOUT_MS, NULL);
+}
+
 static void assign_role(const struct km_job_env *env, uint64_t id, int role, uint32_t n_wanted)
 {
     const struct km_audit_arg args[] = {
@@ -116,6 +156,8 @@ static void assign_role(const struct km_job_env *env, uint64_t id, int role, uin
         km_replica_await_quorum(env->replica, id, role == RAFT_VOTER, ASSIGN_TIMEOUT_MS);
     if (!err)
         err = km_service_audit_proposal(env->service, event);
+    if (!err)
+        err = end_used_approval(env, id);
     if (!err)
         err = km_replica_assign(env->replica, id, role, ASSIGN_TIMEOUT_MS);
 

@@ -13,6 +13,7 @@
 #define KM_APPROVALS_PER_ROLE 256
 #define KM_APPROVAL_VOTERS_MAX 256
 
+#define KM_APPROVAL_SERVER_TARGET "server %" PRIu64 /* Approval.target, from a member's id */
 #define KM_APPROVAL_DIGEST_LEN 32
 #define KM_APPROVAL_RETRY_MS (5u * 60 * 1000) /* how long retries pass after an approval's use */
 

@@ -11,6 +11,7 @@
 #include "common/wire/revocation.h"
 #include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
+#include "server/store/store_approval.h"
 
 #include <inttypes.h>
 #include <raft.h>
@@ -143,7 +144,7 @@ static const char *name_server(struct km_subject *subject, uint64_t id, char ret
 static void target_server(struct km_subject *subject, uint64_t id)
 {
     km_subject_allow_repetition(subject);
-    snprintf(subject->target, sizeof(subject->target), "server %" PRIu64, id);
+    snprintf(subject->target, sizeof(subject->target), KM_APPROVAL_SERVER_TARGET, id);
 }
 
 static void say_addresses(struct km_subject *subject, const char *address, const char *peer_address)
