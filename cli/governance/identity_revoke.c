@@ -108,9 +108,6 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
         identity_print_active_keys(opt->who);
     if (code == CLI_UNREACHABLE)
         km_log(KM_LOG_ERROR, "some servers may still serve %s; repeat this command", opt->who);
-    if (code == CLI_REFUSED && !opt->key)
-        km_log(KM_LOG_WARN, "nothing is revoked; `keymoot identity suspend %s` needs no approval",
-               opt->who);
 
     return code;
 }

@@ -50,10 +50,14 @@ static CK_RV refusal_rv(const struct km_call *call)
     return CKR_ACTION_PROHIBITED;
 }
 
-static enum km_flow refuse(struct km_call *call, const char *rule, const char *reason)
+static enum km_flow refuse(struct km_call *call, const char *rule, const char *reason,
+                           const char *advice)
 {
-    const struct km_decision decision = {
-        .rv = refusal_rv(call), .rule = rule, .reason = reason, .is_by_policy = true};
+    const struct km_decision decision = {.rv = refusal_rv(call),
+                                         .rule = rule,
+                                         .reason = reason,
+                                         .advice = advice,
+                                         .is_by_policy = true};
 
     return km_call_deny(call, &decision);
 }
@@ -68,7 +72,7 @@ static enum km_flow propose(struct km_call *call, const struct km_subject *subje
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
 
     return result->rv == CKR_OK ? KM_FLOW_CONTINUE
-                                : refuse(call, subject->approval.rules[0], result->reason);
+                                : refuse(call, subject->approval.rules[0], result->reason, NULL);
 }
 
 static enum km_flow request_approval(struct km_call *call, const struct km_subject *subject)
@@ -112,7 +116,7 @@ static enum km_flow use_approval(struct km_call *call, const struct km_subject *
 }
 
 static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *approval,
-                                  const struct km_approval_rule *rule)
+                                  const struct km_approval_rule *rule, const char *advice)
 {
     struct km_error error = {0};
     char id[ID_SIZE];
@@ -125,7 +129,7 @@ static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *app
                  id);
 
     call->is_pending = true;
-    return refuse(call, rule->id, error.reason);
+    return refuse(call, rule->id, error.reason, advice);
 }
 
 static enum km_flow decide(struct km_call *call, const struct km_subject *subject,
@@ -138,7 +142,7 @@ static enum km_flow decide(struct km_call *call, const struct km_subject *subjec
 
         if (subject->matches[i] &&
             km_quorum_count(call, rule, approval) < km_quorum_need(call, rule, approval))
-            return ask_for_votes(call, approval, rule);
+            return ask_for_votes(call, approval, rule, subject->advice);
     }
 
     return approval->is_used ? KM_FLOW_CONTINUE : use_approval(call, subject, approval->id);

@@ -9,6 +9,7 @@
 #include "server/store/store_identity.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 bool km_quorum_applies(const struct km_approval_rule *rule, const Kml__Approval *approval)
 {
@@ -27,18 +28,24 @@ bool km_quorum_includes(const struct km_call *call, const struct km_approval_rul
            !km_store_is_revoked(call->service->store, approver->who, approver->key);
 }
 
-unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rule *rule,
-                        const Kml__Approval *approval)
+unsigned km_quorum_voters(const struct km_call *call, const struct km_approval_rule *rule,
+                          const Kml__Approval *approval)
 {
     unsigned n = 0;
 
+    for (size_t i = 0; i < call->policy->n_approvers; i++)
+        n += km_quorum_includes(call, rule, &call->policy->approvers[i], approval);
+    return n;
+}
+
+unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rule *rule,
+                        const Kml__Approval *approval)
+{
     if (approval->excluded[0] == '\0')
         return rule->need;
 
-    for (size_t i = 0; i < call->policy->n_approvers && n < rule->need; i++)
-        n += km_quorum_includes(call, rule, &call->policy->approvers[i], approval);
-
-    return n > 0 ? n : 1;
+    unsigned n_voters = km_quorum_voters(call, rule, approval);
+    return MIN(rule->need, MAX(n_voters, 2));
 }
 
 bool km_quorum_has_vote(const struct km_pinned_key *approver, const Kml__Approval *approval)

@@ -16,8 +16,12 @@ bool km_quorum_applies(const struct km_approval_rule *rule, const Kml__Approval 
 bool km_quorum_includes(const struct km_call *call, const struct km_approval_rule *rule,
                         const struct km_pinned_key *approver, const Kml__Approval *approval);
 
+/* Returns the number of approvers whose votes on `approval` the rule would accept. */
+unsigned km_quorum_voters(const struct km_call *call, const struct km_approval_rule *rule,
+                          const Kml__Approval *approval);
+
 /* Returns the number of votes that `rule` demands for `approval`. The revocation of an officer
- * needs no more than the other approvers can cast, but at least one. */
+ * needs no more than the other approvers can cast, but the demand is never lowered below two. */
 unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rule *rule,
                         const Kml__Approval *approval);
 

@@ -36,6 +36,8 @@ struct km_subject {
     uint8_t unkeyed[1 + 32]; /* the input of the digest's MAC */
     uint8_t digest[KM_APPROVAL_DIGEST_LEN];
     char *lines[KM_SUBJECT_LINES_MAX];
+
+    const char *advice; /* static; follows the request for votes, unless NULL */
 };
 
 /* True if one of the policy's `approvals` matches an effect of the authorized call. */

@@ -266,7 +266,8 @@ static void check_policy(struct km_store *store, const struct km_policy *policy,
     if (!km_policy_allows_unattended_backups(policy, now_ms))
         km_error_set(ret, "the policy stops the backup timer");
     else if (km_policy_find_approval_without_spare(policy, km_service_is_key_revoked, store))
-        km_error_set(ret, "the policy has no spare approver, so one lost key locks it");
+        km_error_set(ret,
+                     "the policy has no spare approver, so one lost key locks it; pin another now");
 }
 
 void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS])

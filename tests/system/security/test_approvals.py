@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from fixture import READABLE, SO_PIN, attribute, backup, ck, is_ok
-from fixture import keyset, made, mechanism, members, reference, wait_until
+from fixture import keyset, made, mechanism, members, reference, template, wait_until
 from fixture.application import run_pkcs11_tool
 from fixture.approval import OFFICERS, ApprovalTest, entry, id_in
 from fixture.enrollment import succeeded, try_enroll
@@ -512,22 +512,35 @@ class Coverage(ApprovalTest):
         chosen_iv = mechanism("AES_GCM", iv=bytes(12), tag_bits=128)
         transport = self.user.import_secret(os.urandom(32), WRAP=True, UNWRAP=True)
         own = self.user.generate_aes(TOKEN=False, **READABLE)
-        for_data = self.user.generate_aes()
-        for_both = self.user.generate_aes(ENCRYPT=True, UNWRAP=True)
+        usages = dict.fromkeys(["ENCRYPT", "DECRYPT", "WRAP", "UNWRAP"], True)
+        protecting = [
+            self.user.generate_aes(ENCRYPT=True, DECRYPT=False, UNWRAP=True),
+            self.user.generate_aes(UNWRAP_TEMPLATE=template(EXTRACTABLE=False), **usages),
+        ]
+
+        # Java and OpenSSL's provider create such keys by default.
+        default_aes = self.user.generate_aes(**usages)
+        public, default_rsa = self.user.generate_rsa(SIGN=True, DECRYPT=True, UNWRAP=True)
+        ciphertext = self.user.use("ENCRYPT", public, mechanism("RSA_PKCS"), b"text").use.data
 
         approval = self.pending(self.user.wrap(transport, own, chosen_iv), "KEY_NOT_WRAPPABLE")
         self.assertIn("can reveal other keys", "".join(self.show(approval)["description"]))
-        self.assert_ok(self.user.encrypt(for_both))
+        self.needs_approval(
+            lambda: self.user.use("ENCRYPT", protecting[0], chosen_iv, b"text"),
+            "KEY_FUNCTION_NOT_PERMITTED",
+        )
 
         forbid = "rules:\n  - {id: no-export, who: anyone, forbid: [export]}"
         self.cluster.apply_policy(self.policy.replace("rules:", forbid))
         reply = self.user.wrap(transport, own, chosen_iv)
         self.assert_refused(reply, "KEY_NOT_WRAPPABLE", "no-export")
-        reply = self.user.encrypt(for_both)
-        self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "wrap with AES-KWP")
+        for key in protecting:
+            reply = self.user.encrypt(key)
+            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "wrap with AES-KWP")
 
         self.assert_ok(self.user.wrap(transport, own, mechanism("AES_KEY_WRAP_KWP")))
-        self.assert_ok(self.user.encrypt(for_data))
+        self.assert_ok(self.user.encrypt(default_aes))
+        self.assert_ok(self.user.use("DECRYPT", default_rsa, mechanism("RSA_PKCS"), ciphertext))
 
     def test_a_pinned_key_can_be_revoked_before_its_first_use(self):
         self.start(entry("export"))
@@ -561,13 +574,13 @@ class Coverage(ApprovalTest):
         kept = {"KEY_TYPE": ck.CKK_GENERIC_SECRET, "VALUE_LEN": 32, "EXTRACTABLE": False}
 
         self.assert_ok(user.derive(base, hkdf, **kept))
-        for mech, template in [
+        for mech, values in [
             (hkdf, kept | READABLE),
             (hkdf, kept | {"VALUE_LEN": 1}),
             (data, {"CLASS": ck.CKO_DATA, "VALUE_LEN": 32}),
         ]:
             self.needs_approval(
-                lambda: user.derive(base, mech, **template), "KEY_FUNCTION_NOT_PERMITTED"
+                lambda: user.derive(base, mech, **values), "KEY_FUNCTION_NOT_PERMITTED"
             )
 
         public, private = user.generate_ec(LABEL=b"card-2", DERIVE=True)
@@ -641,7 +654,11 @@ class Coverage(ApprovalTest):
         self.assertEqual(change("demote", "--id", "3"), "make server c (3) a standby")
         change("promote", "--id", "3")
         change("demote", "--id", "3")  # the promotion has ended the first approval
+
+        change("auto-promote", "--voters", "3")
+        wait_until(lambda: self.cluster.member_status(server)["role"] == "voter", "a promotion")
         change("auto-promote", "--voters", "0")
+        change("demote", "--id", "3")  # so has the automatic one
         change("move", "--id", "3", "--address", "%s:%d" % server.address)
 
         server.stop()
@@ -654,7 +671,7 @@ class Coverage(ApprovalTest):
 
         server.stop()
         change("remove", "--id", "4", "--yes")
-        self.assertEqual(self.states(), ["used"] * 7)
+        self.assertEqual(self.states(), ["used"] * 9)
 
     def test_only_the_approved_key_can_join(self):
         self.start(entry("policy, membership"), size=3)
@@ -713,6 +730,10 @@ class Coverage(ApprovalTest):
         self.assert_ok(self.vote(thief, attack))
         self.assertIn("1 of 2 votes", self.keymoot(thief, *revoke, "officer/ben").stderr)
 
+        early = id_in(self.keymoot("officer/ana", *revoke, "officer/ben", "--allow-lockout").stderr)
+        self.assertIn("lockout: allowed", self.show(early)["description"])
+        self.assert_ok(self.vote("officer/ana", early))
+
         defense = id_in(self.keymoot("officer/ana", *revoke, thief).stderr)
         for operation in ("approval_approve", "approval_reject"):
             reply = self.vote(thief, defense, operation)
@@ -723,11 +744,11 @@ class Coverage(ApprovalTest):
 
         self.assertIn("--allow-lockout", self.keymoot("officer/ana", *revoke, "officer/ben").stderr)
         last = [*revoke, "officer/ben", "--allow-lockout"]
-        refusal = self.keymoot("officer/ana", *last).stderr
-        self.assertIn("0 of 1 votes", refusal)
-        self.assertIn("lockout: allowed", self.show(id_in(refusal))["description"])
-        self.assert_ok(self.vote("officer/ana", id_in(refusal)))
-        self.succeeds("officer/ana", *last)
+        self.assertIn("too few other approvers", self.keymoot("officer/ana", *last).stderr)
+        self.assertIn("pin another now", self.succeeds("officer/ana", "cluster", "status"))
+
+        # An approval that was opened while there were three approvers still needs two.
+        self.assertEqual(self.show(early)["state"], "pending")
 
     def test_only_an_approved_invitation_enrolls(self):
         self.start(entry("invite"))

@@ -119,6 +119,19 @@ class EveryChange(Administrators):
             self.needs_approval(lambda: self.ben.set_state("KEY_ACTIVE", self.key))
             self.assert_ok(self.job.sign(self.key))
 
+    def undo_a_veto_against_resuming_a_key(self):
+        def resume():
+            return self.ben.set_state("KEY_ACTIVE", self.key)
+
+        suspension = {"ids": [self.key.id], "state": "KEY_SUSPENDED"}
+        self.assert_ok(self.alone("officer", key_state=suspension))
+        self.assert_ok(self.vote(CHI, self.pending(resume()), "approval_reject"))
+
+        self.assert_ok(self.change(BEN, "SUSPEND", CHI))
+        self.assert_suspended(self.vote(CHI, self.pending(resume()), "approval_reject"))
+        self.needs_approval(resume)
+        self.needs_approval(lambda: self.change(BEN, "RESUME", CHI))
+
     def undo_the_end_of_a_revoked_keys_processing(self):
         key = self.job.generate_aes(LABEL=b"old")
 
@@ -236,7 +249,9 @@ class ThreatModel(Administrators):
         self.cannot_use_or_read(thief, key)
 
         for command in ["resume", BEN], ["revoke", CHI, "--yes"]:
-            approval = id_in(self.keymoot(ANA, "identity", *command).stderr)
+            message = self.keymoot(ANA, "identity", *command).stderr
+            self.assertNotIn("identity suspend", message)
+            approval = id_in(message)
             for officer in ANA, BEN:
                 self.succeeds(officer, "approval", "approve", approval, "--yes")
                 suspend_everyone()
@@ -320,10 +335,28 @@ class ThreatModel(Administrators):
         self.assertFalse(is_ok(self.vote("operator/thief", approval, "approval_reject")))
 
         message = self.keymoot(ANA, "identity", "revoke", "operator/thief", "--yes").stderr
-        self.succeeds(ANA, *advised(message, "identity suspend"))
+        self.succeeds(ANA, *advised(message, "identity suspend"), "operator/thief")
         self.assertFalse(self.is_served("operator/thief"))
         self.needs_approval(lambda: self.ana.set_state("KEY_ACTIVE", key))
         self.assert_ok(job.sign(key))
+
+    def test_an_operator_cannot_transfer_the_leadership_to_a_lost_server(self):
+        self.cluster = self.start_cluster(3)
+        longest = {"election_ms": 10_000, "lease_ms": 40_000}
+        self.assert_ok(self.cluster.operator().call(cluster_set=longest))
+        for server in self.cluster.servers:
+            wait_until(lambda: "election timeout 10000 ms" in server.log(), "the server uses it")
+
+        leader = self.cluster.leader()
+        lost = next(server for server in self.cluster.servers if server is not leader)
+        lost.kill()
+        term = self.cluster.status(leader).term
+
+        operator = self.cluster.operator(server=leader)
+        reply = operator.call(cluster_transfer={"id": lost.id})
+        self.assert_refused(reply, "DEVICE_ERROR", "no contact")
+        self.assert_ok(operator.call(cluster_auto_promote={}))
+        self.assertEqual(self.cluster.status(leader).term, term)
 
 
 class Once(Administrators):

@@ -9,6 +9,7 @@
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "server/service/call/caller.h"
+#include "server/service/governance/approval_quorum.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
@@ -176,13 +177,17 @@ static enum km_flow find_suspension(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow check_revoke(struct km_call *call)
+static bool is_caller_suspended(const struct km_call *call)
 {
     const Kml__Credential caller = km_credential_of(call->identity);
 
+    return km_store_standing(call->service->store, &caller) == KM_STANDING_SUSPENDED;
+}
+
+static enum km_flow check_revoke(struct km_call *call)
+{
     /* A suspended approver may put a change to the vote, but make none alone. */
-    if (km_store_standing(call->service->store, &caller) == KM_STANDING_SUSPENDED &&
-        !km_call_needs_approval(call))
+    if (is_caller_suspended(call) && !km_call_needs_approval(call))
         return km_caller_deny_suspended(call);
     if (call->in->identity_revoke->kind == RESUME)
         return find_suspension(call);
@@ -201,13 +206,36 @@ static void describe_suspension(struct km_subject *subject,
     subject->approval.suspender = suspension->by;
 }
 
+/* Takes away the target's vote, and opens no approval that the others could never complete. */
+static void exclude_target(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    Kml__Approval *approval = &subject->approval;
+
+    approval->excluded = call->in->identity_revoke->who;
+    for (size_t i = 0; i < call->policy->n_approvals; i++) {
+        const struct km_approval_rule *rule = &call->policy->approvals[i];
+
+        if (km_approval_rule_matches(rule, &call->queries[0]) &&
+            km_quorum_voters(call, rule, approval) < km_quorum_need(call, rule, approval))
+            subject->refusal = "too few other approvers remain to revoke this officer; first apply "
+                               "a policy that pins another, or if that gets too few votes, use "
+                               "`keymoot recover --reset-policy`";
+    }
+}
+
 static void describe_revoke(struct km_subject *subject)
 {
+    const struct km_call *call = subject->call;
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+
     km_subject_describe_arguments(subject);
-    if (subject->call->in->identity_revoke->kind == RESUME)
-        describe_suspension(subject, subject->call->prepared);
-    if (subject->call->operation == KM_OPERATION_OFFICER_REVOKE)
-        subject->approval.excluded = subject->call->in->identity_revoke->who;
+    if (in->kind == RESUME)
+        describe_suspension(subject, call->prepared);
+    else if (in->key.len == 0 && !is_caller_suspended(call))
+        subject->advice = "meanwhile, `keymoot identity suspend` needs no votes";
+    if (call->operation == KM_OPERATION_OFFICER_REVOKE)
+        exclude_target(subject);
 }
 
 static enum km_flow execute_revoke(struct km_call *call)
