@@ -14,7 +14,7 @@
  *                      \--> parked until the previous reply has been written
  *
  * Each group of pipes has its own ready queue, and the groups take turns. More connections
- * therefore give a group no more processor time.
+ * therefore give a group no more processor time. Among ungrouped pipes, the sources take turns.
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/net/listener.h"
@@ -24,6 +24,7 @@
 #include "common/util/hash_table.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
+#include "server/net/remote_address.h"
 #include "server/util/thread.h"
 
 #include <netdb.h>
@@ -48,7 +49,7 @@
 #define OVERDUE_BACKLOG 64
 
 struct group {
-    struct km_pipe *ready;       /* pipes that wait for an I/O thread, oldest first */
+    struct km_pipe *ready;       /* pipes that wait for an I/O thread, in order */
     struct km_pipe *ready_first; /* the same for prioritized pipes */
     unsigned n_available;        /* further I/O threads that it may occupy */
     struct group *prev;          /* in the listener's `waiting` */
@@ -83,6 +84,7 @@ struct km_pipe {
     nng_stream *stream;
     nng_aio *receive_aio;
     nng_aio *send_aio;
+    struct km_remote_source source;
     void *arg;
 
     /* The input; see the diagram above. */
@@ -401,6 +403,23 @@ static struct km_pipe *dequeue_ready(struct km_listener *listener)
     return pipe;
 }
 
+/* Moves the pipes of `source` to the end of `queue`, in their order. Requires the lock. */
+static void end_turn(struct km_pipe **queue, const struct km_remote_source *source)
+{
+    struct km_pipe *moved = NULL;
+    struct km_pipe *next;
+
+    for (struct km_pipe *pipe = *queue; pipe; pipe = next) {
+        next = pipe->next;
+        if (memcmp(&pipe->source, source, sizeof(*source)) == 0) {
+            DL_DELETE(*queue, pipe);
+            DL_APPEND(moved, pipe);
+        }
+    }
+
+    DL_CONCAT(*queue, moved);
+}
+
 void km_pipe_set_group(struct km_pipe *pipe, const char *name)
 {
     unsigned hash;
@@ -451,10 +470,12 @@ static void *run_io_thread(void *arg)
         }
 
         struct group *group = pipe->group; /* the event may change it or free the pipe */
+        struct km_remote_source source = pipe->source;
         group->n_available--;
         pthread_mutex_unlock(&listener->lock);
 
-        if (is_closed(pipe)) {
+        bool has_ended = is_closed(pipe);
+        if (has_ended) {
             listener->events.on_end(pipe->arg, pipe->violation);
             km_pipe_unref(pipe);
         } else {
@@ -463,6 +484,12 @@ static void *run_io_thread(void *arg)
 
         pthread_mutex_lock(&listener->lock);
         group->n_available++;
+
+        /* Ending a pipe takes no turn, or evicted pipes would pile up with their descriptors. */
+        if (group == &listener->groups[0] && !has_ended) {
+            end_turn(&group->ready_first, &source);
+            end_turn(&group->ready, &source);
+        }
     }
 
     pthread_mutex_unlock(&listener->lock);
@@ -522,6 +549,7 @@ static void open_pipe(struct km_listener *listener, nng_stream *stream)
     /* This fails if the connection was already reset, which the first read then reports. */
     (void)nng_stream_get_addr(stream, NNG_OPT_REMADDR, &remote);
     km_nng_to_sockaddr(&remote, &from);
+    pipe->source = km_remote_source_of((struct sockaddr *)&from);
 
     pipe->arg = listener->events.on_open(listener->arg, pipe, (struct sockaddr *)&from);
     if (!pipe->arg) {

@@ -378,6 +378,7 @@ static bool handle_handshake(struct inbound *conn, const struct km_pipe_header *
     snprintf(conn->name, sizeof(conn->name), "%s", identity->name);
     conn->not_after = identity->not_after;
     conn->is_authenticated = true;
+    km_pipe_prioritize(conn->pipe, true); /* its hello need not wait for strangers */
     return true;
 }
 

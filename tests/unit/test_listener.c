@@ -18,14 +18,19 @@
 #define BURST 10
 #define FLOOD 3000
 #define EARLY_CLIENTS 3
+#define CROWD_PIPES 15
 
 /* The bodies of the messages. */
-enum { PRIORITIZED = 'p', ORDINARY = 'o' };
+enum { PRIORITIZED = 'p', ORDINARY = 'o', CROWD = 'c', SINGLE = 's' };
 
 static atomic_int n_ordinary;
 static atomic_int n_prioritized;
 static atomic_int n_ended;
 static atomic_int n_interleaved; /* ordinary messages that were handled during the burst */
+
+static atomic_int n_single;
+static atomic_int n_crowd;
+static atomic_int n_crowd_in_burst;
 
 static int early_port;
 static int early_clients[EARLY_CLIENTS];
@@ -59,6 +64,19 @@ static void on_message(void *pipe, const struct km_pipe_header *header, const ui
         return;
     }
 
+    if (body[0] == SINGLE) {
+        n_single++;
+        return;
+    }
+
+    if (body[0] == CROWD) {
+        n_crowd++;
+        n_crowd_in_burst += n_single > 0 && n_single < BURST;
+        if (n_single == 0)
+            usleep(1000); /* as below */
+        return;
+    }
+
     n_ordinary++;
     n_interleaved += n_prioritized > 0 && n_prioritized < BURST;
     if (n_prioritized == 0)
@@ -83,7 +101,7 @@ static int send_messages(int port, uint8_t body, size_t n)
     const uint8_t message[] = {0, 0, 0, 0, 0, 0, 0, 5, 0x80, 0, 0, 1, body};
     uint8_t data[KM_SP_GREETING_LEN + FLOOD * sizeof(message)];
     size_t len = KM_SP_GREETING_LEN;
-    int fd = net_connect(port, false /* is_other_source */);
+    int fd = net_connect(port, body == CROWD /* is_other_source */);
 
     memcpy(data, km_sp_greeting_req, len);
     for (size_t i = 0; i < n; i++, len += sizeof(message))
@@ -133,6 +151,27 @@ static void a_prioritized_pipe_does_not_wait_for_others(void **state)
     close(flood);
     close(burst);
     close_listener(listener, 2);
+}
+
+static void a_source_gets_one_turn_for_all_its_pipes(void **state)
+{
+    int port = net_free_port();
+    struct km_listener *listener = open_listener(port);
+    int crowd[CROWD_PIPES];
+
+    (void)state;
+    for (size_t i = 0; i < CROWD_PIPES; i++)
+        crowd[i] = send_messages(port, CROWD, FLOOD);
+    WAIT_UNTIL(n_crowd > CROWD_PIPES);
+
+    int single = send_messages(port, SINGLE, BURST);
+    WAIT_UNTIL(n_single == BURST);
+
+    close(single);
+    for (size_t i = 0; i < CROWD_PIPES; i++)
+        close(crowd[i]);
+    close_listener(listener, CROWD_PIPES + 1);
+    assert_in_range(n_crowd_in_burst, 0, BURST - 1);
 }
 
 /* Waits until the listener has accepted `client`, and returns its descriptor for it, or -1. */
@@ -186,6 +225,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_prioritized_pipe_does_not_wait_for_others),
+        cmocka_unit_test(a_source_gets_one_turn_for_all_its_pipes),
         cmocka_unit_test(the_first_connections_get_the_short_keepalive_too),
     };
 
