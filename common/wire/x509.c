@@ -152,6 +152,13 @@ static bool is_cheap_to_decode(const X509_ALGOR *algorithm)
            (!has_curve(algorithm) || is_cheap_curve(algorithm->parameter));
 }
 
+/* The curves that TLS 1.3 signs with (RFC 8446 4.2.3, RFC 8734). Their primes are 3 modulo 4. */
+static bool is_tls_curve(int nid)
+{
+    return nid == NID_X9_62_prime256v1 || nid == NID_secp384r1 || nid == NID_secp521r1 ||
+           nid == NID_brainpoolP256r1 || nid == NID_brainpoolP384r1 || nid == NID_brainpoolP512r1;
+}
+
 /* This lists what is allowed, because GnuTLS takes several other identifiers for RSA. */
 static bool is_cheap_to_verify_with(const key_info *info)
 {
@@ -159,7 +166,8 @@ static bool is_cheap_to_verify_with(const key_info *info)
     int nid = OBJ_obj2nid(info->algorithm->algorithm);
 
     if (nid == NID_X9_62_id_ecPublicKey)
-        return parameter && parameter->type == V_ASN1_OBJECT;
+        return parameter && parameter->type == V_ASN1_OBJECT &&
+               is_tls_curve(OBJ_obj2nid(parameter->value.object));
     if (nid != NID_rsaEncryption && nid != NID_rsassaPss)
         return nid == NID_ED25519 || nid == NID_ED448 || strstr(OBJ_nid2ln(nid), "ML-DSA-");
 
@@ -204,7 +212,8 @@ static const char *problem_of(ProtobufCBinaryData der, enum km_x509_use use)
         problem = "is malformed";
     else if ((use == KM_X509_IDENTITY && !is_cheap_to_verify_with(outline->body->key)) ||
              !is_cheap_to_decode(outline->body->key->algorithm))
-        problem = "has an unsupported key; use a named curve, or RSA with the exponent 65537";
+        problem =
+            "has an unsupported key; use the named curve P-256, or RSA with the exponent 65537";
     else if (count_relative_crl_names(outline->body) > 1)
         problem = "has several CRL distribution points with relative names";
 

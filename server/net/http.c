@@ -25,6 +25,7 @@
 #define EVICTED_MAX 16u /* connections that the library has yet to close */
 #define IDLE_TIMEOUT_S 10u
 #define CONNECTION_BYTES ((size_t)8 * 1024) /* for a request with its headers */
+#define TLS_INPUT_MAX ((size_t)32 * 1024)   /* bytes of a handshake and its one request */
 #define TLS_PRIORITIES "NORMAL:-VERS-ALL:+VERS-TLS1.3:-GROUP-DH-ALL"
 
 struct km_http {
@@ -45,6 +46,7 @@ struct km_http {
 struct admitted_socket {
     struct km_admission_entry entry; /* must be first */
     int fd;
+    size_t n_received; /* bytes, counted only with TLS */
 };
 
 struct km_admission_entry *km_http_admit(struct km_admission *admission,
@@ -99,6 +101,21 @@ static gnutls_session_t session_of(struct MHD_Connection *connection)
     return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)->tls_session;
 }
 
+/* Reports the end of the input at the limit. GnuTLS checks a message's length only when it has all
+ * fragments, and skips any number of ChangeCipherSpec records. */
+static ssize_t receive_limited(void *arg, void *buffer, size_t len)
+{
+    struct admitted_socket *admitted = arg;
+
+    if (!admitted || admitted->n_received + len > TLS_INPUT_MAX)
+        return 0;
+
+    ssize_t n = recv(admitted->fd, buffer, len, 0);
+    if (n > 0)
+        admitted->n_received += (size_t)n;
+    return n;
+}
+
 static void on_connection(void *arg, struct MHD_Connection *connection, void **state,
                           enum MHD_ConnectionNotificationCode event)
 {
@@ -114,10 +131,14 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **s
     if (http->is_local)
         return;
 
+    gnutls_session_t session = session_of(connection);
+    gnutls_transport_set_ptr2(session, *state, gnutls_transport_get_ptr(session));
+    gnutls_transport_set_pull_function(session, receive_limited);
+
     /* on_handshake has no argument of its own. libmicrohttpd reads this pointer only for PSKs. */
-    gnutls_session_set_ptr(session_of(connection), http);
-    gnutls_certificate_server_set_request(session_of(connection), GNUTLS_CERT_REQUEST);
-    km_http_tls_check_messages(session_of(connection));
+    gnutls_session_set_ptr(session, http);
+    gnutls_certificate_server_set_request(session, GNUTLS_CERT_REQUEST);
+    km_http_tls_check_messages(session);
 }
 
 static int on_handshake(gnutls_session_t session, const struct gnutls_cert_retr_st *info,

@@ -61,6 +61,14 @@ class CostlyInput(MonitoringTest):
 
         wait_until(lambda: "certificate 2 has an unsupported key" in server.log(), "it is logged")
 
+        # The metrics port must not wait for the rest of a long ClientHello. The further records
+        # keep the connection from being idle.
+        with socket.create_connection(https_address(server), TIMEOUT_S) as plain:
+            one_byte = bytes.fromhex("160303 0001 00")
+            with self.assertRaises(ConnectionError):
+                plain.sendall(bytes.fromhex("160303 0004 0101f000") + one_byte * 6000)
+                wait_until(lambda: plain.sendall(one_byte), "the server closes the connection")
+
     def test_requests_and_files(self):
         self.cluster = self.start_cluster()
         user = self.cluster.new_token()
