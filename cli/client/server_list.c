@@ -170,7 +170,8 @@ struct survey {
     struct candidate candidates[CANDIDATES_MAX]; /* those of the file come first */
     size_t n;
     size_t n_configured;
-    json_t *revoked; /* maps fingerprints to names */
+    json_t *revoked;         /* maps fingerprints to names */
+    struct km_error failure; /* why there is no list, if no server gives one */
 };
 
 static bool is_running(const struct candidate *candidate)
@@ -215,6 +216,9 @@ static void ask(struct survey *survey, struct km_client *client, struct candidat
 
     if (km_client_probe(client, &request, &reply, &candidate->identity, &error) != KM_OK)
         return;
+
+    if (reply->reason[0] != '\0')
+        km_error_set(&survey->failure, "%s", reply->reason);
 
     /* A server that closes the connection at once hides its key, which may be revoked. */
     if (reply->result_case != KMW__REPLY__RESULT_SERVER_LIST ||
@@ -397,11 +401,11 @@ enum cli_exit server_list_update(const char *config, bool is_new)
         return code;
 
     survey.revoked = json_object();
+    km_error_set(&survey.failure, "none answers; run `keymoot doctor`");
     ask_all(&survey, &conf);
     if (!is_answered(&survey)) {
-        km_log(KM_LOG_WARN,
-               "cannot update the list of servers in %s: none answers; run `keymoot doctor`",
-               survey.path);
+        km_log(KM_LOG_WARN, "cannot update the list of servers in %s: %s", survey.path,
+               survey.failure.reason);
         if (is_new)
             code = CLI_UNREACHABLE;
     }

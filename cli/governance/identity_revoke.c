@@ -134,7 +134,8 @@ enum cli_exit cli_identity_revoke(void)
         "kept. A revocation cannot be undone, but `keymoot identity invite` gives an application a "
         "new key under the same name. The command requires an officer certificate.\n"
         "issuer/NAME revokes all workloads of one of the policy's issuers. A revoked workload or "
-        "issuer needs a new name in the policy, so use --jwts for a stolen JWT.\n"
+        "issuer needs a new name in the policy, which also readmits JWTs that are younger than "
+        "max_age. So use --jwts for a stolen JWT.\n"
         "For server/NAME it does what `keymoot cluster remove` does, and requires an operator "
         "certificate.",
         "client/web-1 --reason 'host compromised' --context prod-officer",

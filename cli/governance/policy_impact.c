@@ -131,15 +131,6 @@ static void compare_administrator(struct impact *impact, const char *who)
     }
 }
 
-static bool is_workload(const struct km_policy *policy, const char *who)
-{
-    for (size_t i = 0; i < policy->n_issuers; i++)
-        for (size_t k = 0; k < policy->issuers[i].n_rules; k++)
-            if (strcmp(policy->issuers[i].rules[k].client, strchr(who, '/') + 1) == 0)
-                return true;
-    return false;
-}
-
 /* Finds a client that would lose a token of its own, all its tokens, or its certificates. */
 static void compare_client(struct impact *impact, const char *who, json_t *tokens)
 {
@@ -163,7 +154,8 @@ static void compare_client(struct impact *impact, const char *who, json_t *token
 
     if (rule && !json_object_get(impact->losses, who))
         add_loss(impact, everything, rule);
-    if (is_workload(impact->in_force, who) && !is_workload(impact->proposed, who))
+    if (km_policy_has_workloads(impact->in_force, who) &&
+        !km_policy_has_workloads(impact->proposed, who))
         add_loss(impact, everything, "issuers");
 }
 

@@ -321,3 +321,22 @@ const struct km_workload_rule *km_workload_find_rule(const struct km_policy *pol
 
     return NULL;
 }
+
+bool km_policy_has_workloads(const struct km_policy *policy, const char *who)
+{
+    const char *slash = strchr(who, '/');
+    bool is_client = km_has_role(who, KM_ROLE_CLIENT);
+
+    for (size_t i = 0; slash && i < policy->n_issuers; i++) {
+        const struct km_jwt_issuer *issuer = &policy->issuers[i];
+
+        if (km_is_issuer(who) && strcmp(slash + 1, issuer->name) == 0)
+            return true;
+
+        for (size_t k = 0; is_client && k < issuer->n_rules; k++)
+            if (strcmp(slash + 1, issuer->rules[k].client) == 0)
+                return true;
+    }
+
+    return false;
+}

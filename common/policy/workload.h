@@ -91,4 +91,7 @@ const struct km_workload_rule *
 km_workload_find_rule(const struct km_policy *policy,
                       const uint8_t binding[KM_WORKLOAD_BINDING_LEN]);
 
+/* True if `who` is one of the policy's issuers, or the client of one of their rules. */
+bool km_policy_has_workloads(const struct km_policy *policy, const char *who);
+
 #endif

@@ -9,6 +9,7 @@ from fixture.approval import OFFICERS, entry, id_in
 from fixture.backup import backup_object
 from fixture.client import SO_PIN
 from fixture.environment import SOURCE
+from fixture.issuer import Issuer, workload
 from fixture.production_case import ProductionCase
 from fixture.remedy import advised
 
@@ -153,6 +154,10 @@ class EveryChange(Administrators):
 
     def undo_the_revocation_of_jwts(self):
         """test_workloads.py shows that the next JWT is accepted."""
+        path = self.cluster.directory / "issuers.yaml"
+        path.write_text(self.policy.decode() + Issuer().section(workload("shop")))
+        self.command_needs_approval(CHI, "policy", "apply", "--yes", path)
+
         self.assert_ok(self.change(CHI, "JWTS", "client/shop"))
         self.assertTrue(self.is_served("client/shop"))
         self.assert_refused(self.change(CHI, "JWTS", BEN), "ARGUMENTS_BAD")

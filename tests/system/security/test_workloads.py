@@ -194,7 +194,13 @@ class Certificates(WorkloadCase):
 
             self.assert_refused(try_exchange(self.cluster, self.jwt(account)), REJECTED, "revoked")
             self.assertEqual([row["state"] for row in entries(self.cluster, who)], ["revoked"])
-        self.assertIn("spelling", revoke(self.cluster, "issuer/k9s").stderr)
+        for typo in ["issuer/k9s"], ["issuer/k9s", "--jwts"], ["client/ap", "--jwts"]:
+            result = revoke(self.cluster, *typo)
+            self.assertNotEqual(result.returncode, 0)
+            self.assertIn("not in the policy", result.stderr)
+
+        renewal = self.cluster.keymoot("renew", config=self.cluster.config("client/app"))
+        self.assertRegex(renewal.stderr, "cannot update the list of servers.*revoked")
 
         # Only new names lead back, and they readmit no earlier certificate.
         connect_enrolled(self.cluster, enroll(self.cluster, "client/app")).list_tokens()

@@ -127,26 +127,6 @@ static enum km_flow read_record(struct km_call *call, const char *who, const Kml
     return *ret ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
-/* True if `who` is one of the policy's issuers, or the client of one of their rules. */
-static bool has_workloads(const struct km_policy *policy, const char *who)
-{
-    const char *slash = strchr(who, '/');
-    bool is_client = km_has_role(who, KM_ROLE_CLIENT);
-
-    for (size_t i = 0; slash && i < policy->n_issuers; i++) {
-        const struct km_jwt_issuer *issuer = &policy->issuers[i];
-
-        if (km_is_issuer(who) && strcmp(slash + 1, issuer->name) == 0)
-            return true;
-
-        for (size_t k = 0; is_client && k < issuer->n_rules; k++)
-            if (strcmp(slash + 1, issuer->rules[k].client) == 0)
-                return true;
-    }
-
-    return false;
-}
-
 static enum km_flow execute_list(struct km_call *call)
 {
     const Kmw__IdentityList *in = call->in->identity_list;
@@ -181,7 +161,7 @@ static enum km_flow execute_list(struct km_call *call)
     }
 
     /* The table lacks workloads, but an officer must be able to tell them from a misspelling. */
-    if (has_workloads(call->policy, in->only) &&
+    if (km_policy_has_workloads(call->policy, in->only) &&
         !km_store_is_revoked(call->service->store, in->only, NULL))
         add_entry(out, &(Kml__Identity){.who = in->only}, "workload", NULL)->is_enrolled = true;
 

@@ -5,6 +5,7 @@
  * that. Runs on a thread that may block.
  */
 #include "common/policy/policy.h"
+#include "common/policy/workload.h"
 #include "common/util/array.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
@@ -191,6 +192,14 @@ static enum km_flow check_revoke(struct km_call *call)
         return km_caller_deny_suspended(call);
     if (call->in->identity_revoke->kind == RESUME)
         return find_suspension(call);
+
+    /* A typing error must not look like success. Other names may have an unseen certificate. */
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+    if ((in->kind == JWTS || km_is_issuer(in->who)) &&
+        !km_policy_has_workloads(call->policy, in->who))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "this name is not in the policy's `issuers`, so nothing was changed; "
+                          "check its spelling with `keymoot policy show`");
 
     return KM_FLOW_CONTINUE;
 }
