@@ -61,13 +61,23 @@ class CostlyInput(MonitoringTest):
 
         wait_until(lambda: "certificate 2 has an unsupported key" in server.log(), "it is logged")
 
-        # The metrics port must not wait for the rest of a long ClientHello. The further records
-        # keep the connection from being idle.
+        self.assertTrue(self.answers_fragmented_hello(server, n_protocols=1))
+        self.assertFalse(self.answers_fragmented_hello(server, n_protocols=22))
+
+    def answers_fragmented_hello(self, server, n_protocols):
+        """Sends the metrics port a ClientHello of under 8 KiB, with a record for each byte."""
+        context, output = self.context("auditor/prometheus"), ssl.MemoryBIO()
+        context.set_alpn_protocols(["http/1.1"] + ["x" * 255] * n_protocols)
+        with contextlib.suppress(ssl.SSLWantReadError):
+            context.wrap_bio(ssl.MemoryBIO(), output).do_handshake()
+
+        hello = output.read()[5:]
+        parts = [hello[:4]] + [bytes([byte]) for byte in hello[4:]]
         with socket.create_connection(https_address(server), TIMEOUT_S) as plain:
-            one_byte = bytes.fromhex("160303 0001 00")
-            with self.assertRaises(ConnectionError):
-                plain.sendall(bytes.fromhex("160303 0004 0101f000") + one_byte * 6000)
-                wait_until(lambda: plain.sendall(one_byte), "the server closes the connection")
+            with contextlib.suppress(ConnectionError):
+                plain.sendall(b"".join(b"\x16\3\3\0%c%s" % (len(part), part) for part in parts))
+                return plain.recv(1) == b"\x16"
+        return False
 
     def test_requests_and_files(self):
         self.cluster = self.start_cluster()
