@@ -204,7 +204,7 @@ class Servers(MembersTest):
         removal = self.cluster.keymoot(*REMOVE_C, "--yes")
         self.assertEqual(removal.returncode, 0, removal.stderr)
         self.assertIn("[revoked]", removal.stdout)
-        self.assertIn("server c keeps its master key, which can forge", removal.stderr)
+        self.assertIn("server c keeps its master key, which opens", removal.stderr)
         self.assertEqual([member.id for member in self.cluster.status().servers], [1, 2])
 
     def test_starting_and_joining_servers_accept_server_certificates(self):
