@@ -84,6 +84,8 @@ static void start_counting(struct km_admission *admission, struct km_admission_e
 static bool is_better_victim(const struct km_admission_entry *entry,
                              const struct km_admission_entry *older)
 {
+    if (entry->is_preferred != older->is_preferred)
+        return older->is_preferred;
     if (entry->is_active != older->is_active)
         return older->is_active;
     return entry->n_from_source > older->n_from_source;

@@ -18,6 +18,7 @@ struct km_admission_entry {
     struct km_remote_source source;
     int64_t opened_ms;   /* needed only with km_admission_mark_active */
     int64_t deadline_ms; /* needed only with km_admission_close_expired */
+    bool is_preferred;   /* it is evicted only if all other candidates are preferred too */
 
     /* Maintained by admission control, under its lock. */
     struct km_admission_entry *prev_open; /* in the list of all entries */

@@ -95,7 +95,7 @@ void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, con
 void km_pipe_set_group(struct km_pipe *pipe, const char *name);
 
 /* Sets whether the pipe's later messages are handled before those of its group's ordinary pipes.
- * Call it only during on_message. */
+ * Call it only during on_open or on_message. */
 void km_pipe_prioritize(struct km_pipe *pipe, bool is_prioritized);
 
 /* Whether the message has waited for over a second, and many others are still waiting. Valid only

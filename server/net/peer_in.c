@@ -67,6 +67,24 @@ static void close_entry(struct km_admission_entry *entry, enum km_close_cause ca
     km_pipe_close(conn->pipe);
 }
 
+/* Requires peers->lock. */
+static bool is_member_source(const struct peers *peers, const struct km_remote_source *source)
+{
+    for (size_t i = 0; i < peers->n_member_sources && i < MEMBER_SOURCES_MAX; i++)
+        if (memcmp(&peers->member_sources[i], source, sizeof(*source)) == 0)
+            return true;
+
+    return false;
+}
+
+void km_inbound_prefer(struct peers *peers, struct km_remote_source source)
+{
+    pthread_mutex_lock(&peers->lock);
+    if (!is_member_source(peers, &source))
+        peers->member_sources[peers->n_member_sources++ % MEMBER_SOURCES_MAX] = source;
+    pthread_mutex_unlock(&peers->lock);
+}
+
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
     struct peers *peers = arg;
@@ -79,6 +97,12 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     conn->entry.source = km_remote_source_of(from);
     conn->entry.deadline_ms = km_now_ms() + HANDSHAKE_MS;
     km_remote_address_format(from, conn->from);
+
+    /* Strangers with many addresses could otherwise keep a member from reconnecting. */
+    pthread_mutex_lock(&peers->lock);
+    conn->entry.is_preferred = is_member_source(peers, &conn->entry.source);
+    pthread_mutex_unlock(&peers->lock);
+    km_pipe_prioritize(pipe, conn->entry.is_preferred);
 
     /* No connection here is marked active, so a member's new one always gets a place. */
     (void)km_admission_add(&peers->admission, &conn->entry);
@@ -233,6 +257,7 @@ static bool handle_hello(struct inbound *conn, const struct km_pipe_header *head
 
     if (conn->is_member) {
         km_admission_exempt(&peers->admission, &conn->entry);
+        km_inbound_prefer(peers, conn->entry.source);
         km_pipe_set_group(conn->pipe, "members");
     }
 

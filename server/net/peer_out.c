@@ -499,6 +499,7 @@ static void dial(uv_timer_t *retry_timer)
         }
 
         if (km_lookup_get(lookup, peer->address_index, &address)) {
+            km_inbound_prefer(peer->owner, km_remote_source_of((struct sockaddr *)&address));
             connect_to(peer, (struct sockaddr *)&address);
             return;
         }

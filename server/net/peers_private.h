@@ -20,6 +20,7 @@
 enum {
     LENGTH_PREFIX_LEN = 4, /* bytes before each message */
     HANDSHAKE_MS = 5000,   /* timeout for the TLS handshake and the hello */
+    MEMBER_SOURCES_MAX = 64,
 };
 
 /* An event that the listener's I/O thread passes to the event loop. */
@@ -68,6 +69,10 @@ struct peers {
     struct inbound *inbound; /* those whose hello was accepted, newest first */
     struct member *members;  /* NULL until the first call of set_members */
     size_t n_members;
+
+    /* A ring of the addresses that members were dialed at or have connected from. */
+    struct km_remote_source member_sources[MEMBER_SOURCES_MAX];
+    size_t n_member_sources; /* ever added */
 };
 
 /* Queues a copy of `data` as an event for the loop. Returns false if the loop is too far behind or
@@ -112,6 +117,9 @@ void km_outbound_tick(struct peers *peers);
 /* Starts listening on `address`. Errors: those of km_listener_open. */
 enum km_err km_inbound_open(struct peers *peers, const char *address,
                             struct km_error *error) KM_CHECKED;
+
+/* Puts later connections from `source`, which is a member's, ahead of strangers'. Any thread. */
+void km_inbound_prefer(struct peers *peers, struct km_remote_source source);
 
 /* Closes connections that km_peers_check_hello no longer accepts. */
 void km_inbound_check(struct peers *peers);

@@ -440,14 +440,13 @@ enum km_err net_echo(struct km_client *client, size_t len)
 
 /* --- raw connections */
 
-int net_connect(int port, bool is_other_source)
+int net_connect(int port, int host)
 {
     struct sockaddr_in addr = loopback(port);
     struct sockaddr_in source = loopback(0);
     int fd = socket(AF_INET, SOCK_STREAM, 0);
 
-    if (is_other_source)
-        source.sin_addr.s_addr = htonl(INADDR_LOOPBACK + 1);
+    source.sin_addr.s_addr = htonl(INADDR_LOOPBACK + (uint32_t)host);
     assert(bind(fd, (struct sockaddr *)&source, sizeof(source)) == 0);
     assert(connect(fd, (struct sockaddr *)&addr, sizeof(addr)) == 0);
     return fd;

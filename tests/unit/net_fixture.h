@@ -102,8 +102,8 @@ struct km_client *net_client_with_timeout(const char *who, struct net_server *se
 enum km_err net_random(struct km_client *client, size_t len);
 enum km_err net_echo(struct km_client *client, size_t len);
 
-/* Opens a TCP connection from 127.0.0.1, or from 127.0.0.2 if `is_other_source` is set. */
-int net_connect(int port, bool is_other_source);
+/* Opens a TCP connection from the address 127.0.0.1 plus `host`. */
+int net_connect(int port, int host);
 
 /* An authenticated connection without the client library, for violating the protocol. */
 struct net_raw {

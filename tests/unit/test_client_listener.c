@@ -225,7 +225,7 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
     assert_int_equal(counts_of(&server).authenticated, 1);
 
     /* A truncated message is ended by the handshake timeout. */
-    int fd = net_connect(server.port, false);
+    int fd = net_connect(server.port, 0 /* host */);
     assert_int_equal(send(fd, GREETING "\0\0\0\0\0\0\xff\xff\x80\0\0\1\1KMT", 24, MSG_NOSIGNAL),
                      24);
     expire_handshakes(&server, 1);
@@ -410,7 +410,7 @@ static void strangers_get_none_of_the_clients_threads(void **state)
 
     struct net_raw *anonymous = send_requests(&server, NULL, N_ANONYMOUS);
     for (int i = 0; i < N_SILENT; i++) {
-        silent[i] = net_connect(server.port, true /* is_other_source */);
+        silent[i] = net_connect(server.port, 1 /* host */);
         assert_int_equal(send(silent[i], GREETING "\0\0\0\0\0\0\xff\xff", 16, MSG_NOSIGNAL), 16);
     }
 
@@ -445,7 +445,7 @@ static void failed_handshakes_count_towards_the_limit(void **state)
 
     net_server_start(&server, "a", net_free_port());
     for (int i = 0; i < N; i++) {
-        fds[i] = net_connect(server.port, false /* is_other_source */);
+        fds[i] = net_connect(server.port, 0 /* host */);
         assert_true(write(fds[i], empty_hello, sizeof(empty_hello) - 1) > 0);
         assert_int_equal(recv(fds[i], reply, sizeof(reply), MSG_WAITALL), sizeof(reply));
     }
@@ -474,7 +474,7 @@ static void an_abandoned_handshake_is_skipped(void **state)
     struct net_raw *second = send_requests(&server, "b", n);
     WAIT_UNTIL(server.n_calls == server.n_blocking);
 
-    int fd = net_connect(server.port, false /* is_other_source */);
+    int fd = net_connect(server.port, 0 /* host */);
     assert_int_equal(write(fd, malformed, sizeof(malformed) - 1), sizeof(malformed) - 1);
     WAIT_UNTIL(counts_of(&server).unauthenticated_now == 1);
     assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);

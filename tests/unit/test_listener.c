@@ -41,7 +41,7 @@ __attribute__((visibility("default"))) int listen(int fd, int backlog)
     int rc = (int)syscall(SYS_listen, fd, backlog);
 
     for (size_t i = 0; early_port != 0 && i < EARLY_CLIENTS; i++)
-        early_clients[i] = net_connect(early_port, false /* is_other_source */);
+        early_clients[i] = net_connect(early_port, 0 /* host */);
     early_port = 0;
     return rc;
 }
@@ -217,7 +217,7 @@ static void the_first_connections_get_the_short_keepalive_too(void **state)
 
     for (size_t i = 0; i < EARLY_CLIENTS; i++)
         check_keepalive_and_close(early_clients[i]);
-    check_keepalive_and_close(net_connect(port, false /* is_other_source */));
+    check_keepalive_and_close(net_connect(port, 0 /* host */));
     close_listener(listener, EARLY_CLIENTS + 1);
 }
 

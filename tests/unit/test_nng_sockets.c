@@ -35,7 +35,7 @@ static void connect_silently(int port, int fds[N_SILENT])
     for (int i = 0; i < N_SILENT; i++) {
         uint8_t greeting[KM_SP_GREETING_LEN];
 
-        fds[i] = net_connect(port, false /* is_other_source */);
+        fds[i] = net_connect(port, 0 /* host */);
         assert_int_equal(recv(fds[i], greeting, sizeof(greeting), MSG_WAITALL), sizeof(greeting));
     }
 }

@@ -435,7 +435,7 @@ static void unauthenticated_connections_do_not_lock_out_members(void **state)
         node_open(&nodes[i], (uint64_t)i + 1, NULL, NULL);
 
     for (int i = 0; i < N; i++) {
-        fds[i] = net_connect(atoi(strchr(nodes[0].address, ':') + 1), false);
+        fds[i] = net_connect(atoi(strchr(nodes[0].address, ':') + 1), 0 /* host */);
         assert_int_equal(
             send(fds[i],
                  i % 2 ? "\0SP\0\0\x30\0\0" : "\0SP\0\0\x30\0\0\0\0\0\0\0\0\0\7\x80\0\0\1bad",
@@ -486,10 +486,10 @@ static void messages_do_not_wait_for_a_handshake_in_either_direction(void **stat
 }
 
 /* Returns a connection that the node has admitted. */
-static int connect_silently(const struct node *node, bool is_other_source)
+static int connect_silently(const struct node *node, int host)
 {
     uint8_t greeting[KM_SP_GREETING_LEN];
-    int fd = net_connect(atoi(strchr(node->address, ':') + 1), is_other_source);
+    int fd = net_connect(atoi(strchr(node->address, ':') + 1), host);
 
     assert_int_equal(recv(fd, greeting, sizeof(greeting), MSG_WAITALL), sizeof(greeting));
     return fd;
@@ -505,9 +505,9 @@ static void a_flood_displaces_only_its_own_connections(void **state)
     uint8_t byte;
 
     open_three(nodes);
-    int distant_member = connect_silently(&nodes[0], false);
+    int distant_member = connect_silently(&nodes[0], 0);
     for (int i = 0; i < N; i++)
-        flood[i] = connect_silently(&nodes[0], true);
+        flood[i] = connect_silently(&nodes[0], 1);
 
     assert_int_equal(recv(distant_member, &byte, 1, MSG_DONTWAIT), -1);
     for (int i = 0; i < N - PER_SOURCE; i++)
@@ -518,6 +518,29 @@ static void a_flood_displaces_only_its_own_connections(void **state)
 
     manual_clock_advance(6000);
     assert_int_equal(recv(flood[N - 1], &byte, 1, 0), 0);
+
+    for (int i = 0; i < N; i++)
+        close(flood[i]);
+    close(distant_member);
+    close_three(nodes);
+}
+
+static void a_flood_from_many_addresses_displaces_no_member(void **state)
+{
+    (void)state;
+    enum { N = 200 };
+
+    static struct node nodes[3];
+    int flood[N];
+    uint8_t byte;
+
+    open_three(nodes);
+    int distant_member = connect_silently(&nodes[0], 0);
+    for (int i = 0; i < N; i++)
+        flood[i] = connect_silently(&nodes[0], 1 + i);
+
+    assert_int_equal(recv(flood[0], &byte, 1, 0), 0);
+    assert_int_equal(recv(distant_member, &byte, 1, MSG_DONTWAIT), -1);
 
     for (int i = 0; i < N; i++)
         close(flood[i]);
@@ -570,6 +593,7 @@ int main(void)
         cmocka_unit_test(unauthenticated_connections_do_not_lock_out_members),
         MANUAL_CLOCK_TEST(messages_do_not_wait_for_a_handshake_in_either_direction),
         MANUAL_CLOCK_TEST(a_flood_displaces_only_its_own_connections),
+        MANUAL_CLOCK_TEST(a_flood_from_many_addresses_displaces_no_member),
         cmocka_unit_test(a_link_comes_back_after_a_partition),
     };
 
