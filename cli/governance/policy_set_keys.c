@@ -112,7 +112,7 @@ static void add_key(json_t *keys, json_t *published, size_t number)
     const char *id = text_of(key, "kid");
     size_t at = 0;
 
-    if (json_object_get(published, "d") || json_object_get(published, "k"))
+    if (*text_of(published, "d") || *text_of(published, "k"))
         cli_exit(KM_LOG_FAILURE(
             CLI_CONF, "key %zu of the set is private or symmetric; use the public set", number));
     if (!is_for_signatures(published))
@@ -150,10 +150,11 @@ static json_t *require_keys(const char *path)
 
     /* A failed download must not remove all keys. */
     if (json_array_size(keys) == 0)
-        cli_exit(KM_LOG_FAILURE(CLI_CONF,
-                                "cannot read signing keys from %s; expected the issuer's key set, "
-                                "of the form {\"keys\": [...]}",
-                                path ? path : "standard input"));
+        cli_exit(
+            KM_LOG_FAILURE(CLI_CONF,
+                           "cannot read signing keys from %s; expected the issuer's key set, "
+                           "of the form {\"keys\": [...]}, with a key that the policy supports",
+                           path ? path : "standard input"));
     return keys;
 }
 
