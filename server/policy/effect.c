@@ -66,8 +66,7 @@ static bool reveals_keys(enum km_action own, uint64_t actions, const Kml__Metada
 
     /* Many programs give their data keys every usage. Other uses therefore count only if the key
      * was evidently made to protect its results. */
-    if (unwraps && key->key_type == CKK_AES && key->lineage &&
-        !(key->lineage->usages & KM_USAGE_DECRYPT))
+    if (unwraps && key->lineage && !(key->lineage->usages & KM_USAGE_DECRYPT))
         return true;
     return (unwraps && km_separation_protects_results(key, CKA_UNWRAP_TEMPLATE)) ||
            (derives && km_separation_protects_results(key, CKA_DERIVE_TEMPLATE));

@@ -538,6 +538,12 @@ class Coverage(ApprovalTest):
             reply = self.user.encrypt(key)
             self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "wrap with AES-KWP")
 
+        # Signatures of long inputs can compute an RSA unwrapping.
+        _, signing = self.user.generate_rsa(SIGN=True, DECRYPT=False, UNWRAP=True)
+        reply = self.user.sign(signing, mechanism("RSA_PKCS"), bytes(245))
+        self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "no-export")
+        self.assert_ok(self.user.sign(signing, mechanism("RSA_PKCS"), bytes(51)))
+
         self.assert_ok(self.user.wrap(transport, own, mechanism("AES_KEY_WRAP_KWP")))
         self.assert_ok(self.user.encrypt(default_aes))
         self.assert_ok(self.user.use("DECRYPT", default_rsa, mechanism("RSA_PKCS"), ciphertext))
@@ -749,6 +755,10 @@ class Coverage(ApprovalTest):
 
         # An approval that was opened while there were three approvers still needs two.
         self.assertEqual(self.show(early)["state"], "pending")
+
+        # Both can still vote on a key that is not pinned, such as a former one.
+        former = [*revoke, "officer/ben", "--fingerprint", "12" * 32]
+        self.approve(id_in(self.keymoot("officer/ana", *former).stderr))
 
     def test_only_an_approved_invitation_enrolls(self):
         self.start(entry("invite"))

@@ -199,7 +199,8 @@ static enum km_flow check_revoke(struct km_call *call)
         !km_policy_has_workloads(call->policy, in->who))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "this name is not in the policy's `issuers`, so nothing was changed; "
-                          "check its spelling with `keymoot policy show`");
+                          "check its spelling with `keymoot policy show`, or for a removed entry "
+                          "revoke the JWTs of its issuer");
 
     return KM_FLOW_CONTINUE;
 }
@@ -243,7 +244,10 @@ static void describe_revoke(struct km_subject *subject)
         describe_suspension(subject, call->prepared);
     else if (in->key.len == 0 && !is_caller_suspended(call))
         subject->advice = "meanwhile, `keymoot identity suspend` needs no votes";
-    if (call->operation == KM_OPERATION_OFFICER_REVOKE)
+
+    /* An approver keeps the vote on a former key, which cannot vote itself. */
+    if (call->operation == KM_OPERATION_OFFICER_REVOKE &&
+        covers(in, in->who, km_policy_pinned_key(call->policy, in->who)))
         exclude_target(subject);
 }
 
