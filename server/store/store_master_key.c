@@ -208,6 +208,8 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
     after.n_reports = is_switch ? 0 : before->n_reports;
     if (is_switch)
         after.envelopes.len = 0;
+    if (is_switch && after.n_old_keys > 0)
+        after.old_keys[0]->replaced_ms = state->time_ms;
     put_keys(state, &after);
     return true;
 }

@@ -130,6 +130,15 @@ def metadata_mutations(metadata):
             yield with_attribute(edited(metadata, **{field: value}), kind, struct.pack("<Q", value))
 
 
+def retagged(saved, first, key):
+    forged = log.BackupObject(token=saved.token, place=saved.place, time_ms=1)
+    forged.record.metadata = saved.record.metadata
+    tag_key = mac(first, b"backup", b"") + mac(key, b"backup", b"")
+    forged.tag = hmac.digest(tag_key, forged.SerializeToString(), "sha256")[:16]
+    forged.record.seal = saved.record.seal
+    return forged
+
+
 def snapshot_of(cluster):
     data = require_ok(cluster.operator().call(backup={})).backup.data
     return log.Snapshot.FromString(data.removeprefix(b"KMSNAP"))
@@ -219,6 +228,7 @@ class WithEverything(ClusterTest):
         backdated = tagged(key, log.Object.FromString(later.sealed))
 
         gains = {
+            "restore a later record": self.restores(retagged(saved, self.first, key)),
             "open a record": unseal(key, saved.record.metadata, saved.record.seal),
             "open a session key": unseal(key, session.metadata, session.seal),
             "guess a PIN": confirm_guess([self.first, key], token, ck.CKU_USER, USER_PIN),
@@ -238,10 +248,9 @@ class WithEverything(ClusterTest):
         saved = backup.backup_object(self.cluster, lost)
         self.assert_ok(self.user.destroy(lost))
 
-        retagged = self.retagged(key, saved)
         secret = template(VALUE=bytes(32)).SerializeToString()
         saved.record.seal = seal(key, saved.record.metadata, secret)
-        return [self.restores(retagged), self.restores(saved)]
+        return [self.restores(retagged(saved, self.first, key)), self.restores(saved)]
 
     def connects(self, key, who, tls_key, days=1):
         certificate = forge_certificate(self.first, key, who, tls_key, days)
@@ -250,14 +259,6 @@ class WithEverything(ClusterTest):
         except OSError:
             return False
         return True
-
-    def retagged(self, key, saved):
-        forged = log.BackupObject(token=saved.token, place=saved.place, time_ms=1)
-        forged.record.metadata = saved.record.metadata
-        tag_key = mac(self.first, b"backup", b"") + mac(key, b"backup", b"")
-        forged.tag = hmac.digest(tag_key, forged.SerializeToString(), "sha256")[:16]
-        forged.record.seal = saved.record.seal
-        return forged
 
     def restores(self, saved):
         body = {"objects": [saved.SerializeToString()], "dry_run": True}
@@ -274,8 +275,8 @@ class WithEverything(ClusterTest):
 
 
 class FormerServer(ClusterTest):
-    def start(self, size=1, tokens=1):
-        self.cluster = self.start_cluster(size)
+    def start(self, size=1, tokens=1, hsm=False):
+        self.cluster = self.start_cluster(size, hsm=hsm)
         self.users = [self.cluster.new_token(f"token {n}") for n in range(tokens)]
         self.user = self.users[0]
         self.keys = [master_key.key_file(self.cluster.servers[0]).read_text()]
@@ -355,6 +356,29 @@ class FormerServer(ClusterTest):
                     self.assertNotIn("key process", reply.reason)
 
             self.assert_ok(use(forge()))
+
+    def test_a_master_key_vouches_for_no_later_record(self):
+        self.start(hsm=True)
+        cluster, user = self.cluster, self.user
+        records = []
+        for generation in range(3):
+            if generation > 0:
+                self.keys.append(master_key.rotate(cluster))
+            data = made(user.create(CLASS=ck.CKO_DATA, TOKEN=True, PRIVATE=True, VALUE=b"secret"))
+            for obj in data, user.generate_aes(SENSITIVE=True):
+                records.append((generation, backup.backup_object(cluster, obj)))
+                self.assert_ok(user.destroy(obj))
+        self.assertEqual(len({saved.record.seal[0] for _, saved in records}), 2)
+
+        officer = cluster.officer(user.token)
+        for made_in, saved in records:
+            for tagged_in, key in enumerate(self.keys):
+                packed = retagged(saved, self.keys[0], key).SerializeToString()
+                reply = officer.call(key_restore={"objects": [packed], "dry_run": True})
+                if made_in <= tagged_in:
+                    self.assert_ok(reply)
+                else:
+                    self.assertIn("is newer than", reply.reason)
 
     def test_unlisted_certificates_are_one_anonymous_caller(self):
         self.start()

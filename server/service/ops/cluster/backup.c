@@ -209,7 +209,7 @@ static enum km_err take_snapshot(struct km_call *call, struct copy *copy,
     uint8_t key[KM_BACKUP_TAG_KEY_LEN];
     enum km_err err = KM_ERR_NOMEM;
 
-    if (km_backup_tag_key(call->service->backend, KM_MAC_CURRENT, key) != KM_BE_OK)
+    if (km_backup_tag_key(call->service->backend, call->mac_generation, key) != KM_BE_OK)
         return KM_ERR_CLOSED;
 
     struct km_store *view = km_store_new();

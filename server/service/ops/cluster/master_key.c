@@ -376,8 +376,6 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
 
     switch (err) {
     case KM_OK:
-        if (state->n_old_keys > 0)
-            state->old_keys[0]->replaced_ms = km_replica_time_ms(call->service->replica);
         return commit_state(call, state);
     case KM_ERR_NOT_FOUND:
         return refuse_missing_key(call);

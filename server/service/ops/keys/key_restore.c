@@ -60,8 +60,29 @@ static enum km_flow parse_restore(struct km_call *call)
 
 /* --- prepare --- */
 
+/* Whoever has a replaced master key must not tag a later record for a token of their own. An HSM's
+ * seal names no master key, but it covers the time of creation. */
+static enum km_flow check_age(struct km_call *call, const struct item *item, uint32_t generation)
+{
+    const ProtobufCBinaryData *seal = &item->source->record->seal;
+    const uint8_t *check = km_seal_master_check(seal->data, seal->len);
+    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
+    const Kml__MasterKeyState *keys = km_cluster_master_key(cluster);
+    size_t age = keys->mac_generation - generation;
+    bool is_covered = age == 0 || seal->len == 0;
+
+    for (size_t i = age - 1; !is_covered && i < keys->n_old_keys; i++)
+        is_covered = check ? km_master_check_is(keys->old_keys[i]->check, check)
+                           : item->metadata->created_ms <= keys->old_keys[i]->replaced_ms;
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    if (!is_covered)
+        return refuse(call, item, "is newer than the backup's master key; use a newer backup");
+    return KM_FLOW_CONTINUE;
+}
+
 /* Accepts a tag under any master key that is not retired. */
-static enum km_flow check_tag(struct km_call *call, const Kml__BackupObject *source)
+static enum km_flow check_tag(struct km_call *call, const struct item *item)
 {
     struct km_service *service = call->service;
     uint8_t *key = km_call_alloc(call, KM_BACKUP_TAG_KEY_LEN, 1); /* the call wipes it */
@@ -72,8 +93,8 @@ static enum km_flow check_tag(struct km_call *call, const Kml__BackupObject *sou
          km_store_is_generation_recent(service->store, generation, 0 /* since_ms */);
          generation--) {
         KM_STEP(km_call_backend(call, km_backup_tag_key(service->backend, generation, key), NULL));
-        if (km_backup_object_is_authentic(source, key))
-            return KM_FLOW_CONTINUE;
+        if (km_backup_object_is_authentic(item->source, key))
+            return check_age(call, item, generation);
     }
 
     return km_call_rv(call, CKR_ARGUMENTS_BAD,
@@ -93,15 +114,15 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, str
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "an object of the backup was altered; use another backup");
 
-    KM_STEP(check_tag(call, source));
+    ret->source = source;
+    ret->metadata = km_metadata_unpack(source->record);
+    KM_CHECK_MEMORY(call, ret->metadata && km_call_own_message(call, &ret->metadata->base));
+
+    KM_STEP(check_tag(call, ret));
     if (strlen(source->token) != km_token_label_len(label) ||
         strncmp(source->token, label, strlen(source->token)) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "an object returns only to a token with the label that it had");
-
-    ret->source = source;
-    ret->metadata = km_metadata_unpack(source->record);
-    KM_CHECK_MEMORY(call, ret->metadata && km_call_own_message(call, &ret->metadata->base));
 
     ret->facts.metadata = ret->metadata;
     ret->fingerprint = km_fingerprint_of_metadata(ret->metadata);
