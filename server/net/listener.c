@@ -48,9 +48,13 @@
 #define OVERDUE_MS 1000
 #define OVERDUE_BACKLOG 64
 
+/* Ordinary pipes get a turn after this many prioritized messages, so that they cannot starve. */
+#define OVERTAKES_MAX 16
+
 struct group {
     struct km_pipe *ready;       /* pipes that wait for an I/O thread, in order */
     struct km_pipe *ready_first; /* the same for prioritized pipes */
+    unsigned n_overtakes;        /* prioritized messages that `ready` has waited for */
     unsigned n_available;        /* further I/O threads that it may occupy */
     struct group *prev;          /* in the listener's `waiting` */
     struct group *next;
@@ -389,7 +393,8 @@ static struct km_pipe *dequeue_ready(struct km_listener *listener)
     if (!group)
         return NULL;
 
-    struct km_pipe **queue = group->ready_first ? &group->ready_first : &group->ready;
+    bool is_ordinary = group->ready && (!group->ready_first || group->n_overtakes >= OVERTAKES_MAX);
+    struct km_pipe **queue = is_ordinary ? &group->ready : &group->ready_first;
     struct km_pipe *pipe = *queue;
 
     DL_DELETE(*queue, pipe);
@@ -471,6 +476,7 @@ static void *run_io_thread(void *arg)
 
         struct group *group = pipe->group; /* the event may change it or free the pipe */
         struct km_remote_source source = pipe->source;
+        bool overtakes = pipe->is_prioritized && group->ready;
         group->n_available--;
         pthread_mutex_unlock(&listener->lock);
 
@@ -487,6 +493,7 @@ static void *run_io_thread(void *arg)
 
         /* Ending a pipe takes no turn, or evicted pipes would pile up with their descriptors. */
         if (group == &listener->groups[0] && !has_ended) {
+            group->n_overtakes = overtakes ? group->n_overtakes + 1 : 0;
             end_turn(&group->ready_first, &source);
             end_turn(&group->ready, &source);
         }

@@ -94,8 +94,8 @@ void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, con
  * pipes as one more. Requires n_group_threads. Call it only during on_message. */
 void km_pipe_set_group(struct km_pipe *pipe, const char *name);
 
-/* Sets whether the pipe's later messages are handled before those of its group's ordinary pipes.
- * Call it only during on_open or on_message. */
+/* Sets whether the pipe's later messages are mostly handled before those of its group's ordinary
+ * pipes. Call it only during on_open or on_message. */
 void km_pipe_prioritize(struct km_pipe *pipe, bool is_prioritized);
 
 /* Whether the message has waited for over a second, and many others are still waiting. Valid only

@@ -70,18 +70,21 @@ static void close_entry(struct km_admission_entry *entry, enum km_close_cause ca
 /* Requires peers->lock. */
 static bool is_member_source(const struct peers *peers, const struct km_remote_source *source)
 {
-    for (size_t i = 0; i < peers->n_member_sources && i < MEMBER_SOURCES_MAX; i++)
-        if (memcmp(&peers->member_sources[i], source, sizeof(*source)) == 0)
-            return true;
+    for (size_t i = 0; i < peers->n_members; i++)
+        for (enum member_source kind = 0; kind < MEMBER_SOURCES; kind++)
+            if (memcmp(&peers->members[i].sources[kind], source, sizeof(*source)) == 0)
+                return true;
 
     return false;
 }
 
-void km_inbound_prefer(struct peers *peers, struct km_remote_source source)
+void km_inbound_prefer(struct peers *peers, uint64_t id, enum member_source kind,
+                       struct km_remote_source source)
 {
     pthread_mutex_lock(&peers->lock);
-    if (!is_member_source(peers, &source))
-        peers->member_sources[peers->n_member_sources++ % MEMBER_SOURCES_MAX] = source;
+    for (size_t i = 0; i < peers->n_members; i++)
+        if (peers->members[i].id == id)
+            peers->members[i].sources[kind] = source;
     pthread_mutex_unlock(&peers->lock);
 }
 
@@ -100,7 +103,8 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
 
     /* Strangers with many addresses could otherwise keep a member from reconnecting. */
     pthread_mutex_lock(&peers->lock);
-    conn->entry.is_preferred = is_member_source(peers, &conn->entry.source);
+    conn->entry.is_preferred =
+        from->sa_family != AF_UNSPEC && is_member_source(peers, &conn->entry.source);
     pthread_mutex_unlock(&peers->lock);
     km_pipe_prioritize(pipe, conn->entry.is_preferred);
 
@@ -257,7 +261,7 @@ static bool handle_hello(struct inbound *conn, const struct km_pipe_header *head
 
     if (conn->is_member) {
         km_admission_exempt(&peers->admission, &conn->entry);
-        km_inbound_prefer(peers, conn->entry.source);
+        km_inbound_prefer(peers, conn->hello.id, SOURCE_CONNECTED, conn->entry.source);
         km_pipe_set_group(conn->pipe, "members");
     }
 

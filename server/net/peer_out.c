@@ -499,7 +499,8 @@ static void dial(uv_timer_t *retry_timer)
         }
 
         if (km_lookup_get(lookup, peer->address_index, &address)) {
-            km_inbound_prefer(peer->owner, km_remote_source_of((struct sockaddr *)&address));
+            km_inbound_prefer(peer->owner, peer->id, SOURCE_DIALED,
+                              km_remote_source_of((struct sockaddr *)&address));
             connect_to(peer, (struct sockaddr *)&address);
             return;
         }

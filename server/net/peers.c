@@ -172,6 +172,11 @@ static void link_set_members(struct km_link *link, const struct km_link_member *
     }
 
     pthread_mutex_lock(&peers->lock);
+    for (size_t i = 0; i < n; i++)
+        for (size_t k = 0; k < peers->n_members; k++)
+            if (peers->members[k].id == copy[i].id)
+                memcpy(copy[i].sources, peers->members[k].sources, sizeof(copy[i].sources));
+
     free(peers->members);
     peers->members = copy;
     peers->n_members = n;

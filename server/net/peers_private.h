@@ -20,7 +20,6 @@
 enum {
     LENGTH_PREFIX_LEN = 4, /* bytes before each message */
     HANDSHAKE_MS = 5000,   /* timeout for the TLS handshake and the hello */
-    MEMBER_SOURCES_MAX = 64,
 };
 
 /* An event that the listener's I/O thread passes to the event loop. */
@@ -32,6 +31,9 @@ struct peer_event {
     uint8_t data[];
 };
 
+/* A member is dialed at one address, and behind NAT connects from another. */
+enum member_source { SOURCE_DIALED, SOURCE_CONNECTED, MEMBER_SOURCES };
+
 struct member {
     uint64_t id;
     char name[KM_NAME_MAX + 1];
@@ -39,6 +41,7 @@ struct member {
     uint8_t member_key[KM_MEMBER_KEY_LEN];
     bool has_first_key;
     uint8_t first_key[KM_TLS_KEY_LEN];
+    struct km_remote_source sources[MEMBER_SOURCES]; /* the latest; zeros if there is none */
 };
 
 struct peers {
@@ -69,10 +72,6 @@ struct peers {
     struct inbound *inbound; /* those whose hello was accepted, newest first */
     struct member *members;  /* NULL until the first call of set_members */
     size_t n_members;
-
-    /* A ring of the addresses that members were dialed at or have connected from. */
-    struct km_remote_source member_sources[MEMBER_SOURCES_MAX];
-    size_t n_member_sources; /* ever added */
 };
 
 /* Queues a copy of `data` as an event for the loop. Returns false if the loop is too far behind or
@@ -118,8 +117,9 @@ void km_outbound_tick(struct peers *peers);
 enum km_err km_inbound_open(struct peers *peers, const char *address,
                             struct km_error *error) KM_CHECKED;
 
-/* Puts later connections from `source`, which is a member's, ahead of strangers'. Any thread. */
-void km_inbound_prefer(struct peers *peers, struct km_remote_source source);
+/* Puts later connections from `source` ahead of strangers', while `id` is a member. Any thread. */
+void km_inbound_prefer(struct peers *peers, uint64_t id, enum member_source kind,
+                       struct km_remote_source source);
 
 /* Closes connections that km_peers_check_hello no longer accepts. */
 void km_inbound_check(struct peers *peers);

@@ -27,6 +27,7 @@ static atomic_int n_ordinary;
 static atomic_int n_prioritized;
 static atomic_int n_ended;
 static atomic_int n_interleaved; /* ordinary messages that were handled during the burst */
+static atomic_int n_in_long_burst;
 
 static atomic_int n_single;
 static atomic_int n_crowd;
@@ -79,6 +80,7 @@ static void on_message(void *pipe, const struct km_pipe_header *header, const ui
 
     n_ordinary++;
     n_interleaved += n_prioritized > 0 && n_prioritized < BURST;
+    n_in_long_burst += n_prioritized > BURST && n_prioritized < 4 * BURST;
     if (n_prioritized == 0)
         usleep(10000); /* makes the flood last until the burst arrives */
 }
@@ -101,7 +103,7 @@ static int send_messages(int port, uint8_t body, size_t n)
     const uint8_t message[] = {0, 0, 0, 0, 0, 0, 0, 5, 0x80, 0, 0, 1, body};
     uint8_t data[KM_SP_GREETING_LEN + FLOOD * sizeof(message)];
     size_t len = KM_SP_GREETING_LEN;
-    int fd = net_connect(port, body == CROWD /* is_other_source */);
+    int fd = net_connect(port, body == CROWD /* host */);
 
     memcpy(data, km_sp_greeting_req, len);
     for (size_t i = 0; i < n; i++, len += sizeof(message))
@@ -150,6 +152,24 @@ static void a_prioritized_pipe_does_not_wait_for_others(void **state)
 
     close(flood);
     close(burst);
+    close_listener(listener, 2);
+}
+
+static void a_prioritized_flood_leaves_turns_to_others(void **state)
+{
+    int port = net_free_port();
+    struct km_listener *listener = open_listener(port);
+
+    (void)state;
+    n_ordinary = n_prioritized = 0;
+    int ordinary = send_messages(port, ORDINARY, FLOOD);
+    WAIT_UNTIL(n_ordinary > 0);
+    int flood = send_messages(port, PRIORITIZED, 4 * BURST);
+    WAIT_UNTIL(n_prioritized == 4 * BURST && n_ordinary == FLOOD);
+    assert_true(n_in_long_burst > 0);
+
+    close(ordinary);
+    close(flood);
     close_listener(listener, 2);
 }
 
@@ -225,6 +245,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_prioritized_pipe_does_not_wait_for_others),
+        cmocka_unit_test(a_prioritized_flood_leaves_turns_to_others),
         cmocka_unit_test(a_source_gets_one_turn_for_all_its_pipes),
         cmocka_unit_test(the_first_connections_get_the_short_keepalive_too),
     };
