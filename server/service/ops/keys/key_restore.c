@@ -73,7 +73,7 @@ static enum km_flow check_age(struct km_call *call, const struct item *item, uin
 
     for (size_t i = age - 1; !is_covered && i < keys->n_old_keys; i++)
         is_covered = check ? km_master_check_is(keys->old_keys[i]->check, check)
-                           : item->metadata->created_ms <= keys->old_keys[i]->replaced_ms;
+                           : item->metadata->created_ms < keys->old_keys[i]->replaced_ms;
 
     kml__cluster_state__free_unpacked(cluster, NULL);
     if (!is_covered)
