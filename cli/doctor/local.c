@@ -480,8 +480,8 @@ static void check_operator_key(struct doctor *doctor, const char *who, const cha
 
     doctor_add(doctor, DOCTOR_WARNING, "a thief of this disk could act as %s with %s", who, path);
     doctor_remedy(doctor,
-                  "move it to another machine; for admin/operator.key, take the CA's key off this "
-                  "one, and run `keymoot master-key protect --server-config %s`",
+                  "for admin/operator.key, take the CA's key off this machine and run `keymoot "
+                  "master-key protect --server-config %s`; move any other key elsewhere",
                   server->path);
 }
 

@@ -57,6 +57,13 @@ cp -a /etc/keymoot/server /run/copy &&
     cat /run/copy/master.key* && rm -r /run/copy
 """
 
+# Runs the timers' services as after the steps before production, and undoes those again.
+USE_ENCRYPTED_OPERATOR_KEY = f"""
+cd /etc/keymoot/admin && cp -p operator.key /run && mv pki/ca.key /run && {PROTECT} >/dev/null &&
+    head -n 1 operator.key && systemctl start keymoot-renew keymoot-backup &&
+    mv /run/operator.key . && mv /run/ca.key pki
+"""
+
 # The HSM's directory stands for the device. No server writes to /usr.
 COPY_DISK = "tar -C / -c --one-file-system --exclude=./{usr,var/cache,var/lib/keymoot-softhsm} ."
 
@@ -189,6 +196,7 @@ class Deployment(unittest.TestCase):
 
         self.check_that_a_disk_without_its_hsm_yields_nothing()
         self.check_that_repeated_commands_keep_the_hsm()
+        self.check("a", USE_ENCRYPTED_OPERATOR_KEY, "... v1 hsm\n")
         self.check_the_units_with_a_tpm()
         self.check_the_drill_that_fills_a_disk()
 
@@ -232,7 +240,7 @@ class Deployment(unittest.TestCase):
 
         self.check("a", f"{TPM} {PROTECT} --protection tpm", "... under the TPM.\n...\n")
         self.check("a", rotation["command"], rotation["output"])
-        self.check("a", "systemctl start keymoot-backup", "")
+        self.check("a", f"export {TPM}{USE_ENCRYPTED_OPERATOR_KEY}", "... v1 tpm\n")
 
         self.check("a", f"systemctl set-environment {NO_TPM}", "")
         self.check("a", "systemctl restart --no-block keymootd", "")
