@@ -337,7 +337,8 @@ class FormerServer(ClusterTest):
             def forge(metadata=metadata, value=value):
                 return forge_session_key(old, model, value.SerializeToString(), metadata)
 
-            for fields in {"token": b""}, {"ancestors": [stored.id]}, {"is_session": False}:
+            ancestors = {"ancestors": [stored.id]}
+            for fields in {"version": 0}, {"is_session": False}, {"token": b""}, ancestors:
                 self.assert_refused(use(forge(edited(metadata, **fields))), "KEY_HANDLE_INVALID")
 
             theirs = backup.backup_object(self.cluster, stored).record
