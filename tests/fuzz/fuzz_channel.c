@@ -36,9 +36,12 @@ static uint8_t secrets[2][SECRET_LEN];
 
 static void on_secret(const SSL *ssl, const char *line)
 {
+    const char *hex = strrchr(line, ' ') + 1;
+
+    /* A mutated ClientHello can choose a cipher suite with shorter secrets, which are unused. */
     (void)ssl;
-    if (strstr(line, "_HANDSHAKE_TRAFFIC_SECRET"))
-        assert(km_hex_decode(strrchr(line, ' ') + 1, secrets[line[0] == 'S'], SECRET_LEN));
+    if (strstr(line, "_HANDSHAKE_TRAFFIC_SECRET") && strlen(hex) == 2 * SECRET_LEN)
+        assert(km_hex_decode(hex, secrets[line[0] == 'S'], SECRET_LEN));
 }
 
 static void init_credentials(void)
