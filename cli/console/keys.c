@@ -102,13 +102,6 @@ void console_keys_free(struct console_keys *keys)
 
 /* --- adding --- */
 
-static const char *text_of(const json_t *key, const char *name)
-{
-    const char *text = json_string_value(json_object_get(key, name));
-
-    return text ? text : "";
-}
-
 /* Times in RFC 3339 form compare as text. */
 static const char *period_of(const struct console_keys *keys, const char *next_rotation)
 {
@@ -165,7 +158,7 @@ static void add_key(struct console_keys *keys, const json_t *key)
     char state[32];
 
     for (enum field field = 0; field < N_FIELDS; field++)
-        fields[field] = text_of(key, field_names[field]);
+        fields[field] = cli_json_text(key, field_names[field]);
 
     /* Details follow a comma: "deactivated, may process". */
     snprintf(state, sizeof(state), "%.*s", (int)strcspn(fields[FIELD_STATE], ","),
@@ -189,7 +182,7 @@ bool console_keys_add(void *keys, const char *line, size_t len)
         return false;
 
     /* A pair counts once. */
-    if (strcmp(text_of(key, "class"), "public") != 0)
+    if (strcmp(cli_json_text(key, "class"), "public") != 0)
         add_key(keys, key);
 
     json_decref(key);

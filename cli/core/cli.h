@@ -212,6 +212,9 @@ void cli_table_free(struct cli_table *table);
 /* Calls km_result_merge, so that cli_exit prints the object. NULL counts as a failed allocation. */
 void cli_json_print(json_t *value);
 
+/* Returns the string member `name` of `object` (borrowed), or "" if there is none. Any thread. */
+const char *cli_json_text(const json_t *object, const char *name);
+
 /* Returns the flag for json_dumps with the fewest digits that preserve all numbers in `value`. By
  * default, Jansson writes 19.99 as 19.989999999999998. Any thread. */
 size_t cli_json_precision(const json_t *value);

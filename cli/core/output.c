@@ -428,3 +428,10 @@ void cli_table_free(struct cli_table *table)
     json_decref(table->rows);
     free(table);
 }
+
+const char *cli_json_text(const json_t *object, const char *name)
+{
+    const char *text = json_string_value(json_object_get(object, name));
+
+    return text ? text : "";
+}

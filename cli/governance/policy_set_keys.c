@@ -26,14 +26,6 @@ struct lines {
     size_t indent;
 };
 
-/* Returns a member that is a string, or "". */
-static const char *text_of(const json_t *key, const char *name)
-{
-    const char *text = json_string_value(json_object_get(key, name));
-
-    return text ? text : "";
-}
-
 /* Some issuers use padding, plain base64 or leading zeros, contrary to RFC 7518 2. */
 static void normalize_number(json_t *value, bool strips_zeros)
 {
@@ -67,7 +59,7 @@ static json_t *reduce(json_t *published)
         if (json_string_length(value) == 0)
             continue;
         if (strlen(names[i]) == 1) /* the numbers */
-            normalize_number(value, strcmp(text_of(published, "kty"), "RSA") == 0);
+            normalize_number(value, strcmp(cli_json_text(published, "kty"), "RSA") == 0);
         cli_check_allocation(json_object_set(key, names[i], value) == 0);
     }
 
@@ -78,7 +70,7 @@ static json_t *reduce(json_t *published)
 static bool is_for_signatures(const json_t *key)
 {
     const json_t *operations = json_object_get(key, "key_ops");
-    const char *use = text_of(key, "use");
+    const char *use = cli_json_text(key, "use");
     json_auto_t *verify = json_string("verify");
     bool may_verify = json_array_size(operations) == 0;
 
@@ -109,16 +101,17 @@ static bool is_supported(json_t *key)
 static void add_key(json_t *keys, json_t *published, size_t number)
 {
     json_auto_t *key = reduce(published);
-    const char *id = text_of(key, "kid");
+    const char *id = cli_json_text(key, "kid");
     size_t at = 0;
 
-    if (*text_of(published, "d") || *text_of(published, "k"))
+    if (*cli_json_text(published, "d") || *cli_json_text(published, "k"))
         cli_exit(KM_LOG_FAILURE(
             CLI_CONF, "key %zu of the set is private or symmetric; use the public set", number));
     if (!is_for_signatures(published))
         return;
 
-    while (at < json_array_size(keys) && strcmp(text_of(json_array_get(keys, at), "kid"), id) < 0)
+    while (at < json_array_size(keys) &&
+           strcmp(cli_json_text(json_array_get(keys, at), "kid"), id) < 0)
         at++;
 
     if (!is_supported(key))
@@ -126,7 +119,7 @@ static void add_key(json_t *keys, json_t *published, size_t number)
                "skipped key %zu of the set: it is unsupported, damaged or lacks a "
                "kid; JWTs that it signs are refused",
                number);
-    else if (strcmp(text_of(json_array_get(keys, at), "kid"), id) != 0)
+    else if (strcmp(cli_json_text(json_array_get(keys, at), "kid"), id) != 0)
         cli_check_allocation(json_array_insert(keys, at, key) == 0);
     else if (!json_equal(json_array_get(keys, at), key))
         km_log(KM_LOG_WARN, "skipped key %zu of the set: an earlier key has its kid", number);
