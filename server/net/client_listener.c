@@ -555,7 +555,8 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
     size_t len;
     bool has_more;
 
-    /* Only its first request comes before new handshakes, which it could otherwise starve. */
+    /* An anonymous or revoked caller shares the threads for handshakes. It loses its priority after
+     * the first request, so that further ones cannot starve new handshakes. */
     if (conn->gets_no_share)
         km_pipe_prioritize(conn->pipe, false);
 
