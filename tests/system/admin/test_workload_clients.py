@@ -339,6 +339,14 @@ class Sidecar(ClientTest):
         self.start_pod(lifetime="30s")
         self.application.run("finish")
 
+        officer = self.cluster.config("officer/officer")
+        self.cluster.run("identity", "suspend", "client/web", config=officer)
+        self.assertFalse(self.application.succeeds("sign"))
+        self.assertFalse(self.agent.serves())
+        self.assertIn("suspended", self.exec().stderr)
+        self.cluster.run("identity", "resume", "client/web", config=officer)
+        self.wait_until_pod_works()
+
         succeeded(revoke(self.cluster, "client/web", "--jwts"))
         self.assertFalse(self.application.succeeds("sign"))
         self.assertFalse(self.agent.serves())

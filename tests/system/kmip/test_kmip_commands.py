@@ -122,6 +122,13 @@ class Clients(Commands, ClusterTest):
         self.refused("revoke ceph --yes", "has no client 'ceph'")
         self.assertEqual(self.connect(Path("nas")).get(uid), value)
 
+        # Suspending the gateways' own identity stops all their clients, until it is resumed.
+        officer = self.cluster.config("officer/officer")
+        self.cluster.run("identity", "suspend", "client/app", config=officer)
+        self.assertRaises(KmipError, self.connect(Path("nas")).get, uid)
+        self.cluster.run("identity", "resume", "client/app", config=officer)
+        self.assertEqual(self.connect(Path("nas")).get(uid), value)
+
     def check_files(self, files, server):
         text = contents(files)
         self.assertEqual(set(text), {"ca.pem", "client.crt", "client.key", "client.pem"})
