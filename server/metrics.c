@@ -181,15 +181,13 @@ static void collect_key_certificates(const struct km_metrics *metrics, struct km
 
 static void collect_backup(const struct km_metrics *metrics, struct km_samples *out)
 {
-    uint64_t index;
-    uint64_t time_ms;
-    uint64_t n_keys = km_store_keys_since_backup(metrics->store, &index, &time_ms);
+    const struct km_backup_status status = km_store_backup_status(metrics->store);
 
     km_samples_gauge(out, "backup_timestamp_seconds",
-                     "When the cluster's last backup was taken, as a Unix time, or 0",
-                     (double)time_ms / 1e3);
-    km_samples_gauge(out, "keys_since_backup",
-                     "Private and secret keys that are newer than the last backup", (double)n_keys);
+                     "When the last backup that can be restored was taken, as a Unix time, or 0",
+                     (double)status.time_ms / 1000);
+    km_samples_gauge(out, "keys_since_backup", "Keys and secrets that are not backed up",
+                     (double)status.n_keys_missing);
 }
 
 /* --- clients' certificates --- */

@@ -40,6 +40,7 @@ static struct wrapping_key wrapping_key_of(const struct agent_cipher *cipher)
         .key = key_reference(cipher->key->id, cipher->version),
         .needs_hsm = cipher->key->needs_hsm,
         .aad = km_bytes(cipher->domain, strlen(cipher->domain)),
+        .rewrap = cipher->rewrap,
     };
 }
 

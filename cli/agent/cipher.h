@@ -19,6 +19,7 @@ struct agent_cipher {
      * the data of another API, of a file or of another application. */
     const char *domain;
     ProtobufCBinaryData associated_data; /* of the text; may be empty */
+    Kmw__Rewrap *rewrap;                 /* as in struct wrapping_key */
 };
 
 /* Wipes and frees `bytes`, which is empty or from OPENSSL_malloc, and makes it empty. */

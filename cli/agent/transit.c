@@ -66,11 +66,13 @@ static enum km_err init_cipher(const struct transit_key *key, const json_t *item
     return KM_OK;
 }
 
+/* `rewrap` is NULL for new data. */
 static enum km_err make_ciphertext(const struct transit_key *key, const json_t *item,
-                                   ProtobufCBinaryData plaintext, size_t max_kib, json_t **ret,
+                                   ProtobufCBinaryData plaintext, Kmw__Rewrap *rewrap, json_t **ret,
                                    struct km_error *error)
 {
     AGENT_AUTO_FREE ProtobufCBinaryData ciphertext = {0};
+    size_t max_kib = rewrap ? REWRAP_MAX_KIB : TEXT_MAX_KIB;
     struct agent_cipher cipher;
 
     if (plaintext.len + agent_bytes(item, "associated_data").len > max_kib * 1024)
@@ -80,8 +82,11 @@ static enum km_err make_ciphertext(const struct transit_key *key, const json_t *
                        max_kib);
 
     enum km_err err = init_cipher(key, item, &cipher, error);
-    if (!err)
-        err = agent_encrypt(&cipher, plaintext, &ciphertext, error);
+    if (err)
+        return err;
+
+    cipher.rewrap = rewrap;
+    err = agent_encrypt(&cipher, plaintext, &ciphertext, error);
     if (err)
         return err;
 
@@ -108,7 +113,8 @@ static bool begins_with_wrapped_key(ProtobufCBinaryData data, size_t iv_len)
 }
 
 static enum km_err open_ciphertext(const struct transit_key *key, const json_t *item,
-                                   ProtobufCBinaryData *ret, struct km_error *error)
+                                   ProtobufCBinaryData *ret, uint32_t *ret_version,
+                                   struct km_error *error)
 {
     struct agent_cipher cipher;
 
@@ -122,6 +128,7 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
         return km_fail(error, KM_ERR_ARG, "`ciphertext` must be vault:vVERSION: and base64");
 
     ProtobufCBinaryData data = km_bytes(json_string_value(decoded), json_string_length(decoded));
+    *ret_version = cipher.version;
 
     /* Alerts count a wrong guess as a failed decryption, so recognize the format first. */
     if (data.len >= MAGIC_LEN && memcmp(data.data, MAGIC, MAGIC_LEN) == 0)
@@ -140,15 +147,17 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
 static enum km_err encrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
                                 struct km_error *error)
 {
-    return make_ciphertext(key, item, agent_bytes(item, "plaintext"), TEXT_MAX_KIB, ret, error);
+    return make_ciphertext(key, item, agent_bytes(item, "plaintext"), NULL /* rewrap */, ret,
+                           error);
 }
 
 static enum km_err decrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
                                 struct km_error *error)
 {
     AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
+    uint32_t version;
 
-    enum km_err err = open_ciphertext(key, item, &plaintext, error);
+    enum km_err err = open_ciphertext(key, item, &plaintext, &version, error);
     if (err)
         return err;
 
@@ -162,12 +171,13 @@ static enum km_err rewrap_item(struct transit_key *key, const json_t *item, json
                                struct km_error *error)
 {
     AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
+    Kmw__Rewrap rewrap = KMW__REWRAP__INIT;
 
-    enum km_err err = open_ciphertext(key, item, &plaintext, error);
+    enum km_err err = open_ciphertext(key, item, &plaintext, &rewrap.from_version, error);
     if (err)
         return err;
 
-    return make_ciphertext(key, item, plaintext, REWRAP_MAX_KIB, ret, error);
+    return make_ciphertext(key, item, plaintext, &rewrap, ret, error);
 }
 
 static enum km_err make_data_key(struct transit_key *key, const json_t *item, json_t **ret,
@@ -182,7 +192,7 @@ static enum km_err make_data_key(struct transit_key *key, const json_t *item, js
     if (RAND_priv_bytes(buffer, sizeof(buffer)) != 1)
         return km_fail(error, KM_ERR_CRYPTO, "cannot generate random bytes");
 
-    enum km_err err = make_ciphertext(key, item, value, TEXT_MAX_KIB, ret, error);
+    enum km_err err = make_ciphertext(key, item, value, NULL /* rewrap */, ret, error);
     if (!err && json_object_set_new(*ret, "plaintext",
                                     transit_encode(0 /* version */, value, false /* is_url */)))
         err = km_fail(error, KM_ERR_NOMEM, "out of memory");

@@ -133,6 +133,7 @@ enum cli_exit key_request_gcm(struct login *login, struct wrapping_key *wrapping
     body.key = &wrapping->key;
     body.mechanism = &mechanism;
     body.data = data;
+    body.rewrap = wrapping->rewrap;
 
     enum cli_exit code = key_request_use(login, &body, wrapping->needs_hsm, ret, error);
     if (code == CLI_OK && wrapping->key.version == 0)

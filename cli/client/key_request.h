@@ -40,6 +40,7 @@ struct wrapping_key {
     Kmw__Key key;   /* if it selects no version, a request sets the one that was used */
     bool needs_hsm; /* as in kmw.Request */
     ProtobufCBinaryData aad;
+    Kmw__Rewrap *rewrap; /* NULL, unless an encryption replaces an existing ciphertext */
 };
 
 /* Lets the cluster decrypt `data` with AES-GCM and `iv`, or encrypt it if `iv` is NULL. The reply

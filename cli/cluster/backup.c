@@ -24,6 +24,7 @@
 #include <unistd.h>
 
 #define CHAIN_MAX 8
+#define ATTEMPTS_MAX 4
 
 struct job {
     /* Options. */
@@ -283,6 +284,7 @@ static enum km_err describe_snapshot(struct job *job)
     header->history = job->summary->history;
     header->index = job->summary->index;
     header->objects = job->summary->objects;
+    header->hsm_only_keys = job->summary->hsm_only_keys;
     header->master_key_check = job->summary->master_key_check;
     header->key_sets = job->summary->key_sets;
 
@@ -300,10 +302,17 @@ static enum km_err add_master_key(struct job *job)
 {
     struct km_secret *key = &job->master_key;
     struct km_secret *file = &job->master_key_file;
+    char next[PATH_MAX];
 
     cli_prepare_key_file(job->master_key_path, job->server_config);
+    snprintf(next, sizeof(next), "%s.next", job->master_key_path);
 
+    /* After the switch of a rotation, the current key is in the second file until it is renamed. */
     enum km_err err = km_contents_read_master_key(&job->header, job->master_key_path, key, file);
+    if (err == KM_ERR_DENIED && km_file_exists(next)) {
+        km_log(KM_LOG_WARN, "trying %s instead", next);
+        err = km_contents_read_master_key(&job->header, next, key, file);
+    }
     if (err)
         return err;
 
@@ -499,37 +508,82 @@ static enum km_err accept_existing_file(struct job *job, struct km_backup *ret)
     return KM_OK;
 }
 
-static enum cli_exit record_backup(const struct job *job, uint64_t index)
+/* --- reporting the backup --- */
+
+static void print_coverage(const Kmw__BackupDoneReply *reply)
+{
+    const char *lacks = "master key";
+
+    if (reply->coverage == KMW__BACKUP_DONE_REPLY__COVERAGE__COMPLETE)
+        lacks = NULL;
+    else if (reply->coverage == KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_SPARE)
+        lacks = "spare HSM";
+
+    if (lacks)
+        printf("backed up:   no (%s)\n", lacks);
+    else
+        puts("backed up:   yes");
+    km_result_set("is_backed_up=%d lacks=%s", !lacks, lacks);
+}
+
+static void print_verdict(const struct job *job, const Kmw__BackupHeader *header,
+                          const Kmw__BackupDoneReply *reply)
+{
+    struct km_proofs proofs = {.spare_sets = reply->spare_key_sets,
+                               .n_spare_sets = reply->n_spare_key_sets};
+    struct km_error place = {0};
+    char time[KM_UTC_TEXT_MAX];
+
+    if (!header->has_master_key && reply->key_backup_index > 0) {
+        km_error_set(&place, "the backup of %s (index %" PRIu64 "), and its shares",
+                     km_utc_format_readable(reply->key_backup_time_ms, time),
+                     reply->key_backup_index);
+        proofs.master_key_place = place.reason;
+        printf("key backup:  index %" PRIu64 "\n", reply->key_backup_index);
+        km_result_set("key_backup_index=%" PRIu64, reply->key_backup_index);
+    }
+
+    print_coverage(reply);
+    fflush(stdout);
+    if (reply->coverage == KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_MASTER_KEY)
+        km_log(KM_LOG_WARN,
+               "%s does not count as a backup, because only the servers have its master key; on a "
+               "server, take a backup with --master-key",
+               job->out);
+    if (reply->coverage == KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_SPARE)
+        km_log(KM_LOG_WARN,
+               "%s does not count as a backup yet, because no spare HSM is known to have its key "
+               "set; " KM_SPARE_REMEDY,
+               job->out);
+
+    km_contents_print_needs(header, &proofs);
+}
+
+static enum cli_exit record_backup(const struct job *job, const Kmw__BackupHeader *header)
 {
     uint32_t key_sets[KM_KEYSETS_MAX];
     Kmw__BackupDone done = KMW__BACKUP_DONE__INIT;
     Kmw__Request request = km_request_of(&done.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    done.index = index;
+    done.index = header->index;
+    done.has_master_key = header->has_master_key;
     done.key_sets = key_sets;
-    done.n_key_sets = km_contents_needed_sets(&job->header, key_sets);
+    done.n_key_sets = km_contents_needed_sets(header, key_sets);
 
-    enum cli_exit code = cluster_call(cluster_connect(), &request, NULL);
-    if (code != CLI_OK)
-        km_log(KM_LOG_ERROR,
-               "%s is a complete backup, so keep it; but the cluster has not recorded it",
-               job->out);
+    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
+    if (code != CLI_OK) {
+        km_contents_print_needs(header, &(struct km_proofs){0});
+        return KM_LOG_FAILURE(
+            code, "%s is a complete backup, so keep it; but the cluster has not recorded it",
+            job->out);
+    }
 
-    return code;
+    print_verdict(job, header, reply->backup_done);
+    return CLI_OK;
 }
 
-/* The operator may have a copy of the key elsewhere, so this is no reason to refuse the backup. */
-static void warn_of_missing_master_key(const struct job *job, const Kmw__ClusterStatusReply *status)
-{
-    if (status->is_master_key_encrypted)
-        km_log(KM_LOG_WARN,
-               "%s is useless without the master key, and a copy of a server's key file is useless "
-               "without its HSM or TPM; take a backup with --master-key on a server",
-               job->out);
-    if (status->master_key_warning[0] != '\0')
-        km_log(KM_LOG_WARN, "%s is useless without the master key, and a server reports: %s",
-               job->out, status->master_key_warning);
-}
+/* --- the commands --- */
 
 static enum cli_exit save_snapshot(struct job *job)
 {
@@ -545,16 +599,37 @@ static enum cli_exit save_snapshot(struct job *job)
                                        : write_file(job, &backup);
 
     if (!err) {
-        km_contents_print_header(&backup);
+        printf("file:        %s\n", job->out);
         km_result_set("file=%s", job->out);
+        km_contents_print_header(&backup);
         printf("objects:     %" PRIu64 "\n", backup.header->objects);
-        printf("%s: any %u of %u shares restore it%s\n", job->out, job->quorum, job->n_shares,
-               job->master_key_path ? "" : ", with the master key, which is NOT in it");
-        code = record_backup(job, backup.header->index);
+        code = record_backup(job, backup.header);
     }
 
     km_backup_fini(&backup);
     return job->fetch_code != CLI_OK ? job->fetch_code : code;
+}
+
+/* Only one server has the snapshot. Sets `*ret_may_retry` if that server was lost, but others may
+ * still serve; nothing has then been written or printed. */
+static enum cli_exit try_backup(struct job job, bool *ret_may_retry)
+{
+    enum cli_exit code = read_identities(&job);
+
+    if (code == CLI_OK)
+        code = fetch_first(&job);
+
+    if (code == CLI_OK) {
+        code = save_snapshot(&job);
+        *ret_may_retry = job.fetch_code != CLI_OK;
+    } else {
+        *ret_may_retry = code == CLI_UNREACHABLE &&
+                         cluster_try_status(cluster_connect(), &job.status, NULL) == CLI_OK &&
+                         job.status->cluster_status->lease_valid;
+    }
+
+    job_fini(&job);
+    return code;
 }
 
 enum cli_exit cli_backup(void)
@@ -570,7 +645,7 @@ enum cli_exit cli_backup(void)
         {"shares", KM_OPT_NUMBER, &job.n_shares, "N",
          .help = "print N shares, instead of using --custodians", .min = 1, .max = KM_SHARES_MAX},
         {"master-key", KM_OPT_TEXT, &job.master_key_path, "FILE",
-         .help = "include the servers' master key; otherwise keep a copy of it elsewhere"},
+         .help = "include the servers' master key, which a restore needs"},
         CLI_KEY_CONFIG_OPTION(&job.server_config),
         {0},
     };
@@ -590,14 +665,44 @@ enum cli_exit cli_backup(void)
     if ((job.custodian_paths == NULL) == (job.n_shares == 0))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --custodians or --shares");
 
-    enum cli_exit code = read_identities(&job);
-    if (code == CLI_OK)
-        code = fetch_first(&job);
-    if (code == CLI_OK)
-        code = save_snapshot(&job);
-    if (code == CLI_OK && !job.master_key_path && job.status)
-        warn_of_missing_master_key(&job, job.status->cluster_status);
+    for (unsigned attempt = 1;; attempt++) {
+        bool may_retry = false;
 
-    job_fini(&job);
-    return code;
+        enum cli_exit code = try_backup(job, &may_retry);
+        if (!may_retry || attempt == ATTEMPTS_MAX)
+            return code;
+
+        km_log(KM_LOG_WARN, "the download was interrupted; starting the backup again");
+    }
+}
+
+enum cli_exit cli_hsm_confirm_spare(void)
+{
+    Kmw__BackupDone body = KMW__BACKUP_DONE__INIT;
+    const char *fingerprint = NULL;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &fingerprint, "FINGERPRINT", .is_required = true,
+         .help = "the key set, as `keymoot backup verify` prints it"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "No backup contains a key set, so backups with HSM keys count only after this command. "
+        "First run `keymoot backup verify` with an HSM that would outlast all servers. The servers "
+        "cannot check your word: they then let data move to these keys, and old key sets be "
+        "retired. Repeat both steps after each `keymoot hsm rotate`.",
+        "5c0e7d1a9b3f42e6 --context prod-operator",
+    };
+
+    cli_parse(&usage);
+    if (fingerprint[0] == '\0')
+        return KM_LOG_FAILURE(CLI_USAGE, "FINGERPRINT is empty; see `keymoot backup verify`");
+
+    body.spare_key_set = (char *)fingerprint;
+    const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
+
+    printf("The cluster now relies on a spare HSM with key set %s.\n", fingerprint);
+    km_result_set("key_set=%s", fingerprint);
+    print_coverage(reply->backup_done);
+    return CLI_OK;
 }

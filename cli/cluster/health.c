@@ -137,11 +137,20 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
     bool is_needed = true;
     json_t *message;
 
+    /* Give the servers' remedy, because another backup of the same kind would not help. */
+    for (size_t i = 0; i < status->n_warnings; i++) {
+        const Kmw__Warning *warning = status->warnings[i];
+
+        if (strcmp(warning->topic, "backup") == 0 || strcmp(warning->topic, "spare-hsm") == 0) {
+            add(results, "backup", "warning",
+                json_sprintf("keys without a backup: %" PRIu64, n_keys), warning->remedy);
+            return;
+        }
+    }
+
     if (status->backup_index == 0) {
         is_needed = n_keys > 0;
         message = json_sprintf("there is no backup yet; keys without a backup: %" PRIu64, n_keys);
-    } else if (status->backup_needs_old_master_key) {
-        message = json_string("the last backup needs an earlier master key");
     } else {
         is_needed = age_s > age_max_s;
         message = json_sprintf("the last backup is %" PRIu64 " h old; newer keys: %" PRIu64,

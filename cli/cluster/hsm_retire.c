@@ -157,7 +157,7 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
 
     printf("All backups and applications' session keys that need these sets become unusable.\n"
            "After a restore, that can include backups newer than the restored one.\n"
-           "Spare HSMs must have key set %u: check each with keymoot backup verify first.\n",
+           "Every spare HSM must have key set %u: check each with keymoot backup verify.\n",
            body.current);
 
     cli_confirm_or_exit("Destroy these key sets?");
@@ -173,8 +173,9 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
 enum cli_exit cli_hsm_retire(void)
 {
     return run("This is the last step of `keymoot hsm rotate`. Every key must have been rewrapped "
-               "under the new key set, every HSM must have that set, and a backup must have been "
-               "taken since. Repeat the command if it is interrupted. It requires an operator "
+               "under the new key set, every HSM and a confirmed spare must have that set, and a "
+               "backup must have been taken since. Repeat the command if it is interrupted. It "
+               "requires an operator "
                "certificate.",
                retire);
 }

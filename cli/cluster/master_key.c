@@ -499,6 +499,9 @@ static enum cli_exit retire(const struct survey *survey)
     km_result_set("master_key=%s retired_keys=%zu", format_check(survey->state->check).text,
                   survey->state->n_old_keys);
     if (survey->state->n_old_keys > 0) {
+        if (survey->state->retire_refusal[0] != '\0')
+            return KM_LOG_FAILURE(CLI_REFUSED, "%s", survey->state->retire_refusal);
+
         print_old_keys(survey->state);
         puts("Retiring destroys the session keys that applications made under these keys.\n"
              "Workloads with a certificate from before the rotation must get a new one.\n"

@@ -337,11 +337,6 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
     printf("last backup: %s ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n",
            cli_format_age(cluster_backup_age_s(status) * 1000, age), status->backup_index,
            status->keys_since_backup);
-
-    if (status->backup_needs_old_master_key)
-        km_print(stdout,
-                 "warning: the last backup needs an earlier master key; take a new backup with "
-                 "--master-key\n");
 }
 
 static void print_alerts(const Kmw__ClusterStatusReply *status)
@@ -407,7 +402,7 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
 
     /* clang-format off */
     cli_json_print(json_pack(
-        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:b, s:I, "
+        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:I, "
         "s:I, s:I, s:O, s:o, s:O}",
         "cluster", status->cluster,
         "term", (json_int_t)status->term,
@@ -423,7 +418,6 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
         "settings", settings_json(status->settings),
         "timers_remedy", cluster_timers_are_too_short(report, &remedy) ? remedy.reason : NULL,
         "last_backup", last_backup_json(status),
-        "backup_needs_old_master_key", status->backup_needs_old_master_key,
         "keys_since_backup", (json_int_t)status->keys_since_backup,
         "open_alerts", (json_int_t)status->open_alerts,
         "blocked_identities", (json_int_t)status->blocked_identities,

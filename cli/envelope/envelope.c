@@ -57,7 +57,8 @@ static enum cli_exit create_header(const struct arguments *arguments, struct env
     if (code == CLI_OK && envelope_create(arguments->aad, ret, &data_key, ret_state, error))
         code = CLI_FAILED;
     if (code == CLI_OK)
-        code = envelope_wrap(&token, &key, arguments->aad, &data_key, ret, error);
+        code =
+            envelope_wrap(&token, &key, arguments->aad, &data_key, NULL /* rewrap */, ret, error);
 
     km_secret_free(&data_key);
     login_close(token.login);

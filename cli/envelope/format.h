@@ -42,8 +42,7 @@ struct envelope_key {
     char label[ENVELOPE_LABEL_LEN + 1]; /* only for messages; may be truncated or out of date */
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint32_t version;
-    bool is_backed_up; /* false for a key that was read from a header */
-    bool is_current;   /* likewise; also false if the current version was destroyed */
+    bool is_current; /* false for a key from a header, or if the current version was destroyed */
 };
 
 /* Receives the next `len` bytes of a result. `data` is borrowed. */

@@ -81,7 +81,6 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
     snprintf(found.label, sizeof(found.label), "%.*s", (int)current->label.len,
              current->label.len > 0 ? (const char *)current->label.data : "");
     found.version = current->key_version;
-    found.is_backed_up = current->is_backed_up;
     found.is_current = current->is_current;
     *ret = found;
 
@@ -181,10 +180,10 @@ static void explain_failed_use(const struct envelope_key *key, struct km_error *
 }
 
 enum cli_exit envelope_wrap(const struct envelope_token *token, const struct envelope_key *key,
-                            const char *aad, const struct km_secret *data_key,
+                            const char *aad, const struct km_secret *data_key, Kmw__Rewrap *rewrap,
                             struct envelope_header *header, struct km_error *error)
 {
-    struct wrapping_key wrapping = {.key = reference_to(key)};
+    struct wrapping_key wrapping = {.key = reference_to(key), .rewrap = rewrap};
 
     envelope_set_key(header, key);
     wrapping.aad = new_associated_data(header, aad);

@@ -51,9 +51,10 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
                                   const struct envelope_key *required, struct envelope_key *ret,
                                   struct km_error *error);
 
-/* Encrypts `data_key` with `key`, and stores the result and the name of `key` in `header`. */
+/* Encrypts `data_key` with `key`, and stores the result and the name of `key` in `header`.
+ * `rewrap` is as in struct wrapping_key. */
 enum cli_exit envelope_wrap(const struct envelope_token *token, const struct envelope_key *key,
-                            const char *aad, const struct km_secret *data_key,
+                            const char *aad, const struct km_secret *data_key, Kmw__Rewrap *rewrap,
                             struct envelope_header *header, struct km_error *error);
 
 /* Decrypts the data key in `header` with `key`, which authenticates the header and `aad`. The

@@ -113,19 +113,15 @@ static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
 {
     const struct envelope_token *new_token = &rewrap->to.token;
     struct km_secret check = KM_SECRET_EMPTY;
+    Kmw__Rewrap replaced = KMW__REWRAP__INIT;
 
-    if (!move->new_key.is_backed_up && !rewrap->is_forced) {
-        km_error_set(error,
-                     "no backup contains version %u of key '%s', so a restore would lose the data; "
-                     "repeat this command after the next `keymoot backup create`",
-                     move->new_key.version, move->new_key.label);
-        return CLI_REFUSED;
-    }
-
+    if (envelope_is_same_key(&move->old_key, &move->new_key))
+        replaced.from_version = move->old_key.version;
     move->new_header = move->old_header;
 
-    enum cli_exit code = envelope_wrap(new_token, &move->new_key, rewrap->aad, &move->data_key,
-                                       &move->new_header, error);
+    enum cli_exit code =
+        envelope_wrap(new_token, &move->new_key, rewrap->aad, &move->data_key,
+                      rewrap->is_forced ? NULL : &replaced, &move->new_header, error);
     if (code == CLI_OK)
         code = envelope_unwrap(new_token, &move->new_key, rewrap->aad, &move->new_header, &check,
                                error);
@@ -395,7 +391,7 @@ enum cli_exit cli_rewrap(void)
         {"header-only", KM_OPT_FLAG, &rewrap.is_header_only, NULL,
          .help = "do not read the data to check that it is intact"},
         {"force", KM_OPT_FLAG, &rewrap.is_forced, NULL,
-         .help = "use a version that no backup contains; a restore then loses the data"},
+         .help = "use a version that is not backed up; a restore then loses the data"},
         {"quiet", KM_OPT_FLAG, &rewrap.is_quiet, NULL, .help = "print only errors"},
         {NULL, KM_OPT_LIST, &paths, "FILE...",
          .help = "files to change (default: copy standard input to standard output)"},

@@ -17,6 +17,11 @@
 #define KM_KEYSET_CHECK_LEN 16
 #define KM_KEYSET_FINGERPRINT_SIZE 17
 
+/* The remedy if no spare HSM is known to have a key set. */
+#define KM_SPARE_REMEDY                                                                   \
+    "pass the set to a spare HSM and run `keymoot backup verify` there, which names the " \
+    "next step (docs/guides/use-hsms.md)"
+
 enum km_hsm_mode { KM_HSM_WRAP, KM_HSM_NATIVE };
 
 enum km_keyset_role {
@@ -40,6 +45,7 @@ struct km_keyset_info {
     uint8_t checks[KM_KR_OF_SET][KM_KEYSET_CHECK_LEN]; /* zeros: no usable key in this role */
     bool is_damaged;  /* in an HSM: a label occurs twice, or a key does not work */
     bool is_retired;  /* in the log */
+    bool has_spare;   /* in the log, and not in messages */
     uint64_t records; /* in the log, if counted: stored keys under this set */
 };
 

@@ -212,9 +212,9 @@ static struct km_decision check_state(const struct km_policy_object *key, enum k
     };
 
     if (key->version.awaits_backup)
-        return KM_DENY(rv, "key-state",
-                       "this version is in the pre-activation state until a backup contains it; "
-                       "run `keymoot backup create`");
+        return KM_DENY(
+            rv, "key-state",
+            "this version is in the pre-activation state until it is backed up; " KM_BACKUP_REMEDY);
 
     /* The data of a compromised key must stay readable, but its signatures prove nothing. */
     if (action == KM_ACTION_VERIFY && key->state == KML__KEY_STATUS__STATE__COMPROMISED)

@@ -12,11 +12,14 @@
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
 #include "common/util/result.h"
+#include "common/util/terminal.h"
 
 #include <inttypes.h>
 #include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
+
+#define NEED_COLUMN 12
 
 enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret)
 {
@@ -80,6 +83,7 @@ static enum km_err summarize(struct km_store *store, const Kml__ClusterState *cl
     header.history = cluster->history;
     header.index = km_store_index(store);
     header.objects = km_store_object_count(store);
+    header.hsm_only_keys = km_store_count_hsm_only_keys(store);
     header.master_key_check = cluster->master_key->check;
     header.content_id = km_bytes(content_id, sizeof(content_id));
 
@@ -163,6 +167,64 @@ void km_contents_print_header(const struct km_backup *backup)
     for (size_t i = 0; i < header->n_shares; i++)
         if (header->shares[i]->custodian[0] != '\0')
             printf("custodian:   %s\n", header->shares[i]->custodian);
+}
+
+static void print_need(const char *item, const char *id, bool is_proven, const char *text)
+{
+    km_print_hanging(stdout, NEED_COLUMN, "  %-*s%s\n", NEED_COLUMN - 2,
+                     is_proven ? "proven" : "UNPROVEN", text);
+    km_result_append("needs", "item=%s id=%s is_proven=%d text=%s", item, id, is_proven, text);
+}
+
+static void print_needed_sets(const Kmw__BackupHeader *header, const struct km_proofs *proofs)
+{
+    char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
+    struct km_error text = {0};
+    struct km_keyset_list list;
+
+    km_keyset_list_decode(header->key_sets, &list);
+    for (const struct km_keyset_info *set = list.sets; set < list.sets + list.n; set++) {
+        bool has_spare = false;
+
+        if (set->records == 0)
+            continue;
+        for (size_t i = 0; i < proofs->n_spare_sets; i++)
+            has_spare |= proofs->spare_sets[i] == set->number;
+
+        km_error_set(&text, "a spare HSM with key set %u (%s), and its PIN", set->number,
+                     km_keyset_fingerprint(set, fingerprint));
+        print_need("key_set", fingerprint, has_spare, text.reason);
+    }
+}
+
+void km_contents_print_needs(const Kmw__BackupHeader *header, const struct km_proofs *proofs)
+{
+    const char *place = header->has_master_key ? "this file" : proofs->master_key_place;
+    char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
+    struct km_error text = {0};
+
+    puts("\nA restore after the loss of all servers needs:");
+    print_need("files", "", false,
+               "copies elsewhere of this file and of admin/, with the CA's key");
+
+    km_error_set(&text, "%u of the %zu shares%s", header->quorum, header->n_shares,
+                 proofs->has_shares ? "" : ", which a full `keymoot backup verify` tests");
+    print_need("shares", "", proofs->has_shares, text.reason);
+
+    km_hex_encode(header->master_key_check.data, header->master_key_check.len, check,
+                  sizeof(check));
+    if (place)
+        km_error_set(&text, "the master key, which is in %s", place);
+    else
+        km_error_set(&text, "a plain copy of the master key, which is NOT in this file");
+    print_need("master_key", check, place != NULL, text.reason);
+
+    print_needed_sets(header, proofs);
+    if (header->hsm_only_keys > 0) {
+        km_error_set(&text, "the vendor's backup of the keys that only HSMs hold: %" PRIu64,
+                     header->hsm_only_keys);
+        print_need("hsm_only_keys", "", proofs->has_hsm_only_keys, text.reason);
+    }
 }
 
 bool km_contents_needs_master_key(const Kmw__BackupHeader *header, const struct km_secret *key)

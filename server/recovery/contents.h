@@ -34,6 +34,19 @@ size_t km_contents_needed_sets(const Kmw__BackupHeader *header, uint32_t ret[KM_
 /* Prints a backup's origin and the keys that it needs to standard output. */
 void km_contents_print_header(const struct km_backup *backup);
 
+/* What is known to outlast the servers. All data is borrowed. */
+struct km_proofs {
+    bool has_shares;              /* a quorum of them has opened the backup */
+    const char *master_key_place; /* what holds the key, apart from the backup; NULL: unknown */
+    const uint32_t *spare_sets;   /* the numbers of the key sets that a spare HSM has */
+    size_t n_spare_sets;
+    bool has_hsm_only_keys; /* a spare HSM has all native and adopted keys */
+};
+
+/* Prints everything that restoring a backup needs to standard output, and says for each item
+ * whether `proofs` covers it. Also sets the result's field `needs`. */
+void km_contents_print_needs(const Kmw__BackupHeader *header, const struct km_proofs *proofs);
+
 /* Derives the key from the `content` of a file that holds a master key in hexadecimal or a
  * passphrase, and checks that it is the key that `header` names. `path` is only for messages. The
  * caller frees `ret`. Errors, not logged: KM_ERR_DENIED (another key), as

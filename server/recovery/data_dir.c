@@ -165,6 +165,14 @@ static bool has_log(const struct km_data_dir *dir)
     return entries > 0;
 }
 
+bool km_data_dir_has_log(const struct km_server_conf *conf)
+{
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/" LOG_NAME, conf->data_dir);
+    return km_file_exists(path);
+}
+
 bool km_data_dir_is_half_recovered(const struct km_data_dir *dir)
 {
     char staging[PATH_MAX];

@@ -53,6 +53,9 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
  * interruption. Errors: as km_data_dir_check and km_disk_sqlite_open. */
 enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log *log) KM_CHECKED;
 
+/* True if the data directory of `conf` has a log, which makes it a server's. Takes no lock. */
+bool km_data_dir_has_log(const struct km_server_conf *conf);
+
 /* True if `recover` has moved the old log aside but has not put the new one in its place. */
 bool km_data_dir_is_half_recovered(const struct km_data_dir *dir);
 

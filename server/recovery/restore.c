@@ -446,6 +446,7 @@ static void begin_history(struct job *job)
 
     record.index = km_store_index(job->store);
     record.time_ms = header->time_ms;
+    record.has_master_key = header->has_master_key;
     record.key_sets = key_sets;
     record.n_key_sets = km_contents_needed_sets(header, key_sets);
 
@@ -503,6 +504,51 @@ static enum km_err check_contents(struct job *job)
     return KM_OK;
 }
 
+/* Returns the source from which the master key was read, if it is a plain one that no server uses.
+ * Otherwise returns NULL. `buffer` may hold the result. */
+static const char *find_key_copy(const struct job *job, bool is_server, char buffer[PATH_MAX])
+{
+    const char *source = job->conf ? job->conf->master_key : "";
+
+    if (job->options->master_key) {
+        snprintf(buffer, PATH_MAX, "file:%s", job->options->master_key);
+        is_server &= strcmp(buffer, source) == 0;
+        source = buffer;
+    }
+
+    if (is_server || km_source_protection(source) != KM_PROTECTION_NONE)
+        return NULL;
+    return source;
+}
+
+/* A server's own key file and HSM prove nothing, because they can be lost with it. */
+static void print_needs(const struct job *job)
+{
+    const Kmw__BackupHeader *header = job->backup.header;
+    bool is_server = job->conf && km_data_dir_has_log(job->conf);
+    bool is_spare = job->conf && job->conf->hsm.is_there && !is_server;
+    char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
+    char source[PATH_MAX];
+    uint32_t sets[KM_KEYSETS_MAX];
+    struct km_keyset_list list;
+    const struct km_proofs proofs = {
+        .has_shares = !job->options->header_only,
+        .master_key_place = find_key_copy(job, is_server, source),
+        .spare_sets = sets,
+        .n_spare_sets = is_spare ? km_contents_needed_sets(header, sets) : 0,
+        .has_hsm_only_keys = is_spare && !job->options->header_only,
+    };
+
+    km_keyset_list_decode(header->key_sets, &list);
+    if (proofs.n_spare_sets > 0)
+        puts("If this HSM would outlast all servers, an operator tells the cluster, once:");
+    for (size_t i = 0; i < proofs.n_spare_sets; i++)
+        printf("  keymoot hsm confirm-spare %s\n",
+               km_keyset_fingerprint(km_keyset_list_find(&list, sets[i]), fingerprint));
+
+    km_contents_print_needs(header, &proofs);
+}
+
 enum km_err km_verify_backup(const struct km_server_conf *conf,
                              const struct km_offline_options *options)
 {
@@ -522,6 +568,8 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
                  options->from);
     else if (!err)
         km_print(stdout, "%s would restore to working keys.\n", options->from);
+    if (!err)
+        print_needs(&job);
 
     job_fini(&job);
     return err;

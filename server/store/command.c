@@ -259,6 +259,7 @@ static bool may_leave_secrets(const Kml__Command *command, bool has_succeeded)
     case KML__COMMAND__BODY_IDENTITY_INVITE:
     case KML__COMMAND__BODY_IDENTITY_REVOKE:
     case KML__COMMAND__BODY_IDENTITY_SEEN:
+    case KML__COMMAND__BODY_KEY_SET_SPARE:
     case KML__COMMAND__BODY_KEY_STATE:
     case KML__COMMAND__BODY_LEASE_SETTLED:
     case KML__COMMAND__BODY_MASTER_KEY_REPORT:

@@ -202,6 +202,7 @@ enum km_count {
     KM_COUNT_BUILTIN_SEALS,    /* no key */
     KM_COUNT_MASTER_KEY_SEALS, /* the master key's check value */
     KM_COUNT_KEY_SET_SEALS,    /* the set's number, as a uint32_t */
+    KM_COUNT_HSM_ONLY_KEYS,    /* no key */
     KM_COUNT_IDENTITIES,       /* the officer who revoked the name or a key; no key: nobody did */
     KM_COUNT_STATE_ENTRIES,    /* km_state_entry_key.set */
 };
@@ -221,8 +222,7 @@ void km_counts_free(struct km_state *state);
 
 /* --- store_backup.c --- */
 
-/* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that the last backup lacks.
- */
+/* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that is not backed up. */
 void km_backup_count(struct km_state *state, const struct km_record *record, int delta);
 
 /* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */

@@ -50,7 +50,7 @@ void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData 
 /* Removes the whole series of the object `id`, if it has one. Returns its number of versions. */
 size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
-/* Begins to activate the versions that have waited for the last backup. */
+/* Begins to activate the versions that have waited until they are backed up. */
 void km_series_note_backup(struct km_state *state);
 
 /* Continues km_series_note_backup, if that has not reached the last series yet. */

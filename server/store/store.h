@@ -228,14 +228,35 @@ void km_store_end_history(struct km_store *store, bool is_recovery);
 /* Makes `backup` (copied) the last backup of a state that was just restored from it. */
 void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup);
 
-/* After the backup of a large state, km_store_keys_since_backup is too high until the keys are
+/* After the backup of a large state, the status has too many missing keys until they are
  * counted again. Does a bounded part of that, or returns false if nothing remains. Any thread. */
 bool km_store_continue_recount(struct km_store *store);
 
-/* Returns how many private and secret keys are newer than the last backup, with that backup's index
- * and UTC time; both are 0 if there is none. Any thread. */
-uint64_t km_store_keys_since_backup(struct km_store *store, uint64_t *ret_index,
-                                    uint64_t *ret_time_ms);
+/* The remedy if a key is not backed up. */
+#define KM_BACKUP_REMEDY "run `keymoot backup create`, and follow any warning that it prints"
+
+/* What is backed up, as store_backup.c defines it. An index is that of a backup's state in the log,
+ * or 0 if there is no such backup. Times are UTC. */
+struct km_backup_status {
+    uint64_t n_keys_missing; /* keys and secrets that are not backed up */
+    uint64_t index;          /* of the newest backup that can be restored */
+    uint64_t time_ms;
+    uint64_t keyed_index;    /* of the newest that lacks at most a spare HSM */
+    uint64_t reported_index; /* of the newest, whatever it lacks */
+    uint64_t switch_index;   /* backups before this need a former master key */
+    uint64_t key_index;      /* of the newest that includes the current master key */
+    uint64_t key_time_ms;
+    uint32_t set_without_spare; /* the key set that keeps `index` below `keyed_index`, or 0 */
+};
+
+/* Returns the status of the backups. Any thread. */
+struct km_backup_status km_store_backup_status(struct km_store *store);
+
+/* True if the stored `object` can be restored after the loss of every server. Any thread. */
+bool km_store_is_backed_up(struct km_store *store, const struct km_object *object);
+
+/* Returns the number of native and adopted keys, whose values only HSMs hold. Any thread. */
+uint64_t km_store_count_hsm_only_keys(struct km_store *store);
 
 /* Returns the digest of the whole state and the last applied index. Servers at the same index
  * have the same digest. Takes constant time. Any thread. */

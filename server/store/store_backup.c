@@ -1,26 +1,50 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The record of the last backup, and the number of keys and secrets created since. That number is
- * derived from the objects, so it is in neither the snapshot nor the digest. The km_store_
- * functions take the store's lock; the others run on the event loop thread under it.
+ * The one definition of "backed up": an object is in ClusterState.last_backup. A reported backup
+ * becomes that only when it can be restored after the loss of every server:
+ *
+ * - it or an earlier backup includes its master key, or an operator can have a plain copy;
+ * - spare HSMs have the key sets that it needs. Until then, it waits in pending_backup.
+ *
+ * The number of keys that are not backed up is derived from the objects, so it is in neither the
+ * snapshot nor the digest. The km_store_ functions take the store's lock; the others run on the
+ * event loop thread under it.
  */
 #include "server/store/state_cluster.h"
 #include "server/store/state_object.h"
 #include "server/store/state_series.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #define RECOUNT_STEPS 2048
 
+static uint64_t index_of(const Kml__BackupRecord *backup)
+{
+    return backup ? backup->index : 0;
+}
+
+static bool is_backed_up(const struct km_state *state, const struct km_object *object)
+{
+    return km_object_created_index(object) <= index_of(state->cluster->last_backup);
+}
+
+bool km_store_is_backed_up(struct km_store *store, const struct km_object *object)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_covered = is_backed_up(store->state, object);
+    pthread_rwlock_unlock(&store->lock);
+    return is_covered;
+}
+
+/* --- counting the keys that are not backed up --- */
+
 static bool needs_backup(const struct km_state *state, const struct km_record *record)
 {
-    const Kml__BackupRecord *last = state->cluster->last_backup;
     bool is_key = record->object.class == CKO_PRIVATE_KEY || record->object.class == CKO_SECRET_KEY;
     bool is_sealed_data = record->object.class == CKO_DATA && record->object.seal_len > 0;
 
-    if (!is_key && !is_sealed_data)
-        return false;
-    return !last || record->created_index > last->index;
+    return (is_key || is_sealed_data) && !is_backed_up(state, &record->object);
 }
 
 void km_backup_count(struct km_state *state, const struct km_record *record, int delta)
@@ -80,11 +104,64 @@ bool km_store_continue_recount(struct km_store *store)
     return true;
 }
 
-static void put_backup(struct km_state *state, Kml__BackupRecord backup)
-{
-    Kml__ClusterState cluster = *state->cluster;
+/* --- recording backups and spare HSMs --- */
 
-    cluster.last_backup = &backup;
+/* Returns the log index of the newest backup whose master key would outlast the servers. */
+static uint64_t keyed_index(const Kml__ClusterState *cluster)
+{
+    return MAX(index_of(cluster->last_backup), index_of(cluster->pending_backup));
+}
+
+/* Numbers start again after `hsm reset`, so a set that is newer than the backup is another one. */
+static bool has_spare(const Kml__ClusterState *cluster, uint32_t number, uint64_t backup_index)
+{
+    for (size_t i = 0; i < cluster->n_key_sets; i++)
+        if (cluster->key_sets[i]->number == number)
+            return cluster->key_sets[i]->has_spare && cluster->key_sets[i]->index <= backup_index;
+    return false;
+}
+
+/* Returns the first key set that `backup` (may be NULL) needs and no spare HSM has, or 0. */
+static uint32_t find_set_without_spare(const Kml__ClusterState *cluster,
+                                       const Kml__BackupRecord *backup)
+{
+    for (size_t i = 0; backup && i < backup->n_key_sets; i++)
+        if (!has_spare(cluster, backup->key_sets[i], backup->index))
+            return backup->key_sets[i];
+    return 0;
+}
+
+/* Returns the newest backup that includes the current master key, or NULL. */
+static const Kml__BackupRecord *current_key_backup(const Kml__ClusterState *cluster)
+{
+    if (index_of(cluster->key_backup) < km_cluster_master_key(cluster)->switch_index)
+        return NULL;
+    return cluster->key_backup;
+}
+
+static bool master_key_outlasts_servers(const Kml__ClusterState *cluster,
+                                        const Kml__BackupRecord *backup)
+{
+    const Kml__MasterKeyState *keys = km_cluster_master_key(cluster);
+
+    if (backup->has_master_key)
+        return true;
+
+    /* A rotation has overtaken the report, and the state describes only the current key. */
+    if (backup->index < keys->switch_index)
+        return false;
+
+    return current_key_backup(cluster) || (backup->is_key_file_plain && !keys->is_generated);
+}
+
+/* Stores `cluster`, and releases what has waited for its backups. */
+static void put_backups(struct km_state *state, Kml__ClusterState cluster)
+{
+    if (cluster.pending_backup && find_set_without_spare(&cluster, cluster.pending_backup) == 0) {
+        cluster.last_backup = cluster.pending_backup;
+        cluster.pending_backup = NULL;
+    }
+
     km_cluster_put(state, &cluster);
     if (state->keys_since_backup > 0)
         begin_recount(state);
@@ -94,7 +171,7 @@ static void put_backup(struct km_state *state, Kml__BackupRecord backup)
 bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *body,
                             struct km_outcome *ret)
 {
-    const Kml__BackupRecord *last = state->cluster->last_backup;
+    Kml__ClusterState cluster = *state->cluster;
     Kml__BackupRecord backup = *body;
 
     if (body->index == 0 || body->index >= state->index)
@@ -102,13 +179,33 @@ bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *bod
     if (body->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the backup names too many key sets");
 
-    /* A repeated request, or a slow backup that a later one has overtaken. */
-    if (last && last->index >= body->index)
-        return true;
-
+    /* Keep the newer record of each kind, because a request can be repeated or overtaken. */
     backup.time_ms = state->time_ms;
-    put_backup(state, backup);
+    cluster.reported_backup_index = MAX(cluster.reported_backup_index, backup.index);
+    if (backup.has_master_key && backup.index > index_of(cluster.key_backup))
+        cluster.key_backup = &backup;
+    if (backup.index > keyed_index(&cluster) && master_key_outlasts_servers(&cluster, &backup))
+        cluster.pending_backup = &backup;
+
+    put_backups(state, cluster);
     return true;
+}
+
+bool km_apply_key_set_spare(struct km_state *state, const Kml__KeySetSpare *body,
+                            struct km_outcome *ret)
+{
+    for (size_t i = 0; body->set && i < state->cluster->n_key_sets; i++) {
+        Kml__KeySet *set = state->cluster->key_sets[i];
+
+        if (set->number == body->set->number &&
+            km_bytes_cmp(set->check_values, body->set->check_values) == 0) {
+            set->has_spare = true;
+            put_backups(state, *state->cluster);
+            return true;
+        }
+    }
+
+    return km_refuse(ret, CKR_ARGUMENTS_BAD, "the cluster has no such key set");
 }
 
 void km_backup_limit_time(struct km_state *state)
@@ -126,22 +223,42 @@ void km_backup_limit_time(struct km_state *state)
 
 void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup)
 {
+    Kml__BackupRecord record = *backup;
+
     pthread_rwlock_wrlock(&store->lock);
-    put_backup(store->state, *backup);
+    Kml__ClusterState cluster = *store->state->cluster;
+
+    /* The restore is the proof that all its keys are backed up. Applications may also have used the
+     * versions that a later report has released, so those must not wait again. */
+    cluster.last_backup = &record;
+    cluster.pending_backup = NULL;
+    cluster.reported_backup_index = record.index;
+    if (record.has_master_key)
+        cluster.key_backup = &record;
+
+    put_backups(store->state, cluster);
     while (km_table_get(store->state, KM_TABLE_BACKUP_CURSOR, "", 0))
         km_series_continue_activation(store->state);
     pthread_rwlock_unlock(&store->lock);
 }
 
-uint64_t km_store_keys_since_backup(struct km_store *store, uint64_t *ret_index,
-                                    uint64_t *ret_time_ms)
+struct km_backup_status km_store_backup_status(struct km_store *store)
 {
     pthread_rwlock_rdlock(&store->lock);
-    const Kml__BackupRecord *last = store->state->cluster->last_backup;
-    uint64_t keys = store->state->keys_since_backup;
+    const Kml__ClusterState *cluster = store->state->cluster;
+    const Kml__BackupRecord *key_backup = current_key_backup(cluster);
+    struct km_backup_status status = {
+        .n_keys_missing = store->state->keys_since_backup,
+        .index = index_of(cluster->last_backup),
+        .time_ms = cluster->last_backup ? cluster->last_backup->time_ms : 0,
+        .keyed_index = keyed_index(cluster),
+        .reported_index = cluster->reported_backup_index,
+        .switch_index = km_cluster_master_key(cluster)->switch_index,
+        .key_index = index_of(key_backup),
+        .key_time_ms = key_backup ? key_backup->time_ms : 0,
+        .set_without_spare = find_set_without_spare(cluster, cluster->pending_backup),
+    };
 
-    *ret_index = last ? last->index : 0;
-    *ret_time_ms = last ? last->time_ms : 0;
     pthread_rwlock_unlock(&store->lock);
-    return keys;
+    return status;
 }

@@ -81,6 +81,8 @@ void km_count_record(struct km_state *state, const struct km_record *record, int
     Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_xallocator);
     if (seal) {
         add(state, KM_COUNT_KEY_SET_SEALS, &(uint32_t){seal->set}, sizeof(uint32_t), delta);
+        if (seal->form != KMH__SEAL__FORM__RFC5649)
+            add(state, KM_COUNT_HSM_ONLY_KEYS, "", 0, delta);
         kmh__seal__free_unpacked(seal, NULL);
     }
 }

@@ -18,7 +18,8 @@ static bool decode_set(const Kml__KeySet *set, struct km_keyset_info *ret)
     if (!set || set->check_values.len != sizeof(ret->checks))
         return false;
 
-    *ret = (struct km_keyset_info){.number = set->number, .is_retired = set->is_retired};
+    *ret = (struct km_keyset_info){
+        .number = set->number, .is_retired = set->is_retired, .has_spare = set->has_spare};
     memcpy(ret->checks, set->check_values.data, sizeof(ret->checks));
     return true;
 }
@@ -107,6 +108,7 @@ bool km_apply_key_set_add(struct km_state *state, const Kml__KeySetAdd *body,
 
     Kml__KeySet added = *body->set;
     added.index = state->index;
+    added.has_spare = false;
 
     for (size_t i = 0; i < cluster.n_key_sets; i++)
         sets[i] = cluster.key_sets[i];
@@ -147,16 +149,19 @@ static bool may_retire(const struct km_state *state, uint32_t current, struct km
         return false;
     }
 
-    if (!backup_needs_only(cluster->last_backup, cluster->key_sets[cluster->n_key_sets - 1])) {
+    const Kml__KeySet *set = cluster->key_sets[cluster->n_key_sets - 1];
+    if (backup_needs_only(cluster->last_backup, set))
+        return true;
+
+    if (backup_needs_only(cluster->pending_backup, set))
+        km_error_set(error, "no spare HSM is known to have key set %u; " KM_SPARE_REMEDY, current);
+    else
         km_error_set(
             error,
             "there is no backup since all keys moved to key set %u; run keymoot backup create "
             "--master-key FILE first",
             current);
-        return false;
-    }
-
-    return true;
+    return false;
 }
 
 bool km_apply_key_set_retire(struct km_state *state, const Kml__KeySetRetire *body,
@@ -204,6 +209,14 @@ void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret)
     list_sets(store->state, ret);
     count_records(store->state, ret);
     pthread_rwlock_unlock(&store->lock);
+}
+
+uint64_t km_store_count_hsm_only_keys(struct km_store *store)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    uint64_t n = km_count(store->state, KM_COUNT_HSM_ONLY_KEYS, "", 0);
+    pthread_rwlock_unlock(&store->lock);
+    return n;
 }
 
 bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *seal)

@@ -206,8 +206,12 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
     after.switch_index = is_switch ? state->index : before->switch_index;
     after.reports = before->reports;
     after.n_reports = is_switch ? 0 : before->n_reports;
-    if (is_switch)
+    if (is_switch) {
+        /* Each envelope begins with the check value of the generated key. */
+        after.is_generated = before->envelopes.len >= KM_MASTER_CHECK_LEN &&
+                             km_master_check_is(after.check, before->envelopes.data);
         after.envelopes.len = 0;
+    }
     if (is_switch && after.n_old_keys > 0)
         after.old_keys[0]->replaced_ms = state->time_ms;
     put_keys(state, &after);

@@ -468,8 +468,7 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
         return km_refuse(ret, CKR_KEY_HANDLE_INVALID, "the key has no version %u", body->number);
     if (version->awaits_backup)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "version %u is not in a backup yet; run `keymoot backup create`",
-                         body->number);
+                         "version %u is not backed up yet; " KM_BACKUP_REMEDY, body->number);
     if (km_destruction_is_scheduled(state, version->ids, version->n_ids))
         return km_refuse(ret, CKR_ACTION_PROHIBITED, "version %u is scheduled for destruction",
                          body->number);

@@ -194,7 +194,7 @@ static const char *const commands[] = {
     "status { state: DEACTIVATED } }",
     CREATE S1 AS_SECRET "} }",
     CREATE S2 AS_SECRET "expect_newest: 1 awaits_backup: 1 } }",
-    "backup_record { index: 26 }", /* the position of the previous command */
+    "backup_record { index: 26 has_master_key: 1 }", /* the previous command's position */
     "object_destroy { token: 16 ids: " S1 "}",
     "object_destroy { token: 16 ids: " V1 "ids: " V2 "ids: " V3 "}",
     CREATE V3 AS_KEY RESTORED(
@@ -243,7 +243,8 @@ static const char *const commands[] = {
     "server_notice { id: 1 notice: <0a01611220" SERVER_KEY "> }", /* its name and key */
     "key_set_add { set { number: 1 check_values: 80 } }",
     "key_set_add { set { number: 2 check_values: 80 } expect_current: 1 }",
-    "backup_record { index: 68 key_sets: 2 }", /* the position of the previous command */
+    "backup_record { index: 68 key_sets: 2 has_master_key: 1 }", /* after the previous command */
+    "key_set_spare { set { number: 2 check_values: 80 } }",
     "key_set_retire { current: 2 }",
     "key_set_reset { }",
     "pin_mask { change { token: 16 verifier: 32 expect_instance: 1 expect_generation: 1 } }",

@@ -97,6 +97,7 @@ static void record_backup(struct fixture *f, uint64_t index)
 
     body.index = index;
     command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
+    body.has_master_key = true;
     command.backup_record = &body;
     OK(apply(f, &command, nobody));
 }

@@ -345,6 +345,7 @@ static void a_backup_activates_versions_in_steps(void **state)
 
     body.index = f->index;
     command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
+    body.has_master_key = true;
     command.backup_record = &body;
     OK(apply(f, &command, nobody));
 
@@ -366,13 +367,13 @@ static void the_keys_that_a_backup_lacks_are_counted_in_steps(void **state)
     struct fixture *f = *state;
     Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    uint64_t unused;
 
     put_key(f, SECRETS + 1);
     body.index = f->index;
     put_key(f, SECRETS + 2);
 
     command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
+    body.has_master_key = true;
     command.backup_record = &body;
     OK(apply(f, &command, nobody));
 
@@ -386,7 +387,7 @@ static void the_keys_that_a_backup_lacks_are_counted_in_steps(void **state)
     while (km_store_continue_recount(f->store))
         continue;
 
-    assert_int_equal(km_store_keys_since_backup(f->store, &unused, &unused), 10);
+    assert_int_equal(km_store_backup_status(f->store).n_keys_missing, 10);
     assert_in_range(steps_max, 1, SECRETS / 2);
 }
 

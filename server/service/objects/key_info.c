@@ -251,8 +251,6 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
 {
     const Kml__Metadata *metadata = key->metadata;
     struct km_identity creator;
-    uint64_t backup_index;
-    uint64_t backup_ms;
 
     KM_STEP(put_version(call, &key->version, info));
 
@@ -265,8 +263,7 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     if (km_metadata_ulong(metadata, CKA_KEYMOOT_REVOCATION, 0) > key->stored_status.state)
         info->since_ms = 0; /* only the KMIP attributes have the date */
 
-    km_store_keys_since_backup(call->service->store, &backup_index, &backup_ms);
-    info->is_backed_up = km_object_created_index(object) <= backup_index;
+    info->is_backed_up = km_store_is_backed_up(call->service->store, object);
 
     info->created_ms = metadata->created_ms;
     info->last_use_ms = km_store_last_use_ms(call->service->store, object->id);

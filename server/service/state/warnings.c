@@ -8,6 +8,7 @@
 #include "common/policy/check.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
+#include "server/object/keyset_list.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/state/policy_cache.h"
@@ -46,6 +47,9 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
                             "to keep one, run `key destroy --cancel` or `secret destroy --cancel`; "
                             "to erase it, repeat "
                             "its destruction, with --version unless all versions are on hold"},
+    [KM_WARNING_BACKUP] = {"backup", .remedy = "on a server, take a backup with --master-key, as "
+                                               "the timer does (docs/guides/back-up.md)"},
+    [KM_WARNING_SPARE_HSM] = {"spare-hsm", .remedy = KM_SPARE_REMEDY},
     [KM_WARNING_POLICY] = {"policy",
                            .remedy = "an officer replaces any revoked approvers, corrects the file "
                                      "until `keymoot policy check` has no warning, and applies it"},
@@ -226,7 +230,26 @@ static void check_key_certificates(struct km_service *service, long long now_s,
     km_object_unref(key);
 }
 
-/* --- erasures and the policy --- */
+/* --- backups, erasures and the policy --- */
+
+static void check_backups(struct km_store *store, struct km_warning *ret)
+{
+    const struct km_backup_status status = km_store_backup_status(store);
+
+    if (status.reported_index > status.keyed_index)
+        km_error_set(&ret[KM_WARNING_BACKUP].message,
+                     "the newest backup cannot be restored, because only the servers have its "
+                     "master key");
+    else if (status.keyed_index > 0 && status.keyed_index < status.switch_index)
+        km_error_set(&ret[KM_WARNING_BACKUP].message,
+                     "the last backup needs an earlier master key");
+
+    if (status.set_without_spare != 0)
+        km_error_set(&ret[KM_WARNING_SPARE_HSM].message,
+                     "the newest backup does not count yet, because no spare HSM is known "
+                     "to have key set %u",
+                     status.set_without_spare);
+}
 
 struct erasures {
     size_t n_scheduled;
@@ -281,6 +304,7 @@ void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WA
     check_identities(service, policy, (long long)(now_ms / 1000), ret);
     check_key_certificates(service, (long long)(now_ms / 1000),
                            &ret[KM_WARNING_KEY_CERTIFICATES].message);
+    check_backups(service->store, ret);
     check_erasures(service->store, ret);
     if (policy)
         check_policy(service->store, policy, now_ms, &ret[KM_WARNING_POLICY].message);

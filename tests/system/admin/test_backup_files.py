@@ -7,17 +7,14 @@ import os
 import shutil
 import signal
 import struct
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from .backup_case import KEYMOOT, BackupCase
+from .backup_case import BackupCase
 from fixture import wait_until
-from fixture.backup import take_backup, try_restore, verify
-from fixture.environment import TIMEOUT_S
+from fixture.backup import run_timer, take_backup, try_restore, verify
 from .test_backup import sign_again
 
-SCHEDULED_BACKUP = Path(__file__).resolve().parents[3] / "contrib/systemd/scheduled-backup"
 EVP_CTRL_AEAD_GET_TAG = 0x10
 TAG_LEN = 16
 
@@ -90,9 +87,7 @@ class MasterKeyFile(BackupCase):
 
 class ScheduledBackup(BackupCase):
     def try_take(self):
-        environment = {**os.environ, **{name: str(value) for name, value in self.settings.items()}}
-        options = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
-        return subprocess.run([SCHEDULED_BACKUP], env=environment, **options)
+        return run_timer(self.backups, **self.settings)
 
     def take(self):
         """Returns the name of the new file."""
@@ -106,11 +101,9 @@ class ScheduledBackup(BackupCase):
         self.backups = self.cluster.directory / "backups"
         self.backups.mkdir()
         self.settings = {
-            "KEYMOOT": KEYMOOT,
             "CONFIG": self.cluster.directory / "operator.conf",
             "CUSTODIANS": self.issue("custodian", "alice"),
-            "QUORUM": 1,
-            "DIRECTORY": self.backups,
+            "MASTER_KEY": self.master_key,
             "KEEP": 2,
         }
         (self.backups / self.take()).unlink()

@@ -330,7 +330,7 @@ class Enrollment(EnrollmentTest):
         directory = enroll(self.cluster, "client/app", "--replace")
 
         master_key.rotate(self.cluster)
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
         self.cluster.restart()
         succeeded(self.renew(directory, "--force"))
 

@@ -441,7 +441,7 @@ class ProtectingKeys(RestoreTest):
 
         master_key.rotate(self.cluster)
         self.restore(backup, "--label", "one")
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
         self.assertIn("--reseal", self.refusal(backup, "--label", "two"))
         wrong = self.cluster.directory / "wrong.key"
         master_key.write_key(wrong, bytes(range(32)).hex())

@@ -267,7 +267,7 @@ class Rotation(MasterKeyTest):
         assert_counted(PIN_ATTEMPTS_MAX, "PIN_LOCKED")
 
         master_key.rotate(self.cluster)
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
         self.cluster.restart()
         self.assert_refused(user.clone().try_pin(USER_PIN), "PIN_LOCKED")
 
@@ -288,7 +288,7 @@ class Rotation(MasterKeyTest):
         session_key = user.generate_aes(TOKEN=False)
         self.app.keys[-1] = (session_key, self.assert_ok(user.encrypt(session_key)).use.data)
 
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
         self.assert_ok(old_login.sign(self.app.private_key))
         self.assert_refused(user.encrypt(old_session_key), "KEY_HANDLE_INVALID", "retired")
 
@@ -312,7 +312,7 @@ class Rotation(MasterKeyTest):
         for _ in range(2):
             master_key.rotate(self.cluster)
             busy.run("generate")
-            self.cluster.run("master-key", "retire", "--yes")
+            master_key.retire(self.cluster)
             busy.run("generate")
 
         self.cluster.restart()
@@ -383,7 +383,7 @@ class Rotation(MasterKeyTest):
         self.assertIn(warning, self.cluster.run("cluster", "status"))
 
         take_backup(self.cluster)
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
         self.assertNotIn(warning, self.cluster.run("cluster", "status"))
 
     def test_a_restart_with_only_one_of_the_keys(self):

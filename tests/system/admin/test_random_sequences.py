@@ -141,11 +141,11 @@ class Sequence:
     def step_rotate_the_master_key(self):
         master_key.rotate(self.cluster)
         if self.random.random() < 0.5:
-            self.cluster.run("master-key", "retire", "--yes")
+            master_key.retire(self.cluster)
 
     def step_generate_a_master_key(self):
         self.cluster.run("master-key", "rotate", "--generate")
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
 
     def step_protect_the_master_key(self):
         protections = ["hsm"] + self.random.choices(["hsm", "none"], k=2)

@@ -194,7 +194,6 @@ class ThreeServers(RemedyTest):
         message = self.follow(self.doctor("server", "protect"), "master-key protect")
         master_key.wait_until_files_are_read(self.cluster)
         message = self.follow(message, "master-key rotate")
-        self.follow(message, "master-key retire", "--yes")
 
         for setting in "", self.key_file:
             (self.a.directory / "backup.conf").write_text(f"CUSTODIANS=/\nMASTER_KEY={setting}\n")
@@ -202,6 +201,7 @@ class ThreeServers(RemedyTest):
 
         shares = self.back_up("first")
         self.output(self.c, "backup", "verify", "--from", "first", stdin=shares)
+        self.follow(message, "master-key retire", "--yes")
 
     def an_overwritten_master_key(self):
         path = shutil.copy(self.key_file, self.b.directory / "server")
@@ -257,7 +257,8 @@ class ThreeServers(RemedyTest):
         self.keys.check()
 
         options = ["--out", "second", "--quorum", "2", "--custodians", CERTIFICATES]
-        self.follow(message, "backup create", *options, FILE=self.key_file)
+        output = self.follow(message, "backup create", *options, FILE=self.key_file)
+        self.output(OPERATOR, "hsm", "confirm-spare", re.search(r"set: 2 \((\w+)", output)[1])
         self.follow(message, "hsm retire", "--yes")
 
     def a_lost_quorum(self):

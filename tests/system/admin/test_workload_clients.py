@@ -373,7 +373,7 @@ class Sidecar(ClientTest):
         before = self.certificate.read_text()
         self.cluster.run("master-key", "rotate", "--generate")
         take_backup(self.cluster, "--master-key", master_key.key_file(self.cluster.servers[0]))
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
         wait_until(lambda: self.certificate.read_text() != before, "the agent renews")
         wait_until(self.agent.serves, "the agent serves")
 

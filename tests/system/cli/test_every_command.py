@@ -19,6 +19,7 @@ import pytest
 
 from fixture import BUILD, ClusterTest, keyset, wait_until
 from fixture.approval import POLICY, entry, id_in
+from fixture.backup import take_backup
 from fixture.bootstrap import CALLER, place
 from fixture.cluster import SANITIZER_REPORT, Server
 from fixture.environment import TIMEOUT_S
@@ -288,6 +289,9 @@ class Walk:
         self.step(f"hsm sponsor b.request {so_pin} {SERVER}", "grant", stdin=fingerprint)
         self.step("hsm join b.grant --config b/server.conf", "imported_key_sets=1")
         self.step(f"hsm status {SERVER}", "state key_sets")
+        status = keyset.hsm(self.cluster, self.cluster.servers[0], "status", "--json")
+        key_set = json.loads(status)["key_sets"][0]["fingerprint"]
+        self.step(f"hsm confirm-spare {key_set} {OPERATOR}", "key_set is_backed_up")
         key = ["--keypairgen", "--key-type", "EC:prime256v1", "--usage-sign", "--id", "01"]
         keyset.pkcs11_tool(self.cluster.servers[0], *key)
         self.step(f"hsm adopt --token web --all --dry-run {SERVER}", "objects dry_run=true")
@@ -296,6 +300,7 @@ class Walk:
         self.step("pki master-key --out pki/master.key.next", "file")
         self.step(f"master-key rotate {OPERATOR}", "master_key is_new=true")
         self.step(f"master-key status {OPERATOR}", "servers old_keys=1")
+        take_backup(self.cluster)
         self.step(f"master-key retire --yes {OPERATOR}", "retired_keys=1")
 
     def governance(self):

@@ -41,8 +41,7 @@ the_status_lists_every_server_and_the_leader() {
     status_has '[.term, .commit_index, .feature_level] | all(type == "number")'
     status_has '(.digest | test("^[0-9a-f]{64}$")) and (.history | test("^[0-9a-f]{32}$"))'
     status_has '.auto_promote_voters == 0 and .auto_promote_after_s == 0'
-    status_has 'has("last_backup") and .last_backup == null and
-        .backup_needs_old_master_key == false and .keys_since_backup == 0'
+    status_has 'has("last_backup") and .last_backup == null and .keys_since_backup == 0'
 }
 
 a_new_cluster_starts_at_the_feature_level_of_its_servers() {

@@ -32,6 +32,14 @@ BACKUPS = "/var/backups/keymoot"
 TIMERS = ["keymoot-backup", "keymoot-renew"]  # those that the packages enable
 DAY_S = 24 * 3600
 
+SPARE = "/var/lib/spare"
+CLONE_HSM = f"""
+    rm -rf {SPARE} && install -d -o keymoot {SPARE} && cp -a /var/lib/keymoot-softhsm {SPARE}/tokens
+    echo 'directories.tokendir = {SPARE}/tokens' | install -o keymoot /dev/stdin {SPARE}/hsm.conf
+    sed -e 's|^data_dir = .*|data_dir = {SPARE}/data|' \\
+        -e 's|/etc/keymoot/softhsm2.conf|{SPARE}/hsm.conf|' {SERVER} >{SPARE}/spare.conf
+"""
+
 
 def guide_steps(guide):
     """Yields the machines' names and the command for each step of a guide."""
@@ -289,6 +297,18 @@ class Site:
         command = "keymoot backup verify {} --server-config {}"
         self.a.follow("backup.md", command, path, SERVER, stdin=shares)
 
+    def confirm_spare(self):
+        """A copy of the first server's HSM stands for the spare."""
+        self.take_backup()
+        self.a.shell(CLONE_HSM)
+        path = self.a.shell(f"ls {BACKUPS}/*.kmb | tail -n 1").strip()
+        verify = "keymoot backup verify {} --server-config {} --header-only"
+        output = self.a.follow("hsm.md", verify, path, f"{SPARE}/spare.conf").stdout
+
+        key_set = re.search(r"hsm confirm-spare (\w+)", output)[1]
+        confirm = "keymoot hsm confirm-spare {}"
+        self.a.follow("hsm.md", confirm, key_set, options=f"--config {OPERATOR}")
+
     def destroy_and_restore(self, token, label, version):
         path, shares = self.last_backup()
         options = f"--version {version} --yes"
@@ -354,7 +374,7 @@ class Site:
 
         status = ("hsm.md", "keymoot hsm status --server-config {}", SERVER)
         wait_until(lambda: " old, 0 keys" in self.a.follow(*status).stdout, "all keys have moved")
-        self.take_backup()
+        self.confirm_spare()
         self.verify_backup()
         retire = ("hsm.md", "keymoot hsm retire")
         self.with_approval(self.a, *retire, options=f"--config {OPERATOR} --yes")

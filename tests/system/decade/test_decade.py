@@ -68,6 +68,7 @@ class Decade(unittest.TestCase):
         site.apply_policy(needs_approval=False)
         self.pod.start()
         self.kmip.start()
+        site.confirm_spare()
         site.run_timers()
 
         with self.continuous_calls():

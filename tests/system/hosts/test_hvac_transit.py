@@ -3,6 +3,7 @@
 
 from fixture import ClusterTest
 from fixture.agent import Agent, encode
+from fixture.backup import take_backup
 
 TEXT = encode(b"a text")
 OTHER = encode(b"another")
@@ -12,10 +13,13 @@ class Hvac(ClusterTest):
     def call(self, method, *arguments, **options):
         return getattr(self.transit, method)(*arguments, mount_point="db", **options)["data"]
 
-    def check_encryption(self):
+    def check_encryption(self, cluster):
         self.call("create_key", "aes")
         old = self.call("encrypt_data", "aes", TEXT)["ciphertext"]
         self.call("rotate_key", "aes")
+        with self.assertRaisesRegex(Exception, "is not backed up"):
+            self.call("rewrap_data", "aes", old)
+        take_backup(cluster)
         new = self.call("rewrap_data", "aes", old)
         self.assertEqual(new["key_version"], 2)
 
@@ -49,7 +53,7 @@ class Hvac(ClusterTest):
         self.addCleanup(client.adapter.close)
         self.transit = client.secrets.transit
 
-        self.check_encryption()
+        self.check_encryption(cluster)
 
         pairs = {"ecdsa-p256": "asn1", "ecdsa-p521": "jws", "ed25519": None, "rsa-2048": None}
         if hsm:

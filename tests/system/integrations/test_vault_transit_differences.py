@@ -6,6 +6,7 @@ import hashlib
 
 import pytest
 from fixture.agent import encode
+from fixture.backup import take_backup
 from fixture.vault import Differential
 
 pytestmark = [pytest.mark.conda, pytest.mark.minutes]
@@ -102,6 +103,8 @@ class TransitDifferences(Differential):
 
         self.post("decrypt/aes", status("versions"), ciphertext=old.map(self.with_version(0)))
         self.post("keys/aes/rotate")
+        self.post("rewrap/aes", status("rewrap", 403), ciphertext=old)
+        take_backup(self.cluster)
         new = self.post("rewrap/aes", ciphertext=old)["ciphertext"]
         for text in old, new, old.map(self.with_version(2)), old.map(self.with_version(9)):
             self.post("decrypt/aes", ciphertext=text)

@@ -179,7 +179,7 @@ class WithEverything(ClusterTest):
         connect_enrolled(cluster, self.enrolled).list_tokens()
         self.assert_ok(user.encrypt(self.session_key))
         self.assertEqual(self.forges_a_backup(self.first), [True, True])
-        cluster.run("master-key", "retire", "--yes")
+        master_key.retire(cluster)
         self.assert_refused(user.encrypt(self.session_key), "KEY_HANDLE_INVALID")
         self.assertEqual(self.forges_a_backup(self.first), [False, False])
 
@@ -283,7 +283,7 @@ class FormerServer(ClusterTest):
 
     def rotate(self):
         self.keys.append(master_key.rotate(self.cluster))
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
 
     def step(self, server, step):
         body = {"step": step, "check": master_key.check_value(self.keys[-1])}

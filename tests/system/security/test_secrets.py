@@ -321,7 +321,7 @@ class Sealing(SecretTest):
         master_key.rotate(self.cluster)
         backup.take_backup(self.cluster)
         keyset.retire(self.cluster)
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
         self.cluster.restart()
 
         user = self.login()

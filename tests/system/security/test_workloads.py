@@ -327,7 +327,7 @@ class OldMasterKey(WorkloadCase):
             forged.list_tokens()
 
         renewed = self.pod()
-        self.cluster.run("master-key", "retire", "--yes")
+        master_key.retire(self.cluster)
         self.assert_ended(forged, "master key")
         renewed.clone().list_tokens()
 

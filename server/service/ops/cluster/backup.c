@@ -28,6 +28,10 @@
 #define COPIES_MAX 4
 #define COPY_NAME_MAX (UINT64_C(1) << 53) /* exact in the JSON of the audit log */
 
+#define UNKNOWN_FINGERPRINT                                                                     \
+    "no key set of the cluster has this fingerprint; `keymoot backup verify` prints it on the " \
+    "spare HSM's machine"
+
 /* --- custodians --- */
 
 /* Returns the certificate of custodian `i`, which is not verified, or NULL. The caller frees it. */
@@ -361,16 +365,14 @@ static void effects_of_backup(struct km_call *call, struct km_effects *effects)
 static void describe_backup(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
-    uint64_t last_index;
-    uint64_t last_ms;
 
     km_subject_say(subject, "take a backup of all tokens and sealed keys");
     for (size_t i = 0; i < call->in->backup->n_protection; i++)
         km_subject_say(subject, "the requester states: %s", call->in->backup->protection[i]);
 
     /* An interrupted backup may start again, until one has been completed. */
-    km_store_keys_since_backup(call->service->store, &last_index, &last_ms);
-    km_subject_allow_repetition_while(subject, last_index);
+    km_subject_allow_repetition_while(subject,
+                                      km_store_backup_status(call->service->store).reported_index);
 }
 
 static enum km_flow execute_backup(struct km_call *call)
@@ -399,13 +401,24 @@ static enum km_flow execute_backup(struct km_call *call)
 KM_DEFINE_OP(km_op_backup, effects_of_backup, .parse = parse_backup, .describe = describe_backup,
              .execute = execute_backup);
 
-/* --- recording a finished backup --- */
+/* --- recording a finished backup or a spare HSM --- */
 
 static enum km_flow parse_backup_done(struct km_call *call)
 {
-    km_call_audit_number(call, "index", call->in->backup_done->index);
-    if (call->in->backup_done->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
+    const Kmw__BackupDone *in = call->in->backup_done;
+
+    if (in->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the backup names too many key sets");
+    if (strlen(in->spare_key_set) >= KM_KEYSET_FINGERPRINT_SIZE)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, UNKNOWN_FINGERPRINT);
+
+    if (in->spare_key_set[0] != '\0') {
+        km_call_audit_text(call, "spare_key_set", in->spare_key_set);
+    } else {
+        km_call_audit_number(call, "index", in->index);
+        km_call_audit_number(call, "has_master_key", in->has_master_key);
+    }
+
     return KM_FLOW_CONTINUE;
 }
 
@@ -416,16 +429,92 @@ static void effects_of_backup_done(struct km_call *call, struct km_effects *effe
     km_effects_add_step(effects, false /* makes_change */);
 }
 
-static enum km_flow execute_backup_done(struct km_call *call)
+static enum km_flow record_backup(struct km_call *call)
 {
     const Kmw__BackupDone *in = call->in->backup_done;
     Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
     Kml__Command command = km_command_of(&body.base);
+    struct km_key_file files[KM_KEY_FILES];
+
+    km_master_keys_files(call->service->master_keys, files);
 
     body.index = in->index;
     body.key_sets = in->key_sets;
     body.n_key_sets = in->n_key_sets;
-    return km_change_run(call, &command);
+    body.has_master_key = in->has_master_key;
+    body.is_key_file_plain = files[0].has_key && !files[0].is_encrypted &&
+                             !km_master_keys_is_only_in_memory(call->service->master_keys);
+    return km_change_require(call, &command);
+}
+
+static enum km_flow record_spare(struct km_call *call)
+{
+    char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
+    Kml__KeySet set = KML__KEY_SET__INIT;
+    Kml__KeySetSpare body = KML__KEY_SET_SPARE__INIT;
+    Kml__Command command = km_command_of(&body.base);
+    struct km_keyset_list listed;
+
+    KM_STEP(km_call_sync(call));
+    km_store_keysets(call->service->store, &listed);
+
+    for (struct km_keyset_info *info = listed.sets; info < listed.sets + listed.n; info++) {
+        km_keyset_fingerprint(info, fingerprint);
+        if (strcasecmp(fingerprint, call->in->backup_done->spare_key_set) != 0)
+            continue;
+
+        set.number = info->number;
+        set.check_values = km_bytes(info->checks, sizeof(info->checks));
+        body.set = &set;
+        return km_change_require(call, &command);
+    }
+
+    return km_call_rv(call, CKR_ARGUMENTS_BAD, UNKNOWN_FINGERPRINT);
+}
+
+/* Describes the backup of the state at `index`, or the newest one if that is 0. */
+static enum km_flow reply_coverage(struct km_call *call, uint64_t index)
+{
+    const struct km_backup_status status = km_store_backup_status(call->service->store);
+    Kmw__BackupDoneReply *out = km_call_alloc(call, 1, sizeof(*out));
+    uint32_t *spares = km_call_alloc(call, KM_KEYSETS_MAX, sizeof(*spares));
+    struct km_keyset_list listed;
+
+    KM_CHECK_MEMORY(call, out && spares);
+
+    if (index == 0)
+        index = MAX(status.reported_index, 1);
+
+    kmw__backup_done_reply__init(out);
+    if (index <= status.index)
+        out->coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__COMPLETE;
+    else if (index <= status.keyed_index)
+        out->coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_SPARE;
+
+    if (index >= status.switch_index) {
+        out->key_backup_index = status.key_index;
+        out->key_backup_time_ms = status.key_time_ms;
+    }
+
+    km_store_keysets(call->service->store, &listed);
+    out->spare_key_sets = spares;
+    for (size_t i = 0; i < listed.n; i++)
+        if (listed.sets[i].has_spare)
+            spares[out->n_spare_key_sets++] = listed.sets[i].number;
+
+    return km_call_reply(call, &out->base);
+}
+
+static enum km_flow execute_backup_done(struct km_call *call)
+{
+    const Kmw__BackupDone *in = call->in->backup_done;
+
+    KM_STEP(in->spare_key_set[0] != '\0' ? record_spare(call) : record_backup(call));
+    call->is_committed = true;
+
+    /* The leader's answer can arrive before this server has applied the command. */
+    KM_STEP(km_call_sync(call));
+    return reply_coverage(call, in->index);
 }
 
 KM_DEFINE_OP(km_op_backup_done, effects_of_backup_done, .parse = parse_backup_done,

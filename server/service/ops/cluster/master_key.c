@@ -28,6 +28,19 @@ static Kml__MasterKeyState *copy_state(struct km_call *call)
     return state;
 }
 
+/* Returns why the old keys cannot be retired now (static), or NULL. */
+static const char *find_retire_refusal(struct km_store *store, const Kml__MasterKeyState *state)
+{
+    if (state->is_resealing && km_store_outdated_seals(store, state->check) > 0)
+        return "objects are still sealed under an old master key; see `keymoot master-key status`";
+
+    /* Operators delete their copies of retired keys, which earlier backups may need. */
+    if (km_store_backup_status(store).keyed_index < state->switch_index)
+        return "no backup can be restored with the current master key; on a server, run `keymoot "
+               "backup create --master-key FILE` first";
+    return NULL;
+}
+
 /* --- status --- */
 
 struct status {
@@ -101,6 +114,10 @@ static enum km_flow execute_status(struct km_call *call)
     add_old_keys(status, state);
     if (state->is_resealing)
         status->reply.records_left = km_store_outdated_seals(service->store, state->check);
+
+    const char *refusal = find_retire_refusal(service->store, state);
+    if (refusal)
+        status->reply.retire_refusal = (char *)refusal;
 
     return km_call_reply(call, &status->reply.base);
 }
@@ -413,6 +430,10 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
     if (step == KMW__MASTER_KEY_CHANGE__STEP__GENERATE)
         return generate_key(call, *state);
     if (step == KMW__MASTER_KEY_CHANGE__STEP__RETIRE) {
+        const char *refusal = find_retire_refusal(call->service->store, state);
+        if (refusal)
+            return km_call_rv(call, CKR_ACTION_PROHIBITED, refusal);
+
         km_master_key_state_retire(state);
         return commit_state(call, state);
     }

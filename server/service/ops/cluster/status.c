@@ -88,8 +88,6 @@ static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *
         return false;
 
     out->history = cluster->history;
-    out->backup_needs_old_master_key =
-        out->backup_index > 0 && out->backup_index < km_cluster_master_key(cluster)->switch_index;
 
     for (size_t i = 0; i < cluster->n_servers; i++) {
         const Kml__ServerRecord *record = cluster->servers[i];
@@ -202,8 +200,6 @@ static enum km_flow execute_status(struct km_call *call)
     out->feature_level = km_store_feature_level(service->store);
     out->auto_promote_voters = km_store_auto_promote(service->store, &out->auto_promote_after_s);
     out->settings = km_call_settings(call);
-    out->keys_since_backup =
-        km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
     out->digest = km_bytes(digest, 32);
     out->hsm = km_hsm_report(call);
     out->audit = audit_status_of(call);
@@ -215,6 +211,11 @@ static enum km_flow execute_status(struct km_call *call)
     struct km_key_file key_files[KM_KEY_FILES];
     km_master_keys_files(service->master_keys, key_files);
     out->is_master_key_encrypted = key_files[0].is_encrypted;
+
+    const struct km_backup_status backups = km_store_backup_status(service->store);
+    out->backup_index = backups.index;
+    out->backup_time_ms = backups.time_ms;
+    out->keys_since_backup = backups.n_keys_missing;
 
     struct km_alert_totals alerts = km_store_alert_totals(service->store);
     out->open_alerts = alerts.open;

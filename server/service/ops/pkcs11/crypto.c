@@ -30,6 +30,7 @@ static enum km_flow begin_use(struct km_call *call, Kmw__Mechanism *param, struc
     /* Only the service needs these, so they do not go to another process. */
     ret->request.key = NULL;
     ret->request.context_pin.len = 0;
+    ret->request.rewrap = NULL;
 
     /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
     if (ret->request.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
@@ -128,6 +129,9 @@ static enum km_flow parse_use(struct km_call *call)
     if ((unsigned)use->operation >= KM_COUNT(operations))
         return km_call_rv(call, CKR_MECHANISM_INVALID, "unknown cryptographic operation");
 
+    if (use->rewrap && use->operation != KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "only an encryption can be part of a rewrap");
+
     call->operation = operations[use->operation];
     call->use = use;
     call->param = use->mechanism;
@@ -135,8 +139,32 @@ static enum km_flow parse_use(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* Keeps existing data from moving to a key that a restore would not bring back. */
+static enum km_flow check_rewrap(struct km_call *call)
+{
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    uint32_t version = key->policy_object.version.number;
+
+    if (!key->stored)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a rewrap needs a token key");
+    if (version == call->in->use->rewrap->from_version ||
+        km_store_is_backed_up(call->service->store, key->stored))
+        return KM_FLOW_CONTINUE;
+
+    /* Only the leader's state shows for certain that no backup has been recorded since. */
+    KM_STEP(km_call_sync(call));
+    if (km_store_is_backed_up(call->service->store, key->stored))
+        return KM_FLOW_CONTINUE;
+
+    return km_call_rv(
+        call, CKR_ACTION_PROHIBITED,
+        "the new version is not backed up, so a restore would lose the data; " KM_BACKUP_REMEDY);
+}
+
 static enum km_flow execute_use(struct km_call *call)
 {
+    if (call->in->use->rewrap)
+        KM_STEP(check_rewrap(call));
     if (is_batchable(call))
         call->out.concurrency = call->service->concurrency;
 
