@@ -556,6 +556,11 @@ static void print_verdict(const struct job *job, const Kmw__BackupHeader *header
                "set; " KM_SPARE_REMEDY,
                job->out);
 
+    if (!header->has_master_key && job->status &&
+        job->status->cluster_status->master_key_warning[0] != '\0')
+        km_log(KM_LOG_WARN, "a server reports: %s",
+               job->status->cluster_status->master_key_warning);
+
     km_contents_print_needs(header, &proofs);
 }
 

@@ -540,11 +540,11 @@ static void print_needs(const struct job *job)
     };
 
     km_keyset_list_decode(header->key_sets, &list);
-    if (proofs.n_spare_sets > 0)
-        puts("If this HSM would outlast all servers, an operator tells the cluster, once:");
     for (size_t i = 0; i < proofs.n_spare_sets; i++)
-        printf("  keymoot hsm confirm-spare %s\n",
-               km_keyset_fingerprint(km_keyset_list_find(&list, sets[i]), fingerprint));
+        km_print(stdout,
+                 "If this HSM would outlast all servers, an operator runs `keymoot hsm "
+                 "confirm-spare %s`, once.\n",
+                 km_keyset_fingerprint(km_keyset_list_find(&list, sets[i]), fingerprint));
 
     km_contents_print_needs(header, &proofs);
 }

@@ -25,9 +25,10 @@ class WithBackups(EnvelopeCase):
         self.new_key("new")
         old = path.read_bytes()
 
-        self.refuse("no backup contains version 2", "rewrap", path, status=4)
-        self.refuse("no backup contains version 1", "rewrap", "--to-key", "new", path, status=4)
-        self.assertEqual(self.refuse("no backup", "rewrap", stdin=old, status=4).stdout, b"")
+        refusal = "the new version is not backed up"
+        self.refuse(f"2 of key 'key': {refusal}", "rewrap", path, status=4)
+        self.refuse(f"1 of key 'new': {refusal}", "rewrap", "--to-key", "new", path, status=4)
+        self.assertEqual(self.refuse(refusal, "rewrap", stdin=old, status=4).stdout, b"")
         self.assertEqual(path.read_bytes(), old)
 
         backup = take_backup(self.cluster)

@@ -278,6 +278,7 @@ class Rotation(MasterKeyTest):
         old_session_key = old_login.generate_aes(TOKEN=False, PRIVATE=False)
 
         master_key.rotate(self.cluster)
+        take_backup(self.cluster)
         self.assertNotEqual(self.cluster.keymoot("master-key", "retire").returncode, 0)
         preview = self.cluster.run("master-key", "retire", "--dry-run")
         self.assertIn(check_value(old_key).hex(), preview)
@@ -382,7 +383,6 @@ class Rotation(MasterKeyTest):
         master_key.rotate(self.cluster)
         self.assertIn(warning, self.cluster.run("cluster", "status"))
 
-        take_backup(self.cluster)
         master_key.retire(self.cluster)
         self.assertNotIn(warning, self.cluster.run("cluster", "status"))
 

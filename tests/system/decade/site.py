@@ -34,10 +34,11 @@ DAY_S = 24 * 3600
 
 SPARE = "/var/lib/spare"
 CLONE_HSM = f"""
-    rm -rf {SPARE} && install -d -o keymoot {SPARE} && cp -a /var/lib/keymoot-softhsm {SPARE}/tokens
-    echo 'directories.tokendir = {SPARE}/tokens' | install -o keymoot /dev/stdin {SPARE}/hsm.conf
+    rm -rf {SPARE} && mkdir {SPARE} && cp -a /var/lib/keymoot-softhsm {SPARE}/tokens
+    echo 'directories.tokendir = {SPARE}/tokens' >{SPARE}/hsm.conf
     sed -e 's|^data_dir = .*|data_dir = {SPARE}/data|' \\
         -e 's|/etc/keymoot/softhsm2.conf|{SPARE}/hsm.conf|' {SERVER} >{SPARE}/spare.conf
+    chown -R keymoot: {SPARE}
 """
 
 

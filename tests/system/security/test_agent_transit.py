@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from fixture import SO_PIN, USER_PIN
 from fixture.agent import Agent, encode
-from fixture.backup import take_backup
+from fixture.backup import Backup, confirm_spares, take_backup, verify
 from fixture.production_case import ProductionCase
 from fixture.vault import PAGE
 
@@ -264,7 +264,15 @@ class Transit(ProductionCase):
             return self.post("decrypt/aes", ciphertext=result["ciphertext"])["plaintext"]
 
         self.assertEqual(decrypt(self.post("encrypt/aes", plaintext=TEXT)), TEXT)
+
+        self.assertIn("not backed up", self.post("rewrap/aes", 403, **self.encrypted)[0])
+        backup = Backup(self.cluster.directory / "out.kmb", shares="")
+        options = ["--out", backup.path, "--quorum", "1", "--shares", "1"]
+        self.command_needs_approval("operator/ops", "backup", "create", *options)
+        self.post("rewrap/aes", 403, **self.encrypted)
+        confirm_spares(self.cluster, verify(self.cluster, backup, "--header-only").stdout)
         self.assertEqual(decrypt(self.post("rewrap/aes", **self.encrypted)), TEXT)
+
         data_key = self.post("datakey/plaintext/aes")
         self.assertEqual(decrypt(data_key), data_key["plaintext"])
         self.assertEqual(len(base64.b64decode(decrypt(self.post("datakey/wrapped/aes")))), 32)
