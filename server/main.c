@@ -96,7 +96,8 @@ static const char usage[] =
     "\n"
     "Signals:\n"
     "  TERM, INT      shut down cleanly\n"
-    "  HUP            reload the certificates and the log level\n"
+    "  HUP            reload the certificates and the log level, and check that a\n"
+    "                 restart would work\n"
     "\n"
     "Exit status:\n"
     "   0  success\n"
@@ -162,6 +163,7 @@ static void on_hangup(uv_signal_t *handle, int signal)
     }
 
     km_server_reload_certificates(daemon->server);
+    km_server_check_restart(daemon->server);
     sd_notify(0, "READY=1");
 }
 
@@ -420,6 +422,8 @@ int main(int argc, char **argv)
         km_key_child_main();
     if (argc == 4 && !strcmp(argv[1], KM_STORAGE_OPTION))
         return km_storage_main(argv[2], argv[3]);
+    if (argc == 3 && !strcmp(argv[1], KM_RESTART_OPTION))
+        return km_check_restart_main(argv[2]);
     for (enum km_offline_command command = 0; argc > 1 && command < KM_OFFLINE_COMMANDS; command++)
         if (!strcmp(argv[1], km_offline_modes[command]))
             return check_output(run_offline(command, argc - 1, argv + 1));

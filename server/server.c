@@ -198,6 +198,7 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
     const char *readable[] = {conf->path, conf->certificate, conf->key, conf->ca, NULL};
     const char *writable[] = {conf->data_dir, raft, audit, conf->watermark_dir, log, NULL};
     const struct km_monitor_conf monitor = {
+        .path = conf->path,
         .cluster = conf->cluster,
         .master_keys = {conf->master_key, conf->next_master_key},
         .tls_key = conf->key,
@@ -467,6 +468,7 @@ static enum km_err start_jobs(struct km_server *server, struct km_error *error)
         .data_dir = server->conf->data_dir,
         .erase_period_ms = erase_period_ms(server->conf),
         .min_hsms = server->conf->hsm.min_hsms,
+        .check_restart = km_monitor_request_restart_check,
     };
 
     enum km_err err = km_jobs_start(&env, &server->jobs);
@@ -566,6 +568,12 @@ void km_server_reload_certificates(struct km_server *server)
     server->client_tls = client_tls;
     km_service_set_certificates(server->service, server_tls);
     km_log(KM_LOG_INFO, "reloaded the certificates");
+}
+
+void km_server_check_restart(struct km_server *server)
+{
+    if (!server->is_stopping)
+        km_jobs_check_restart(server->jobs);
 }
 
 struct km_service *km_server_service(struct km_server *server)

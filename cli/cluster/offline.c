@@ -40,9 +40,11 @@ enum cli_exit cli_restore(void)
 {
     const struct cli_usage usage = {
         NULL /* options */,
-        "Stop all servers. Run this on one of them with --alone, start keymootd, and add the "
-        "others with `keymoot cluster invite` and `join`. Without --alone, [members] must list the "
-        "backup's members, and each of them must be restored.\n"
+        "If only a master key's file is lost, or the HSM or TPM that encrypts it, run this on that "
+        "server with --master-key-only, which keeps all data.\n"
+        "Otherwise stop all servers. Run this on one of them with --alone, start keymootd, and add "
+        "the others with `keymoot cluster invite` and `join`. Without --alone, [members] must list "
+        "the backup's members, and each of them must be restored.\n"
         "The command reads the shares from standard input, one per line, and tests every key "
         "before it writes anything. It never replaces a server's data. Repeat it if it is "
         "interrupted.",

@@ -429,8 +429,8 @@ void doctor_check_versions(struct doctor *doctor)
 static const char *hsm_remedy(const Kmw__HsmStatus *hsm)
 {
     if (strcmp(hsm->state, "stopped") == 0)
-        return "correct the PIN file, then `systemctl restart keymootd`; if the HSM encrypts the "
-               "master key, do not restart before `keymoot master-key protect` succeeds";
+        return "correct the PIN file, or touch it if it is right; the server then tries again, "
+               "but a systemd credential needs `systemctl restart keymootd`";
     if (strcmp(hsm->state, "refused") == 0 || cluster_is_hsm_working(hsm))
         return "run `keymoot hsm status`, and get missing key sets with `keymoot hsm join`";
     return "check the HSM, its connection and [hsm] in server.conf";

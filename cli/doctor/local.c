@@ -432,8 +432,7 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
                    view->conf.certificate);
     } else if (doctor_is_encrypted(view->conf.key)) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
-        doctor_remedy(doctor, "repair the HSM or TPM; " KM_LOST_TLS_KEY_ADVICE
-                              " (docs/reference/master-key.md)");
+        doctor_remedy(doctor, "repair the HSM or TPM; " KM_LOST_TLS_KEY_ADVICE);
     } else if (view->conf.jwt) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
         doctor_remedy(doctor, "keymoot renew --config %s", view->path);

@@ -238,6 +238,9 @@ static enum km_err check_own_status(const Kmw__Server *server, const Kmw__Cluste
                        own->problem[0] != '\0' ? own->problem : "it has no lease");
     if (own->master_key_warning[0] != '\0')
         return km_fail(error, KM_ERR_BUSY, "server %s: %s", server->name, own->master_key_warning);
+    for (size_t i = 0; i < own->n_warnings; i++)
+        if (strcmp(own->warnings[i]->topic, "restart") == 0)
+            return km_fail(error, KM_ERR_BUSY, "%s", own->warnings[i]->message);
     if (self->applied < commit_index)
         return km_fail(error, KM_ERR_BUSY, "server %s has not caught up", server->name);
     if (own->hsm && !cluster_is_hsm_working(own->hsm))

@@ -23,7 +23,7 @@ enum km_hsm_state {
     KM_HSM_UP,
     KM_HSM_UNAVAILABLE, /* retried until it works */
     KM_HSM_REFUSED,     /* it works, but its key sets do not match the log */
-    KM_HSM_STOPPED,     /* the PIN is wrong or unreadable; not retried until the server restarts */
+    KM_HSM_STOPPED,     /* the PIN is wrong; not retried until its file changes */
 };
 
 struct km_hsm_status {

@@ -343,6 +343,13 @@ bool km_source_path(const char *source, char *ret)
     return snprintf(ret, PATH_MAX, "%s", colon + 1) < PATH_MAX;
 }
 
+uint64_t km_source_stamp(const char *source)
+{
+    char path[PATH_MAX];
+
+    return km_source_path(source, path) ? km_file_stamp(path) : 0;
+}
+
 enum km_err km_source_sync(const char *source, struct km_error *error)
 {
     char path[PATH_MAX];

@@ -82,6 +82,9 @@ enum km_err km_pin_read(const char *source, struct km_secret *ret,
  * names no file. */
 bool km_source_path(const char *source, char *ret);
 
+/* Returns km_file_stamp of the file that `source` names, or 0 if it names none. */
+uint64_t km_source_stamp(const char *source);
+
 /* Flushes the file that `source` names, and its directory entry, to disk. Errors: KM_ERR_IO. */
 enum km_err km_source_sync(const char *source, struct km_error *error) KM_CHECKED;
 

@@ -232,6 +232,20 @@ static enum km_err ask_hardware(enum km_protection protection, char *verb, const
     return run_filter(tpm[0], tpm, input, len, ret, error);
 }
 
+enum km_err km_storage_check_restart(struct km_error *error)
+{
+    KM_WAITING_FOR("the HSM or TPM");
+    char *arguments[] = {"keymootd", KM_RESTART_OPTION, config_path, NULL};
+    struct km_secret output = KM_SECRET_EMPTY;
+
+    if (km_secret_new(&output, sizeof("ok\n")) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+
+    enum km_err err = run_filter(daemon_path, arguments, NULL, 0, &output, error);
+    km_secret_free(&output);
+    return err;
+}
+
 /* --- storage keys --- */
 
 enum km_err km_storage_key_decrypt(const struct km_storage_key *key, struct km_secret *ret,
@@ -429,9 +443,10 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
     km_algorithms_close(&crypto);
 
     if (err == KM_ERR_CORRUPT)
-        return km_fail(
-            error, KM_ERR_CONF,
-            "%s is damaged; put a copy of this server's file back, or replace the server", path);
+        return km_fail(error, KM_ERR_CONF,
+                       "%s is damaged; put a copy of this server's file back, or write it anew "
+                       "(docs/guides/replace-an-hsm.md)",
+                       path);
     if (err)
         return km_fail(error, KM_ERR_NOMEM, "%s: " KM_NO_LOCKED_MEMORY, path);
 

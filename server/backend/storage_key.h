@@ -22,9 +22,12 @@
 #define KM_KEY_FILE_MAX 12000         /* bytes of an encrypted file */
 
 #define KM_SERVICE_CONFIG "/etc/keymoot/server.conf"
-#define KM_STORAGE_OPTION "--storage-key" /* of keymootd; see server/tools/storage_key.c */
+#define KM_STORAGE_OPTION "--storage-key"   /* of keymootd; see server/tools/storage_key.c */
+#define KM_RESTART_OPTION "--check-restart" /* likewise */
 #define KM_NO_LOCKED_MEMORY "cannot allocate locked memory; raise the memlock limit"
-#define KM_LOST_TLS_KEY_ADVICE "if that device is lost, install a new TLS key and certificate"
+#define KM_LOST_TLS_KEY_ADVICE                                       \
+    "if that device is lost, install a new TLS key and certificate " \
+    "(docs/guides/replace-an-hsm.md)"
 
 enum km_protection { KM_PROTECTION_NONE, KM_PROTECTION_HSM, KM_PROTECTION_TPM, KM_PROTECTIONS };
 
@@ -51,6 +54,10 @@ enum km_err km_protection_choose(const char *name, const char *config, bool has_
 /* Names keymootd and the server.conf through which this process reaches the HSM; both are copied.
  * The defaults are this program and KM_SERVICE_CONFIG, and NULL changes nothing. Main thread. */
 void km_storage_configure(const char *program, const char *config);
+
+/* Runs the checks of a start in a new process, which uses the hardware, and blocks until it ends.
+ * `error` gets the first problem. Errors: as km_storage_key_decrypt. */
+enum km_err km_storage_check_restart(struct km_error *error) KM_CHECKED;
 
 /* --- storage keys --- */
 

@@ -41,6 +41,7 @@ struct km_offline_options {
     const char *ca;
     const char *master_key;
     const char *protection;
+    bool master_key_only;
     bool alone;
     bool ignore_running;
     bool allow_unusable_keys;

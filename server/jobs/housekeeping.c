@@ -10,6 +10,7 @@
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/cluster/backup.h"
 #include "server/service/state/health.h"
+#include "server/service/state/master_keys.h"
 #include "server/service/state/usage.h"
 #include "server/service/state/warnings.h"
 
@@ -20,6 +21,8 @@
 #define PERIOD_MS 1000
 #define PROPOSAL_TIMEOUT_MS 2000
 #define IDLE_TICK_MS 60000 /* without a log entry, before the leader writes a tick */
+#define RESTART_CHECK_MS (30 * 60 * 1000)
+#define RESTART_RECHECK_MS 60000 /* after a failed check */
 #define WIPE_BATCH 64
 #define BACKUP_IDLE_MIN_MS 5000
 
@@ -176,4 +179,27 @@ unsigned km_job_survey_certificates(void *arg)
 
     /* A millisecond of rest for each certificate bounds the share of processor time. */
     return SURVEY_PERIOD_MS + (unsigned)n_examined;
+}
+
+unsigned km_job_check_restart(void *arg)
+{
+    struct km_housekeeping *state = arg;
+    const struct km_job_env *env = state->env;
+    struct km_error problem = {0};
+
+    /* The start has just made these checks, so the first round has nothing to do. */
+    if (!atomic_exchange(&state->is_restart_check_due, true) || !env->check_restart)
+        return RESTART_CHECK_MS;
+
+    enum km_err err = env->check_restart(&state->is_stopping, &problem);
+
+    /* That check does not read the data, so it cannot tell whether the key is the right one. */
+    struct km_master_keys *keys = km_service_master_keys(env->service);
+    km_master_keys_read_files(keys, NULL);
+    if (!err && km_master_keys_is_only_in_memory(keys))
+        err = km_fail(&problem, KM_ERR_CONF, KM_MASTER_KEY_ONLY_IN_MEMORY);
+
+    if (!state->is_stopping)
+        km_service_set_restart_problem(env->service, problem.reason);
+    return err ? RESTART_RECHECK_MS : RESTART_CHECK_MS;
 }

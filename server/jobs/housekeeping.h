@@ -22,6 +22,10 @@ struct km_housekeeping {
 
     /* km_job_remove_old_log: */
     bool has_removed_old_log;
+
+    /* km_job_check_restart; other threads may set the flags: */
+    atomic_bool is_restart_check_due; /* false only in a first round that nobody has asked for */
+    atomic_bool is_stopping;
 };
 
 /* Wipes the keys of objects that have left the store from the back ends. */
@@ -43,6 +47,9 @@ unsigned km_job_record_uses(void *housekeeping);
 
 /* Finds the certificates of keys that expire, for the warnings and the metrics. */
 unsigned km_job_survey_certificates(void *housekeeping);
+
+/* Finds out whether this server would work after a restart, for the log and the warnings. */
+unsigned km_job_check_restart(void *housekeeping);
 
 /* Removes the Raft log that a recovery replaced, once this server is in service. */
 unsigned km_job_remove_old_log(void *housekeeping);

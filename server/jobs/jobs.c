@@ -31,6 +31,7 @@ enum job_index {
     JOB_OLD_LOG,
     JOB_BACKUPS,
     JOB_CERTIFICATES,
+    JOB_RESTART,
     JOB_ALERTS,
     JOB_DESTRUCTIONS,
     JOB_VOTERS,
@@ -67,6 +68,7 @@ static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
         [JOB_OLD_LOG] = {km_job_remove_old_log, &jobs->housekeeping},
         [JOB_BACKUPS] = {km_job_expire_backups, &jobs->housekeeping},
         [JOB_CERTIFICATES] = {km_job_survey_certificates, &jobs->housekeeping},
+        [JOB_RESTART] = {km_job_check_restart, &jobs->housekeeping},
         [JOB_ALERTS] = {km_job_commit_alerts, &jobs->alerts},
         [JOB_DESTRUCTIONS] = {km_job_finish_destructions, &jobs->env},
         [JOB_VOTERS] = {km_job_promote_voters, &jobs->voters},
@@ -124,6 +126,12 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     return KM_OK;
 }
 
+void km_jobs_check_restart(struct km_jobs *jobs)
+{
+    jobs->housekeeping.is_restart_check_due = true;
+    km_scheduler_wake(jobs->scheduler, JOB_RESTART);
+}
+
 void km_jobs_stop(struct km_jobs *jobs)
 {
     if (!jobs)
@@ -132,6 +140,7 @@ void km_jobs_stop(struct km_jobs *jobs)
     km_store_watch_removed(jobs->env.store, NULL, NULL);
     km_keyset_status_watch(km_service_keyset_status(jobs->env.service), NULL, NULL);
 
+    jobs->housekeeping.is_stopping = true;
     jobs->keys.is_stopping = true;
     jobs->keysets.is_stopping = true;
     km_scheduler_stop(jobs->scheduler);

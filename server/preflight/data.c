@@ -16,7 +16,6 @@
 #include "server/store/store_members.h"
 
 #include <glob.h>
-#include <inttypes.h>
 #include <openssl/evp.h>
 #include <stdio.h>
 #include <string.h>
@@ -100,40 +99,6 @@ static enum km_err check_member_key(const struct km_server_conf *conf, struct km
     return err;
 }
 
-/* Stops at an entry that cannot be applied, which is harmless unless it was committed. */
-static enum km_err replay(const struct km_disk_state *state, struct km_store *store,
-                          struct km_error *error)
-{
-    enum km_err err = KM_OK;
-
-    if (state->snapshot)
-        err = km_store_restore(store, state->snapshot->bufs[0].base, state->snapshot->bufs[0].len);
-    if (err)
-        return km_fail(error, err, "cannot load the snapshot: %s", km_err_text(err));
-
-    for (size_t i = 0; i < state->n_entries; i++) {
-        const struct raft_entry *entry = &state->entries[i];
-        uint64_t index = state->start_index + i;
-        Kml__Result *result = NULL;
-
-        if (entry->type != RAFT_COMMAND || index <= km_store_index(store))
-            continue;
-
-        err = km_store_check(store, entry->buf.base, entry->buf.len, error);
-        if (!err)
-            err = km_store_apply(store, index, entry->buf.base, entry->buf.len, &result);
-        if (err)
-            return km_fail(error, KM_ERR_VERSION,
-                           "cannot apply entry %" PRIu64 " of the log: %s; if a newer release "
-                           "wrote it, install that release",
-                           index, km_err_text(err));
-
-        kml__result__free_unpacked(result, NULL);
-    }
-
-    return KM_OK;
-}
-
 static enum km_err load_state(struct km_preflight *preflight, struct km_error *error)
 {
     struct km_disk_state state = {0};
@@ -146,7 +111,7 @@ static enum km_err load_state(struct km_preflight *preflight, struct km_error *e
     if (!err)
         err = km_io_check_state(&state, error);
     if (!err)
-        err = replay(&state, store, error);
+        err = km_data_dir_replay(&state, store, error);
     if (!err)
         preflight->cluster = km_store_cluster(store);
 

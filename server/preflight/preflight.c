@@ -7,6 +7,7 @@
 #include "server/preflight/preflight.h"
 
 #include "common/policy/libjose.h"
+#include "common/wire/tls_key.h"
 #include "server/backend/builtin/key_backend.h"
 #include "server/backend/process/monitor.h"
 #include "server/backend/process/sandbox.h"
@@ -91,13 +92,20 @@ static enum km_err check_log(struct km_preflight *preflight, struct km_error *er
     return km_preflight_access_or_create(log, W_OK, error);
 }
 
+/* A mere check does not use the hardware, and only root can use a TPM. */
+static bool can_decrypt(const struct km_preflight *preflight, enum km_protection protection)
+{
+    if (protection == KM_PROTECTION_NONE)
+        return true;
+    return preflight->uses_hardware && (protection == KM_PROTECTION_HSM || geteuid() == 0);
+}
+
 static enum km_err load_certificates(struct km_preflight *preflight, struct km_error *error)
 {
     const struct km_server_conf *conf = preflight->conf;
     const char *key = conf->key;
 
-    /* A mere check does not use the hardware, so it leaves an encrypted key alone. */
-    if (!km_monitor_is_attached() && km_tls_key_protection(key, NULL) != KM_PROTECTION_NONE)
+    if (!km_monitor_is_attached() && !can_decrypt(preflight, km_tls_key_protection(key, NULL)))
         key = NULL;
 
     enum km_err err = km_preflight_access(conf->certificate, R_OK, error);
@@ -153,20 +161,24 @@ static enum km_err load_master_key(struct km_preflight *preflight, struct km_err
 {
     const struct km_server_conf *conf = preflight->conf;
     struct km_error denial = {0};
+    bool is_decrypting = false;
     enum km_err err;
 
     /* A network process leaves the key to the key process. */
     if (km_monitor_is_attached()) {
         err = km_key_backend_open(&preflight->builtin, error);
     } else {
-        km_storage_set_decrypt(decline_to_decrypt);
+        is_decrypting = preflight->uses_hardware &&
+                        can_decrypt(preflight, km_source_protection(conf->master_key));
+        if (!is_decrypting)
+            km_storage_set_decrypt(decline_to_decrypt);
         err = km_master_key_read_either(conf->master_key, conf->next_master_key, conf->cluster,
                                         &preflight->master_key, &(bool){false}, error);
     }
 
     if (!err)
         return KM_OK;
-    if (err == KM_ERR_BUSY)
+    if (err == KM_ERR_BUSY && !is_decrypting)
         return KM_ERR_UNDECIDED;
 
     /* This names the directory or the owner that is at fault. */
@@ -322,7 +334,8 @@ const struct km_preflight_check km_preflight_checks[] = {
      "install the cluster's ca.crt, check the clock, or run `keymoot pki renew FILE --ca-dir "
      "CA_DIR`"},
     {"master-key", KM_PREFLIGHT_START, load_master_key,
-     "install the cluster's master key, and name it as master_key in server.conf"},
+     "install the cluster's master key from a copy or with `keymoot restore --master-key-only`, "
+     "and name it as master_key in server.conf"},
     {"data", KM_PREFLIGHT_START, km_preflight_data_access,
      "set data_dir in server.conf to a directory that the server's user can write"},
     {"data", KM_PREFLIGHT_START, check_separation, "move the file"},
@@ -348,6 +361,30 @@ enum km_err km_preflight_for_start(struct km_preflight *preflight, struct km_err
             err = check->run(preflight, error);
 
     return err == KM_ERR_UNDECIDED ? KM_ERR_CONF : err;
+}
+
+enum km_err km_preflight_for_restart(const struct km_server_conf *conf, struct km_error *error)
+{
+    struct km_preflight preflight = {.conf = conf, .uses_hardware = true};
+    enum km_err err = KM_OK;
+
+    km_storage_configure(NULL, conf->path);
+    km_tls_key_set_filter(km_storage_unseal);
+
+    for (const struct km_preflight_check *check = km_preflight_checks; check->name && !err;
+         check++) {
+        /* The network process writes the data, so a process with the master key never parses it. */
+        if (check->kind != KM_PREFLIGHT_ADVICE && check->run != km_preflight_data)
+            err = check->run(&preflight, error);
+
+        if (err == KM_ERR_UNDECIDED)
+            err = KM_OK;
+        if (err && !strstr(error->reason, "; "))
+            km_error_set(error, "%s; %s", error->reason, check->remedy);
+    }
+
+    km_preflight_fini(&preflight);
+    return err;
 }
 
 void km_preflight_fini(struct km_preflight *preflight)

@@ -10,9 +10,10 @@
 #include "common/util/secret.h"
 #include "server/config/conf.h"
 
-/* What the checks have loaded so far. Set `conf` and zero the rest. */
+/* What the checks have loaded so far. Set the first two fields, and zero the rest. */
 struct km_preflight {
     const struct km_server_conf *conf;
+    bool uses_hardware; /* encrypted keys are decrypted, in other processes */
     struct km_tls *tls;
     struct km_backend *builtin;  /* at a start */
     struct km_secret master_key; /* otherwise */
@@ -45,6 +46,11 @@ extern const struct km_preflight_check km_preflight_checks[];
 /* Runs the checks of the kind KM_PREFLIGHT_START until one fails, and returns its error. */
 enum km_err km_preflight_for_start(struct km_preflight *preflight,
                                    struct km_error *error) KM_CHECKED;
+
+/* For a process beside the running server. Runs the checks until one fails, and returns its error
+ * with a remedy. It omits the advice and the data's content, and decrypts keys if this user can. */
+enum km_err km_preflight_for_restart(const struct km_server_conf *conf,
+                                     struct km_error *error) KM_CHECKED;
 
 /* Frees what the checks have loaded. */
 void km_preflight_fini(struct km_preflight *preflight);

@@ -272,11 +272,15 @@ static const struct km_member *published_member(const struct km_replica *replica
 /* For a server that reaches a majority. The caller holds the lock. */
 static void describe_missing_lease(const struct km_replica *replica, struct km_error *error)
 {
+    const bool has_waited = km_replica_now_us(replica) > replica->boot_end_us;
     const struct km_member *self = published_member(replica, replica->conf.id);
     const struct km_member *leader = published_member(replica, replica->status.leader);
 
-    if (!replica->status.is_started)
+    if (!replica->status.is_started && !has_waited)
         km_error_set(error, "it is starting");
+    else if (!replica->status.is_started)
+        km_error_set(error, "it is starting, and waits for replies from a majority; if addresses "
+                            "have changed, list all servers under [members] in every server.conf");
     else if (!self && replica->status.leader == 0)
         km_error_set(error, "it is not a member yet; finish `keymoot cluster join` or `add`");
     else if (!self || self->role == RAFT_SPARE)

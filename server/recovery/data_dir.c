@@ -23,6 +23,7 @@
 
 #include <dirent.h>
 #include <errno.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -286,6 +287,39 @@ enum km_err km_data_dir_inspect(const struct km_server_conf *conf, struct km_dis
 
     return km_disk_inspect(dir.log, conf->watermark_dir, conf->cluster, conf->id, conf->name, ret,
                            error);
+}
+
+enum km_err km_data_dir_replay(const struct km_disk_state *state, struct km_store *store,
+                               struct km_error *error)
+{
+    enum km_err err = KM_OK;
+
+    if (state->snapshot)
+        err = km_store_restore(store, state->snapshot->bufs[0].base, state->snapshot->bufs[0].len);
+    if (err)
+        return km_fail(error, err, "cannot load the snapshot: %s", km_err_text(err));
+
+    for (size_t i = 0; i < state->n_entries; i++) {
+        const struct raft_entry *entry = &state->entries[i];
+        uint64_t index = state->start_index + i;
+        Kml__Result *result = NULL;
+
+        if (entry->type != RAFT_COMMAND || index <= km_store_index(store))
+            continue;
+
+        err = km_store_check(store, entry->buf.base, entry->buf.len, error);
+        if (!err)
+            err = km_store_apply(store, index, entry->buf.base, entry->buf.len, &result);
+        if (err)
+            return km_fail(error, KM_ERR_VERSION,
+                           "cannot apply entry %" PRIu64 " of the log: %s; if a newer release "
+                           "wrote it, install that release",
+                           index, km_err_text(err));
+
+        kml__result__free_unpacked(result, NULL);
+    }
+
+    return KM_OK;
 }
 
 /* --- synchronous access to a log --- */

@@ -74,6 +74,12 @@ enum km_err km_data_dir_check_complete(struct km_data_dir *dir) KM_CHECKED;
 enum km_err km_data_dir_inspect(const struct km_server_conf *conf, struct km_disk_state *ret,
                                 struct km_error *error) KM_CHECKED;
 
+/* Loads the snapshot and the entries of `state` into the empty `store`. Errors: as
+ * km_store_restore; KM_ERR_VERSION at an entry that cannot be applied, which is harmless unless it
+ * was committed. */
+enum km_err km_data_dir_replay(const struct km_disk_state *state, struct km_store *store,
+                               struct km_error *error) KM_CHECKED;
+
 /* For a starting server, after it has opened the log: removes what interrupted commands left
  * behind, and on the first start records the log's origin in `audit`. Errors: KM_ERR_IO,
  * KM_ERR_NOMEM. */

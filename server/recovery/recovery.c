@@ -35,6 +35,8 @@ static enum km_err run(const struct km_server_conf *conf, const struct km_offlin
         return km_rehearse_restore(conf, options);
 
     assert(conf); /* the other commands require --server-config */
+    if (options->master_key_only)
+        return km_restore_master_key(conf, options);
     if (options->command == KM_OFFLINE_RESTORE)
         return km_restore(conf, options);
 

@@ -19,6 +19,12 @@ int km_recovery_run(const struct km_offline_options *options);
 enum km_err km_restore(const struct km_server_conf *conf,
                        const struct km_offline_options *options) KM_CHECKED;
 
+/* Writes the backup's master key for the server of `conf`, which may be running or have no data.
+ * A file that does not yield that key is renamed first. Fails with KM_ERR_DENIED if the server's
+ * data needs another key. */
+enum km_err km_restore_master_key(const struct km_server_conf *conf,
+                                  const struct km_offline_options *options) KM_CHECKED;
+
 /* Opens every record of a backup with the master key and the HSM of `conf`, which may be NULL.
  * Writes no file. Fails unless every record was checked and works, or only the header was to be
  * checked. */

@@ -10,6 +10,7 @@
 #include "common/util/array.h"
 #include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
+#include "server/disk/disk_load.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/key_check.h"
@@ -23,6 +24,7 @@
 #include "common/util/terminal.h"
 
 #include <errno.h>
+#include <inttypes.h>
 #include <jansson.h>
 #include <libgen.h>
 #include <signal.h>
@@ -33,6 +35,7 @@
 #include <unistd.h>
 
 #define OVERRIDE_HINT "`keymoot restore --allow-unusable-keys` restores the backup regardless"
+#define LOST_KEY_HINT "see \"Lost hardware\" in docs/reference/master-key.md"
 
 struct job {
     const struct km_server_conf *conf; /* NULL: verifying without a server.conf */
@@ -145,17 +148,16 @@ static enum km_err prepare_storage_key(struct job *job)
 }
 
 /* No backup has the TLS key, and the restored server would wait for it in vain. */
-static enum km_err check_tls_key(const struct km_server_conf *conf)
+static enum km_err check_tls_key(const struct km_server_conf *conf, struct km_error *error)
 {
     struct km_secret key = KM_SECRET_EMPTY;
-    struct km_error error = {0};
+    enum km_err err = KM_OK;
 
-    if (km_tls_key_protection(conf->key, NULL) != KM_PROTECTION_NONE &&
-        km_tls_key_file_read(conf->key, &key, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s; " KM_LOST_TLS_KEY_ADVICE, error.reason);
+    if (km_tls_key_protection(conf->key, NULL) != KM_PROTECTION_NONE)
+        err = km_tls_key_file_read(conf->key, &key, error);
 
     km_secret_free(&key);
-    return KM_OK;
+    return err;
 }
 
 /* Reads the files that the command line names, which may be readable only by root, and continues as
@@ -178,12 +180,12 @@ static enum km_err read_inputs(struct job *job)
 
     if (err == KM_ERR_BUSY && will_write)
         km_log(KM_LOG_ERROR,
-               "if that device is lost, rename %s and repeat this command, which then writes the "
-               "file from the backup",
+               "if that device is lost but the server's data is not, add --master-key-only, which "
+               "keeps the data; otherwise rename %s and repeat this command",
                path);
 
-    if (!err && job->is_restore)
-        err = check_tls_key(job->conf);
+    if (!err && job->is_restore && check_tls_key(job->conf, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s; " KM_LOST_TLS_KEY_ADVICE, error.reason);
     if (!err && job->conf &&
         km_service_user_enter(job->conf, job->is_restore /* creates_dirs */, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
@@ -704,20 +706,27 @@ static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km
     return err;
 }
 
-static void print_result(struct job *job, bool is_repeat)
+static void print_protection(struct job *job)
 {
     const struct km_server_conf *conf = job->conf;
     struct km_error error = {0};
 
-    if (job->keys.unchecked > 0)
-        km_log(KM_LOG_WARN,
-               "some HSM keys were not checked; they work only on servers whose HSM has them");
     if (read_configured_key(job, &job->master_key, &error) != KM_OK)
         km_log(KM_LOG_WARN, "make sure that the server finds the backup's master key at %s",
                conf->master_key);
     else if (strncmp(conf->master_key, "file:", strlen("file:")) == 0)
         printf("The master key is %s; `keymoot master-key protect` changes that.\n",
                km_protection_text(km_source_protection(conf->master_key)));
+}
+
+static void print_result(struct job *job, bool is_repeat)
+{
+    const struct km_server_conf *conf = job->conf;
+
+    if (job->keys.unchecked > 0)
+        km_log(KM_LOG_WARN,
+               "some HSM keys were not checked; they work only on servers whose HSM has them");
+    print_protection(job);
 
     km_print(stdout, "%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n",
              conf->data_dir, is_repeat ? "already restored from this backup" : "restored", conf->id,
@@ -790,6 +799,177 @@ enum km_err km_restore(const struct km_server_conf *conf, const struct km_offlin
 
     if (!err)
         err = restore_authentic(&job);
+
+    job_fini(&job);
+    return err;
+}
+
+/* --- restoring only the master key --- */
+
+/* The data needs only its current key, under which the former ones are sealed. */
+static enum km_err compare_key_with_store(const struct job *job, struct km_store *store)
+{
+    const Kmw__BackupHeader *header = job->backup.header;
+    Kml__ClusterState *cluster = km_store_cluster(store);
+    const ProtobufCBinaryData needed = km_cluster_master_key(cluster)->check;
+    char text[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
+    enum km_err err = KM_OK;
+
+    /* A server that was down during a rotation catches up with only the new key. */
+    bool is_behind =
+        km_bytes_equal(header->history, cluster->history) && header->index > km_store_index(store);
+
+    if (needed.len == 0)
+        printf("%s has no data to compare the key with.\n", job->conf->data_dir);
+    else if (!is_behind && !km_bytes_equal(header->master_key_check, needed))
+        err = KM_LOG_FAILURE(
+            KM_ERR_DENIED,
+            "the data in %s needs the master key %s, which %s does not have; use a backup that "
+            "was taken with --master-key since the last rotation, or " LOST_KEY_HINT,
+            job->conf->data_dir, km_hex_encode(needed.data, needed.len, text, sizeof(text)),
+            job->options->from);
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    return err;
+}
+
+static enum km_err compare_key_with_data(const struct job *job)
+{
+    struct km_disk_state state = {0};
+    struct km_error error = {0};
+    struct km_store *store = km_store_new();
+
+    if (!store)
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+
+    enum km_err err = km_data_dir_inspect(job->conf, &state, &error);
+    if (!err)
+        err = km_data_dir_replay(&state, store, &error);
+
+    if (!err || err == KM_ERR_NOT_FOUND)
+        err = compare_key_with_store(job, store);
+    else
+        km_log(KM_LOG_ERROR,
+               "cannot compare the key with the data: %s; if the server is running, repeat this "
+               "command",
+               error.reason);
+
+    km_disk_state_free(&state);
+    km_store_free(store);
+    return err;
+}
+
+static bool holds_backups_key(const struct job *job, const char *path)
+{
+    struct km_secret content = KM_SECRET_EMPTY;
+    struct km_secret key = KM_SECRET_EMPTY;
+
+    bool is_held =
+        km_master_key_file_read(path, &content, NULL) == KM_OK &&
+        km_contents_decode_master_key(job->backup.header, path, km_bytes(content.data, content.len),
+                                      &key, NULL) == KM_OK;
+
+    km_secret_free(&key);
+    km_secret_free(&content);
+    return is_held;
+}
+
+/* The steps that may need root: reading the backup, and using the TPM. */
+static enum km_err prepare_key_file(struct job *job)
+{
+    struct km_error error = {0};
+
+    enum km_err err = read_header(job);
+    if (err)
+        return err;
+    if (!job->backup.header->has_master_key)
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "%s does not include its master key; use a backup that was taken "
+                              "with --master-key since the last rotation, or " LOST_KEY_HINT,
+                              job->options->from);
+
+    job->has_key_file = holds_backups_key(job, job->options->master_key);
+    if (!job->has_key_file)
+        err = prepare_storage_key(job);
+
+    /* A running server reads the file as soon as it changes, so it gets the storage key first. */
+    if (!err && km_storage_key_hand_over(&job->storage, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+    return err;
+}
+
+/* The file may hold a key that another backup needs, and its hardware may come back. */
+static enum km_err set_aside(const char *path)
+{
+    struct km_error error = {0};
+    char aside[PATH_MAX + 32];
+
+    if (!km_file_exists(path))
+        return KM_OK;
+
+    snprintf(aside, sizeof(aside), "%s.old-%" PRIu64, path, (uint64_t)km_utc_ms());
+    if (km_file_rename(path, aside, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+
+    km_print(stdout, "The previous file is now %s.\n", aside);
+    return KM_OK;
+}
+
+static enum km_err restore_key_file(struct job *job)
+{
+    const struct km_server_conf *conf = job->conf;
+    const char *path = job->options->master_key;
+    struct km_error error = {0};
+
+    enum km_err err = prepare_key_file(job);
+    if (err)
+        return err;
+
+    bool has_tls_key = check_tls_key(conf, NULL) == KM_OK;
+    if (km_service_user_enter(conf, false /* creates_dirs */, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+
+    err = compare_key_with_data(job);
+    if (!err && !job->has_key_file)
+        err = check_key_is_writable(path);
+    if (!err && !job->has_key_file)
+        err = decrypt(job);
+    if (!err && !job->has_key_file)
+        err = set_aside(path);
+    if (!err)
+        err = write_master_key(job);
+    if (err)
+        return err;
+
+    km_print(stdout, "%s %s the backup's master key. No data was changed.\n", path,
+             job->has_key_file ? "already has" : "now has");
+    km_result_set("file=%s is_new=%d needs_tls_key=%d", path, !job->has_key_file, !has_tls_key);
+    print_protection(job);
+    if (!has_tls_key)
+        km_log(KM_LOG_WARN, "the TLS key %s cannot be decrypted; " KM_LOST_TLS_KEY_ADVICE,
+               conf->key);
+    return KM_OK;
+}
+
+enum km_err km_restore_master_key(const struct km_server_conf *conf,
+                                  const struct km_offline_options *options)
+{
+    struct km_offline_options completed = *options;
+    struct job job = {.conf = conf, .options = &completed, .is_restore = true};
+    char path[PATH_MAX];
+
+    if (options->alone || options->ignore_running || options->allow_unusable_keys)
+        return KM_LOG_FAILURE(KM_ERR_ARG, "--master-key-only restores no data; leave out --alone, "
+                                          "--ignore-running and --allow-unusable-keys");
+
+    if (!options->master_key && km_source_path(conf->master_key, path))
+        completed.master_key = path;
+    if (!completed.master_key)
+        return KM_LOG_FAILURE(KM_ERR_ARG,
+                              "keymoot does not write to %s; name a file with --master-key",
+                              conf->master_key);
+
+    enum km_err err = restore_key_file(&job);
 
     job_fini(&job);
     return err;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymootd --storage-key. It is a process of its own so that it can become the server's user, and
- * can be ended if the HSM hangs. Main thread.
+ * keymootd --storage-key and --check-restart. Each is a process of its own so that it can become
+ * the server's user, and can be ended if the HSM hangs. Main thread.
  */
 #include "server/tools/storage_key.h"
 
@@ -11,6 +11,7 @@
 #include "server/backend/pkcs11/parent/proxy.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
+#include "server/preflight/preflight.h"
 
 #include <fcntl.h>
 #include <libgen.h>
@@ -23,6 +24,7 @@
 #include <unistd.h>
 
 #define DECRYPT_S 30
+#define CHECK_S 300
 
 enum pin_state { PIN_UNTRIED, PIN_ACCEPTED, PIN_REFUSED };
 
@@ -41,8 +43,7 @@ static void read_note(const struct km_server_conf *conf)
 
     km_source_path(conf->master_key, path);
     snprintf(note_path, sizeof(note_path), "%s/hsm.pin-state", dirname(path));
-    km_source_path(conf->hsm.pin, path);
-    note = (struct pin_note){km_file_stamp(path), PIN_UNTRIED};
+    note = (struct pin_note){km_source_stamp(conf->hsm.pin), PIN_UNTRIED};
 
     int fd = open(note_path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
@@ -120,6 +121,15 @@ static enum km_err ask_hsm(const struct km_server_conf *conf, bool decrypts,
     return km_fail(error, err, "%s; check the PIN", error->reason);
 }
 
+static enum km_err enter_service_user(const struct km_server_conf *conf, struct km_error *error)
+{
+    enum km_err err = km_service_user_enter(conf, false /* creates_dirs */, error);
+
+    /* A change of user clears this signal, so it comes afterwards. */
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
+    return err;
+}
+
 static enum km_err filter(const struct km_server_conf *conf, bool decrypts, struct km_error *error)
 {
     struct km_secret input = KM_SECRET_EMPTY;
@@ -128,12 +138,9 @@ static enum km_err filter(const struct km_server_conf *conf, bool decrypts, stru
     if (!conf->hsm.is_there)
         return km_fail(error, KM_ERR_CONF, "%s has no [hsm] section; put it back", conf->path);
 
-    enum km_err err = km_service_user_enter(conf, false /* creates_dirs */, error);
+    enum km_err err = enter_service_user(conf, error);
     if (err)
         return err;
-
-    /* A change of user clears this signal, so it comes afterwards. */
-    prctl(PR_SET_PDEATHSIG, SIGKILL);
 
     if (km_secret_new(&input, KM_STORAGE_ENCRYPTED_MAX) != KM_OK ||
         km_secret_new(&output, KM_STORAGE_ENCRYPTED_MAX) != KM_OK) {
@@ -207,4 +214,31 @@ int km_storage_main(const char *verb, const char *config)
 
     fprintf(stderr, "%s\n", error.reason);
     return err == KM_ERR_DENIED ? EX_NOPERM : EXIT_FAILURE;
+}
+
+int km_check_restart_main(const char *config)
+{
+    struct km_server_conf conf = {0};
+    struct km_error error = {0};
+
+    enum km_err err = km_server_conf_read(config, &conf, &error);
+    if (!err)
+        err = enter_service_user(&conf, &error);
+    if (!err && conf.hsm.is_there)
+        err = ask_hsm(&conf, true /* decrypts */, NULL /* only log in */, NULL, &error);
+
+    bool is_pin_refused = err == KM_ERR_DENIED;
+    signal(SIGALRM, SIG_DFL);
+    alarm(CHECK_S);
+    if (!err)
+        err = km_preflight_for_restart(&conf, &error);
+
+    km_server_conf_fini(&conf);
+    if (!err) {
+        puts("ok");
+        return EXIT_SUCCESS;
+    }
+
+    fprintf(stderr, "%s\n", error.reason);
+    return is_pin_refused ? EX_NOPERM : EXIT_FAILURE;
 }

@@ -13,4 +13,9 @@
  * line on standard error. Main thread. */
 int km_storage_main(const char *verb, const char *config);
 
+/* Checks that the server of `config` would work after a restart, including its HSM's PIN. Prints
+ * "ok", or the first problem to standard error. Returns the exit status, which is EX_NOPERM if that
+ * PIN must not be tried again. */
+int km_check_restart_main(const char *config);
+
 #endif

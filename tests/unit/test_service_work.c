@@ -6,6 +6,7 @@
 #include "tests/unit/server_fixture.h"
 
 #include "common/wire/message.h"
+#include "server/jobs/housekeeping.h"
 #include "server/service/state/state_private.h"
 #include "server/service/state/usage.h"
 #include "server/store/store_last_use.h"
@@ -414,6 +415,28 @@ static void a_large_request_for_approval_is_an_uncommitted_change(void **state)
     assert_int_equal(rv_of(apply_large_policy(&other, "second", 0)), CKR_ACTION_PROHIBITED);
 }
 
+static enum km_err count_restart_check(const atomic_bool *is_stopping, struct km_error *error)
+{
+    (void)is_stopping;
+    (void)error;
+    function_called();
+    return KM_OK;
+}
+
+static void a_server_checks_within_an_hour_that_it_could_restart(void **state)
+{
+    const struct km_job_env env = {.service = fixture_service,
+                                   .check_restart = count_restart_check};
+    struct km_housekeeping housekeeping = {.env = &env};
+
+    (void)state;
+
+    /* The first round only schedules the second. */
+    expect_function_calls(count_restart_check, 2);
+    for (int round = 0; round < 3; round++)
+        assert_in_range(km_job_check_restart(&housekeeping), 1000, 50 * 60 * 1000);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -425,6 +448,7 @@ int main(void)
         cmocka_unit_test(a_flood_of_key_uses_leaves_room_for_the_last_use_of_others),
         cmocka_unit_test(a_rotation_does_not_extend_a_revocation_to_another_key),
         cmocka_unit_test(a_large_request_for_approval_is_an_uncommitted_change),
+        cmocka_unit_test(a_server_checks_within_an_hour_that_it_could_restart),
     };
 
     return cmocka_run_group_tests(tests, fixture_setup, fixture_teardown);

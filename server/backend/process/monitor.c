@@ -117,6 +117,12 @@ static bool resolve(struct km_ipc_channel *channel, const Kmh__MonitorCall *call
 
 /* --- keys --- */
 
+static enum km_err decrypt(const struct km_storage_key *key, struct km_secret *ret,
+                           struct km_error *error)
+{
+    return km_monitor_decrypt(conf, key, ret, error);
+}
+
 static bool send_storage_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
 {
     Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
@@ -173,6 +179,17 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
 }
 
 /* --- child processes --- */
+
+static bool check_restart(struct km_ipc_channel *channel)
+{
+    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
+    struct km_error error = {0};
+
+    send_status(channel, KM_OK);
+    reply.status = km_monitor_check_restart(conf, &error);
+    reply.reason = error.reason;
+    return km_ipc_send(channel, &reply.base) == KM_OK;
+}
 
 static void serve_key_process(void *arg, struct km_ipc_channel *channel)
 {
@@ -280,6 +297,8 @@ static void serve_network(void *arg, struct km_ipc_channel *channel)
         protect_tls_key(channel);
     else if (call->op == KMH__MONITOR_CALL__OP__CHANGE_KEY)
         change_key(channel, call);
+    else if (call->op == KMH__MONITOR_CALL__OP__CHECK_RESTART)
+        check_restart(channel);
     else
         run_child(channel, call);
     kmh__monitor_call__free_unpacked(call, NULL);
@@ -298,7 +317,7 @@ enum km_err km_monitor_start(const struct km_monitor_conf *settings, struct km_e
     pid_t pid = fork();
     if (pid == 0) {
         conf = settings;
-        km_storage_set_decrypt(km_monitor_decrypt);
+        km_storage_set_decrypt(decrypt);
         close(pair[0]);
         prctl(PR_SET_NAME, "keymoot-monitor");
         prctl(PR_SET_PDEATHSIG, SIGKILL);

@@ -4,6 +4,7 @@
  * cannot allow a file that is replaced beside the master key. The monitor therefore starts the
  * child processes, opens a few configured files and resolves host names. It also keeps the storage
  * key, encrypts and decrypts the TLS key's file, and writes the master key's files in a rotation.
+ * It runs the check that the server would work after a restart.
  */
 #ifndef KM_BACKEND_PROCESS_MONITOR_H
 #define KM_BACKEND_PROCESS_MONITOR_H
@@ -14,8 +15,11 @@
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/storage_key.h"
 
+#include <stdatomic.h>
+
 /* Everything that the monitor's clients cannot choose. */
 struct km_monitor_conf {
+    const char *path; /* of server.conf */
     char *cluster;
     char *master_keys[KM_KEY_FILES]; /* sources, which only the key process may open */
     const char *tls_key;             /* a path */
@@ -45,9 +49,20 @@ Kmh__MonitorReply *km_monitor_call(struct km_ipc_channel *channel, const Kmh__Mo
 enum km_err km_monitor_change_key(enum km_key_step step, ProtobufCBinaryData data,
                                   struct km_secret *ret, struct km_error *error) KM_CHECKED;
 
-/* Decrypts a storage key inside the monitor. Errors: KM_ERR_IO until an attempt has succeeded; the
- * next one starts with a later call. */
-km_storage_decrypt_fn km_monitor_decrypt;
+/* Has the monitor call km_monitor_check_restart, and returns its result, or KM_ERR_IO. Blocks until
+ * then, or until `*is_stopping` is set. Any thread. */
+enum km_err km_monitor_request_restart_check(const atomic_bool *is_stopping,
+                                             struct km_error *error) KM_CHECKED;
+
+/* Decrypts a storage key inside the monitor, as a km_storage_decrypt_fn. Errors: KM_ERR_IO until an
+ * attempt has succeeded; the next one starts with a later call. */
+enum km_err km_monitor_decrypt(const struct km_monitor_conf *conf, const struct km_storage_key *key,
+                               struct km_secret *ret, struct km_error *error) KM_CHECKED;
+
+/* Inside the monitor, calls km_storage_check_restart, one call at a time. After the HSM has refused
+ * its PIN, it repeats that error until the PIN's file or server.conf changes. */
+enum km_err km_monitor_check_restart(const struct km_monitor_conf *conf,
+                                     struct km_error *error) KM_CHECKED;
 
 /* Inside the monitor, encrypts a plain TLS key if the master key is encrypted. It logs a failure
  * and keeps trying, so it can block for good; a concurrent call returns at once. */

@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #define OPEN_MS 5000
+#define SLICE_MS 250
 #define KEY_MS 45000 /* longer than the monitor waits for an HSM */
 
 static int monitor_fd = -1;
@@ -141,6 +142,35 @@ enum km_err km_monitor_change_key(enum km_key_step step, ProtobufCBinaryData dat
                                   struct km_secret *ret, struct km_error *error)
 {
     return call_about_key(KMH__MONITOR_CALL__OP__CHANGE_KEY, step, data, ret, error);
+}
+
+enum km_err km_monitor_request_restart_check(const atomic_bool *is_stopping, struct km_error *error)
+{
+    Kmh__MonitorCall call = KMH__MONITOR_CALL__INIT;
+    struct km_ipc_channel channel = {.fd = -1};
+    ProtobufCMessage *message = NULL;
+
+    call.op = KMH__MONITOR_CALL__OP__CHECK_RESTART;
+    call.timeout_ms = OPEN_MS;
+
+    Kmh__MonitorReply *reply = km_monitor_call(&channel, &call);
+    enum km_err err = reply ? KM_ERR_TIMEOUT : KM_ERR_IO;
+    kmh__monitor_reply__free_unpacked(reply, NULL);
+
+    /* An HSM that hangs must not hold up a shutdown. */
+    km_ipc_set_timeout(&channel, SLICE_MS);
+    while (err == KM_ERR_TIMEOUT && !*is_stopping)
+        err = km_ipc_receive(&channel, &kmh__monitor_reply__descriptor, &message);
+
+    km_ipc_fini(&channel);
+    if (!message)
+        return km_fail(error, KM_ERR_IO, "the monitor process does not answer");
+
+    reply = (Kmh__MonitorReply *)message;
+    err = (enum km_err)reply->status;
+    km_error_set(error, "%s", reply->reason);
+    kmh__monitor_reply__free_unpacked(reply, NULL);
+    return err;
 }
 
 /* The storage key would also open the master key, so the monitor handles the TLS key's file. Every

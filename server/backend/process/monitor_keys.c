@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Decrypts storage keys for the monitor. Clients' requests may be waiting for the caller, so a
- * thread of its own asks the hardware, and only a key's first attempt is awaited. Any thread.
+ * thread of its own asks the hardware, and only a key's first attempt is awaited. Also
+ * checks that a restart would work. Any thread.
  */
 #include "config.h"
 
@@ -29,12 +30,20 @@ struct attempt {
     struct km_secret value;
     struct km_error error; /* of the last failure */
     bool is_running;
-    int64_t retry_ms; /* 0 before the first attempt */
+    int64_t retry_ms; /* 0 before the first attempt; INT64_MAX: only with another PIN */
+    uint64_t pin_stamp;
 };
 
 static struct attempt *attempts;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t has_ended = PTHREAD_COND_INITIALIZER;
+
+/* Trying a rejected PIN again could lock the HSM, and hsm.pin-state may not be writable. The
+ * monitor therefore also remembers which version of the PIN's file it has tried. */
+static uint64_t pin_stamp(const struct km_monitor_conf *conf)
+{
+    return conf->hsm ? km_source_stamp(conf->hsm->pin) : 0;
+}
 
 static void *run_attempt(void *arg)
 {
@@ -45,10 +54,6 @@ static void *run_attempt(void *arg)
 
     if (!km_storage_key_take_over(&attempt->key, &value))
         err = km_storage_key_decrypt(&attempt->key, &value, &error);
-
-    /* Trying a rejected PIN again could lock the HSM. */
-    if (err == KM_ERR_DENIED)
-        km_error_set(&error, "%s, and restart the server", error.reason);
 
     pthread_mutex_lock(&lock);
     attempt->value = km_secret_take(&value);
@@ -93,15 +98,19 @@ static struct attempt *find_attempt(const struct km_storage_key *key)
     return attempt;
 }
 
-enum km_err km_monitor_decrypt(const struct km_storage_key *key, struct km_secret *ret,
-                               struct km_error *error)
+enum km_err km_monitor_decrypt(const struct km_monitor_conf *conf, const struct km_storage_key *key,
+                               struct km_secret *ret, struct km_error *error)
 {
+    const uint64_t stamp = pin_stamp(conf);
     enum km_err err = KM_OK;
 
     pthread_mutex_lock(&lock);
     struct attempt *attempt = find_attempt(key);
-    if (attempt && !attempt->is_running && !attempt->value.data && km_now_ms() >= attempt->retry_ms)
+    if (attempt && !attempt->is_running && !attempt->value.data &&
+        (km_now_ms() >= attempt->retry_ms || stamp != attempt->pin_stamp)) {
+        attempt->pin_stamp = stamp;
         start_attempt(attempt);
+    }
 
     if (!attempt)
         err = km_fail(error, KM_ERR_NOMEM, "out of memory");
@@ -111,6 +120,26 @@ enum km_err km_monitor_decrypt(const struct km_storage_key *key, struct km_secre
         *ret = km_secret_take(&attempt->value);
 
     pthread_mutex_unlock(&lock);
+    return err;
+}
+
+enum km_err km_monitor_check_restart(const struct km_monitor_conf *conf, struct km_error *error)
+{
+    static pthread_mutex_t check_lock = PTHREAD_MUTEX_INITIALIZER;
+    static struct km_error problem;
+    static enum km_err result;
+    static uint64_t checked_stamp;
+
+    pthread_mutex_lock(&check_lock);
+
+    /* The check reads server.conf anew, which may name another file for the PIN. */
+    const uint64_t stamp = pin_stamp(conf) + km_file_stamp(conf->path);
+    if (result != KM_ERR_DENIED || stamp != checked_stamp)
+        result = km_storage_check_restart(&problem);
+    checked_stamp = stamp;
+
+    enum km_err err = result ? km_fail(error, result, "%s", problem.reason) : KM_OK;
+    pthread_mutex_unlock(&check_lock);
     return err;
 }
 

@@ -5,12 +5,10 @@
  */
 #include "server/service/state/master_keys.h"
 
-#include "common/util/file.h"
 #include "common/util/log_limiter.h"
 #include "common/wire/message.h"
 #include "server/backend/secret_source.h"
 
-#include <limits.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -66,20 +64,13 @@ void km_master_keys_free(struct km_master_keys *keys)
 
 /* --- key files --- */
 
-static uint64_t file_stamp(const char *source)
-{
-    char path[PATH_MAX];
-
-    return km_source_path(source, path) ? km_file_stamp(path) : 0;
-}
-
 void km_master_keys_read_files(struct km_master_keys *keys, struct km_key_file *ret_synced)
 {
     struct km_key_file files[KM_KEY_FILES];
 
     pthread_mutex_lock(&keys->read_lock);
     for (size_t i = 0; i < KM_KEY_FILES; i++)
-        keys->stamps[i] = file_stamp(keys->sources[i]);
+        keys->stamps[i] = km_source_stamp(keys->sources[i]);
 
     bool is_read =
         keys->builtin->master_key_ops->read_files(keys->builtin, ret_synced != NULL, files);
@@ -130,7 +121,7 @@ bool km_master_keys_own_check(struct km_master_keys *keys, uint8_t ret[KM_MASTER
 bool km_master_keys_have_files_changed(struct km_master_keys *keys)
 {
     for (size_t i = 0; i < KM_KEY_FILES; i++)
-        if (keys->stamps[i] != file_stamp(keys->sources[i]))
+        if (keys->stamps[i] != km_source_stamp(keys->sources[i]))
             return true;
 
     return false;

@@ -12,8 +12,8 @@
 
 #define KM_MASTER_KEY_ONLY_IN_MEMORY                                                             \
     "the master key is only in memory, because its file was changed or removed; do not restart " \
-    "the server; put the key back, or run `keymoot master-key rotate` with a new key on all "    \
-    "servers"
+    "the server; put the key back from a copy or with `keymoot restore --master-key-only`, or "  \
+    "run `keymoot master-key rotate` with a new key on all servers"
 
 struct km_master_keys;
 

@@ -7,6 +7,7 @@
 
 #include "common/policy/check.h"
 #include "common/util/clock.h"
+#include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/object/keyset_list.h"
 #include "server/object/metadata.h"
@@ -56,6 +57,9 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
     [KM_WARNING_HISTORY] =
         {"history",
          .remedy = "its log names them; follow \"Two histories\" in docs/reference/backup.md"},
+    [KM_WARNING_RESTART] = {"restart",
+                            .remedy = "do not restart it; correct that, and run `systemctl reload "
+                                      "keymootd` there, which repeats the check"},
 };
 
 /* --- certificates --- */
@@ -293,6 +297,39 @@ static void check_policy(struct km_store *store, const struct km_policy *policy,
                      "the policy has no spare approver, so one lost key locks it; pin another now");
 }
 
+/* --- restarting --- */
+
+/* It concerns the whole process, and not one service. */
+static struct km_error restart_problem;
+static pthread_mutex_t restart_lock = PTHREAD_MUTEX_INITIALIZER;
+
+void km_service_set_restart_problem(struct km_service *service, const char *reason)
+{
+    struct km_error problem = {0};
+
+    if (reason[0] != '\0')
+        km_error_set(&problem, "server %s would not work after a restart: %s",
+                     service->conf.server_name, reason);
+    km_sanitize_text(problem.reason);
+
+    pthread_mutex_lock(&restart_lock);
+    bool has_changed = strcmp(problem.reason, restart_problem.reason) != 0;
+    restart_problem = problem;
+    pthread_mutex_unlock(&restart_lock);
+
+    if (has_changed && reason[0] != '\0')
+        km_log(KM_LOG_ERROR, "%s", problem.reason);
+    else if (has_changed)
+        km_log(KM_LOG_WARN, "this server can be restarted again");
+}
+
+static void check_restart(struct km_error *ret)
+{
+    pthread_mutex_lock(&restart_lock);
+    *ret = restart_problem;
+    pthread_mutex_unlock(&restart_lock);
+}
+
 void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS])
 {
     uint64_t now_ms = km_replica_time_ms(service->replica);
@@ -306,6 +343,7 @@ void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WA
                            &ret[KM_WARNING_KEY_CERTIFICATES].message);
     check_backups(service->store, ret);
     check_erasures(service->store, ret);
+    check_restart(&ret[KM_WARNING_RESTART].message);
     if (policy)
         check_policy(service->store, policy, now_ms, &ret[KM_WARNING_POLICY].message);
     km_policies_unref(policies);

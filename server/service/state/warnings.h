@@ -23,6 +23,7 @@ enum km_warning_topic {
     KM_WARNING_SPARE_HSM,
     KM_WARNING_POLICY,
     KM_WARNING_HISTORY,
+    KM_WARNING_RESTART,
     KM_WARNING_TOPICS
 };
 
@@ -44,6 +45,10 @@ struct km_certificate_expiry km_service_key_certificates(struct km_service *serv
 /* Records the validity of the server's certificate and of its CA. `tls` is borrowed for the call.
  */
 void km_service_set_certificates(struct km_service *service, const struct km_tls *tls);
+
+/* Records why this server would not work after a restart, or "" if it would, and logs a change.
+ * `reason` is copied. */
+void km_service_set_restart_problem(struct km_service *service, const char *reason);
 
 /* Returns the recorded validity of the server's certificate, or zeros. */
 struct km_validity km_service_certificate(const struct km_service *service);

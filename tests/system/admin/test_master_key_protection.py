@@ -17,7 +17,7 @@ import pytest
 
 from .backup_case import KEYMOOT, QUICK_START, BackupCase, execute
 from fixture import BUILD, backup, ck, fake_hsm, keyset, master_key, members, process, wait_until
-from fixture.bootstrap import BootstrapTest
+from fixture.bootstrap import BootstrapTest, contents
 from fixture.cluster import Cluster
 from fixture.enrollment import succeeded
 from fixture.environment import SOURCE
@@ -183,9 +183,10 @@ class WithHsm(ProtectionCase):
             self.assertEqual(logins(), 1)
 
         self.server.start()
-        self.assert_locked(self.server, "and restart the server")
+        self.assert_locked(self.server, "rejected the PIN")
         pin.write_text(right)
-        self.cluster.restart()
+        wait_until(lambda: self.server.log().count(" listens at ") == 2, "the server has started")
+        self.cluster.wait_until_serving(self.server)
         self.assert_keys_work()
 
     def test_after_a_crash_in_the_login_only_a_proven_pin_is_tried_again(self):
@@ -320,6 +321,153 @@ class WithHsm(ProtectionCase):
         self.assertEqual(process.find_in_memory(self.server.pid_of("keys"), keys), keys)
         for pid in self.server.process.pid, self.server.pid_of("hsm"):
             self.assertEqual(process.find_in_memory(pid, keys), set())
+
+
+class Remedies(ProtectionCase):
+    def restore_key(self, saved, server=None, shares=None):
+        arguments = ["restore", saved.path, "--master-key-only"]
+        stdin = saved.shares if shares is None else shares
+        return self.cluster.keymoot(*arguments, config=(server or self.server).config, stdin=stdin)
+
+    def rotate_and_back_up(self):
+        self.cluster.run("master-key", "rotate", "--generate")
+        return backup.take_backup(self.cluster, *self.key_options())
+
+    def restart_warning(self, server):
+        warnings = self.cluster.status(server).warnings
+        return "".join(each.message for each in warnings if each.topic == "restart")
+
+    def await_warning(self, text, server=None):
+        """Has the server check itself now, and waits for `text`, or for no warning if it is ""."""
+        server = server or self.server
+        server.process.send_signal(signal.SIGHUP)
+
+        def has_result():
+            warning = self.restart_warning(server)
+            return text in warning if text else not warning
+
+        wait_until(has_result, f"the warning is '{text}'")
+        return self.restart_warning(server)
+
+    def test_servers_keep_their_data_after_the_loss_of_one_and_of_all_hsms(self):
+        self.start_protected(3)
+        a, b, c = self.servers
+        master_key.wait_until_files_are_read(self.cluster)
+        outdated = backup.take_backup(self.cluster, *self.key_options())
+        earlier_login = self.user.ticket
+        session_key = self.user.import_secret(self.marker, TOKEN=False, SENSITIVE=False)
+        saved = self.rotate_and_back_up()
+        keyless = backup.take_backup(self.cluster)
+        newer = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": True, "LABEL": b"newer"}
+        self.assert_ok(self.user.create(**newer, VALUE=b"x"))
+
+        # One server is repaired while it runs.
+        Hsm(c).destroy(LABEL=RSA_LABEL)
+        remedy = advised(self.await_warning("no key in the token", c), "restore")
+        self.assertEqual(remedy, ["restore", "--master-key-only"])
+        self.assert_succeeds(self.restore_key(saved, c), "encrypted under the HSM")
+        members.reissue(self.cluster, c)
+        self.assert_succeeds(self.protect(server=c))
+        self.await_warning("", c)
+        self.assert_keys_work(c)
+
+        self.cluster.stop()
+        keyset.empty_token(a)
+        keyset.empty_token(b)
+        Hsm(c).destroy(LABEL=RSA_LABEL)  # its key set stands for that of a spare HSM
+        before = contents(a.directory / "data"), key_file(a).read_bytes()
+        self.assert_fails(self.restore_key(outdated, shares=""), "needs the master key")
+        self.assert_fails(self.restore_key(keyless, shares=""), "does not include")
+        self.assert_fails(self.restore_key(saved, shares=""), "share")
+        self.assertEqual(key_file(a).read_bytes(), before[1])
+
+        for server in self.servers:
+            self.assertIn("new TLS key", self.restore_key(saved, server).stderr)
+            members.reissue(self.cluster, server)
+        self.assert_succeeds(self.restore_key(saved, shares=""), "already has")
+        (kept,) = a.directory.glob("master.key.old-*")
+        self.assertEqual((contents(a.directory / "data"), kept.read_bytes()), before)
+
+        self.cluster.start()
+        for server in a, b:
+            keyset.join(self.cluster, c, server)
+        for server in self.servers:
+            self.cluster.wait_until_serving(server)
+            self.assertEqual(protection_of(key_file(server)), "hsm")
+            self.assert_keys_work(server)
+        self.assertEqual(len(self.user.find(LABEL=b"newer").objects.objects), 1)
+
+        # This key is still sealed under the former master key.
+        user = self.cluster.connect(token=self.user.token, ticket=earlier_login)
+        self.assert_ok(user.encrypt(session_key))
+
+    def test_the_key_goes_to_a_server_that_missed_its_rotation_or_has_no_data(self):
+        self.start(hsm=False)
+        self.server.stop()
+        roll_back = keyset.snapshot(self.cluster, "before", self.server.directory)
+        self.cluster.start()
+        saved = self.rotate_and_back_up()
+        keyless = backup.take_backup(self.cluster)
+        rotated = key_file(self.server).read_text()
+
+        self.server.stop()
+        roll_back()
+        self.assert_succeeds(self.restore_key(saved), "The previous file")
+        self.assertEqual(key_file(self.server).read_text(), rotated)
+
+        backup.wipe(self.server)
+        key_file(self.server).unlink()
+        self.assert_succeeds(self.restore_key(saved), "no data to compare")
+        backup.restore(self.cluster, keyless)
+        self.assert_keys_work()
+
+    def test_a_running_server_says_why_it_would_not_start(self):
+        self.start_protected()
+        master_key.wait_until_files_are_read(self.cluster)
+        config, key = self.server.config, key_file(self.server)
+
+        for path, content, cause in (
+            (config, b"unknown = 1\n" + config.read_bytes(), "unknown"),
+            (config, config.read_bytes().partition(b"[hsm]")[0], "no [hsm] section"),
+            (self.tls_key, self.tls_key.read_bytes()[:-1], "a.key is damaged"),
+            (self.tls_key, (self.tls_key.parent / "ca.key").read_bytes(), "a.key"),
+            (key, key.read_bytes()[:-1], "master.key is damaged"),
+            (key, master_key.new_key().encode(), "only in memory"),
+            (key, None, "No such file"),
+        ):
+            with self.subTest(cause):
+                right = path.read_bytes()
+                path.write_bytes(content) if content else path.unlink()
+                warning = self.await_warning(cause)
+                self.assertIn(warning, self.server.log())
+
+                path.touch(0o600)
+                path.write_bytes(right)
+                self.await_warning("")
+
+    def test_a_changed_pin_is_noticed_and_not_repeated_and_its_correction_takes_effect(self):
+        self.start()
+        pin = self.server.directory / "hsm/pin"
+        keyset.pkcs11_tool(self.server, "--change-pin", "--new-pin", "another PIN")
+
+        # The server cannot record the rejection, as with a credential.
+        (self.server.directory / "hsm.pin-state").mkdir()
+        with fake_hsm.setting(self.server, "error", "C_Login 0") as logins:
+            for _ in range(3):
+                self.await_warning("rejected the PIN")
+                self.assertIn("after a restart", self.cluster.keymoot("cluster", "status").stdout)
+            doctor = self.cluster.keymoot("doctor")
+            self.assertIn("after a restart", " ".join(doctor.stdout.split()))
+            metrics = self.cluster.run("cluster", "metrics")
+            self.assertRegex(metrics, r'keymoot_warning +1 .*"restart"')
+            self.assertEqual(logins(), 1)
+
+        os.kill(self.server.pid_of("hsm"), signal.SIGKILL)
+        wait_until(lambda: self.cluster.status().hsm.state == "stopped", "the HSM is stopped")
+        pin.write_text("another PIN")
+        self.cluster.wait_until_serving(self.server)
+        self.await_warning("")
+        self.assert_keys_work()
 
 
 class Generated(ProtectionCase):
@@ -466,9 +614,13 @@ class WithTpm(BootstrapTest):
             protect = self.keymoot("master-key", "protect", "--config", self.a.config)
             self.assert_fails(protect, "is encrypted under the TPM")
 
-            path.unlink()
             issue = ["pki", "issue", "server/a", "--ca-dir", self.admin / "pki", "--force"]
             succeeded(self.keymoot(*issue, "--out", path.parent / "server"))
+            restore = ["restore", "all.kmb", "--master-key-only", "--config", self.a.config]
+            restored = succeeded(self.keymoot(*restore, stdin=shares))
+            self.assertIn("encrypted under the TPM", restored.stdout)
+
+            path.unlink()
             backup.wipe(self.a)
             restore = ["restore", "--alone", "--from", "all.kmb", "--master-key", path]
             restored = self.keymoot(*restore, "--config", self.a.config, stdin=shares)

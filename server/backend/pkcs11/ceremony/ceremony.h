@@ -89,7 +89,8 @@ enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, un
 
 /* Encrypts a storage key (storage_key.h) under an RSA key in the token, which is generated if there
  * is none, or decrypts one. `output` must have KM_STORAGE_ENCRYPTED_MAX bytes, and is shortened to
- * the result. KM_ERR_DENIED means that the PIN must not be tried again. */
+ * the result. If `input` is NULL, this only logs in. KM_ERR_DENIED means that the PIN must not be
+ * tried again. */
 enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decrypts,
                                      const struct km_secret *input, struct km_secret *output,
                                      struct km_error *error) KM_CHECKED;

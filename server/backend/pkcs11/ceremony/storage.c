@@ -150,10 +150,11 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
         (rv != CKR_OK && fault != KM_FAULT_INPUT && fault != KM_FAULT_AMBIGUOUS))
         return km_ceremony_rv(rv, "decrypting the storage key", error);
 
-    return km_fail(error, KM_ERR_NOT_FOUND,
-                   "no key in the token decrypts it (%s); restart no server; connect the HSM that "
-                   "encrypted it, or see \"Lost hardware\" in docs/reference/master-key.md",
-                   job->keys.n > 0 ? km_fault_text(rv, rv_text) : "there is no such key");
+    return km_fail(
+        error, KM_ERR_NOT_FOUND,
+        "no key in the token decrypts it (%s); restart no server; connect its HSM, or run `keymoot "
+        "restore --master-key-only` (\"Lost hardware\" in docs/reference/master-key.md)",
+        job->keys.n > 0 ? km_fault_text(rv, rv_text) : "there is no such key");
 }
 
 enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decrypts,
@@ -172,10 +173,11 @@ enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decryp
     if (!err)
         err = km_library_login(&job.library, CKU_USER, conf->pin, error);
 
-    /* With this flag, no PIN was sent, so the caller may try again. */
-    if (err == KM_ERR_DENIED && (job.library.token.flags & CKF_USER_PIN_FINAL_TRY))
+    /* With these flags, no PIN was sent, so the caller may try again. */
+    if (err == KM_ERR_DENIED &&
+        (job.library.token.flags & (CKF_USER_PIN_FINAL_TRY | CKF_USER_PIN_LOCKED)))
         err = KM_ERR_IO;
-    if (err)
+    if (err || !input)
         goto out;
 
     CK_RV rv = km_library_session_take(&job.library, &job.session);

@@ -2,11 +2,13 @@
  *
  * The supervisor thread. Only this thread starts and reaps the child process and uses its
  * control channel; other threads report a failure and wake it. A rejected PIN is never sent
- * again, nor is a PIN that has never worked if a process crashed while using it.
+ * again, nor is a PIN that has never worked if a process crashed while using it, until the PIN's
+ * file changes.
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
 #include "server/backend/process/monitor.h"
+#include "server/backend/secret_source.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
@@ -55,9 +57,7 @@ static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state,
         km_log(KM_LOG_INFO, "the HSM %s is in use", supervisor->conf.token);
     else
         km_log(KM_LOG_ERROR, "the HSM %s is %s: %s", supervisor->conf.token,
-               state == KM_HSM_STOPPED ? "stopped; correct the problem and restart the server as "
-                                         "`keymoot doctor` describes"
-                                       : "unavailable",
+               state == KM_HSM_STOPPED ? "stopped until its PIN's file changes" : "unavailable",
                reason);
 }
 
@@ -399,6 +399,20 @@ static void monitor(struct km_supervisor *supervisor, struct km_error *error)
     }
 }
 
+/* Waits until the PIN's file no longer has `stamp`. Returns false if the supervisor must stop. */
+static bool await_new_pin(struct km_supervisor *supervisor, uint64_t stamp)
+{
+    while (km_source_stamp(supervisor->copy->pin) == stamp) {
+        /* A request that has failed late would end every wait at once. */
+        take_failure(supervisor, &(struct km_error){0});
+        if (!sleep_until_event(supervisor, BACK_OFF_MAX_MS))
+            return false;
+    }
+
+    supervisor->did_log_in = false;
+    return true;
+}
+
 static void *supervise(void *arg)
 {
     struct km_supervisor *supervisor = arg;
@@ -407,7 +421,9 @@ static void *supervise(void *arg)
     bool is_refused = false;
     bool is_stopping = false;
 
-    while (!is_stopping && !is_refused) {
+    while (!is_stopping) {
+        const uint64_t pin_stamp = km_source_stamp(supervisor->copy->pin);
+
         if (open_hsm(supervisor, &is_refused, &error)) {
             back_off = BACK_OFF_MIN_MS;
             monitor(supervisor, &error);
@@ -422,7 +438,10 @@ static void *supervise(void *arg)
             set_state(supervisor, is_refused ? KM_HSM_STOPPED : KM_HSM_UNAVAILABLE, error.reason);
 
         stop_child(supervisor);
-        is_stopping = is_stopping || is_refused || !sleep_until_event(supervisor, back_off);
+        if (!is_stopping && is_refused)
+            is_stopping = !await_new_pin(supervisor, pin_stamp);
+
+        is_stopping = is_stopping || !sleep_until_event(supervisor, back_off);
         back_off = 2 * back_off < BACK_OFF_MAX_MS ? 2 * back_off : BACK_OFF_MAX_MS;
     }
 
