@@ -20,6 +20,13 @@ pytestmark = [
 ]
 
 ENDS_A_CA_STEP = re.compile(r"new-ca.crt >*/etc/keymoot/ca.crt|pki install new-pki")
+RENUMBER = r"sed -i 's/2\.\([123]:\)/2.2\1/g'"
+NEW_ADDRESSES = [f"192.0.2.{n}:7000" for n in (21, 22, 23)]
+LOSE_STORAGE_KEY = """
+SOFTHSM2_CONF=/etc/keymoot/softhsm2.conf runuser --user=keymoot -- \\
+    pkcs11-tool --module /usr/lib/softhsm/libsofthsm2.so --delete-object --type privkey \\
+    --label 'keymoot prod storage' --pin $(</etc/keymoot/server/hsm.pin)
+"""
 
 
 class Guides(unittest.TestCase):
@@ -142,3 +149,44 @@ class Guides(unittest.TestCase):
         self.follow("guides/replace-the-ca.md")
         self.check_that_the_key_signs()
         self.check_that_each_report_needs_the_ca_of_its_time()
+
+    def test_the_guides_for_hsms_and_addresses_work_as_shown(self):
+        self.site = site = Site(self)
+        self.shares = ""
+        for name in ("a", "b", "c", "web", "mon"):
+            site.machines.boot(name)
+
+        site.follow_guide("guides/deploy.md")
+        site.follow_guide("guides/use-hsms.md")
+        site.a.variables["backup"] = f"{BACKUPS}/*.kmb"
+        self.follow("guides/back-up.md")
+        self.hand_out_the_backup()
+        for name in ("alice", "bob"):
+            share = ("keymoot backup share monday.kmb --key-file {}.key --ca ca.crt", name)
+            self.shares += site.machines[name].follow("guides/restore-a-key.md", *share).stdout
+
+        web = site.machines["web"]
+        web.follow("guides/deploy.md", "keymoot key create {} --algorithm ec-p256", "new")
+
+        self.follow("guides/change-an-hsm-pin.md")
+        self.assertEqual(len(site.a.shell(f"ls {BACKUPS}/*.kmb").split()), 2)
+
+        # The key sets stay in the HSMs, which saves a ceremony with a spare.
+        for server in site.servers:
+            server.shell("systemctl stop keymootd; scp a:monday.kmb copy; mv copy monday.kmb")
+            server.shell(LOSE_STORAGE_KEY)
+        self.follow("guides/replace-an-hsm.md")
+        site.wait_until_serving()
+
+        # Without the guide's lists of members, the servers say what they lack.
+        for server in site.servers:
+            server.shell(f"systemctl stop keymootd; {RENUMBER} /etc/keymoot/server.conf")
+            server.shell("systemctl start keymootd")
+        site.a.shell(f"{RENUMBER} {ADMIN}/*.conf")
+        wait_until(lambda: "list all servers" in str(site.status()), "the status has the remedy")
+
+        self.follow("guides/change-all-addresses.md")
+        site.wait_until_serving()
+        self.assertEqual([s["address"] for s in site.status()["servers"]], NEW_ADDRESSES)
+        web.follow("guides/deploy.md", "keymoot key csr {} --subject /CN=first", "new")
+        site.take_backup()
