@@ -29,6 +29,7 @@ from fixture.kmip import Gateway
 from fixture.kmip_case import decrypt, encrypt
 from fixture.kms import KmsAgent, with_kms
 from fixture.messages import load_messages
+from fixture.remedy import advised
 from fixture.ttlv import KmipClient
 
 kms = load_messages(SOURCE / "cli/agent/kms.proto")
@@ -271,15 +272,19 @@ class Site:
             data.must_survive |= keys[data.front_end.token, data.front_end.label, data.version]
 
     def run(self, length):
-        """Takes all kinds of steps in a random order before it repeats any."""
+        """Takes all kinds of steps in a random order before it repeats any. The server may be lost
+        after each, and is lost after the last."""
         kinds = [name for name in dir(self) if name.startswith("step_")]
         plan = ["step_encrypt"]
         while len(plan) < length:
             plan += self.random.sample(kinds, len(kinds))
 
-        for name in (*plan[:length], "step_lose_the_server"):
+        for number, name in enumerate(plan[:length], start=1):
             self.steps.append(name)
             getattr(self, name)()
+            if self.random.random() < 0.4 or number == length:
+                self.steps.append("(lost)")
+                self.lose_the_server()
 
     # Applications.
 
@@ -358,10 +363,14 @@ class Site:
         """Also brings the spare HSM up to date, and follows what `backup verify` prints there."""
         file = self.open_backup(self.step_backup(with_master_key=True))
         self.spare = keyset.make_spare(self.cluster)
-        output = backup.verify(self.cluster, file, server=self.spare).stdout
-        for fingerprint in re.findall(r"keymoot hsm confirm-spare (\w+)", output):
-            self.cluster.run("hsm", "confirm-spare", fingerprint)
-        assert self.cluster.status().keys_since_backup == 0, output
+        self.confirm_spare(file)
+        assert self.cluster.status().keys_since_backup == 0
+
+    def confirm_spare(self, file):
+        key_file = master_key.key_file(self.server)
+        options = ["--header-only", "--master-key", key_file]
+        output = backup.verify(self.cluster, file, *options, server=self.spare).stdout
+        self.cluster.run(*advised(output, "hsm confirm-spare"))
 
     def open_backup(self, report):
         """Finds the file of a report, which the timer may have renamed, and gets its shares."""
@@ -374,7 +383,7 @@ class Site:
 
     # The disaster.
 
-    def step_lose_the_server(self):
+    def lose_the_server(self):
         self.note_what_is_backed_up()
         report = self.reports[self.cluster.status().backup_index]
         for daemon in self.daemons:
@@ -417,9 +426,11 @@ class Site:
             assert keys, f"no operator was given the master key of this backup:\n{report}"
             master_key.write_key(key_file, keys[0])
 
-        run(self.open_backup(report))
+        file = self.open_backup(report)
+        run(file)
         self.cluster.start()
         wait_until(lambda: self.cluster.status().hsm.state == "up", "the HSM is up")
+        self.confirm_spare(file)  # the backup may be older than the confirmation
 
 
 class RandomDisasters(ClusterTest):
@@ -433,7 +444,8 @@ class RandomDisasters(ClusterTest):
             raise AssertionError(f"SEED={seed}, steps: {', '.join(site.steps)}") from error
 
     def test_what_was_called_backed_up_is_restored(self):
-        self.run_sequence(seed=1, length=19)
+        """This seed notices each of the patches tests/protections/backup-*."""
+        self.run_sequence(seed=5, length=13)
 
     @pytest.mark.minutes
     def test_with_a_new_seed(self):
