@@ -106,14 +106,32 @@ static enum km_err check_state(const struct transit_key *key, const Kmw__KeyInfo
                    version->key_version, key->label, key_state_name(version->state));
 }
 
+static const Kmw__KeyInfo *find_version(const struct transit_key *key, uint32_t number)
+{
+    return number > 0 ? key_find_version(key->shown->key_show, number) : key->shown->key_show->key;
+}
+
 enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct km_error *error)
 {
     enum km_err err = fetch_versions(key, error);
     if (err)
         return err;
 
-    const Kmw__KeyShowReply *show = key->shown->key_show;
-    const Kmw__KeyInfo *version = number > 0 ? key_find_version(show, number) : show->key;
+    /* The server may lag, so refuse only by the leader's state. */
+    const Kmw__KeyInfo *version = find_version(key, number);
+    if (!version || !is_usable(version)) {
+        Kmw__Key reference = key_reference(key->object->id, 0 /* version */);
+        Kmw__Reply *confirmed = NULL;
+
+        if (key_request_show_confirmed(key->agent->login, reference, &confirmed, error) != CLI_OK)
+            return login_classify(error);
+
+        signer_close(&key->signer);
+        cluster_free_reply(&key->shown);
+        key->shown = confirmed;
+        version = find_version(key, number);
+    }
+
     if (!version)
         return km_fail(error, KM_ERR_ARG, "key '%s' has no version %u; see `keymoot key show`",
                        key->label, number);

@@ -270,6 +270,8 @@ static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *
 {
     if (reply->rv != CKR_OK)
         return describe_refusal(reply, error);
+    if (request->dry_run && request->op_case != KMW__REQUEST__OP_HSM_ADOPT) /* it has no result */
+        return CLI_OK;
 
     for (size_t i = 0; i < KM_COUNT(results); i++) {
         if (results[i].op == request->op_case && results[i].result != reply->result_case) {
@@ -306,9 +308,43 @@ static enum cli_exit send_request(struct km_client *client, Kmw__Request *reques
     return code;
 }
 
+static bool is_dry_run_due;
+
+void cluster_confirm_or_exit(const char *question)
+{
+    is_dry_run_due = cli_options.confirm.dry_run;
+    if (!is_dry_run_due)
+        cli_confirm_or_exit(question);
+}
+
+/* Does not return. The servers refuse an operation that has no dry run, so nothing can change. */
+static void finish_dry_run(struct km_client *client, Kmw__Request request)
+{
+    struct km_error error = {0};
+    Kmw__Reply *reply = NULL;
+    uint64_t approval;
+
+    request.dry_run = true;
+    request.change = NULL;
+    fflush(stdout);
+
+    enum cli_exit code = send_request(client, &request, &reply, &approval, &error);
+    if (code != CLI_OK)
+        cli_exit(KM_LOG_FAILURE(code, "%s", error.reason));
+    if (reply->reason[0] != '\0')
+        km_log(KM_LOG_WARN, "%s", reply->reason);
+
+    cluster_free_reply(&reply);
+    cli_exit(cli_confirm("" /* a dry run asks nothing */));
+}
+
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error)
 {
+    if (is_dry_run_due && request->op_case != KMW__REQUEST__OP_TOKEN_LIST &&
+        request->op_case != KMW__REQUEST__OP_LOGIN)
+        finish_dry_run(client, *request);
+
     for (uint64_t previous = 0, pending;; previous = pending) {
         enum cli_exit code = send_request(client, request, ret, &pending, error);
         if (code == CLI_OK || pending == 0)
@@ -344,11 +380,14 @@ enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
     Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
+    kmw__change__init(ret);
+    if (is_dry_run_due) /* it needs no session */
+        return CLI_OK;
+
     enum cli_exit code = cluster_try_call(client, &request, &reply, error);
     if (code != CLI_OK)
         return code;
 
-    kmw__change__init(ret);
     ret->session = reply->client_register->session;
     ret->history = reply->history;
     ret->number = 1;

@@ -90,6 +90,11 @@ enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw_
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error);
 
+/* As cli_confirm_or_exit, before a change that the servers make. With --dry-run it returns too, but
+ * the next request, apart from a login, only asks the servers whether they would make its change.
+ * The command then exits with their answer. Until then the caller must change nothing itself. */
+void cluster_confirm_or_exit(const char *question);
+
 /* True if two errors have the same reason, apart from the request ids. */
 bool cluster_is_same_error(const struct km_error *a, const struct km_error *b);
 
@@ -195,7 +200,7 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
 /* Prints what the removal of `server`, a current or removed member in `status`, would do. */
 void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server);
 
-/* As cli_confirm_or_exit, for the removal that was just printed. If the command then waits for
+/* As cluster_confirm_or_exit, for the removal that was just printed. If the command then waits for
  * approval, it stops unless the removal is still as safe as printed. */
 void cluster_confirm_removal(const char *question);
 

@@ -29,14 +29,15 @@ Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
     return key;
 }
 
-enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
-                               struct km_error *error)
+static enum cli_exit show(struct login *login, Kmw__Key key, uint64_t min_index, Kmw__Reply **ret,
+                          struct km_error *error)
 {
     Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
     Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
 
     body.key = &key;
+    request.min_index = min_index;
 
     enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
     if (code != CLI_OK)
@@ -47,6 +48,18 @@ enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **r
 
     *ret = reply;
     return CLI_OK;
+}
+
+enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                               struct km_error *error)
+{
+    return show(login, key, 0 /* min_index */, ret, error);
+}
+
+enum cli_exit key_request_show_confirmed(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                                         struct km_error *error)
+{
+    return show(login, key, UINT64_MAX, ret, error);
 }
 
 const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number)

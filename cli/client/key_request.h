@@ -19,6 +19,10 @@ Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version);
 enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
                                struct km_error *error);
 
+/* Likewise, but the server first catches up with the leader. Use it before refusing a version. */
+enum cli_exit key_request_show_confirmed(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                                         struct km_error *error);
+
 /* Returns version `number` (borrowed), or NULL if it does not exist or is destroyed. */
 const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number);
 

@@ -59,7 +59,7 @@ static void add_row(struct cli_table *table, const Kmw__HsmObject *object, const
 static void report(struct cli_table *table, const Kmw__HsmAdopt *body,
                    const Kmw__HsmAdoptReply *reply)
 {
-    const char *result = body->dry_run ? "would adopt" : "adopted";
+    const char *result = cli_options.confirm.dry_run ? "would adopt" : "adopted";
 
     add_row(table, body->object, reply->was_present ? "already adopted" : result, reply);
 
@@ -88,6 +88,7 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     request.token = adoption->token->id;
+    request.dry_run = cli_options.confirm.dry_run;
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
 
@@ -166,7 +167,6 @@ enum cli_exit cli_hsm_adopt(void)
     const char *config = KM_SERVICE_CONFIG;
     const char *token = NULL;
     const char *public_key = NULL;
-    bool dry_run = false;
     const struct km_option options[] = {
         CLI_DEFAULT_SERVER_CONFIG_OPTION(&config),
         {"token", KM_OPT_TEXT, &token, "LABEL", .help = "keymoot token to add the objects to",
@@ -178,7 +178,7 @@ enum cli_exit cli_hsm_adopt(void)
          .help = "adopt all objects that keymoot did not create"},
         {"public-key", KM_OPT_TEXT, &public_key, "FILE",
          .help = "PEM public key, for an EdDSA key without one in the HSM"},
-        CLI_DRY_RUN_OPTION(&dry_run),
+        CLI_DRY_RUN_OPTION(&cli_options.confirm.dry_run),
         {0},
     };
     const struct cli_usage usage = {
@@ -196,8 +196,7 @@ enum cli_exit cli_hsm_adopt(void)
     if (public_key && !read_public_key(public_key, &adoption.body.public_key))
         return CLI_FAILED;
 
-    adoption.body.dry_run = dry_run;
-    if (dry_run)
+    if (cli_options.confirm.dry_run)
         km_result_set("dry_run=%d", true);
 
     cli_exit_on_failure(hsm_objects_open(config, 0, &objects));

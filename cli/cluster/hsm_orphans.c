@@ -134,7 +134,7 @@ enum cli_exit cli_hsm_orphans(void)
            n_orphans > 0 && !removes ? "; add --destroy to destroy them" : "");
     km_result_set("orphans=%zu destroyed=%u", n_orphans, 0u);
     if (n_orphans > 0 && removes) {
-        cli_confirm_or_exit("Destroy these orphans in the HSM?");
+        cluster_confirm_or_exit("Destroy these orphans in the HSM?");
         code = remove_orphans(&objects, min_age_s);
     }
 

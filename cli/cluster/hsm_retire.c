@@ -160,7 +160,7 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
            "Every spare HSM must have key set %u: check each with keymoot backup verify.\n",
            body.current);
 
-    cli_confirm_or_exit("Destroy these key sets?");
+    cluster_confirm_or_exit("Destroy these key sets?");
 
     body.step = KMW__HSM_RETIRE__STEP__COMMIT;
     if (needs_commit)
@@ -204,7 +204,7 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
         stdout,
         "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
 
-    cli_confirm_or_exit("Forget these key sets?");
+    cluster_confirm_or_exit("Forget these key sets?");
 
     return cluster_call(cluster_connect(), &request, NULL);
 }

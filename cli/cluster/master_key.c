@@ -509,7 +509,7 @@ static enum cli_exit retire(const struct survey *survey)
              "Logins, token objects and PINs are not affected.\n"
              "If an old key was disclosed, also change the PINs, which ends all logins.");
 
-        cli_confirm_or_exit("Retire the old master keys now?");
+        cluster_confirm_or_exit("Retire the old master keys now?");
 
         enum cli_exit code =
             run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);

@@ -20,6 +20,8 @@
 /* The removal that was last printed, and its warnings. */
 static struct removal {
     uint64_t id;
+    const char *name;
+    bool has_other_voters;
     bool loses_majority;
     bool loses_hsms;
 } shown;
@@ -79,7 +81,10 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
         }
     }
 
-    shown = (struct removal){.id = server->id, .loses_majority = 2 * n_up <= n_voters};
+    shown = (struct removal){.id = server->id,
+                             .name = server->name,
+                             .has_other_voters = n_voters > 0,
+                             .loses_majority = 2 * n_up <= n_voters};
 
     printf("%s: server %s (%" PRIu64 "), %s at %s\n",
            cluster_find(status, server->id) ? "To remove" : "Already removed", server->name,
@@ -118,7 +123,13 @@ static enum cli_exit recheck_removal(struct km_error *error)
 
 void cluster_confirm_removal(const char *question)
 {
-    cli_confirm_or_exit(question);
+    fflush(stdout);
+    km_log(KM_LOG_WARN,
+           "server %s keeps its master key, which opens later copies of the data too; "
+           "if you distrust that server, rotate the key and retire the old one "
+           "as docs/reference/master-key.md describes",
+           shown.name);
+    cluster_confirm_or_exit(question);
     approval_wait.recheck = recheck_removal;
 }
 
@@ -228,11 +239,6 @@ enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, 
         return KM_LOG_FAILURE(code, "applications still accept server %s; repeat this command",
                               server->name);
 
-    km_log(KM_LOG_WARN,
-           "server %s keeps its master key, which opens later copies of the data too; "
-           "if you distrust that server, rotate the key and retire the old one "
-           "as docs/reference/master-key.md describes",
-           server->name);
     return CLI_OK;
 }
 
@@ -243,6 +249,10 @@ enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector
     const Kmw__Server *server = cluster_require_server(selector, &status);
 
     cluster_print_removal(status, server);
+    if (!shown.has_other_voters)
+        return KM_LOG_FAILURE(CLI_REFUSED, "server %s is the only voter; promote another one first",
+                              server->name);
+
     cluster_confirm_removal("Remove this server?");
     return cluster_remove(server, NULL /* successor */, timeout_s);
 }

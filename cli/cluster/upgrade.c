@@ -39,7 +39,7 @@ enum cli_exit cli_cluster_upgrade(void)
     printf("This raises the feature level of cluster %s from %u to %u.\n"
            "No server can return to the previous release afterwards.\n",
            status->cluster, status->feature_level, level);
-    cli_confirm_or_exit("Raise the feature level?");
+    cluster_confirm_or_exit("Raise the feature level?");
 
     Kmw__ClusterUpgrade upgrade = KMW__CLUSTER_UPGRADE__INIT;
     upgrade.level = level;

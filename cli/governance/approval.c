@@ -301,7 +301,7 @@ static enum cli_exit approve(uint64_t id)
     if (code != CLI_OK)
         return code;
 
-    cli_confirm_or_exit("Approve this change?");
+    cluster_confirm_or_exit("Approve this change?");
 
     CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id);
 

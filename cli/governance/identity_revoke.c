@@ -71,7 +71,7 @@ static void confirm_or_exit(const struct revoke_options *opt)
             "This permanently revokes all certificates of %s, including those that the offline "
             "CA issues later.\n",
             opt->who);
-    cli_confirm_or_exit("Revoke?");
+    cluster_confirm_or_exit("Revoke?");
 }
 
 static enum cli_exit revoke_identity(const struct revoke_options *opt)

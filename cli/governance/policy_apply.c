@@ -126,7 +126,7 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
         print_impact(change, text);
 
     cli_options.confirm.yes |= change->is_report_only;
-    cli_confirm_or_exit("Apply this policy?");
+    cluster_confirm_or_exit("Apply this policy?");
 
     send_change(change, text.data);
 
@@ -216,7 +216,7 @@ static enum cli_exit end_report_only(const struct change *change)
     }
 
     cli_options.confirm.yes = true;
-    cli_confirm_or_exit("End report-only mode?");
+    cluster_confirm_or_exit("End report-only mode?");
 
     send_change(change, (ProtobufCBinaryData){0});
     puts("Report-only mode has ended.");

@@ -268,7 +268,7 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     explain(opt, target);
     print_remaining(login, opt, target, false /* wants_certificates */);
 
-    cli_confirm_or_exit("Destroy it?");
+    cluster_confirm_or_exit("Destroy it?");
 
     uint64_t erase_ms = send_request(login, opt, target);
 
@@ -319,7 +319,7 @@ static void confirm_label(struct login *login, const struct target *target)
 
     key_list_free(&list);
     if (n > 0 || cli_options.confirm.dry_run)
-        cli_confirm_or_exit("Restore it?");
+        cluster_confirm_or_exit("Restore it?");
 }
 
 static enum cli_exit cancel(struct login *login, const struct options *opt,

@@ -37,6 +37,7 @@ struct object {
     uint8_t key[KM_ID_LEN]; /* equal for the versions of a key, and for both halves of a pair */
     enum rank rank;
     uint32_t number;
+    Kmw__KeyInfo *predicted; /* how the token would list it, or NULL */
     bool is_missing;
     bool is_refused; /* it, or another object of its key, cannot return */
 };
@@ -63,6 +64,7 @@ struct job {
     struct km_backend *new_backend;
     struct object *objects;
     size_t n;
+    struct km_error warning; /* of the servers' checks */
 };
 
 /* --- master keys, for --reseal --- */
@@ -349,7 +351,7 @@ static size_t count_missing(const struct object *objects, size_t n)
 }
 
 /* Restores or checks `n` objects, and updates their `is_missing`. */
-static enum cli_exit send_request(const struct job *job, struct object *objects, size_t n,
+static enum cli_exit send_request(struct job *job, struct object *objects, size_t n,
                                   bool is_dry_run)
 {
     ProtobufCBinaryData packed[KM_OBJECTS_PER_COMMAND];
@@ -363,18 +365,29 @@ static enum cli_exit send_request(const struct job *job, struct object *objects,
 
     body.objects = packed;
     body.new_label = (char *)job->new_label;
-    body.dry_run = is_dry_run;
+    request.dry_run = is_dry_run;
     body.is_continuation = continues_key(job, objects);
     request.token = job->token->id;
 
     enum cli_exit code = is_dry_run ? cluster_call(cluster_connect(), &request, &reply)
                                     : cluster_call_once(cluster_connect(), &request, &reply);
-    for (size_t i = 0; code == CLI_OK && i < n; i++)
-        objects[i].is_missing = reply->result_case == KMW__REPLY__RESULT_KEY_RESTORE &&
-                                i < reply->key_restore->n_is_missing &&
-                                reply->key_restore->is_missing[i];
+    if (code != CLI_OK)
+        return code;
 
-    return code;
+    const Kmw__KeyRestoreReply *check =
+        reply->result_case == KMW__REPLY__RESULT_KEY_RESTORE ? reply->key_restore : NULL;
+
+    for (size_t i = 0; i < n; i++) {
+        objects[i].is_missing = check && i < check->n_is_missing && check->is_missing[i];
+        if (objects[i].is_missing && i < check->n_keys) {
+            objects[i].predicted = check->keys[i];
+            check->keys[i] = NULL;
+        }
+    }
+
+    if (reply->reason[0] != '\0')
+        km_error_set(&job->warning, "%s", reply->reason);
+    return CLI_OK;
 }
 
 static void leave_out_key(struct job *job, const struct object *object)
@@ -468,7 +481,9 @@ static void print_missing(const struct job *job)
     km_result_merge(json_pack("{s:O}", "objects", cli_table_get_json(table)));
     puts("\nThey get the attributes that they had in the backup, without later restrictions.");
     if (job->new_label[0] != '\0')
-        printf("Their label will be '%s'.\n", job->new_label);
+        km_print(stdout,
+                 "Their label will be '%s'. A CKA_ID that another key has will be replaced.\n",
+                 job->new_label);
     cli_table_free(table);
 }
 
@@ -517,6 +532,16 @@ static void print_all_obstacles(const struct job *job)
         if (key_find_in(cluster_connect(), job->token->id, &kinds[i], &list) != CLI_OK)
             break;
 
+    /* A dry run warns of the objects that it would have added, too. */
+    list.keys = reallocarray(list.keys, list.n + job->n, sizeof(*list.keys));
+    cli_check_allocation(list.keys != NULL);
+    for (size_t i = 0; i < job->n && cli_options.confirm.dry_run; i++) {
+        const struct object *object = &job->objects[i];
+
+        if (object->is_missing && object->predicted && object->rank != CERTIFICATE)
+            list.keys[list.n++] = object->predicted;
+    }
+
     for (size_t i = 0; i < list.n; i++)
         for (size_t j = 0; j < job->n && list.keys[i]->class_ != CKO_PUBLIC_KEY; j++)
             if (km_bytes_equal(list.keys[i]->id, job->objects[j].metadata->id))
@@ -541,6 +566,9 @@ static enum cli_exit restore_missing(struct job *job)
         return check;
 
     print_missing(job);
+    if (cli_options.confirm.dry_run && job->warning.reason[0] != '\0')
+        km_log(KM_LOG_WARN, "%s", job->warning.reason);
+
     enum cli_exit code = cli_confirm("Restore these objects?");
     if (code == CLI_PROCEED)
         code = send_all(job, false /* is_dry_run */);
@@ -622,6 +650,7 @@ enum cli_exit cli_key_restore(void)
 
     for (size_t i = 0; i < job.n; i++) {
         free(job.objects[i].packed.data);
+        kmw__key_info__free_unpacked(job.objects[i].predicted, NULL);
         kml__metadata__free_unpacked(job.objects[i].metadata, NULL);
     }
 

@@ -158,8 +158,14 @@ static void confirm_replacement(const struct command *command)
              "new version. This cannot be undone.\n",
              command->version);
     warn_of_derivation(command);
+
+    const Kmw__KeyInfo *current = command->before->key;
+    if (current->key_version == command->version && current->class_ == CKO_PRIVATE_KEY &&
+        chain_end_ms(command, current) > 0)
+        km_log(KM_LOG_WARN, "the version that replaces it needs a certificate of its own");
+
     km_result_merge(json_pack("{s:{s:I}}", "revoked", "version", (json_int_t)command->version));
-    cli_confirm_or_exit("Revoke and replace this version?");
+    cluster_confirm_or_exit("Revoke and replace this version?");
 }
 
 static void print_new_version(const struct command *command, const Kmw__KeyInfo *version)
@@ -406,7 +412,7 @@ static void confirm_retirement(const struct command *command)
              version->last_use_ms > 0 ? cli_format_time(version->last_use_ms, time) : "none");
     warn_of_derivation(command);
     km_result_set("version=%u", command->version);
-    cli_confirm_or_exit("Retire this version?");
+    cluster_confirm_or_exit("Retire this version?");
 }
 
 static enum cli_exit retire(struct command *command)

@@ -188,7 +188,10 @@ static void confirm_revocation(const Kmw__TokenInfo *token, const struct options
     if (cli_options.is_json)
         key_print(list.keys, n, true /* is_json */);
     key_list_free(&list);
-    cli_confirm_or_exit("Revoke this key?");
+    if (n == 0 && body->n_ids == 0)
+        km_log(KM_LOG_WARN, "no object on the token has this fingerprint now; check it against "
+                            "`keymoot key list --json`");
+    cluster_confirm_or_exit("Revoke this key?");
 }
 
 static enum cli_exit change(const Kmw__TokenInfo *token, const struct options *opt,

@@ -98,7 +98,7 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
 
     print_versions(reply->key_show, options->version, false /* is_json */);
     print_versions(reply->key_show, options->version, true /* is_json */);
-    cli_confirm_or_exit("Delete the versions shown?");
+    cluster_confirm_or_exit("Delete the versions shown?");
     return CLI_OK;
 }
 

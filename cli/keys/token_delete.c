@@ -58,7 +58,7 @@ enum cli_exit cli_token_delete(void)
 
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
     show(cluster_connect(), cli_options.token, token);
-    cli_confirm_or_exit("Delete this token?");
+    cluster_confirm_or_exit("Delete this token?");
 
     body.token = token->id;
     body.instance = token->instance;

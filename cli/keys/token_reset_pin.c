@@ -8,6 +8,8 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/wire/message.h"
 
+#include "common/util/file.h"
+
 struct options {
     const char *label;
     bool is_so;
@@ -27,9 +29,15 @@ static enum cli_exit reset(const struct options *opt, const Kmw__TokenInfo *toke
              name, opt->label);
     km_result_set("token=%s is_so=%d pin_file=%s", opt->label, opt->is_so, opt->pin_file);
 
-    cli_confirm_or_exit("Reset the PIN?");
+    cluster_confirm_or_exit("Reset the PIN?");
 
-    enum cli_exit code = pin_obtain(name, opt->pin_file, opt->generates, &pin);
+    /* A dry run neither asks for a PIN nor writes one. */
+    bool is_new =
+        opt->pin_file ? opt->generates && !km_file_exists(opt->pin_file) : !opt->generates;
+    enum cli_exit code = CLI_OK;
+
+    if (!is_new || !cli_options.confirm.dry_run)
+        code = pin_obtain(name, opt->pin_file, opt->generates, &pin);
 
     body.user_type = opt->is_so ? CKU_SO : CKU_USER;
     body.pin = km_bytes(pin.data, pin.len);

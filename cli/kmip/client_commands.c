@@ -385,7 +385,7 @@ enum cli_exit cli_kmip_revoke(void)
     km_print(stdout, "Certificates of client '%s' to revoke: %zu of %zu.\nIts keys are kept%s.\n",
              name, n_selected, n_selected + n_left,
              n_left == 0 ? ", but it can no longer fetch them" : "");
-    cli_confirm_or_exit("Revoke?");
+    cluster_confirm_or_exit("Revoke?");
 
     /* Continue after a refusal, so that one run asks for all approvals. */
     EACH_ENTRY (entry) {

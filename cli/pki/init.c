@@ -54,6 +54,9 @@ enum cli_exit cli_pki_init(void)
     if (pki_paths_init(&paths, dir, "ca", &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
 
+    if (pki_pair_check(&paths, is_forced, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
     km_result_set("cluster=%s certificate=%s key=%s", cluster, paths.cert, paths.key);
 
     bool replaces_key = is_forced && km_file_exists(paths.key);

@@ -219,12 +219,13 @@ static enum km_file_policy replace_if(bool exists)
 /* The certificate is written first, under a pending name, and renamed last. A key that has only a
  * pending certificate was therefore left by an interrupted run, was never in use, and can be
  * replaced. */
-enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *key, bool is_forced,
-                           struct km_error *error)
+#define PENDING_PATH "%s.incomplete" /* of a certificate whose key is being written */
+
+enum km_err pki_pair_check(const struct pki_paths *paths, bool is_forced, struct km_error *error)
 {
     char pending[PKI_PATH_MAX + 16];
 
-    snprintf(pending, sizeof(pending), "%s.incomplete", paths->cert);
+    snprintf(pending, sizeof(pending), PENDING_PATH, paths->cert);
 
     bool has_key = km_file_exists(paths->key);
     bool has_cert = km_file_exists(paths->cert);
@@ -240,7 +241,22 @@ enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *
                        "choose another name",
                        paths->key);
 
-    enum km_err err = km_pem_write_cert(pending, cert, replace_if(has_pending), error);
+    return KM_OK;
+}
+
+enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *key, bool is_forced,
+                           struct km_error *error)
+{
+    char pending[PKI_PATH_MAX + 16];
+
+    snprintf(pending, sizeof(pending), PENDING_PATH, paths->cert);
+
+    bool has_key = km_file_exists(paths->key);
+    bool has_pending = km_file_exists(pending);
+
+    enum km_err err = pki_pair_check(paths, is_forced, error);
+    if (!err)
+        err = km_pem_write_cert(pending, cert, replace_if(has_pending), error);
     if (!err)
         err = km_pem_write_key(paths->key, key, replace_if(has_key), error);
     if (!err && km_file_rename(pending, paths->cert, error) != KM_OK)

@@ -58,6 +58,10 @@ enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error 
 enum km_err pki_csr_read_key(const char *path, const char *uri, EVP_PKEY **ret,
                              struct km_error *error) KM_CHECKED;
 
+/* Checks that pki_pair_write may replace the files that exist. Errors: KM_ERR_EXISTS. */
+enum km_err pki_pair_check(const struct pki_paths *paths, bool is_forced,
+                           struct km_error *error) KM_CHECKED;
+
 /* Writes a certificate and its key. An existing pair is replaced only if `is_forced`. The call can
  * be repeated after an interruption. Errors: KM_ERR_EXISTS, KM_ERR_IO, KM_ERR_CRYPTO. */
 enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *key, bool is_forced,

@@ -5,6 +5,7 @@
  * option, because a signature of 64 bytes would then also be valid for a large file. Main thread.
  */
 #include "cli/core/pin.h"
+#include "cli/client/key_request.h"
 #include "cli/envelope/io.h"
 #include "cli/pki/identity.h"
 #include "cli/signing/jwt.h"
@@ -211,17 +212,20 @@ enum cli_exit cli_sign(void)
 
 /* --- verify --- */
 
-/* Finds the version that made `signature`, trying the newest first. */
-static enum cli_exit find_version(const struct command *command, ProtobufCBinaryData input,
+/* Tries the versions, newest first, except those that verify in `tried`, which may be NULL. Sets
+ * `*ret` if one of them made `signature`. */
+static enum cli_exit try_versions(const struct command *command, const Kmw__KeyShowReply *versions,
+                                  const Kmw__KeyShowReply *tried, ProtobufCBinaryData input,
                                   ProtobufCBinaryData signature, uint32_t *ret)
 {
-    for (size_t i = command->versions->n_versions; i-- > 0;) {
-        const Kmw__KeyInfo *version = command->versions->versions[i];
+    for (size_t i = versions->n_versions; i-- > 0;) {
+        const Kmw__KeyInfo *version = versions->versions[i];
+        const Kmw__KeyInfo *known = tried ? key_find_version(tried, version->key_version) : NULL;
         SIGNER_AUTO_CLOSE struct signer signer = {0};
         struct km_error error = {0};
         bool is_valid = false;
 
-        if (!version->may_verify ||
+        if (!version->may_verify || (known && known->may_verify) ||
             (command->version > 0 && command->version != version->key_version))
             continue;
 
@@ -241,6 +245,30 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
             return CLI_OK;
         }
     }
+
+    return CLI_OK;
+}
+
+/* Finds the version that made `signature`. `*ret` must be 0. */
+static enum cli_exit find_version(const struct command *command, ProtobufCBinaryData input,
+                                  ProtobufCBinaryData signature, uint32_t *ret)
+{
+    const Kmw__Key key = key_reference(command->versions->key->id, 0 /* version */);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct km_error error = {0};
+
+    enum cli_exit code = try_versions(command, command->versions, NULL, input, signature, ret);
+    if (code != CLI_OK || *ret != 0)
+        return code;
+
+    /* The server may lag, so the leader may know a further version. */
+    code = key_request_show_confirmed(command->signer.login, key, &reply, &error);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "cannot verify %s: %s", command->io.input_name, error.reason);
+
+    code = try_versions(command, reply->key_show, command->versions, input, signature, ret);
+    if (code != CLI_OK || *ret != 0)
+        return code;
 
     return KM_LOG_FAILURE(CLI_FAILED,
                           "the signature of %s is not valid: the data was changed, or signed with "

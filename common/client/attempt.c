@@ -195,7 +195,7 @@ static const char *connection_error_text(const struct km_conn *conn, enum km_err
     return km_err_text(err);
 }
 
-/* Acts on the reply's verdict. Frees `reply` unless the result is KM_ATTEMPT_ANSWERED. */
+/* Acts on the reply's verdict. Takes `reply` unless the result is KM_ATTEMPT_ANSWERED. */
 static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, unsigned server,
                                              Kmw__Reply *reply)
 {
@@ -218,6 +218,14 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
     call->replied |= 1u << server;
     if (reply->lacks_majority)
         call->without_quorum |= 1u << server;
+
+    /* The server may lag, so its refusal counts only if no other server answers. */
+    if (reply->is_unconfirmed) {
+        kmw__reply__free_unpacked(call->refusal, NULL);
+        call->refusal = reply;
+        call->excluded |= 1u << server;
+        return KM_ATTEMPT_RETRY;
+    }
 
     if (reply->lacks_key && reply->rv == CKR_FUNCTION_FAILED) {
         call->refusing |= 1u << server;

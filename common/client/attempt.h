@@ -48,7 +48,8 @@ struct km_outgoing_request {
     uint32_t refusing;       /* their HSM refuses the key */
     uint32_t without_key;    /* their HSM lacks the request's key; kept across rounds */
     uint32_t excluded;       /* the caller does not want their answer */
-    unsigned concurrency;    /* Reply.concurrency, scaled by the round-trip time */
+    Kmw__Reply *refusal;  /* the last reply with is_unconfirmed, or NULL; its server is excluded */
+    unsigned concurrency; /* Reply.concurrency, scaled by the round-trip time */
 
     unsigned server;                   /* the server that sent the last reply */
     uint64_t server_key;               /* the first bytes of the fingerprint of its TLS key */

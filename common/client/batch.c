@@ -199,7 +199,7 @@ enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret, si
 static Kmw__Reply *unpack(const ProtobufCBinaryData *message)
 {
     Kmw__Reply *reply = kmw__reply__unpack(NULL, message->len, message->data);
-    if (reply && reply->version == KM_WIRE_VERSION &&
+    if (reply && reply->version == KM_WIRE_VERSION && !reply->is_unconfirmed &&
         reply->verdict == KMW__REPLY__VERDICT__ANSWER && km_sanitize_message(&reply->base) == KM_OK)
         return reply;
 

@@ -242,9 +242,8 @@ static bool has_history_ended(const struct km_client *client, struct km_outgoing
 }
 
 /* Runs rounds until a server answers, the deadline passes or retrying is pointless. */
-static enum km_attempt_result send_with_retries(struct km_client *client,
-                                                struct km_outgoing_request *call,
-                                                const Kmw__Request *request, Kmw__Reply **ret)
+static enum km_attempt_result run_rounds(struct km_client *client, struct km_outgoing_request *call,
+                                         const Kmw__Request *request, Kmw__Reply **ret)
 {
     for (int64_t pause_ms = PAUSE_FIRST_MS;; pause_ms = MIN(2 * pause_ms, PAUSE_MAX_MS)) {
         enum km_attempt_result outcome = try_each_server(call, ret);
@@ -256,7 +255,7 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
         call->accepts_refusal =
             is_refused_by_hsms(call) && !km_connector_is_pending(&call->connector);
 
-        bool is_pointless = call->is_optional || is_refused_by_all(client, call) ||
+        bool is_pointless = call->is_optional || call->refusal || is_refused_by_all(client, call) ||
                             has_lost_quorum(call, request) || has_no_hsm_to_query(call, request) ||
                             (client->conf.is_pinned && call->tried == 0);
         if (is_pointless && call->foreign == 0 && !km_connector_is_pending(&call->connector))
@@ -267,6 +266,24 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
             until = MAX(until, km_connector_next_dial_ms(&call->connector));
         (void)km_connector_wait(&call->connector, MIN(until, call->deadline), NULL /* watched */);
     }
+}
+
+/* As run_rounds, but an unconfirmed refusal is the answer if there is no other. */
+static enum km_attempt_result send_with_retries(struct km_client *client,
+                                                struct km_outgoing_request *call,
+                                                const Kmw__Request *request, Kmw__Reply **ret)
+{
+    enum km_attempt_result outcome = run_rounds(client, call, request, ret);
+
+    if (call->refusal && outcome != KM_ATTEMPT_ANSWERED && outcome != KM_ATTEMPT_FAILED) {
+        *ret = call->refusal;
+        outcome = KM_ATTEMPT_ANSWERED;
+    } else {
+        kmw__reply__free_unpacked(call->refusal, NULL);
+    }
+
+    call->refusal = NULL;
+    return outcome;
 }
 
 static const char *name_of(const Kmw__Request *request)
@@ -370,8 +387,11 @@ static bool is_read(const Kmw__Request *request)
 static uint64_t min_index_of(const struct km_client *client, const Kmw__Request *request)
 {
     if (is_read(request) || request->op_case == KMW__REQUEST__OP_KEY_LIST ||
-        request->op_case == KMW__REQUEST__OP_KEY_SHOW)
-        return client->conf.confirms_lookups ? UINT64_MAX : client->own_index;
+        request->op_case == KMW__REQUEST__OP_KEY_SHOW) {
+        bool confirms = client->conf.confirms_lookups || request->min_index == UINT64_MAX;
+
+        return confirms ? UINT64_MAX : client->own_index;
+    }
     if (request->op_case == KMW__REQUEST__OP_LOGIN)
         return client->own_index;
 

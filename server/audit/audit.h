@@ -95,7 +95,7 @@ struct km_audit_event {
     const char *mechanism;
     uint64_t session;    /* the client session of a change, or 0 */
     uint64_t number;     /* the request's number in that session */
-    const char *outcome; /* "answer", "retry_other", "undecided", "busy", "proposed" */
+    const char *outcome; /* "answer", "retry_other", "undecided", "busy", "proposed", "dry_run" */
     uint64_t rv;
     const char *rule;       /* the policy rule that decided on the request */
     bool is_denied;         /* `rule` denied it */

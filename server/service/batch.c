@@ -6,7 +6,8 @@
  * one sends the reply.
  *
  * A member that is slow or would block is refused with BUSY, so that it cannot delay the others.
- * The client then sends it separately.
+ * The client then sends it separately. But a refused member waits for the leader's confirmation
+ * within the batch, because each denial must be audited exactly once.
  */
 #include "server/service/batch.h"
 
@@ -90,7 +91,8 @@ static bool start_member(struct km_call *member, const ProtobufCBinaryData *mess
         finish_member(member);
 
     bool is_batchable = member->out.concurrency > 0;
-    return flow == KM_FLOW_NEEDS_WORKER && is_batchable;
+    return (flow == KM_FLOW_NEEDS_WORKER && is_batchable) ||
+           (flow == KM_FLOW_NEEDS_BLOCKING && member->is_confirming);
 }
 
 static enum km_flow execute_batch(struct km_call *call)
@@ -118,10 +120,12 @@ static enum km_flow execute_batch(struct km_call *call)
 
         batch->members[i] = member;
         bool is_ready = start_member(member, &in->messages[i]);
-        if (is_ready && km_use_is_quick(member))
+        if (is_ready && !member->is_confirming && km_use_is_quick(member))
             quick[n_quick++] = member;
         else if (is_ready && call->request)
             pending[n_pending++] = member;
+        else if (is_ready && member->is_confirming) /* a caller in this process has no pools */
+            finish_member(member);
         else if (member->packed_len == 0) /* the client will send it alone */
             km_rate_limit_refund(member);
     }
@@ -136,7 +140,8 @@ static enum km_flow execute_batch(struct km_call *call)
     atomic_init(&batch->n_pending, n_pending + 1);
     for (unsigned i = 0; i < n_pending; i++) {
         pending[i]->batch = batch;
-        km_call_submit(pending[i], km_call_worker_context(pending[i]));
+        km_call_submit(pending[i], pending[i]->is_confirming ? KM_CONTEXT_BLOCKING
+                                                             : km_call_worker_context(pending[i]));
     }
 
     km_batch_gather(batch);

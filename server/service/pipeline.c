@@ -17,6 +17,7 @@
  *
  * No stage before authorize uses a key or changes anything. A stage that must block on a thread
  * that may not returns KM_FLOW_NEEDS_BLOCKING, and the request starts again on another thread.
+ * It also starts again if it was refused and the leader has newer state.
  */
 #include "server/service/pipeline.h"
 
@@ -58,6 +59,7 @@
 #define RENEWS_TICKET KM_ROW_RENEWS_TICKET
 #define URGENT KM_ROW_URGENT
 #define NO_LEASE KM_ROW_NO_LEASE
+#define DRY_RUN KM_ROW_DRY_RUN
 static const struct km_op_row rows[] = {
 #define KM_OP(op, name, operation, kind, flags, functions)                                     \
     {KMW__REQUEST__OP_##op, name, KM_OPERATION_##operation, KM_KIND_##kind, flags, &functions, \
@@ -161,6 +163,8 @@ static enum km_flow authenticate(struct km_call *call)
 
 static enum km_flow validate(struct km_call *call)
 {
+    if (call->in->dry_run && !(call->row->flags & KM_ROW_DRY_RUN))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "this operation has no dry run");
     if (call->row->functions->parse)
         KM_STEP(call->row->functions->parse(call));
 
@@ -253,10 +257,12 @@ static enum km_flow synchronize(struct km_call *call)
     bool is_administrative =
         kind == KM_KIND_READ || (kind == KM_KIND_LOOKUP && call->identity->role != KM_ROLE_CLIENT);
 
-    if (is_administrative || call->must_catch_up || (lacks_index && kind != KM_KIND_USE))
+    if (is_administrative || call->must_catch_up || (lacks_index && kind != KM_KIND_USE)) {
         KM_STEP(catch_up(call));
-    else
+    } else {
         call->is_behind = lacks_index || kind == KM_KIND_LOOKUP;
+        call->may_be_stale = !(call->row->flags & KM_ROW_NO_LEASE);
+    }
 
     call->mac_generation = km_store_mac_generation(service->store);
     return check_master_key(call);
@@ -391,11 +397,13 @@ static enum km_flow run_stages(struct km_call *call)
 {
     km_rate_limit_refund(call);
     km_call_reset(call);
+    call->start_index = km_store_index(call->service->store);
 
     KM_STEP(km_call_load_policy(call));
     KM_STEP(authenticate(call));
     KM_STEP(validate(call));
-    KM_STEP(check_deadline(call));
+    if (!call->is_confirmed) /* or a short deadline would keep a denial out of the audit log */
+        KM_STEP(check_deadline(call));
     KM_STEP(synchronize(call));
     KM_STEP(km_call_load_policy(call)); /* the lease covers only what is read after it */
     KM_STEP(km_alerts_check_block(call));
@@ -403,7 +411,13 @@ static enum km_flow run_stages(struct km_call *call)
     KM_STEP(authorize(call));
     if (call->row->functions->check)
         KM_STEP(call->row->functions->check(call));
-    KM_STEP(km_rate_limit_charge(call));
+
+    /* Each server counts by itself, and must refuse an excess cheaply. */
+    if (km_rate_limit_charge(call) != KM_FLOW_CONTINUE) {
+        call->may_be_stale = false;
+        return KM_FLOW_REPLY;
+    }
+
     KM_STEP(km_approval_require(call));
 
     call->is_executed = true;
@@ -418,6 +432,18 @@ static bool needs_newer_store(const struct km_call *call)
     return call->is_behind && (is_refused || call->must_catch_up);
 }
 
+/* Only a call that has had no effect can be decided again. Handlers of changes also refuse by the
+ * state, and are safe to repeat. */
+static bool is_doubtful_refusal(const struct km_call *call)
+{
+    if (call->out.verdict != KMW__REPLY__VERDICT__ANSWER || call->out.rv == CKR_OK)
+        return false;
+    if (!call->may_be_stale || call->is_confirmed || call->is_proposed || call->has_used_key)
+        return false;
+
+    return !call->is_executed || call->row->kind == KM_KIND_CHANGE;
+}
+
 enum km_flow km_pipeline_run(struct km_call *call)
 {
     if (call->continuation) { /* the handler began on another thread */
@@ -427,11 +453,16 @@ enum km_flow km_pipeline_run(struct km_call *call)
 
     for (int attempt = 1;; attempt++) {
         bool may_retry = (call->row->flags & KM_ROW_RERUNS) && attempt < CONFLICT_ATTEMPTS_MAX;
-        enum km_flow flow = run_stages(call);
+        enum km_flow flow = call->is_confirming ? KM_FLOW_REPLY : run_stages(call);
 
-        if (flow == KM_FLOW_REPLY && needs_newer_store(call))
+        if (flow != KM_FLOW_REPLY)
+            return flow;
+
+        if (needs_newer_store(call))
             call->must_catch_up = true;
-        else if (flow != KM_FLOW_REPLY || !may_retry || !call->is_conflict)
+        else if (is_doubtful_refusal(call))
+            KM_STEP(km_call_confirm_refusal(call));
+        else if (!may_retry || !call->is_conflict)
             return flow;
     }
 }
@@ -516,11 +547,16 @@ void km_pipeline_finish(struct km_call *call)
         km_recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
 
-    if (km_call_was_deferred(call) || call->is_pending)
+    if (km_call_was_deferred(call) || call->is_pending || km_call_is_dry_run(call))
         km_rate_limit_refund(call);
     km_alerts_observe(call);
     note_last_use(call);
     log_failure(call);
+
+    if (call->approval_rule && call->out.rv == CKR_OK) {
+        km_error_set(&call->error, "the change needs approval (rule %s)", call->approval_rule);
+        call->out.reason = call->error.reason;
+    }
 
     /* A new policy can hide objects, so it invalidates the module's cache too. */
     if (call->has_token && km_store_token(service->store, call->token.id, &call->token))

@@ -105,6 +105,8 @@ static enum km_pool_kind choose_pool(const struct km_call *call)
 
 void km_call_submit(struct km_call *call, enum km_exec_context context)
 {
+    struct km_error error = {0};
+
     call->context = context;
     call->work = (struct km_work){
         .pool = choose_pool(call),
@@ -114,9 +116,10 @@ void km_call_submit(struct km_call *call, enum km_exec_context context)
     };
 
     /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): it confuses `call` and `call->work` */
-    if (km_executor_submit(call->service->executor, &call->work, &call->error)) {
+    if (km_executor_submit(call->service->executor, &call->work, &error)) {
         call->context = KM_CONTEXT_NETWORK; /* this may still be a network thread */
-        km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, call->error.reason);
+        if (!call->out.is_unconfirmed)
+            km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
         km_call_finish(call);
     }
 }

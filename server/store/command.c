@@ -311,6 +311,42 @@ static bool execute(struct km_state *state, const Kml__Command *command, Kml__Re
     return outcome.error.rv == CKR_OK;
 }
 
+/* True if the handler honors km_outcome.trial. The other commands of dry runs are refused only if
+ * another change overtakes them. */
+static bool has_trial(const Kml__Command *command)
+{
+    switch (command->body_case) {
+    case KML__COMMAND__BODY_APPROVAL_VOTE:
+    case KML__COMMAND__BODY_IDENTITY_REVOKE:
+    case KML__COMMAND__BODY_KEY_STATE:
+    case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
+    case KML__COMMAND__BODY_OBJECT_CREATE:
+        return true;
+    default:
+        return false;
+    }
+}
+
+bool km_store_try(struct km_store *store, const Kml__Command *command, struct km_trial *ret)
+{
+    struct km_outcome outcome = {.trial = ret};
+
+    *ret = (struct km_trial){0};
+    if (!has_trial(command))
+        return true;
+
+    /* Other readers share the state, so set the command and the time in a shallow copy. */
+    pthread_rwlock_rdlock(&store->lock);
+    struct km_state view = *store->state;
+    view.command = command;
+    view.time_ms = command->time_ms;
+    bool is_accepted = row_of(command)->run(&view, command, &outcome);
+    pthread_rwlock_unlock(&store->lock);
+
+    ret->error = outcome.error;
+    return is_accepted;
+}
+
 void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
                       Kml__Result **ret)
 {

@@ -192,8 +192,8 @@ bool km_quota_allows_state_entry(const struct km_state *state, const struct km_t
 
 /* Returns true if the current command's quota allows storing `n` records in place of `old` (may
  * be NULL); else refuses. Leaves the state unchanged. */
-bool km_quota_allows_objects(struct km_state *state, struct km_record *const *records, size_t n,
-                             const struct km_record *old, struct km_outcome *ret);
+bool km_quota_allows_objects(const struct km_state *state, struct km_record *const *records,
+                             size_t n, const struct km_record *old, struct km_outcome *ret);
 
 /* --- store_counts.c --- */
 

@@ -467,10 +467,15 @@ Kml__KeyStatus km_status_of_version(Kml__KeyStatus now, Kml__KeyStatus wanted, b
 /* True if both states restrict a key in the same way. */
 bool km_status_is_same(Kml__KeyStatus a, Kml__KeyStatus b);
 
-/* True if the store would now accept `body`, which restores 1 to KM_OBJECTS_PER_COMMAND objects,
- * apart from the quotas. Otherwise `error` has the CK_RV and the reason. */
-bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *body,
-                            struct km_error *error);
+/* The result of km_store_try. */
+struct km_trial {
+    struct km_error error;                                /* of a refusal, with the CK_RV */
+    Kml__KeyStatus__State states[KM_OBJECTS_PER_COMMAND]; /* of the objects that it restores */
+};
+
+/* True if the store would now apply `command`. Changes nothing. Only the commands that command.c
+ * lists in has_trial are examined, and all others pass. */
+bool km_store_try(struct km_store *store, const Kml__Command *command, struct km_trial *ret);
 
 /* A token that contains a given key, or has suspended or revoked it. */
 struct km_key_location {

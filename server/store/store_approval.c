@@ -235,6 +235,8 @@ bool km_apply_approval_vote(struct km_state *state, const Kml__ApprovalVote *bod
                          "the approval is used, rejected, expired or void; the requester must "
                          "repeat the change to get a new one");
 
+    if (ret->trial)
+        return true;
     if (!body->rejects)
         return add_voter(state, *stored, body->voter, ret);
 

@@ -417,6 +417,19 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
     revocation.time_ms = state->time_ms;
     draft_begin(state, body->who, &draft);
 
+    /* An unknown key would take the place of one that may have to be revoked. */
+    Kml__IdentityKey *entry = NULL;
+    if (body->kind == KML__IDENTITY_REVOKE__KIND__REVOKE && body->key.len > 0) {
+        entry = body->is_pinned ? draft_key(&draft, body->key)
+                                : km_identity_key(&draft.record, body->key);
+        if (!entry)
+            return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                             "the cluster has not seen this key for this identity; check `keymoot "
+                             "identity list --json`, or omit --fingerprint to revoke the name");
+    }
+
+    if (ret->trial)
+        return true;
     if (body->kind == KML__IDENTITY_REVOKE__KIND__RESUME)
         return resume(state, &draft);
     if (body->kind == KML__IDENTITY_REVOKE__KIND__SUSPEND) {
@@ -431,14 +444,7 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
         return draft_commit(state, &draft);
     }
 
-    if (body->key.len > 0) {
-        /* An unknown key would take the place of one that may have to be revoked. */
-        Kml__IdentityKey *entry = body->is_pinned ? draft_key(&draft, body->key)
-                                                  : km_identity_key(&draft.record, body->key);
-        if (!entry)
-            return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                             "the cluster has not seen this key for this identity; check `keymoot "
-                             "identity list --json`, or omit --fingerprint to revoke the name");
+    if (entry) {
         if (!entry->revocation)
             entry->revocation = &revocation;
         return draft_commit(state, &draft);

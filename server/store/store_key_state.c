@@ -219,6 +219,8 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
     for (size_t i = 0; i < body->n_names && body->series.len == 0; i++)
         if (!check_transition(state, token, km_state_name_from(body->names[i]), body, ret))
             return false;
+    if (ret->trial)
+        return true;
 
     for (size_t i = 0; i < body->n_names; i++)
         change_entry(state, token, km_state_name_from(body->names[i]), body);

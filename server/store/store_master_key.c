@@ -202,6 +202,9 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
             ret, CKR_ACTION_PROHIBITED,
             "objects are still sealed under an old master key; see `keymoot master-key status`");
 
+    if (ret->trial)
+        return true;
+
     after.version++;
     after.switch_index = is_switch ? state->index : before->switch_index;
     after.reports = before->reports;

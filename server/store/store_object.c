@@ -150,9 +150,9 @@ static bool check_restorations(const struct km_state *state, const Kml__ObjectCr
         const struct creation one = {{creation->records[i]}, {creation->tokens[i]}, .n = 1};
 
         if (body->restorations[i]->needs_unused_label && is_name_used(state, &one, CKA_LABEL))
-            return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                             "another key has this label now, and its class requires unique "
-                             "labels; restore the key alone, with --new-label");
+            return km_refuse(
+                ret, CKR_ACTION_PROHIBITED,
+                "another key has this label now; restore the key alone, with --new-label");
         if (body->restorations[i]->needs_unused_id && is_name_used(state, &one, CKA_ID))
             return km_refuse(ret, CKR_ACTION_PROHIBITED,
                              "another key has this CKA_ID now; to have both keys, first remove "
@@ -162,41 +162,20 @@ static bool check_restorations(const struct km_state *state, const Kml__ObjectCr
     return km_series_check_restorations(state, body, creation->records, ret);
 }
 
-bool km_store_check_restore(struct km_store *store, const Kml__ObjectCreate *body,
-                            struct km_error *error)
-{
-    struct creation creation = {.is_restore = true};
-    struct km_outcome outcome = {0};
-    bool is_valid = true;
-
-    assert(body->n_objects > 0 && body->n_objects <= KM_OBJECTS_PER_COMMAND);
-    pthread_rwlock_rdlock(&store->lock);
-    for (size_t i = 0; i < body->n_objects && is_valid; i++)
-        is_valid = create_prepare(store->state, body->objects[i], &creation, &outcome);
-    is_valid = is_valid && check_restorations(store->state, body, &creation, &outcome);
-    pthread_rwlock_unlock(&store->lock);
-
-    for (size_t i = 0; i < creation.n; i++)
-        km_object_unref(&creation.records[i]->object);
-
-    *error = outcome.error;
-    return is_valid;
-}
-
-/* Stores the state in which an object returns. The backup's state counts too, because a cluster
+/* Returns the state in which an object returns. The backup's state counts too, because a cluster
  * that was itself restored may have lost a revocation. */
-static void restore_status(struct km_state *state, struct km_token_state *token,
-                           const struct km_record *record, const Kml__Restoration *from)
+static Kml__KeyStatus restored_status(const struct km_state *state,
+                                      const struct km_token_state *token,
+                                      const struct km_record *record, const Kml__Restoration *from)
 {
-    const struct km_state_name name = record->object.state_name;
-    const Kml__KeyStatus known = km_state_entry_get(state, token, name);
+    const Kml__KeyStatus known = km_state_entry_get(state, token, record->object.state_name);
     Kml__KeyStatus status = km_status_tighten(known, km_series_status(state, token, record, from));
 
     /* If the token still has the key, that shows whether a suspension has ended since. */
     if (from->status && (from->status->state > KML__KEY_STATUS__STATE__SUSPENDED ||
                          !km_fingerprint_has_copy(token, &record->object)))
         status = km_status_tighten(status, *from->status);
-    km_state_entry_put(state, token, name, &status);
+    return status;
 }
 
 /* --- commands --- */
@@ -254,15 +233,25 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     if (is_valid && body->revocation)
         is_valid = km_apply_key_state(state, body->revocation, ret);
 
-    if (!is_valid) {
+    for (size_t i = 0; is_valid && ret->trial && i < body->n_restorations; i++)
+        ret->trial->states[i] =
+            restored_status(state, creation.tokens[i], creation.records[i], body->restorations[i])
+                .state;
+
+    if (!is_valid || ret->trial) {
         for (size_t i = 0; i < creation.n; i++)
             km_object_unref(&creation.records[i]->object);
-        return false;
+        return is_valid;
     }
 
     for (size_t i = 0; i < creation.n; i++) {
-        if (creation.is_restore)
-            restore_status(state, creation.tokens[i], creation.records[i], body->restorations[i]);
+        if (creation.is_restore) {
+            const Kml__KeyStatus status = restored_status(
+                state, creation.tokens[i], creation.records[i], body->restorations[i]);
+
+            km_state_entry_put(state, creation.tokens[i], creation.records[i]->object.state_name,
+                               &status);
+        }
 
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);

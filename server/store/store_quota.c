@@ -173,40 +173,48 @@ static uint64_t round_up_to_mib(uint64_t bytes)
     return (bytes + MIB - 1) / MIB;
 }
 
+/* Checks the usage that `identity` would have after the change. */
 static bool is_usage_within(const struct km_state *state, ProtobufCBinaryData identity,
+                            struct km_record *const *records, size_t n, const struct km_record *old,
                             struct km_outcome *ret)
 {
     const Kml__Quota *quota = state->command->quota;
     const struct usage *usage = usage_find(state, identity);
+    uint64_t objects = usage ? usage->objects : 0;
+    uint64_t bytes = usage ? usage->bytes : 0;
+    uint64_t total_bytes = state->object_bytes;
 
-    assert(usage);
-    return is_within(usage->objects, quota->objects_per_identity, "objects_per_identity", ret) &&
-           is_within(round_up_to_mib(usage->bytes), quota->mib_per_identity, "mib_per_identity",
-                     ret) &&
-           is_within(round_up_to_mib(state->object_bytes), quota->mib_total, "mib_total", ret);
+    for (size_t i = 0; i < n; i++) {
+        const struct km_charge charge = km_record_charge(records[i]);
+
+        total_bytes += charge.bytes;
+        if (km_bytes_cmp(charge.identity, identity) == 0) {
+            objects++;
+            bytes += charge.bytes;
+        }
+    }
+
+    if (old) {
+        const struct km_charge charge = km_record_charge(old);
+
+        total_bytes -= charge.bytes;
+        if (km_bytes_cmp(charge.identity, identity) == 0) {
+            objects--;
+            bytes -= charge.bytes;
+        }
+    }
+
+    return is_within(objects, quota->objects_per_identity, "objects_per_identity", ret) &&
+           is_within(round_up_to_mib(bytes), quota->mib_per_identity, "mib_per_identity", ret) &&
+           is_within(round_up_to_mib(total_bytes), quota->mib_total, "mib_total", ret);
 }
 
-bool km_quota_allows_objects(struct km_state *state, struct km_record *const *records, size_t n,
-                             const struct km_record *old, struct km_outcome *ret)
+bool km_quota_allows_objects(const struct km_state *state, struct km_record *const *records,
+                             size_t n, const struct km_record *old, struct km_outcome *ret)
 {
-    bool is_allowed = true;
+    for (size_t i = 0; i < n && state->command->quota; i++)
+        if (!is_usage_within(state, km_record_charge(records[i]).identity, records, n, old, ret))
+            return false;
 
-    if (!state->command->quota)
-        return true;
-
-    /* Count as if the change were made, compare, and undo. */
-    for (size_t i = 0; i < n; i++)
-        km_usage_add(state, records[i]);
-    if (old)
-        km_usage_remove(state, old);
-
-    for (size_t i = 0; i < n && is_allowed; i++)
-        is_allowed = is_usage_within(state, km_record_charge(records[i]).identity, ret);
-
-    if (old)
-        km_usage_add(state, old);
-
-    for (size_t i = 0; i < n; i++)
-        km_usage_remove(state, records[i]);
-    return is_allowed;
+    return true;
 }

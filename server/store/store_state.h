@@ -94,6 +94,7 @@ struct km_outcome {
     uint64_t session;
     uint32_t failed;
     ProtobufCBinaryData session_half; /* borrowed from the command */
+    struct km_trial *trial;           /* if set, the handler returns before it changes anything */
 };
 
 /* --- store_state.c: memory, lifetime, digest --- */

@@ -355,9 +355,22 @@ static void describe_command(struct record *record, const struct km_call *call,
         describe_key_state(record, call, command->key_state);
 }
 
+static enum km_flow end_dry_run(struct km_call *call, const Kml__Command *command)
+{
+    struct km_trial trial;
+
+    if (command)
+        KM_STEP(km_call_try(call, command, &trial));
+    return km_call_done(call);
+}
+
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command)
 {
     struct record record;
+
+    /* Every change passes here before it has any effect. */
+    if (km_call_is_dry_run(call))
+        return end_dry_run(call, command);
 
     call->is_proposed = true;
     describe(call, &record);
@@ -377,9 +390,9 @@ static enum km_audit_budget budget_of(const struct km_call *call)
 {
     char rule[KM_NAME_MAX + 1];
 
-    /* Rate limits count neither replays nor all of the requests that are not audited. */
+    /* Rate limits count neither replays, dry runs nor all requests that are not audited. */
     if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK && !call->rule)
-        return call->is_replay || !call->is_audited ||
+        return call->is_replay || !call->is_audited || km_call_is_dry_run(call) ||
                        km_operation_action(call->operation) == KM_ACTION_AUDIT
                    ? KM_AUDIT_BUDGET_READS
                    : KM_AUDIT_BUDGET_NONE;
@@ -426,7 +439,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
             (struct km_audit_arg){.name = "claimed", .text = call->identity->who};
     }
 
-    event->outcome = outcomes[call->out.verdict];
+    event->outcome = km_call_is_dry_run(call) ? "dry_run" : outcomes[call->out.verdict];
     event->rv = call->out.rv;
     event->rule = call->rule ? call->rule : call->allowing_rule;
     event->is_denied = call->rule != NULL;

@@ -25,7 +25,8 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call);
 
 /* Records that the call is about to change something, and blocks until the record is on disk.
  * `command` is the log command, or NULL for a change without one. Errors: RETRY_OTHER or BUSY if
- * the record cannot be written; the change must not be made then. */
+ * the record cannot be written; the change must not be made then. A dry run ends here, with the
+ * result of km_call_try. */
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command);
 
 /* Records call->out, if the operation is audited or was denied. `is_mandatory`: exempt from the

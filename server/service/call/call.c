@@ -11,6 +11,7 @@
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"
+#include "server/store/store_identity.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -76,6 +77,40 @@ bool km_call_is_user(const struct km_call *call)
 bool km_call_is_so(const struct km_call *call)
 {
     return call->has_ticket && call->ticket.user_type == CKU_SO;
+}
+
+bool km_call_is_dry_run(const struct km_call *call)
+{
+    return call->row && (call->row->flags & KM_ROW_DRY_RUN) && call->in->dry_run;
+}
+
+Kml__Quota km_call_quota(const struct km_call *call)
+{
+    const struct km_quotas *quotas = &call->policy->quotas;
+    Kml__Quota quota = KML__QUOTA__INIT;
+
+    quota.tokens_per_identity = quotas->tokens_per_identity;
+    quota.objects_per_identity = quotas->objects_per_identity;
+    quota.mib_per_identity = quotas->mib_per_identity;
+    quota.mib_total = quotas->mib_total;
+    return quota;
+}
+
+enum km_flow km_call_try(struct km_call *call, const Kml__Command *command, struct km_trial *ret)
+{
+    Kml__Credential actor = km_credential_of(call->identity);
+    Kml__Quota quota = km_call_quota(call);
+    Kml__Command attributed = *command;
+
+    attributed.actor = &actor;
+    attributed.quota = &quota;
+    attributed.time_ms = km_replica_time_ms(call->service->replica);
+
+    if (km_store_try(call->service->store, &attributed, ret))
+        return KM_FLOW_CONTINUE;
+    if (ret->error.rv == CKR_FUNCTION_REJECTED)
+        return km_call_conflict(call, ret->error.reason);
+    return km_call_fail(call, &ret->error);
 }
 
 bool km_call_uses_secrets(const struct km_call *call)

@@ -70,6 +70,7 @@ struct km_call {
     int64_t polled_ms;
     int64_t retry_until_ms;
     bool must_catch_up; /* the lease alone has not sufficed for an answer */
+    bool is_confirmed;  /* it has caught up with the leader after a refusal; see sync.h */
 
     /* km_call_reset clears everything from here to `out`. */
 
@@ -105,6 +106,7 @@ struct km_call {
     /* The versions of the main key that remain to be tried, itself first; see version_select.h: */
     const struct km_resolved_object *candidates;
     size_t n_candidates;
+    size_t n_tried; /* the candidates before those */
 
     /* Set by the operation's `prepare` function, through draft.h: */
     Kml__Metadata *drafts[KM_DRAFTS_MAX];
@@ -137,15 +139,19 @@ struct km_call {
     size_t n_limits_charged;    /* the policy's rate limits that km_rate_limit_charge has passed */
     bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
     bool is_authenticated;
-    bool is_behind;    /* the store may lack entries that the answer depends on */
-    bool is_pending;   /* refused until its approval has enough votes */
-    bool is_executed;  /* the handler was called */
-    bool has_used_key; /* a back end has computed with it, even if the result is withheld */
-    CK_RV backend_rv;  /* that result */
-    bool is_proposed;  /* the audit log has a "proposed" record */
-    bool is_committed; /* the requested change has been made */
-    bool is_replay;    /* an earlier request made the change */
-    bool is_conflict;  /* the change lost a race and did nothing */
+    bool is_behind;            /* the store may lack entries that the answer depends on */
+    bool may_be_stale;         /* a refusal would rest on state that the leader may have changed */
+    bool is_confirming;        /* the refusal in `out` waits for the leader */
+    uint64_t start_index;      /* of the store, before the first stage */
+    const char *approval_rule; /* in a dry run: the rule that would demand votes, or NULL */
+    bool is_pending;           /* refused until its approval has enough votes */
+    bool is_executed;          /* the handler was called */
+    bool has_used_key;         /* a back end has computed with it, even if the result is withheld */
+    CK_RV backend_rv;          /* that result */
+    bool is_proposed;          /* the audit log has a "proposed" record */
+    bool is_committed;         /* the requested change has been made */
+    bool is_replay;            /* an earlier request made the change */
+    bool is_conflict;          /* the change lost a race and did nothing */
 
     Kmw__Reply out;
     struct km_error error; /* holds out.reason */
@@ -186,6 +192,16 @@ bool km_call_is_user(const struct km_call *call);
 
 /* True if the request has a valid login of the security officer. */
 bool km_call_is_so(const struct km_call *call);
+
+/* True if the request only asks whether its change would be made. */
+bool km_call_is_dry_run(const struct km_call *call);
+
+/* Asks the store whether it would apply `command` for the caller now; see km_store_try. Errors:
+ * the store's refusal, or BUSY for a conflict with another change. */
+enum km_flow km_call_try(struct km_call *call, const Kml__Command *command, struct km_trial *ret);
+
+/* Returns the quotas of the call's policy, for a command. */
+Kml__Quota km_call_quota(const struct km_call *call);
 
 /* True if the result depends on the secret of an existing object. */
 bool km_call_uses_secrets(const struct km_call *call);

@@ -104,6 +104,10 @@ enum km_flow km_caller_check_standing(struct km_call *call)
         /* Otherwise one officer could prevent every vote by suspending the others. */
         if ((call->row->flags & KM_ROW_SUSPENDED) && km_caller_is_approver(call))
             return KM_FLOW_CONTINUE;
+        if (!has_lease) /* the store may lack the resumption */
+            return km_call_no_lease(call);
+
+        call->may_be_stale = true;
         return km_caller_deny_suspended(call);
 
     case KM_STANDING_INVITED:

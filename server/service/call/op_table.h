@@ -37,6 +37,10 @@ enum km_row_flag {
 
     KM_ROW_ANONYMOUS = 1 << 11, /* is open to a caller without a certificate */
     KM_ROW_SUSPENDED = 1 << 12, /* is open to a suspended approver, who needs it for a vote */
+
+    /* Accepts Request.dry_run, which skips approval. So until its handler calls
+     * km_call_audit_proposal, it must neither change anything nor use a key or a PIN. */
+    KM_ROW_DRY_RUN = 1 << 13,
 };
 
 /* The index of each operation in dispatch.def. */

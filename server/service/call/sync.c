@@ -53,6 +53,46 @@ enum km_flow km_call_require_current(struct km_call *call)
     return KM_FLOW_REPLY;
 }
 
+/* A change that allows more returns only when every server has it or has lost its lease. A backup
+ * activates versions without that wait. And an earlier attempt at a change may have succeeded. */
+static bool is_covered_by_lease(const struct km_call *call)
+{
+    for (size_t i = 0; i < KM_KEY_ROLES; i++)
+        if (call->keys[i] && call->keys[i]->policy_object.version.awaits_backup)
+            return false;
+
+    return !call->in->change;
+}
+
+enum km_flow km_call_confirm_refusal(struct km_call *call)
+{
+    struct km_replica *replica = call->service->replica;
+    enum km_err err = KM_ERR_NOT_LEADER;
+
+    /* Keep the refusal while the call waits, so that it is audited however the wait ends. */
+    call->is_confirming = true;
+    call->out.is_unconfirmed = is_covered_by_lease(call);
+
+    /* Concurrent waits share one message to the leader, so refusals cannot flood it. */
+    if (!km_replica_lacks_majority(replica, NULL, 0)) {
+        if (call->context < KM_CONTEXT_BLOCKING)
+            return KM_FLOW_NEEDS_BLOCKING;
+        err = km_replica_sync(replica, call->out.is_unconfirmed ? KM_CALL_WAIT_MIN_MS
+                                                                : km_call_left_ms(call));
+    }
+
+    if (err && call->out.is_unconfirmed)
+        return KM_FLOW_REPLY;
+    KM_STEP(sync_result(call, err, "confirming a refusal with the leader"));
+
+    call->is_confirmed = true;
+    call->is_confirming = false;
+    call->out.is_unconfirmed = false;
+    if (km_store_index(call->service->store) == call->start_index)
+        return KM_FLOW_REPLY;
+    return KM_FLOW_CONTINUE;
+}
+
 enum km_flow km_call_confirm(struct km_call *call)
 {
     if (!call->has_token || !call->token.is_strict)

@@ -18,6 +18,12 @@ enum km_flow km_call_sync(struct km_call *call);
  * the leader, this returns KM_FLOW_REPLY, and the pipeline catches up and runs the call again. */
 enum km_flow km_call_require_current(struct km_call *call);
 
+/* Catches up with the leader because the call was refused. Returns KM_FLOW_CONTINUE if the store
+ * has changed since the call began, so that it must be decided again. Otherwise the refusal stands.
+ * Without the leader, it gets is_unconfirmed if the lease covers it, and else becomes RETRY_OTHER.
+ */
+enum km_flow km_call_confirm_refusal(struct km_call *call);
+
 /* For a strict token, has a majority confirm that the store is up to date. Does nothing for other
  * tokens. Errors: RETRY_OTHER, BUSY. */
 enum km_flow km_call_confirm(struct km_call *call);

@@ -261,7 +261,7 @@ static void apply_rule(const struct km_alert_rule *rule, const struct km_call *c
         break;
 
     case KM_ALERT_RATE:
-        if (!call->is_pending && selects_for_rate(rule, call))
+        if (!call->is_pending && !km_call_is_dry_run(call) && selects_for_rate(rule, call))
             count_event(rule, call);
         break;
 

@@ -172,6 +172,11 @@ enum km_flow km_approval_require(struct km_call *call)
     if (!subject)
         return KM_FLOW_CONTINUE;
 
+    if (km_call_is_dry_run(call)) {
+        call->approval_rule = subject->approval.rules[0];
+        return KM_FLOW_CONTINUE;
+    }
+
     if (is_numbered_change(call))
         KM_STEP(km_change_check_number(call));
 

@@ -158,22 +158,11 @@ static enum km_err replicate(struct km_call *call, Kml__Command *command, Kml__R
     }
 }
 
-static Kml__Quota quota_of(const struct km_quotas *quotas)
-{
-    Kml__Quota quota = KML__QUOTA__INIT;
-
-    quota.tokens_per_identity = quotas->tokens_per_identity;
-    quota.objects_per_identity = quotas->objects_per_identity;
-    quota.mib_per_identity = quotas->mib_per_identity;
-    quota.mib_total = quotas->mib_total;
-    return quota;
-}
-
 static enum km_flow submit(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
 {
     Kml__Result *result = NULL;
     Kml__Credential actor = km_credential_of(call->identity);
-    Kml__Quota quota = quota_of(&call->policy->quotas);
+    Kml__Quota quota = km_call_quota(call);
     Kml__Command attributed = *command;
 
     attributed.actor = &actor;
@@ -256,7 +245,7 @@ enum km_flow km_change_check_number(struct km_call *call)
     const Kmw__Change *change = call->in->change;
 
     /* A background job does not retry. Its commands say which state they expect. */
-    if (km_identity_is_system(call->identity))
+    if (km_identity_is_system(call->identity) || km_call_is_dry_run(call))
         return KM_FLOW_CONTINUE;
 
     if (!change || change->session == 0 || change->number == 0)

@@ -469,6 +469,7 @@ enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
     KM_STEP(draft_changed(call, km_template_copy, template));
     KM_STEP(bind_to_call(call, call->drafts[0]));
     call->drafts[0]->is_restored = false;
+    call->drafts[0]->backup_ms = 0;
 
     /* Otherwise copying a key would postpone its rotation. */
     if (km_metadata_is_secret_or_private_key(source))

@@ -75,7 +75,9 @@ static enum km_flow select_one(struct km_call *call, uint32_t number)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow select_candidates(struct km_call *call)
+/* Finds the versions that may decrypt, newest first, in the call's memory. */
+static enum km_flow find_candidates(struct km_call *call, const struct km_resolved_object **ret,
+                                    size_t *ret_n)
 {
     const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
     const Kml__Series *series;
@@ -95,12 +97,20 @@ static enum km_flow select_candidates(struct km_call *call)
             n++;
     }
 
-    /* The policy then refuses the request because of the current version's state. */
-    if (n == 0)
-        return select_one(call, named->current);
+    *ret = candidates;
+    *ret_n = n;
+    return KM_FLOW_CONTINUE;
+}
 
-    call->keys[KM_KEY_MAIN] = call->candidates = candidates;
-    call->n_candidates = n;
+static enum km_flow select_candidates(struct km_call *call)
+{
+    KM_STEP(find_candidates(call, &call->candidates, &call->n_candidates));
+
+    /* The policy then refuses the request because of the current version's state. */
+    if (call->n_candidates == 0)
+        return select_one(call, call->keys[KM_KEY_MAIN]->policy_object.version.current);
+
+    call->keys[KM_KEY_MAIN] = call->candidates;
     return KM_FLOW_CONTINUE;
 }
 
@@ -169,6 +179,7 @@ bool km_version_try_next(struct km_call *call, enum km_backend_result result,
 
     call->keys[KM_KEY_MAIN] = ++call->candidates;
     call->n_candidates--;
+    call->n_tried++;
     *error = (struct km_error){0};
 
     /* An unwrapped session key depends on the state of the version that unwraps it. */
@@ -180,17 +191,25 @@ bool km_version_try_next(struct km_call *call, enum km_backend_result result,
     return true;
 }
 
-/* Lets the call's failure stand, unless the data may be from a version that this store lacked. */
+/* Lets the call's failure stand, unless the data may be from a version that this store lacked,
+ * or that has been enabled since. */
 static enum km_flow confirm_failure(struct km_call *call)
 {
     const struct km_version *tried = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    const struct km_resolved_object *usable = NULL;
+    size_t n_usable = 0;
 
     call->continuation = confirm_failure;
     KM_STEP(km_call_sync(call));
 
-    if (km_store_version_of(call->service->store, tried->series).current != tried->current)
+    if (km_store_index(call->service->store) == call->start_index)
+        return KM_FLOW_REPLY;
+
+    KM_STEP(find_candidates(call, &usable, &n_usable));
+    if (n_usable > call->n_tried + 1 ||
+        km_store_version_of(call->service->store, tried->series).current != tried->current)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the key was rotated during the request");
+                               "the key's versions changed during the request");
     return KM_FLOW_REPLY;
 }
 

@@ -250,7 +250,10 @@ class Erasure(CommandTest):
         secrets = ["secret", "list", "--token", "shared"]
         officer(*delete)
         self.assertRegex(officer(*secrets), "kept-secret .* to be erased at")
-        self.assertIn("kept-secret", officer("token", "delete", "shared", "--dry-run"))
+        config = self.cluster.config("officer/officer")
+        preview = self.cluster.keymoot("token", "delete", "shared", "--dry-run", config=config)
+        self.assertIn("kept-secret", preview.stdout)
+        self.assertIn("with a waiting period", preview.stderr)
         self.assertIn("wait for erasure: 3", officer("cluster", "status"))
 
         output = try_restore(self.cluster, take_backup(self.cluster)).stdout

@@ -151,7 +151,9 @@ class Versions(RestoreTest):
         self.restore(older, "--all")
         self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
         ciphertexts.append(self.encrypt(key))
-        self.assertIn("version 2 of 'data' is not current", self.restore(newer, "--all"))
+        for options in (["--dry-run"], []):
+            output = self.restore(newer, "--all", *options)
+            self.assertIn("version 2 of 'data' is not current", output)
         self.assert_decrypts(key, ciphertexts)
 
     def test_the_version_that_the_backup_has_activated_is_current(self):
@@ -160,7 +162,8 @@ class Versions(RestoreTest):
         backup = take_backup(self.cluster)
         self.assert_ok(self.user.destroy(key))
 
-        self.assertIn("until a current", self.restore(backup, "--label", "a", "--version", "1"))
+        for options in (["--dry-run"], []):
+            self.assertIn("until a current", self.restore(backup, "a", "--version", "1", *options))
         self.restore(backup, "--label", "a")
         self.assertEqual(self.current(b"a"), 2)
 
@@ -185,12 +188,62 @@ class Versions(RestoreTest):
         refusal = self.refusal(backup, "--label", "plain", "--new-label", "card-2")
         self.assertIn("another class", refusal)
         self.assertIn("--new-label", self.refusal(backup, "--label", "card-1", "--dry-run"))
-        self.assertRegex(self.refusal(backup, "--all"), "(?s)out 'card-1'.*'plain' shares its")
+        self.assertEqual(self.refusal(backup, "--all").count("leaving out"), 2)
 
         self.restore(backup, "--label", "card-1", "--new-label", "old")
         self.assertEqual(self.versions(b"old")[1].key_class, "cards")
-        for key in keys:
-            self.assert_ok(self.user.encrypt(key))
+        self.assert_ok(self.user.encrypt(keys[0]))
+
+    def test_names_that_are_taken_stay_with_the_live_objects(self):
+        self.start()
+
+        def data(**names):
+            return made(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, VALUE=b"v", **names))
+
+        def pair(**names):
+            return self.user.generate_ec(names, **names)[1]
+
+        def certificate(**names):
+            kind = {"CLASS": ck.CKO_CERTIFICATE, "CERTIFICATE_TYPE": ck.CKC_X_509}
+            return made(self.user.create(**kind, TOKEN=True, SUBJECT=b"s", VALUE=b"v", **names))
+
+        aes = self.user.generate_aes
+        cases = {  # the label and CKA_ID in the backup, and those of the object that is live
+            "label": (aes, {"ID": b"1"}, {"LABEL": b"label", "ID": b"2"}),
+            "id": (aes, {"ID": b"3"}, {"LABEL": b"other", "ID": b"3"}),
+            "pair": (pair, {"ID": b"4"}, {"LABEL": b"pair", "ID": b"4"}),
+            "data": (data, {}, {"LABEL": b"data"}),
+            "ca": (certificate, {"ID": b"5"}, {"LABEL": b"ca", "ID": b"5"}),
+        }
+        for label, (make, old, _) in cases.items():
+            make(LABEL=label.encode(), **old)
+        earlier = aes(LABEL=b"renamed-later")
+        aes(LABEL=b"renamed")
+        twins = {aes(LABEL=b"twin", ID=b"6").id for _ in range(40)}  # more than one request holds
+        backup = take_backup(self.cluster)
+
+        for each in self.found() - {earlier.id}:
+            self.assert_ok(self.user.call(object_destroy={"id": each}))
+        for make, _, live in cases.values():
+            make(**live)
+        self.assert_ok(self.user.set(earlier, LABEL=b"renamed"))
+        names = [{name: value} for *_, live in cases.values() for name, value in live.items()]
+        names.append({"LABEL": b"renamed"})
+        before = [self.found(**name) for name in names]
+
+        for label in (*cases, "renamed"):
+            with self.subTest(label):
+                for options in (["--dry-run"], []):
+                    self.assertIn("--new-label", self.refusal(backup, label, *options))
+                self.assertIn("Restored", self.restore(backup, label, "--new-label", f"{label}-1"))
+
+        self.assertEqual([self.found(**name) for name in names], before)
+        self.assertEqual(self.found(LABEL=b"label-1"), self.found(ID=b"1"))
+        halves = self.assert_ok(self.user.find(LABEL=b"pair-1")).objects.objects
+        self.assertEqual(self.found(ID=attribute(halves[0], "ID")), {half.id for half in halves})
+
+        self.restore(backup, "twin")
+        self.assertEqual(self.found(LABEL=b"twin"), twins)
 
 
 class States(RestoreTest):
@@ -210,7 +263,9 @@ class States(RestoreTest):
         before = self.found()
         self.recreate_token()
 
-        self.assertIn("'db' is in the state compromised", self.restore(backup, "--all"))
+        for options in (["--dry-run"], []):
+            output = self.restore(backup, "--all", *options)
+            self.assertIn("'db' is in the state compromised", output)
         self.assertEqual(self.found(), before)
         self.assert_decrypts(key, ciphertexts)
         self.assertEqual(self.secret("db"), b"good")

@@ -261,8 +261,8 @@ class WithEverything(ClusterTest):
         return True
 
     def restores(self, saved):
-        body = {"objects": [saved.SerializeToString()], "dry_run": True}
-        return is_ok(self.cluster.officer(self.user.token).call(key_restore=body))
+        body = {"objects": [saved.SerializeToString()]}
+        return is_ok(self.cluster.officer(self.user.token).call(key_restore=body, dry_run=True))
 
     def passes_on_the_ticket(self):
         def logs_in(who):
@@ -375,7 +375,7 @@ class FormerServer(ClusterTest):
         for made_in, saved in records:
             for tagged_in, key in enumerate(self.keys):
                 packed = retagged(saved, self.keys[0], key).SerializeToString()
-                reply = officer.call(key_restore={"objects": [packed], "dry_run": True})
+                reply = officer.call(key_restore={"objects": [packed]}, dry_run=True)
                 if made_in <= tagged_in:
                     self.assert_ok(reply)
                 else:

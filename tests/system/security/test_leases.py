@@ -5,11 +5,22 @@ import re
 
 import pytest
 
-from fixture import USER_PIN, ClusterTest, is_ok, mechanism, outcome, reference, template
-from fixture import wait_until, wire
+from fixture import GCM, TEST_POLICY, USER_PIN, ClusterTest, is_ok, mechanism, outcome, reference
+from fixture import template, wait_until, wire
+from fixture.agent import Agent, encode, write_private
 from fixture.application import Application, run_pkcs11_tool
+from fixture.backup import take_backup
 from fixture.members import PEER_PORT_OFFSET
 from fixture.network import Network
+from fixture.rotation import GCM_ONLY
+
+REFUSING_POLICY = """\
+  - {id: not-yet, who: client/app, class: held, forbid: [encrypt, wrap]}
+classes:
+  held: {label: held}
+  waiting: {label: waiting*, rotation: {mode: staged, backup_first: true}}
+  slow: {label: canceled, destruction: {wait: 30d}}
+"""
 
 
 def encryption(key):
@@ -56,8 +67,7 @@ class Leases(ClusterTest):
             self.assert_ok(ordinary.encrypt(ordinary_key))
 
 
-@pytest.mark.namespaces
-class Lookups(ClusterTest):
+class LaggingServer(ClusterTest):
     def setUp(self):
         self.network = Network(self)
         self.cluster = self.start_cluster(3)
@@ -72,6 +82,9 @@ class Lookups(ClusterTest):
         self.cluster.operator(server=self.lagging).list_tokens()
         self.network.drop(f"tcp dport {self.lagging.address[1] + PEER_PORT_OFFSET}")
 
+
+@pytest.mark.namespaces
+class Lookups(LaggingServer):
     def assert_unanswered(self, client, *requests):
         pending = [(client.clone(), fields) for fields in requests]
         for connection, fields in pending:
@@ -156,3 +169,118 @@ class Lookups(ClusterTest):
         reader.run("find-profiles")
         self.assertNotIn("object_find", reader.log())
         self.assertFalse(writer.succeeds("list"))
+
+
+@pytest.mark.namespaces
+class Refusals(LaggingServer):
+    def config(self, server, identity="client/app"):
+        path = self.cluster.config(identity).rename(self.cluster.directory / f"{server.name}.conf")
+        path.write_text(re.sub("zone = .", f"zone = {server.name}", path.read_text()))
+        return path
+
+    def command(self, server, *arguments):
+        pin = self.cluster.directory / "pin"
+        write_private(pin, USER_PIN)
+        options = ["--token", "shared", "--pin-file", pin]
+        return self.cluster.keymoot(*arguments, *options, config=self.config(server))
+
+    def back_up(self):
+        self.config(self.leader, "operator/ops").rename(self.cluster.directory / "operator.conf")
+        take_backup(self.cluster)
+
+    def commit(self, client, **fields):
+        """The change is applied, but its reply waits for the lease of the lagging server."""
+        self.assertEqual(outcome(client.call_once(timeout_ms=1000, **fields)), "UNDECIDED")
+
+    def test_no_refusal_is_final_that_the_leader_has_overturned(self):
+        self.cluster.apply_policy(TEST_POLICY + REFUSING_POLICY)
+        user, officer = self.user, self.cluster.officer(self.user.token, self.leader)
+        other = self.cluster.new_token("other", "client/rival", self.leader)
+        labels = ("resumed", "canceled", "held", "waiting")
+        keys = {label: user.generate_aes(LABEL=label.encode()) for label in labels}
+        _, signing = user.generate_ec({"LABEL": b"waiting-ec"}, LABEL=b"waiting-ec")
+        transparent = user.generate_aes(EXTRACTABLE=False, **GCM_ONLY)
+        old = self.assert_ok(user.encrypt(transparent, GCM)).use.data
+        foreign = other.generate_aes()
+
+        self.assert_ok(user.rotate(transparent, "TRANSPARENT"))
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", transparent, version=1))
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", keys["resumed"]))
+        self.assert_ok(user.destroy_key(keys["canceled"]))
+        self.assert_ok(user.rotate(signing))
+        keys["waiting"] = self.assert_ok(user.rotate(keys["waiting"])).objects.objects[0]
+        self.assert_ok(officer.call(identity_revoke={"who": "client/rival", "kind": "SUSPEND"}))
+        agent = Agent(self, self.cluster, self.config(self.lagging), "shared").start()
+
+        version = self.assert_ok(officer.call(policy_get={})).policy.version
+
+        self.cut_off()
+        self.back_up()
+        for key in (keys["resumed"], transparent):
+            self.commit(officer, key_state={"state": "KEY_ACTIVE", "ids": [key.id]})
+        self.commit(user, key_destroy={"key": reference(keys["canceled"]), "cancels": True})
+        self.commit(officer, identity_revoke={"who": "client/rival", "kind": "RESUME"})
+        text = (TEST_POLICY + REFUSING_POLICY.split("\n", 1)[1]).encode()
+        self.commit(officer, policy_apply={"text": text, "expect_version": version})
+
+        cases = {label: (user, encryption(key)) for label, key in keys.items()}
+        cases["identity"] = (other, encryption(foreign))
+        decryption = {"operation": "DECRYPT", "mechanism": GCM, "data": old}
+        cases["old version"] = (user, decryption | {"key": reference(transparent)})
+        for name, (owner, use) in cases.items():
+            with self.subTest(name):
+                self.assert_ok(owner.clone().call(use=use))
+                login = (owner.identity, owner.token, owner.ticket)
+                client = self.cluster.connect(*login, self.lagging)
+                reply = client.call_once(use=use, timeout_ms=1000)
+
+                is_covered_by_lease = name not in ("waiting", "old version")
+                self.assertEqual(reply.is_unconfirmed, is_covered_by_lease)
+                self.assertEqual(reply.verdict == wire.Reply.ANSWER, is_covered_by_lease)
+
+        # The client library goes on to another server. Verifiers ask again before they refuse.
+        data, result = self.cluster.directory / "operator.conf", self.cluster.directory / "result"
+        for server, *arguments in (
+            (self.lagging, "encrypt", data, "--key", "held", "--out", result.with_suffix(".1")),
+            (self.leader, "sign", data, "--key", "waiting-ec", "--version", "2", "--out", result),
+            (self.lagging, "verify", data, "--key", "waiting-ec", "--signature", result),
+        ):
+            process = self.command(server, *arguments)
+            self.assertEqual(process.returncode, 0, process.stderr)
+
+        signature = "vault:v2:" + encode(result.read_bytes())
+        body = {"input": encode(data.read_bytes()), "signature": signature}
+        self.assertTrue(agent.data("POST", "shared/verify/waiting-ec", body)["valid"])
+
+    def test_a_refusal_is_decided_again_and_recorded_once(self):
+        self.cluster.apply_policy(TEST_POLICY + REFUSING_POLICY)
+        held, key = (self.user.generate_aes(LABEL=label) for label in (b"held", b"waiting"))
+        waiting = self.assert_ok(self.user.rotate(key)).objects.objects[0]
+        client = self.cluster.connect("client/app", self.user.token, self.user.ticket, self.lagging)
+
+        denied = client.request(use=encryption(held), id=7)
+        batch = self.assert_ok(client.call(batch={"messages": [denied.SerializeToString()] * 2}))
+        for reply in (client.exchange(denied), *map(wire.Reply.FromString, batch.batch.messages)):
+            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "not-yet")
+            self.assertFalse(reply.is_unconfirmed)
+
+        def denials():
+            return sum(each.get("rule") == "not-yet" for each in self.lagging.audit_records())
+
+        wait_until(lambda: denials() >= 3, "the denials are recorded")
+        self.assertEqual(denials(), 3)
+
+        self.cut_off()
+        self.back_up()
+        client.send(client.request(use=encryption(waiting)))
+        self.network.restore()
+        reply = client.receive()
+        self.assertTrue(is_ok(reply) or reply.verdict != wire.Reply.ANSWER, reply.reason)
+
+        # Without any leader, a refusal that the lease covers reaches the user.
+        for server in set(self.cluster.servers) - {self.lagging}:
+            server.kill()
+        data = self.cluster.directory / "operator.conf"
+        process = self.command(self.lagging, "encrypt", data, "--key", "held", "--out", f"{data}.1")
+        self.assertEqual(process.returncode, 4, process.stderr)
+        self.assertIn("not-yet", process.stderr)

@@ -386,6 +386,8 @@ static enum km_flow execute_backup(struct km_call *call)
     if (call->in->backup->index == 0)
         KM_STEP(km_call_sync(call));
     KM_STEP(refuse_revoked_custodians(call));
+    if (km_call_is_dry_run(call))
+        return km_call_done(call);
 
     kmw__backup_reply__init(out);
     out->data.data = piece;

@@ -28,8 +28,6 @@ static const struct {
 
 static enum km_flow parse_adopt(struct km_call *call)
 {
-    if (call->in->hsm_adopt->dry_run)
-        km_call_audit_number(call, "dry_run", 1);
     return km_call_name_hsm_object(call, call->in->hsm_adopt->object);
 }
 
@@ -303,6 +301,9 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     body.needs_unused_label = km_class_requires_unique(call->policy, &call->token, call->drafts[0]);
     body.needs_unused_id =
         km_class_needs_unused_id(call->policy, &call->token, NULL, call->drafts[0]);
+    if (km_call_is_dry_run(call))
+        return km_call_try(call, &command, &(struct km_trial){0});
+
     KM_STEP(km_change_propose(call, &command, &result));
 
     if (result->rv == CKR_FUNCTION_REJECTED)
@@ -346,7 +347,7 @@ static enum km_flow execute_adopt(struct km_call *call)
     else if (in->object->cka_label.len > 0)
         out->shares_label = token_has(call, metadata, CKA_LABEL, CKA_TOKEN);
 
-    if (!out->was_present && !in->dry_run)
+    if (!out->was_present)
         KM_STEP(commit(call, records));
 
     return km_call_reply(call, &out->base);

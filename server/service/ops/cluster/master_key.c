@@ -452,6 +452,9 @@ static enum km_flow execute_change(struct km_call *call)
     static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
     bool prepares = call->operation == KM_OPERATION_MASTER_KEY_PREPARE;
 
+    if (km_call_is_dry_run(call) &&
+        call->in->master_key_change->step != KMW__MASTER_KEY_CHANGE__STEP__RETIRE)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "this step has no dry run");
     if (prepares && pthread_mutex_trylock(&lock) != 0)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "another request is preparing a master key");

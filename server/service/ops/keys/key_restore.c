@@ -8,6 +8,7 @@
 #include "common/crypto/cert.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/clock.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
@@ -16,11 +17,14 @@
 #include "server/recovery/backup_object.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
+#include "server/store/store_certificate.h"
 #include "server/store/store_identity.h"
 
 #include <string.h>
 
 #define NEW_LABEL_MAX 255
+#define NEW_ID_LEN 16
+#define HOLDERS_MAX 64 /* of one label or CKA_ID, that are examined */
 
 /* call->prepared is an array of these, one for each object of the request. */
 struct item {
@@ -31,6 +35,8 @@ struct item {
     bool is_missing;
     bool has_relatives; /* the token has another version of its key, or its private key */
     bool is_from_erased_token;
+    bool is_label_free;          /* no object of the token has it */
+    Kml__KeyStatus__State state; /* in which it would return */
     Kml__Object record;
     Kml__Restoration restoration;
     struct km_identity creator;
@@ -49,8 +55,6 @@ static enum km_flow parse_restore(struct km_call *call)
 {
     const Kmw__KeyRestore *in = call->in->key_restore;
 
-    if (in->dry_run)
-        km_call_audit_number(call, "dry_run", 1);
     if (in->n_objects == 0 || in->n_objects > KM_OBJECTS_PER_COMMAND)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a request restores 1 to 64 objects");
     if (strlen(in->new_label) > NEW_LABEL_MAX)
@@ -164,6 +168,13 @@ static enum km_flow set_label(struct km_call *call, struct item *item, ProtobufC
     return KM_FLOW_CONTINUE;
 }
 
+static bool is_issuer(const struct item *item)
+{
+    const ProtobufCBinaryData *id = km_metadata_value(item->metadata, CKA_ID);
+
+    return item->metadata->class_ == CKO_CERTIFICATE && id && km_cert_issuer_key(*id);
+}
+
 /* A version that joins an existing key gets that key's label, which may have changed. */
 static enum km_flow choose_label(struct km_call *call, struct item *item)
 {
@@ -188,11 +199,7 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
     }
 
     /* Applications expect only the key's own certificate under its label. */
-    const ProtobufCBinaryData *cka_id = km_metadata_value(item->metadata, CKA_ID);
-    bool is_issuer =
-        item->metadata->class_ == CKO_CERTIFICATE && cka_id && km_cert_issuer_key(*cka_id);
-
-    if (wanted.len == 0 || is_issuer)
+    if (wanted.len == 0 || is_issuer(item))
         return KM_FLOW_CONTINUE;
     if (km_metadata_is_named_secret(item->metadata))
         return refuse(call, item, "keeps its name; leave out --new-label");
@@ -206,6 +213,99 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
     return set_label(call, item, wanted);
 }
 
+static bool is_key(const Kml__Metadata *metadata)
+{
+    return km_metadata_is_secret_or_private_key(metadata) || metadata->class_ == CKO_PUBLIC_KEY;
+}
+
+/* True if applications that find `holder` by `type`, a label or a CKA_ID, could get `item` instead.
+ */
+static bool is_rival(const struct km_call *call, const struct item *item, CK_ATTRIBUTE_TYPE type,
+                     const struct km_object *stored, const Kml__Metadata *holder)
+{
+    const Kml__Metadata *metadata = item->metadata;
+    bool is_same_class = holder->class_ == metadata->class_;
+    bool is_older = holder->created_ms <= item->source->time_ms;
+    bool is_from_same_backup = holder->backup_ms == item->source->time_ms;
+
+    /* Objects may share their names again if they did in the backup. But two keys of one class
+     * and label are both unusable, so they return only together. */
+    if (is_from_same_backup && metadata->backup_ms != 0)
+        return false;
+    if (type == CKA_LABEL && is_key(metadata))
+        return is_same_class || (is_key(holder) && !is_older);
+    if (is_older && (!holder->is_restored || is_from_same_backup))
+        return false;
+
+    /* A key's versions, its public key and its certificate may have its CKA_ID. */
+    if (type == CKA_ID && km_metadata_is_secret_or_private_key(holder))
+        return (is_key(metadata) || metadata->backup_ms == 0) &&
+               !km_metadata_same_value(holder, metadata, CKA_LABEL) &&
+               (is_same_class || item->fingerprint.len == 0 ||
+                memcmp(stored->fingerprint.data, item->fingerprint.data, KM_FINGERPRINT_LEN) != 0);
+    if (!is_same_class || is_key(metadata))
+        return false;
+    if (type == CKA_ID || holder->class_ != CKO_CERTIFICATE)
+        return true;
+
+    /* A label finds only the certificate of a key's current version. */
+    struct km_store *store = call->service->store;
+    const struct km_object *key = km_store_certificate_key(
+        store, call->token.id, km_bytes(stored->metadata, stored->metadata_len));
+    bool has_versions = key && km_store_version_of(store, key->id).mode != KML__SERIES__MODE__NONE;
+
+    km_object_unref(key);
+    return !has_versions;
+}
+
+/* True if the token has a rival of `item` for the attribute `type`. */
+static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE_TYPE type)
+{
+    Kml__Attr *name = (Kml__Attr *)km_metadata_find(item->metadata, type);
+    const struct km_object *found[HOLDERS_MAX];
+    bool has_rival = false;
+    bool has_more;
+
+    /* The versions of a secret share its name, and an issuer's CKA_ID names its key. */
+    if (!name || name->value.len == 0 || km_metadata_is_named_secret(item->metadata) ||
+        is_issuer(item))
+        return false;
+
+    size_t n = km_store_find(call->service->store, call->token.id, &name, 1,
+                             true /* with_private */, NULL, found, HOLDERS_MAX, &has_more);
+    for (size_t i = 0; i < n; i++) {
+        Kml__Metadata *holder =
+            kml__metadata__unpack(NULL, found[i]->metadata_len, found[i]->metadata);
+
+        has_rival |= !holder || is_rival(call, item, type, found[i], holder);
+        kml__metadata__free_unpacked(holder, NULL);
+        km_object_unref(found[i]);
+    }
+
+    item->is_label_free |= type == CKA_LABEL && n == 0;
+    return has_rival;
+}
+
+/* With --new-label, a CKA_ID that is taken changes too. The new one is computed from the old one
+ * and the label, so that a key pair and its certificate keep sharing it. */
+static enum km_flow choose_id(struct km_call *call, struct item *item)
+{
+    const char *label = call->in->key_restore->new_label;
+    uint8_t hashes[2][KM_SHA256_LEN];
+    uint8_t id[KM_SHA256_LEN];
+
+    if (label[0] == '\0' || !is_taken(call, item, CKA_ID))
+        return KM_FLOW_CONTINUE;
+
+    const ProtobufCBinaryData *old = km_metadata_value(item->metadata, CKA_ID);
+    km_sha256(old->data, old->len, hashes[0]);
+    km_sha256(label, strlen(label), hashes[1]);
+    km_sha256(hashes, sizeof(hashes), id);
+
+    KM_CHECK_MEMORY(call, km_metadata_put(item->metadata, CKA_ID, id, NEW_ID_LEN) == KM_OK);
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow draft(struct km_call *call, struct item *item)
 {
     Kml__Metadata *metadata = item->metadata;
@@ -217,6 +317,7 @@ static enum km_flow draft(struct km_call *call, struct item *item)
     memcpy(metadata->token.data, call->token.id, KM_ID_LEN);
     metadata->token_instance = call->token.instance;
     metadata->is_restored = true;
+    metadata->backup_ms = call->in->key_restore->new_label[0] == '\0' ? item->source->time_ms : 0;
 
     /* Session keys that were made from the object ended with it, and must not work again. */
     metadata->revised = ++metadata->version;
@@ -265,9 +366,12 @@ static enum km_flow prepare_restore(struct km_call *call)
         }
     }
 
-    for (size_t i = 0; i < in->n_objects; i++)
-        if (items[i].is_missing)
+    for (size_t i = 0; i < in->n_objects; i++) {
+        if (items[i].is_missing) {
             KM_STEP(choose_label(call, &items[i]));
+            KM_STEP(choose_id(call, &items[i]));
+        }
+    }
 
     km_call_audit_number(call, "backup_time_ms", items[0].source->time_ms);
     call->prepared = items;
@@ -279,7 +383,7 @@ static void effects_of_restore(struct km_call *call, struct km_effects *effects)
     const struct item *items = call->prepared;
 
     for (size_t i = 0; i < call->in->key_restore->n_objects; i++) {
-        bool is_routine = call->in->key_restore->dry_run || !items[i].is_missing;
+        bool is_routine = !items[i].is_missing;
 
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_RESUME,
                                                    .object = &items[i].facts,
@@ -372,6 +476,7 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
     /* A key that still has other objects holds its names already. */
     if (!item->has_relatives) {
         restoration->needs_unused_label =
+            (item->is_label_free && is_key(metadata)) ||
             km_class_requires_unique(call->policy, &call->token, metadata);
         restoration->needs_unused_id =
             km_class_needs_unused_id(call->policy, &call->token, NULL, metadata);
@@ -402,6 +507,15 @@ static enum km_flow build_command(struct km_call *call)
             return refuse(call, item,
                           "is suspended or revoked in another token, so it cannot return");
 
+        if (!item->has_relatives && is_taken(call, item, CKA_LABEL))
+            return refuse(call, item,
+                          "would make the label of an object in the token ambiguous; restore it "
+                          "alone, with --new-label");
+        if (is_taken(call, item, CKA_ID))
+            return refuse(call, item,
+                          "would make the CKA_ID of an object in the token ambiguous; restore it "
+                          "alone, with --new-label, which may be the label that it has");
+
         KM_STEP(make_record(call, item));
         records[body->n_objects++] = &item->record;
         add_restoration(call, item, body);
@@ -414,16 +528,21 @@ static enum km_flow build_command(struct km_call *call)
 /* Builds and tries the command now, so that nobody is asked to approve one that would fail. */
 static enum km_flow check_restore(struct km_call *call)
 {
-    struct km_error error = {0};
+    struct km_trial trial;
 
     KM_STEP(build_command(call));
-    if (call->create_command->n_objects == 0 || call->in->key_restore->is_continuation ||
-        km_store_check_restore(call->service->store, call->create_command, &error))
+    if (call->create_command->n_objects == 0 || call->in->key_restore->is_continuation)
         return KM_FLOW_CONTINUE;
 
-    if (error.rv == CKR_FUNCTION_REJECTED)
-        return km_call_conflict(call, error.reason);
-    return km_call_fail(call, &error);
+    Kml__ObjectCreate body = *call->create_command;
+    const Kml__Command command = km_command_of(&body.base);
+    KM_STEP(km_call_try(call, &command, &trial));
+
+    struct item *items = call->prepared;
+    for (size_t i = 0, at = 0; i < call->in->key_restore->n_objects; i++)
+        if (items[i].is_missing)
+            items[i].state = trial.states[at++];
+    return KM_FLOW_CONTINUE;
 }
 
 static void describe_restore(struct km_subject *subject)
@@ -463,19 +582,48 @@ static void describe_restore(struct km_subject *subject)
 
 /* --- execute --- */
 
+/* Describes the object as the token would list it. A key that exists keeps its current version. */
+static enum km_flow predict(struct km_call *call, const struct item *item, Kmw__KeyInfo **ret)
+{
+    const Kml__VersionPlace *place = item->source->place;
+    const ProtobufCBinaryData *label = km_metadata_value(item->metadata, CKA_LABEL);
+    Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
+    const Kml__Series *series;
+
+    KM_CHECK_MEMORY(call, info);
+    KM_STEP(km_call_series(call, place->series.data, &series));
+
+    kmw__key_info__init(info);
+    info->id = item->metadata->id;
+    info->class_ = item->metadata->class_;
+    if (label)
+        info->label = *label;
+    info->state = (Kmw__KeyState)item->state;
+    info->series = place->series;
+    info->key_version = place->number;
+    info->is_current = place->number == (series ? series->current : place->current);
+
+    *ret = info;
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow report_missing(struct km_call *call, const struct item *items, size_t n)
 {
     Kmw__KeyRestoreReply *out = km_call_alloc(call, 1, sizeof(*out));
     protobuf_c_boolean *is_missing = km_call_alloc(call, n, sizeof(*is_missing));
+    Kmw__KeyInfo **keys = km_call_alloc(call, n, sizeof(*keys));
 
-    KM_CHECK_MEMORY(call, out && is_missing);
+    KM_CHECK_MEMORY(call, out && is_missing && keys);
 
-    for (size_t i = 0; i < n; i++)
+    for (size_t i = 0; i < n; i++) {
         is_missing[i] = items[i].is_missing;
+        KM_STEP(predict(call, &items[i], &keys[i]));
+    }
 
     kmw__key_restore_reply__init(out);
     out->is_missing = is_missing;
-    out->n_is_missing = n;
+    out->keys = keys;
+    out->n_is_missing = out->n_keys = n;
     return km_call_reply(call, &out->base);
 }
 
@@ -484,7 +632,7 @@ static enum km_flow execute_restore(struct km_call *call)
     Kml__ObjectCreate body = *call->create_command;
     Kml__Command command = KML__COMMAND__INIT;
 
-    if (call->in->key_restore->dry_run)
+    if (km_call_is_dry_run(call))
         return report_missing(call, call->prepared, call->in->key_restore->n_objects);
 
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;

@@ -382,6 +382,16 @@ static enum km_flow execute_rotate(struct km_call *call)
         return reply_existing(call, plan);
 
     KM_STEP(build_creation(call, plan));
+
+    /* A dry run makes no key, so it can try only the revocation. */
+    if (km_call_is_dry_run(call) && !plan->revoked.stored)
+        return km_call_done(call);
+    if (km_call_is_dry_run(call)) {
+        const Kml__Command revocation = km_command_of(&plan->revocation.base);
+
+        return km_call_audit_proposal(call, &revocation);
+    }
+
     call->create_command = &plan->creation;
     if (call->in->key_rotate->imported)
         return import_drafts(call);

@@ -170,6 +170,8 @@ static enum km_flow parse_reset(struct km_call *call)
 
     KM_STEP(km_pin_check_user_type(call, in->user_type));
     km_call_audit_text(call, "user_type", in->user_type == CKU_SO ? "so" : "user");
+    if (km_call_is_dry_run(call) && in->pin.len == 0) /* it has yet to be chosen */
+        return KM_FLOW_CONTINUE;
     return km_pin_check_len(call, &in->pin);
 }
 
@@ -183,6 +185,9 @@ static enum km_flow execute_reset(struct km_call *call)
 {
     const Kmw__PinReset *in = call->in->pin_reset;
     bool is_equal = false;
+
+    if (km_call_is_dry_run(call)) /* it would allow guesses at no cost */
+        return km_call_done(call);
 
     KM_STEP(km_pin_equals(call, in->user_type, &in->pin, &is_equal));
     if (is_equal) {
