@@ -6,7 +6,7 @@
  */
 #include "cli/cluster/custodian.h"
 
-#include "cli/core/cli.h"
+#include "cli/client/cluster.h"
 #include "cli/pki/pki.h"
 
 #include "common/backup/file.h"
@@ -30,26 +30,25 @@ static bool compute_key_id(const EVP_PKEY *key, uint8_t ret[KM_SHA256_LEN])
 }
 
 static enum km_err read_custodian(const char *path, const struct km_client_conf *conf,
-                                  struct custodian *ret)
+                                  struct custodian *ret, struct km_error *error)
 {
-    struct km_error error = {0};
     STACK_OF(X509) *chain = NULL;
 
-    if (pki_read_certs(path, &chain, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_CONF, "%s", error.reason);
+    if (pki_read_certs(path, &chain, error) != KM_OK)
+        return KM_ERR_CONF;
 
     enum km_err err = km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN,
-                                            &ret->identity, &error);
+                                            &ret->identity, error);
     ret->certificate = sk_X509_shift(chain);
     sk_X509_pop_free(chain, X509_free);
 
     if (!err && !compute_key_id(X509_get0_pubkey(ret->certificate), ret->key_id))
-        err = km_fail(&error, KM_ERR_CRYPTO, "unusable public key");
+        err = km_fail(error, KM_ERR_CRYPTO, "unusable public key");
     if (err)
-        return KM_LOG_FAILURE(
-            KM_ERR_CONF,
+        return km_fail(
+            error, KM_ERR_CONF,
             "%s is not a custodian of cluster %s: %s; see `keymoot pki issue custodian/NAME`", path,
-            conf->cluster, error.reason);
+            conf->cluster, error->reason);
 
     /* Refusing would stop scheduled backups. */
     if (X509_cmp_current_time(X509_get0_notAfter(ret->certificate)) < 0)
@@ -65,22 +64,24 @@ static bool is_same_custodian(const struct custodian *a, const struct custodian 
 }
 
 static enum km_err add_custodian(const char *path, const struct km_client_conf *conf,
-                                 struct custodian list[KM_SHARES_MAX], unsigned n)
+                                 struct custodian list[KM_SHARES_MAX], unsigned n,
+                                 struct km_error *error)
 {
     if (n == KM_SHARES_MAX)
-        return KM_LOG_FAILURE(KM_ERR_CONF, "too many custodians: %d at most", KM_SHARES_MAX);
+        return km_fail(error, KM_ERR_CONF, "too many custodians: %d at most", KM_SHARES_MAX);
 
-    enum km_err err = read_custodian(path, conf, &list[n]);
+    enum km_err err = read_custodian(path, conf, &list[n], error);
     for (unsigned i = 0; i < n && !err; i++)
         if (is_same_custodian(&list[i], &list[n]))
-            err = KM_LOG_FAILURE(KM_ERR_CONF,
-                                 "%s repeats the name or key of %s; name each custodian once", path,
-                                 list[i].identity.uri);
+            err = km_fail(error, KM_ERR_CONF,
+                          "%s repeats the name or key of %s; name each custodian once", path,
+                          list[i].identity.uri);
     return err;
 }
 
-enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
-                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n)
+static enum km_err read_all(const char *paths, const struct km_client_conf *conf,
+                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n,
+                            struct km_error *error)
 {
     enum km_err err = KM_OK;
     unsigned n = 0;
@@ -95,13 +96,78 @@ enum km_err custodians_read(const char *paths, const struct km_client_conf *conf
 
         cli_check_allocation(glob(pattern, GLOB_NOCHECK, NULL, &found) != GLOB_NOSPACE);
         for (size_t i = 0; i < found.gl_pathc && !err; i++)
-            err = add_custodian(found.gl_pathv[i], conf, ret, n++);
+            err = add_custodian(found.gl_pathv[i], conf, ret, n++, error);
         globfree(&found);
     }
 
     if (!err)
         *ret_n = n;
     return err;
+}
+
+enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
+                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n)
+{
+    struct km_error error = {0};
+    enum km_err err = read_all(paths, conf, ret, ret_n, &error);
+
+    return err ? KM_LOG_FAILURE(err, "%s", error.reason) : KM_OK;
+}
+
+/* The servers know who is revoked, and whom the policy pins. */
+static bool ask_servers(const char *config, const struct custodian *list, unsigned n,
+                        unsigned quorum, struct km_error *error)
+{
+    ProtobufCBinaryData certificates[KM_SHARES_MAX] = {0};
+    Kmw__Backup body = KMW__BACKUP__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct km_client *client = NULL;
+
+    if (cluster_open(config, cli_options.timeout_s, &client) != CLI_OK)
+        return true;
+
+    for (unsigned i = 0; i < n; i++) {
+        int len = i2d_X509(list[i].certificate, &certificates[i].data);
+
+        cli_check_allocation(len > 0);
+        certificates[i].len = (size_t)len;
+    }
+
+    body.custodians = certificates;
+    body.n_custodians = n;
+    body.quorum = quorum;
+    request.dry_run = true;
+
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
+    bool needs_approval = code == CLI_OK && reply->reason[0] != '\0';
+    if (needs_approval)
+        km_error_set(error, "the policy does not pin these custodians with this quorum, so %s",
+                     reply->reason);
+
+    for (unsigned i = 0; i < n; i++)
+        OPENSSL_free(certificates[i].data);
+    km_client_free(client);
+    return code != CLI_REFUSED && !needs_approval;
+}
+
+bool custodians_check(const char *config, const char *paths, unsigned quorum, bool asks_servers,
+                      struct km_error *error)
+{
+    struct custodian list[KM_SHARES_MAX] = {0};
+    struct km_client_conf conf;
+    unsigned n = 0;
+
+    if (cluster_read_conf(config, &conf) != CLI_OK)
+        return true;
+
+    bool is_accepted = read_all(paths, &conf, list, &n, error) == KM_OK &&
+                       (!asks_servers || ask_servers(config, list, n, quorum, error));
+
+    for (size_t i = 0; i < KM_SHARES_MAX; i++)
+        X509_free(list[i].certificate);
+    km_client_conf_fini(&conf);
+    return is_accepted;
 }
 
 /* Accepts only a well-formed share, so that a crafted file cannot have other messages decrypted. */

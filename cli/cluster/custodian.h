@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Recovery custodians, who hold the shares of a backup's key. All functions log their own errors.
+ * Recovery custodians, who hold the shares of a backup's key.
  */
 #ifndef KM_CLI_CLUSTER_CUSTODIAN_H
 #define KM_CLI_CLUSTER_CUSTODIAN_H
@@ -18,8 +18,14 @@ struct custodian {
 
 /* Reads a comma-separated list of certificate files, or of glob(7) patterns, into the zeroed array
  * `ret`. They must belong to different custodians of the cluster of `conf`. The caller frees all
- * certificates in the array, also after a failure. Errors: KM_ERR_CONF. */
+ * certificates in the array, also after a failure. Errors, which it logs: KM_ERR_CONF. */
 enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
                             struct custodian ret[KM_SHARES_MAX], unsigned *ret_n) KM_CHECKED;
+
+/* False, with the reason, if an unattended backup with the client.conf `config` would be refused
+ * for the custodians in `paths`. With `asks_servers`, that includes a dry run. Whatever cannot be
+ * read or reached besides the custodians' files counts as fine. */
+bool custodians_check(const char *config, const char *paths, unsigned quorum, bool asks_servers,
+                      struct km_error *error);
 
 #endif

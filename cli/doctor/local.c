@@ -7,6 +7,7 @@
 
 #include "cli/doctor/doctor.h"
 
+#include "cli/cluster/custodian.h"
 #include "cli/core/process.h"
 #include "cli/pki/pki.h"
 #include "common/util/array.h"
@@ -550,6 +551,8 @@ void doctor_check_secrets(struct doctor *doctor)
 /* --- the backup timer --- */
 
 struct backup_settings {
+    const char *config;        /* or NULL */
+    char custodians[PATH_MAX]; /* separated by commas */
     unsigned long quorum;
     size_t n_custodians;
     bool has_master_key;
@@ -579,8 +582,15 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
             continue;
 
         size_t n_files = count_matches(path);
-        if (strcmp(name, "CUSTODIANS") == 0)
+        if (strcmp(name, "CUSTODIANS") == 0) {
+            size_t len = strlen(settings->custodians);
+
+            snprintf(settings->custodians + len, sizeof(settings->custodians) - len, "%s,", path);
             settings->n_custodians += MAX(n_files, 1);
+        }
+
+        if (strcmp(name, "CONFIG") == 0 && access(path, R_OK) == 0)
+            settings->config = path;
         settings->has_master_key |= strcmp(name, "MASTER_KEY") == 0;
         if (strcmp(name, "QUORUM") == 0)
             settings->quorum = strtoul(path, NULL, 10);
@@ -596,6 +606,7 @@ void doctor_check_backup_timer(struct doctor *doctor)
 {
     const Kmw__ClusterStatusReply *status = doctor->report.status;
     struct backup_settings settings = {0};
+    struct km_error error = {0};
     char conf[PATH_MAX];
     uint8_t *text = NULL;
     size_t len = 0;
@@ -607,6 +618,15 @@ void doctor_check_backup_timer(struct doctor *doctor)
     for (char *rest = (char *)text, *line; (line = strsep(&rest, "\n"));)
         if (isupper((unsigned char)line[0]))
             check_backup_setting(doctor, conf, line, &settings);
+
+    if (settings.config && settings.n_custodians > 0 &&
+        !custodians_check(settings.config, settings.custodians, (unsigned)settings.quorum,
+                          doctor->best != NULL, &error)) {
+        doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s", error.reason);
+        doctor_remedy(doctor, "follow docs/guides/replace-a-custodian.md, or for a new CA, "
+                              "docs/guides/replace-the-ca.md");
+    }
+
     free(text);
 
     if (settings.n_custodians <= settings.quorum) {

@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """Backups that need no approval, because the policy pins their custodians."""
 
+import os
 import re
+import shutil
 import ssl
 import subprocess
+import tempfile
 
 from fixture import BUILD, ck
 from fixture.approval import ApprovalTest, entry
 from fixture.backup import Backup, restore, verify
+from fixture.environment import SOURCE
 
 PINNED = ("alice", "bob", "carol")
 LABEL = b"a label that the operator must not see"
@@ -18,10 +22,10 @@ def output_of(*command):
 
 
 class PinnedCustodians(ApprovalTest):
-    def pin(self):
+    def pin(self, names=PINNED):
         self.pki = self.cluster.directory / "pki"
         section = "custodians:\n  quorum: 2\n  keys:\n"
-        for name in PINNED:
+        for name in names:
             shown = output_of(BUILD / "keymoot", "pki", "show", self.certificate(name))
             key = re.search(r"(?m)^key +(\w+)", shown)[1]
             section += f"    custodian/{name}: sha256:{key}\n"
@@ -66,6 +70,60 @@ class PinnedCustodians(ApprovalTest):
         restore(self.cluster, Backup(path, carol + alice))
         user = self.cluster.connect(token=self.user.token).login()
         self.assertEqual(self.assert_ok(user.encrypt(key)).use.data, ciphertext)
+
+    def check_the_timer(self, problem=None):
+        """`doctor` must name `problem`, and the nightly backup fails only if there is one."""
+        directory = self.cluster.directory
+        settings = {
+            "CONFIG": str(directory / "operator.conf"),
+            "CUSTODIANS": f"{directory}/custodians/*.crt",
+            "QUORUM": "2",
+            "DIRECTORY": tempfile.mkdtemp(dir=directory),
+            "MASTER_KEY": str(self.pki / "master.key"),
+        }
+        (directory / "backup.conf").write_text("".join(f"{n}={v}\n" for n, v in settings.items()))
+
+        report = self.cluster.keymoot("doctor", "--dir", directory, "--json").stdout
+        self.assertEqual("timer will fail" in report, problem is not None, report)
+        self.assertIn(problem or "", report)
+
+        environment = os.environ | settings | {"KEYMOOT": str(BUILD / "keymoot")}
+        script = SOURCE / "contrib/systemd/scheduled-backup"
+        process = subprocess.run([script], env=environment, capture_output=True, text=True)
+        self.assertEqual(process.returncode != 0, problem is not None, process.stderr)
+
+    def test_doctor_foresees_whether_the_timer_survives_a_new_custodian_or_ca(self):
+        self.start(entry("backup"))
+        self.user.generate_aes()
+        self.pin()
+        directory = self.cluster.directory
+        installed = directory / "custodians"
+        installed.mkdir()
+        for name in PINNED:
+            shutil.copy(self.certificate(name), installed)
+        self.check_the_timer()
+
+        # Two steps of docs/guides/replace-a-custodian.md come too early here.
+        shutil.copy(self.certificate("erin"), installed)
+        self.check_the_timer("does not pin these custodians")
+        self.pin([*PINNED, "erin"])
+        self.assert_ok(self.cluster.officer().call(identity_revoke={"who": "custodian/carol"}))
+        self.check_the_timer("custodian/carol is revoked")
+        (installed / "carol.crt").unlink()
+        self.check_the_timer()
+
+        # A certificate from a new CA keeps its pin, but fails until that CA is trusted.
+        new = directory / "new-pki"
+        self.cluster.run_offline("pki", "init", "quickstart", "--ca-dir", new)
+        request = ["pki", "request", "custodian/bob", "--cluster", "quickstart", "--dir", self.pki]
+        self.cluster.run_offline(*request)
+        issue = ["pki", "issue", "custodian/bob", "--ca-dir", new, "--csr", self.pki / "bob.csr"]
+        self.cluster.run_offline(*issue, "--out", new / "bob")
+        shutil.copy(new / "bob.crt", installed)
+        self.check_the_timer("bob.crt is not a custodian")
+        with open(self.pki / "ca.crt", "a") as file:
+            file.write((new / "ca.crt").read_text())
+        self.check_the_timer()
 
     def test_a_revoked_approver_is_no_spare(self):
         self.start(entry("policy"))
