@@ -134,6 +134,8 @@ common_libkmcommon_la_SOURCES = \
 	common/client/resolver.h \
 	common/crypto/cert.c \
 	common/crypto/cert.h \
+	common/crypto/curve_template.c \
+	common/crypto/curve_template.h \
 	common/crypto/ecdsa.c \
 	common/crypto/ecdsa.h \
 	common/crypto/mech_param.c \

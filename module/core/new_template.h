@@ -10,9 +10,8 @@
 /* Like km_template_from_ck, but logs a malformed attribute. */
 CK_RV km_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret);
 
-/* km_template_read for a new object. It removes attributes that ask for nothing, and translates two
- * other ways to describe a curve: explicit parameters of a supported curve become its OID, and an
- * X25519 or X448 key of type CKK_EC_EDWARDS becomes CKK_EC_MONTGOMERY. */
+/* km_template_read for a new object. It removes attributes that ask for nothing, and calls
+ * km_template_translate_curve. */
 CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret);
 
 /* Removes and frees the matching attributes of a template from km_template_read. */

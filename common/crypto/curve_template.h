@@ -1,0 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Translates descriptions of curves that SoftHSMv2 accepts and the servers do not. Any thread.
+ */
+#ifndef KM_COMMON_CRYPTO_CURVE_TEMPLATE_H
+#define KM_COMMON_CRYPTO_CURVE_TEMPLATE_H
+
+#include "common/wire/wire.pb-c.h"
+
+#include <openssl/types.h>
+
+/* Changes values in place: explicit parameters of a supported curve become its OID, and an X25519
+ * or X448 key of type CKK_EC_EDWARDS becomes CKK_EC_MONTGOMERY. All values must have passed
+ * km_attr_is_valid. `libctx` may be NULL for the default. */
+void km_template_translate_curve(OSSL_LIB_CTX *libctx, Kmw__Template *template);
+
+#endif
