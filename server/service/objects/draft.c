@@ -553,7 +553,16 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     body.needs_unused_label = needs_unused_label(call);
 
-    return km_change_commit(call, &command);
+    enum km_flow flow = km_change_commit(call, &command);
+    bool has_passed = call->out.result_case == KMW__REPLY__RESULT_DONE;
+    if (call->operation != KM_OPERATION_OBJECT_CREATE || !km_call_is_dry_run(call) || !has_passed)
+        return flow;
+
+    /* Only the client can see that the objects of several dry runs would collide. */
+    KM_STEP(km_reply_objects(call, 0));
+    call->out.objects->needs_unused_label = body.needs_unused_label;
+    call->out.objects->needs_unused_id = body.needs_unused_label || body.needs_unused_id;
+    return flow;
 }
 
 /* Removes from the HSM what the back end made for `records`. */

@@ -141,6 +141,10 @@ static enum km_flow prepare_create(struct km_call *call)
 {
     KM_STEP(km_draft_new(call, call->in->object_create->template_, KM_PHASE_CREATE, CKO_DATA));
 
+    /* A session object is never proposed, so nothing would stop its creation. */
+    if (km_call_is_dry_run(call) && call->drafts[0]->is_session)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a dry run is only for a token object");
+
     if (is_renewal(call))
         return draft_renewal(call, call->drafts[0]);
     if (call->drafts[0]->class_ == CKO_CERTIFICATE)
