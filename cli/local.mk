@@ -240,7 +240,11 @@ keymoot_SOURCES = \
 	cli/keys/key_file.c \
 	cli/keys/key_file.h \
 	cli/keys/key_import.c \
+	cli/keys/key_import_token.c \
+	cli/keys/key_import_token.h \
 	cli/keys/key_list.c \
+	cli/keys/key_proof.c \
+	cli/keys/key_proof.h \
 	cli/keys/key_restore.c \
 	cli/keys/key_rotate.c \
 	cli/keys/key_show.c \
@@ -256,6 +260,12 @@ keymoot_SOURCES = \
 	cli/keys/secret_history.c \
 	cli/keys/secret_list.c \
 	cli/keys/secret_put.c \
+	cli/keys/softhsm_file.c \
+	cli/keys/softhsm_file.h \
+	cli/keys/softhsm_object.c \
+	cli/keys/softhsm_object.h \
+	cli/keys/softhsm_token.c \
+	cli/keys/softhsm_token.h \
 	cli/keys/token_create.c \
 	cli/keys/token_delete.c \
 	cli/keys/token_list.c \

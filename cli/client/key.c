@@ -246,7 +246,7 @@ static void drop_by_waiting(struct key_list *list, bool prefers_waiting)
         list->n = n;
 }
 
-static int compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
+int key_compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
 {
     size_t len = MIN(a.len, b.len);
     int order = len > 0 ? memcmp(a.data, b.data, len) : 0;
@@ -343,15 +343,15 @@ int key_compare(const void *first, const void *second)
 {
     const Kmw__KeyInfo *a = *(Kmw__KeyInfo *const *)first;
     const Kmw__KeyInfo *b = *(Kmw__KeyInfo *const *)second;
-    int order = compare_bytes(a->label, b->label);
+    int order = key_compare_bytes(a->label, b->label);
 
     if (order == 0)
         order = (a->key_version > b->key_version) - (a->key_version < b->key_version);
     if (order == 0)
-        order = compare_bytes(a->cka_id, b->cka_id);
+        order = key_compare_bytes(a->cka_id, b->cka_id);
     if (order == 0)
         order = (a->class_ < b->class_) - (a->class_ > b->class_);
-    return order != 0 ? order : compare_bytes(a->id, b->id);
+    return order != 0 ? order : key_compare_bytes(a->id, b->id);
 }
 
 void key_list_sort(struct key_list *list)
@@ -402,7 +402,8 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
     key_hex_cell(table, id);
     cli_table_label(table, label->data, label->len);
     cli_table_cell(table, "%s", object_class_name(class));
-    cli_table_cell(table, "%s", class == CKO_CERTIFICATE ? "" : type_name(key_type));
+    cli_table_cell(table, "%s",
+                   class == CKO_CERTIFICATE || class == CKO_DATA ? "" : type_name(key_type));
 }
 
 const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE])

@@ -93,6 +93,9 @@ enum cli_exit key_check_pem_output(const char *path, const char *type);
 /* Sorts the list by label, version and class. */
 void key_list_sort(struct key_list *list);
 
+/* Orders two labels or ids, with the result of memcmp. */
+int key_compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b);
+
 /* The order of key_list_sort, for qsort on an array of pointers to Kmw__KeyInfo. */
 int key_compare(const void *first, const void *second);
 

@@ -7,6 +7,7 @@
 #include "cli/client/certificate.h"
 #include "cli/client/key_request.h"
 #include "cli/keys/key_file.h"
+#include "cli/keys/key_import_token.h"
 #include "cli/keys/key_transfer.h"
 
 #include "common/pkcs11/mech.h"
@@ -20,6 +21,7 @@
 
 #include <ctype.h>
 #include <string.h>
+#include <sys/stat.h>
 
 /* The command's options and state. free_import frees what it owns. */
 struct import {
@@ -30,6 +32,8 @@ struct import {
     struct key_wrapping wrapping;
     bool is_new_version;
     const char *mode;
+    bool is_dry_run;
+    bool is_token; /* `file` is a directory */
 
     struct login *login;
     const struct key_algorithm *algorithm; /* NULL without --algorithm */
@@ -538,6 +542,16 @@ static const char *find_conflict(const struct import *import)
         key->usage || key->mechanisms || key->id || key->is_readable || key->is_extractable;
     bool is_wrapped = import->wrapping.label != NULL;
 
+    if (import->is_token &&
+        (has_attributes || key->label || key->algorithm || import->certificate_file ||
+         import->is_new_version || import->mode || is_wrapped || import->wrapping.method))
+        return "the objects of a SoftHSMv2 token keep their attributes; leave out the options "
+               "that describe a key";
+    if (!import->is_token && !key->label)
+        return "--label is required, unless FILE is the directory of a SoftHSMv2 token";
+    if (!import->is_token && import->is_dry_run)
+        return "--dry-run is only for the directory of a SoftHSMv2 token; leave it out";
+
     if (import->is_new_version && has_attributes)
         return "a new version has the attributes of its key; leave out the options that set them";
     if (import->is_new_version && is_wrapped)
@@ -562,13 +576,15 @@ enum cli_exit cli_key_import(void)
 {
     struct import import = {.file = "-"};
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &import.file, "FILE", .help = "the key (default: standard input)"},
-        {"label", KM_OPT_TEXT, &import.options.label, "LABEL", .help = "the key's label",
-         .is_required = true},
+        {NULL, KM_OPT_TEXT, &import.file, "FILE",
+         .help = "the key, or the directory of a SoftHSMv2 token (default: standard input)"},
+        {"label", KM_OPT_TEXT, &import.options.label, "LABEL",
+         .help = "the key's label; required for a file"},
         {"algorithm", KM_OPT_TEXT, &import.options.algorithm, "NAME",
          .help = "the algorithm of a secret or wrapped key, such as aes-256"},
         {"passphrase-file", KM_OPT_TEXT, &import.passphrase_file, "FILE",
-         .help = "passphrase of an encrypted private key (default: a prompt)"},
+         .help = "passphrase of an encrypted private key, or user PIN of the SoftHSMv2 token "
+                 "(default: a prompt)"},
         {"certificate", KM_OPT_TEXT, &import.certificate_file, "FILE",
          .help = "also import this certificate or chain"},
         {"new-version", KM_OPT_FLAG, &import.is_new_version, NULL,
@@ -581,6 +597,8 @@ enum cli_exit cli_key_import(void)
          .help = "rsa-aes-sha256, rsa-aes-sha1, rsa-oaep-sha256, rsa-oaep-sha1, aes-kwp or aes-kw "
                  "(default: the first that the wrapping key allows)"},
         NEW_KEY_OPTIONS(&import.options),
+        {"dry-run", KM_OPT_FLAG, &import.is_dry_run, NULL,
+         .help = "for a SoftHSMv2 token: show what would be imported and change nothing"},
         {0},
     };
     const struct cli_usage usage = {
@@ -588,12 +606,16 @@ enum cli_exit cli_key_import(void)
         "A private key may be in PEM, DER, PKCS#12, OpenSSH or JWK form. The token also gets its "
         "public key and certificates. A secret key is raw bytes or a JWK. The attributes are those "
         "of `keymoot key create`. Delete the file and its copies once a backup has the key.\n"
-        "The command refuses a label that another key in the token has. It requires a client "
-        "certificate and the user PIN.",
+        "From a SoftHSMv2 token, it imports all keys, certificates and data objects with their "
+        "attributes.\n"
+        "For a file, the command refuses a label that another key in the token has. It requires a "
+        "client certificate and the user PIN.",
         "tls.key --token web --label tls --certificate tls.crt",
     };
+    struct stat status;
 
     cli_parse(&usage);
+    import.is_token = stat(import.file, &status) == 0 && S_ISDIR(status.st_mode);
     if (import.options.algorithm) {
         import.algorithm = key_algorithm_find(import.options.algorithm);
         if (!import.algorithm)
@@ -610,6 +632,10 @@ enum cli_exit cli_key_import(void)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "only a client can import a key; use --context or --config with a "
                               "client certificate, or `keymoot key create`");
+    if (import.is_token)
+        return key_import_token(import.login, import.file, import.passphrase_file,
+                                import.is_dry_run);
+
     if (import.is_new_version)
         import.predecessor =
             key_require_one(import.login, &(struct key_selector){.label = import.options.label});

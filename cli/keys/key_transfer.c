@@ -56,18 +56,23 @@ Kml__Metadata *key_describe(EVP_PKEY *pkey, CK_OBJECT_CLASS class)
     return NULL;
 }
 
+void key_template_add_metadata(struct key_template *template, const Kml__Metadata *description)
+{
+    for (size_t i = 0; i < description->n_attrs; i++) {
+        const Kml__Attr *attr = description->attrs[i];
+        const struct km_attr_row *row =
+            km_attr_row(attr->type, description->class_, description->key_type);
+
+        if (row && (row->flags & KM_AF_CREATE))
+            key_template_add(template, attr->type, attr->value.data, attr->value.len);
+    }
+}
+
 void key_template_of(const struct new_key *key, const Kml__Metadata *description,
                      struct key_template *ret)
 {
     new_key_template(key, description->class_, ret);
-
-    for (size_t i = 0; i < description->n_attrs; i++) {
-        const Kml__Attr *attr = description->attrs[i];
-        const struct km_attr_row *row = km_attr_row(attr->type, description->class_, key->type);
-
-        if (row && (row->flags & KM_AF_CREATE))
-            key_template_add(ret, attr->type, attr->value.data, attr->value.len);
-    }
+    key_template_add_metadata(ret, description);
 }
 
 static bool allows(const Kmw__Object *key, const struct method *method)

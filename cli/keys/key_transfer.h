@@ -16,6 +16,9 @@
  * caller frees them. Returns NULL if keymoot does not support the key. */
 Kml__Metadata *key_describe(EVP_PKEY *pkey, CK_OBJECT_CLASS class);
 
+/* Adds the attributes of `description` that C_CreateObject accepts. The template borrows them. */
+void key_template_add_metadata(struct key_template *template, const Kml__Metadata *description);
+
 /* As new_key_template, with the attributes of `description`, from which the template borrows. */
 void key_template_of(const struct new_key *key, const Kml__Metadata *description,
                      struct key_template *ret);

@@ -6,7 +6,7 @@ fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_te
 	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
 	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
 	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile tests/fuzz/fuzz_policy tests/fuzz/fuzz_parent \
-	tests/fuzz/fuzz_bundle tests/fuzz/fuzz_kms tests/fuzz/fuzz_kmip
+	tests/fuzz/fuzz_bundle tests/fuzz/fuzz_kms tests/fuzz/fuzz_kmip tests/fuzz/fuzz_softhsm
 if HAVE_TEST_LIBS
 check_PROGRAMS += $(fuzz_programs)
 TESTS += tests/fuzz/run
@@ -73,6 +73,9 @@ tests_fuzz_fuzz_bundle_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SODIUM_CFLAGS)
 tests_fuzz_fuzz_bundle_LDADD = $(fuzz_libs) $(JANSSON_LIBS) $(SODIUM_LIBS)
 tests_fuzz_fuzz_bundle_LDFLAGS = $(AM_LDFLAGS) \
 	-Wl,--wrap=PKCS12_verify_mac,--wrap=PKCS12_pbe_crypt,--wrap=PKCS12_unpack_p7encdata
+tests_fuzz_fuzz_softhsm_SOURCES = tests/fuzz/fuzz_softhsm.c cli/keys/softhsm_file.c \
+	cli/keys/softhsm_object.c $(fuzz_main)
+tests_fuzz_fuzz_softhsm_LDADD = $(server_libs) $(fuzz_libs)
 tests_fuzz_fuzz_hsm_SOURCES = tests/fuzz/fuzz_hsm.c tests/unit/pki.c $(fuzz_main)
 tests_fuzz_fuzz_hsm_LDADD = $(unit_libs)
 tests_fuzz_fuzz_conf_SOURCES = tests/fuzz/fuzz_conf.c $(fuzz_main)

@@ -1,0 +1,513 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Imports a SoftHSMv2 token. The first pass reads the names of all objects. The second reads each
+ * object again, so that only one key is in memory at a time, and creates it unless the cluster has
+ * it. An interrupted run is therefore completed by repeating it. Main thread.
+ */
+#include "cli/keys/key_import_token.h"
+
+#include "cli/client/key_request.h"
+#include "cli/client/key_template.h"
+#include "cli/keys/key_proof.h"
+#include "cli/keys/key_transfer.h"
+#include "cli/keys/softhsm_token.h"
+#include "common/util/array.h"
+#include "common/util/log.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+/* Each refused proof is a denial in the audit log, and many would raise an alert. */
+#define REFUSED_PROOFS_MAX 3
+
+struct entry {
+    const char *file;
+    Kml__Metadata *metadata; /* from the first pass; NULL if the file cannot be decoded */
+    bool is_accepted;        /* by a dry run */
+};
+
+struct migration {
+    struct login *login;
+    bool is_dry_run;
+    struct softhsm_token token;
+    struct entry *entries; /* one for each file of the token */
+    struct cli_table *table;
+    size_t n_refused_proofs;
+};
+
+struct outcome {
+    const char *result;
+    const char *proof;
+    struct km_error error;
+};
+
+static const struct cli_column columns[] = {
+    {"ID", "id"},     {"LABEL", "label"},   {"CLASS", "class"},
+    {"TYPE", "type"}, {"RESULT", "result"}, {"PROOF", "proof"},
+    {NULL, "file"},   {NULL, "reason"},     {0},
+};
+
+/* The attributes by which applications tell the objects of one class apart. */
+static const CK_ATTRIBUTE_TYPE name_attrs[] = {CKA_CLASS, CKA_LABEL, CKA_ID, CKA_APPLICATION,
+                                               CKA_OBJECT_ID};
+
+/* `metadata` may be NULL. */
+static ProtobufCBinaryData value_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = metadata ? km_metadata_value(metadata, type) : NULL;
+
+    return value ? *value : km_bytes("", 0);
+}
+
+/* --- the other objects of the source --- */
+
+/* A certificate gets the policy class of its key, so the keys go first. */
+static int rank_of(const struct entry *entry)
+{
+    if (!entry->metadata)
+        return 0;
+    if (km_metadata_is_secret_or_private_key(entry->metadata))
+        return 1;
+    return entry->metadata->class_ == CKO_PUBLIC_KEY ? 2 : 3;
+}
+
+static int compare_entries(const void *first, const void *second)
+{
+    const struct entry *a = first;
+    const struct entry *b = second;
+    int order = rank_of(a) - rank_of(b);
+
+    if (order == 0)
+        order =
+            key_compare_bytes(value_of(a->metadata, CKA_LABEL), value_of(b->metadata, CKA_LABEL));
+    return order != 0 ? order : strcmp(a->file, b->file);
+}
+
+static void read_entries(struct migration *migration)
+{
+    const struct softhsm_token *token = &migration->token;
+
+    migration->entries = cli_calloc(token->n_files, sizeof(struct entry));
+    for (size_t i = 0; i < token->n_files; i++) {
+        struct entry *entry = &migration->entries[i];
+        struct softhsm_object object = {0};
+
+        entry->file = token->files[i]->d_name;
+        if (softhsm_token_read(token, entry->file, &object, NULL) == KM_OK) {
+            entry->metadata = object.metadata;
+            object.metadata = NULL;
+        }
+
+        softhsm_object_fini(&object);
+    }
+
+    qsort(migration->entries, token->n_files, sizeof(struct entry), compare_entries);
+}
+
+static size_t count_namesakes(const struct migration *migration, const Kml__Metadata *object)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < migration->token.n_files; i++) {
+        const Kml__Metadata *other = migration->entries[i].metadata;
+        bool is_same = other != NULL;
+
+        for (size_t j = 0; j < KM_COUNT(name_attrs) && is_same; j++)
+            is_same =
+                km_bytes_equal(value_of(object, name_attrs[j]), value_of(other, name_attrs[j]));
+        n += is_same;
+    }
+
+    return n;
+}
+
+/* SoftHSMv2's files have no checksum, so only the other half of a pair can reveal a changed bit. */
+static bool contradicts_public_key(const struct migration *migration, const Kml__Metadata *key)
+{
+    bool has_other = false;
+
+    if (key->class_ != CKO_PRIVATE_KEY || value_of(key, CKA_ID).len == 0)
+        return false;
+
+    for (size_t i = 0; i < migration->token.n_files; i++) {
+        const Kml__Metadata *other = migration->entries[i].metadata;
+
+        if (!other || other->class_ != CKO_PUBLIC_KEY || other->key_type != key->key_type ||
+            !km_metadata_same_value(key, other, CKA_ID) ||
+            !km_metadata_same_value(key, other, CKA_LABEL))
+            continue;
+        if (km_metadata_same_value(key, other, CKA_PUBLIC_KEY_INFO))
+            return false;
+
+        has_other = true;
+    }
+
+    return has_other;
+}
+
+/* A dry run stores nothing, so the servers cannot see that two of its keys have the same name. */
+static enum cli_exit check_unique(const struct migration *migration, const Kml__Metadata *key,
+                                  CK_ATTRIBUTE_TYPE type, struct km_error *error)
+{
+    if (type == CKA_ID && value_of(key, CKA_ID).len == 0)
+        return CLI_OK;
+
+    for (size_t i = 0; i < migration->token.n_files; i++) {
+        const Kml__Metadata *other = migration->entries[i].metadata;
+
+        if (!migration->entries[i].is_accepted || !other || !km_metadata_find(other, CKA_KEY_TYPE))
+            continue;
+
+        bool is_other_half =
+            other->class_ != key->class_ && km_metadata_same_value(key, other, CKA_PUBLIC_KEY_INFO);
+
+        if (!is_other_half && km_metadata_same_value(key, other, type)) {
+            km_error_set(error,
+                         "another key has its %s, which the policy requires to be unique; change "
+                         "it in SoftHSMv2",
+                         km_attr_name(type));
+            return CLI_REFUSED;
+        }
+    }
+
+    return CLI_OK;
+}
+
+/* --- the object in the cluster --- */
+
+/* Sets `*ret_type` to the first attribute that `stored` lacks or has with another value. */
+static bool has_attrs(const Kmw__Object *stored, Kml__Attr *const *attrs, size_t n,
+                      CK_ATTRIBUTE_TYPE *ret_type)
+{
+    for (size_t i = 0; i < n; i++) {
+        const Kmw__Attr *attr = km_attr_find(stored->attrs, stored->n_attrs, attrs[i]->type);
+
+        *ret_type = attrs[i]->type;
+        if (!attr || !km_attr_is(attrs[i], &attr->value))
+            return false;
+    }
+
+    return true;
+}
+
+/* Sets `*ret_is_same`, and if that is false, explains it in `error`. The attributes include the
+ * public key or check value, which the back end has computed from the value that it keeps. */
+static enum cli_exit compare(struct login *login, const struct softhsm_object *object,
+                             const Kmw__Object *stored, bool *ret_is_same, struct km_error *error)
+{
+    const Kml__Metadata *metadata = object->metadata;
+    CK_ATTRIBUTE_TYPE type = CKA_VALUE;
+
+    *ret_is_same = has_attrs(stored, metadata->attrs, metadata->n_attrs, &type);
+
+    if (*ret_is_same && metadata->class_ == CKO_DATA) {
+        Kmw__Key key = key_reference(stored->id, 0 /* version */);
+        Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
+        Kmw__Request request = km_request_of(&body.base);
+        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+
+        body.key = &key;
+        body.with_secrets = true;
+
+        enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+        if (code != CLI_OK) {
+            km_error_set(error, "cannot read the copy to compare it: %s", error->reason);
+            return code;
+        }
+
+        for (size_t i = 0; i < reply->objects->n_objects; i++) {
+            const Kmw__Object *copy = reply->objects->objects[i];
+
+            *ret_is_same = has_attrs(copy, object->secrets, object->n_secrets, &type);
+            for (size_t j = 0; j < copy->n_attrs; j++)
+                km_wipe(copy->attrs[j]->value.data, copy->attrs[j]->value.len);
+        }
+    }
+
+    if (!*ret_is_same)
+        km_error_set(error,
+                     "the token has an object with this label and id, but with another %s; "
+                     "import into another token, or remove that object if it is wrong",
+                     km_attr_name(type));
+    return CLI_OK;
+}
+
+/* Sets `*ret` to the copy of `object` within `*ret_reply`, or to NULL if it may be created. */
+static enum cli_exit find_copy(const struct migration *migration,
+                               const struct softhsm_object *object, Kmw__Reply **ret_reply,
+                               const Kmw__Object **ret, struct km_error *error)
+{
+    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+    uint8_t after[KM_OBJECT_ID_LEN];
+    size_t n_namesakes = 0;
+
+    key_template_init(&template);
+    for (size_t i = 0; i < KM_COUNT(name_attrs); i++) {
+        const ProtobufCBinaryData *value = km_metadata_value(object->metadata, name_attrs[i]);
+
+        if (value)
+            key_template_add(&template, name_attrs[i], value->data, value->len);
+    }
+
+    body.template_ = &template.message;
+    do {
+        cluster_free_reply(ret_reply);
+        *ret_reply = NULL;
+
+        enum cli_exit code =
+            login_try_call(migration->login, &request, false /* is_change */, ret_reply, error);
+
+        for (size_t i = 0; code == CLI_OK && i < (*ret_reply)->objects->n_objects; i++) {
+            const Kmw__Object *stored = (*ret_reply)->objects->objects[i];
+            bool is_same = false;
+
+            code = compare(migration->login, object, stored, &is_same, error);
+            if (code == CLI_OK && is_same) {
+                *ret = stored;
+                return CLI_OK;
+            }
+
+            if (stored->id.len == sizeof(after))
+                body.after = km_bytes(memcpy(after, stored->id.data, sizeof(after)), sizeof(after));
+            n_namesakes++;
+        }
+
+        if (code != CLI_OK)
+            return code;
+    } while ((*ret_reply)->objects->more);
+
+    /* Applications must not find more objects under one name than they did in SoftHSMv2. */
+    if (n_namesakes > 0 && n_namesakes >= count_namesakes(migration, object->metadata))
+        return CLI_REFUSED;
+    return CLI_OK;
+}
+
+static enum cli_exit create(const struct migration *migration, const struct softhsm_object *object,
+                            Kmw__Reply **ret, struct km_error *error)
+{
+    const Kml__Metadata *metadata = object->metadata;
+    Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+
+    key_template_init(&template);
+    key_template_add_metadata(&template, metadata);
+    for (size_t i = 0; i < object->n_secrets; i++)
+        key_template_add(&template, object->secrets[i]->type, object->secrets[i]->value.data,
+                         object->secrets[i]->value.len);
+
+    body.template_ = &template.message;
+    request.dry_run = migration->is_dry_run;
+
+    enum cli_exit code =
+        login_try_call(migration->login, &request, !request.dry_run /* is_change */, ret, error);
+    if (code != CLI_OK || (*ret)->result_case != KMW__REPLY__RESULT_OBJECTS)
+        return code;
+
+    if ((*ret)->objects->needs_unused_label)
+        code = check_unique(migration, metadata, CKA_LABEL, error);
+    if (code == CLI_OK && (*ret)->objects->needs_unused_id)
+        code = check_unique(migration, metadata, CKA_ID, error);
+    return code;
+}
+
+/* An adopted key looks like a copy, but would be lost with the SoftHSMv2 token. */
+static enum cli_exit refuse_adopted(struct login *login, const Kmw__Object *stored,
+                                    struct km_error *error)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+
+    enum cli_exit code =
+        key_request_show(login, key_reference(stored->id, 0 /* version */), &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    const Kmw__KeyInfo *version = key_find_version(reply->key_show, stored->key_version);
+    if (version && strcmp(version->backend, "adopted") != 0)
+        return CLI_OK;
+
+    km_error_set(error, "the token has this key only as an adopted one, which stays in its HSM and "
+                        "is in no backup; import into another token");
+    return CLI_REFUSED;
+}
+
+/* `stored` has passed `compare`. That remains the proof if the key cannot be used. */
+static enum cli_exit prove(struct migration *migration, const struct softhsm_object *object,
+                           const Kmw__Object *stored, struct outcome *outcome)
+{
+    bool is_secret = object->metadata->class_ == CKO_SECRET_KEY;
+
+    outcome->proof = "value";
+    if (!km_metadata_is_secret_or_private_key(object->metadata))
+        return CLI_OK;
+
+    outcome->proof = is_secret ? "check value" : "public key";
+    if (migration->is_dry_run || migration->n_refused_proofs == REFUSED_PROOFS_MAX)
+        return CLI_OK;
+
+    ProtobufCBinaryData value = is_secret ? object->secrets[0]->value : km_bytes("", 0);
+    enum cli_exit code =
+        key_prove(migration->login, stored, value, &outcome->proof, &outcome->error);
+    if (code != CLI_REFUSED || login_is_unavailable(&outcome->error))
+        return code;
+
+    migration->n_refused_proofs++;
+    return CLI_OK;
+}
+
+/* --- one object --- */
+
+static enum cli_exit transfer(struct migration *migration, struct entry *entry,
+                              const struct softhsm_object *object, struct outcome *outcome)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *found = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *created = NULL;
+    const Kmw__Object *stored = NULL;
+
+    enum cli_exit code = find_copy(migration, object, &found, &stored, &outcome->error);
+    if (stored && stored->needs_hsm)
+        code = refuse_adopted(migration->login, stored, &outcome->error);
+    if (code != CLI_OK)
+        return code;
+    if (stored) {
+        outcome->result = "present";
+        return prove(migration, object, stored, outcome);
+    }
+
+    code = create(migration, object, &created, &outcome->error);
+    if (code != CLI_OK)
+        return code;
+
+    entry->is_accepted = migration->is_dry_run;
+    outcome->result = migration->is_dry_run ? "would import" : "imported";
+    if (migration->is_dry_run)
+        return CLI_OK;
+
+    /* Look for the copy as an application or a later run would. */
+    code = find_copy(migration, object, &found, &stored, &outcome->error);
+    if (code != CLI_OK)
+        return code;
+    if (!stored) {
+        km_error_set(&outcome->error, "the copy cannot be found; see `keymoot key list`");
+        return CLI_FAILED;
+    }
+
+    return prove(migration, object, stored, outcome);
+}
+
+static void log_object(enum km_log_level level, const char *file, const Kml__Metadata *metadata,
+                       const char *text)
+{
+    ProtobufCBinaryData label = value_of(metadata, CKA_LABEL);
+
+    if (label.len == 0)
+        km_log(level, "%s: %s", file, text);
+    else
+        km_log(level, "'%.*s' (%s) in %s: %s", (int)label.len, (const char *)label.data,
+               object_class_name(metadata->class_), file, text);
+}
+
+static void add_row(struct cli_table *table, const char *file, const Kml__Metadata *metadata,
+                    const struct outcome *outcome)
+{
+    ProtobufCBinaryData id = value_of(metadata, CKA_ID);
+    ProtobufCBinaryData label = value_of(metadata, CKA_LABEL);
+
+    key_name_cells(table, &id, &label, metadata ? metadata->class_ : CK_UNAVAILABLE_INFORMATION,
+                   metadata ? metadata->key_type : CK_UNAVAILABLE_INFORMATION);
+    cli_table_cell(table, "%s", outcome->result);
+    cli_table_cell(table, "%s", outcome->proof);
+    cli_table_cell(table, "%s", file);
+    cli_table_cell(table, "%s", outcome->error.reason);
+}
+
+/* Sets `*ret_is_unavailable` if the remaining objects would fail in the same way. */
+static enum cli_exit import_entry(struct migration *migration, struct entry *entry,
+                                  bool *ret_is_unavailable)
+{
+    struct softhsm_object object = {0};
+    struct outcome outcome = {.result = "left out", .proof = ""};
+    enum cli_exit code = CLI_FAILED;
+
+    enum km_err err = softhsm_token_read(&migration->token, entry->file, &object, &outcome.error);
+    if (!err && contradicts_public_key(migration, object.metadata))
+        err = km_fail(&outcome.error, KM_ERR_CORRUPT,
+                      "it does not match the public key with its label and id; use another copy "
+                      "of the token, or delete that public key in SoftHSMv2 if it is wrong");
+    if (!err)
+        code = transfer(migration, entry, &object, &outcome);
+
+    *ret_is_unavailable = code != CLI_OK && login_is_unavailable(&outcome.error);
+    if (code == CLI_OK) {
+        outcome.error.reason[0] = '\0';
+        if (object.warning)
+            log_object(KM_LOG_WARN, entry->file, object.metadata, object.warning);
+    } else {
+        outcome.proof = "";
+        log_object(KM_LOG_ERROR, entry->file, object.metadata, outcome.error.reason);
+    }
+
+    add_row(migration->table, entry->file, object.metadata, &outcome);
+    softhsm_object_fini(&object);
+    return code;
+}
+
+/* --- the command --- */
+
+static enum cli_exit import_all(struct migration *migration)
+{
+    size_t n = migration->token.n_files;
+    size_t n_done = 0;
+    bool is_unavailable = false;
+    enum cli_exit result = CLI_OK;
+
+    for (size_t i = 0; i < n && !is_unavailable; i++) {
+        enum cli_exit code = import_entry(migration, &migration->entries[i], &is_unavailable);
+
+        if (code == CLI_OK)
+            n_done++;
+        else
+            result = code;
+    }
+
+    cli_table_print(migration->table);
+    if (result != CLI_OK)
+        return KM_LOG_FAILURE(result,
+                              "%zu of %zu objects %s missing or unproven; keep the SoftHSMv2 "
+                              "token, remove the causes above and repeat the command",
+                              n - n_done, n, migration->is_dry_run ? "would be" : "are");
+
+    if (migration->is_dry_run)
+        printf("%zu of %zu objects can be imported. Nothing was changed.\n", n_done, n);
+    else
+        printf("%zu of %zu objects are in the cluster.\n"
+               "Keep the SoftHSMv2 token until a verified backup has them.\n",
+               n_done, n);
+    return CLI_OK;
+}
+
+enum cli_exit key_import_token(struct login *login, const char *directory, const char *pin_file,
+                               bool is_dry_run)
+{
+    struct migration migration = {.login = login, .is_dry_run = is_dry_run};
+    struct km_error error = {0};
+    enum cli_exit code;
+
+    if (softhsm_token_open(directory, pin_file, &migration.token, &error) != KM_OK) {
+        code = KM_LOG_FAILURE(CLI_FAILED, "cannot import %s: %s", directory, error.reason);
+    } else {
+        read_entries(&migration);
+        migration.table = cli_table_new("objects", columns, cli_options.is_json);
+        code = import_all(&migration);
+    }
+
+    for (size_t i = 0; migration.entries && i < migration.token.n_files; i++)
+        kml__metadata__free_unpacked(migration.entries[i].metadata, NULL);
+
+    free(migration.entries);
+    cli_table_free(migration.table);
+    softhsm_token_close(&migration.token);
+    return code;
+}

@@ -1,0 +1,154 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads the files of a SoftHSMv2 token: token.object, and one NAME.object for each of its
+ * objects. Main thread.
+ */
+#include "cli/keys/softhsm_token.h"
+
+#include "cli/core/pin.h"
+#include "common/util/file.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <fnmatch.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define TOKEN_FILE "token.object"
+#define DATABASE_FILE "sqlite3.db"
+
+/* A path that is too long becomes empty, which names no file. */
+static const char *join(const char *directory, const char *name, char ret[PATH_MAX])
+{
+    if (snprintf(ret, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX)
+        ret[0] = '\0';
+    return ret;
+}
+
+static enum km_err fail_reading(struct km_error *error)
+{
+    return km_fail(error, KM_ERR_IO, "it cannot be read (%s); run this as the token's owner",
+                   strerror(errno));
+}
+
+static enum km_err read_locked(int fd, struct km_secret *ret, struct km_error *error)
+{
+    struct flock lock = {.l_type = F_RDLCK, .l_whence = SEEK_SET};
+    struct stat status;
+
+    /* SoftHSMv2 rewrites a file in place while it holds the lock. Some mounts have no locks. */
+    (void)fcntl(fd, F_SETLKW, &lock);
+
+    if (fstat(fd, &status) != 0)
+        return fail_reading(error);
+    if (!S_ISREG(status.st_mode) || status.st_size == 0 || status.st_size > SOFTHSM_FILE_MAX)
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "it is not a file of 1 byte to 1 MiB; use another copy of the token");
+    if (km_secret_new(ret, (size_t)status.st_size) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
+
+    ssize_t len = km_file_read_all(fd, ret->data, ret->len);
+    if (len < 0)
+        return fail_reading(error);
+
+    km_secret_shrink(ret, (size_t)len);
+    return KM_OK;
+}
+
+/* The file of a key without CKA_PRIVATE is not encrypted, so every file counts as a secret. */
+static enum km_err read_file(const char *directory, const char *name, struct km_secret *ret,
+                             struct km_error *error)
+{
+    char path[PATH_MAX];
+    int fd = open(join(directory, name, path), O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
+    if (fd < 0)
+        return fail_reading(error);
+
+    enum km_err err = read_locked(fd, ret, error);
+
+    close(fd);
+    return err;
+}
+
+static bool lacks_file(const char *directory, const char *name)
+{
+    char path[PATH_MAX];
+
+    return !km_file_exists(join(directory, name, path));
+}
+
+static enum km_err check_directory(const char *directory, struct km_error *error)
+{
+    if (!lacks_file(directory, TOKEN_FILE))
+        return KM_OK;
+    if (!lacks_file(directory, DATABASE_FILE))
+        return km_fail(error, KM_ERR_UNSUPPORTED,
+                       "it is an SQLite database, and only SoftHSMv2's file store can be "
+                       "imported; see \"Tokens in SQLite\" in docs/reference/migration.md");
+
+    return km_fail(error, KM_ERR_NOT_FOUND,
+                   "it has no " TOKEN_FILE "; name the directory of one SoftHSMv2 token, which "
+                   "`grep -r LABEL --include " TOKEN_FILE " %s` finds",
+                   directory);
+}
+
+static enum km_err unlock(struct softhsm_token *token, const char *pin_file, struct km_error *error)
+{
+    struct softhsm_file file = {0};
+    struct km_secret pin = KM_SECRET_EMPTY;
+
+    enum km_err err = read_file(token->directory, TOKEN_FILE, &file.content, error);
+    if (!err)
+        err = softhsm_file_decode(&file, NULL /* key */, error);
+    if (!err)
+        err = pin_read("user PIN of SoftHSMv2 (--passphrase-file)", pin_file, &pin, error);
+    if (!err)
+        err = softhsm_file_unlock(&file, &pin, &token->key, error);
+
+    km_secret_free(&pin);
+    km_secret_free(&file.content);
+    return err;
+}
+
+static int is_object_file(const struct dirent *entry)
+{
+    return fnmatch("*.object", entry->d_name, 0) == 0 && strcmp(entry->d_name, TOKEN_FILE) != 0;
+}
+
+enum km_err softhsm_token_open(const char *directory, const char *pin_file,
+                               struct softhsm_token *ret, struct km_error *error)
+{
+    *ret = (struct softhsm_token){.directory = directory};
+
+    enum km_err err = check_directory(directory, error);
+    if (!err)
+        err = unlock(ret, pin_file, error);
+    if (err)
+        return err;
+
+    int n = scandir(directory, &ret->files, is_object_file, alphasort);
+    if (n < 0)
+        return fail_reading(error);
+
+    ret->n_files = (size_t)n;
+    return KM_OK;
+}
+
+enum km_err softhsm_token_read(const struct softhsm_token *token, const char *name,
+                               struct softhsm_object *ret, struct km_error *error)
+{
+    enum km_err err = read_file(token->directory, name, &ret->file.content, error);
+
+    return err ? err : softhsm_object_decode(ret, &token->key, error);
+}
+
+void softhsm_token_close(struct softhsm_token *token)
+{
+    for (size_t i = 0; i < token->n_files; i++)
+        free(token->files[i]);
+
+    free(token->files);
+    km_secret_free(&token->key);
+}
