@@ -7,6 +7,7 @@
 #include "cli/agent/kms.h"
 
 #include "cli/agent/cipher.h"
+#include "cli/client/key_request.h"
 #include "cli/agent/kms.pb-c.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/hex.h"
@@ -16,6 +17,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define DOMAIN "KMKUBERNETES"
 #define PLAINTEXT_MAX 512 /* a seed has 32 bytes, and Kubernetes accepts ciphertexts of 1024 */
@@ -52,19 +54,47 @@ static bool decode_key_id(const char *id, uint8_t ret_series[SERIES_LEN], uint32
 
 /* --- seeds --- */
 
+/* The API server moves its data to the version that it is told. So keep to the newest one that is
+ * backed up, as long as that can encrypt. */
+static uint32_t choose_version(const Kmw__KeyShowReply *show)
+{
+    const Kmw__KeyInfo *current = show->key;
+    uint32_t chosen = 0;
+
+    if (current->is_backed_up || show->mode == KMW__ROTATION_MODE__ROTATION_TRANSPARENT)
+        return current->key_version;
+
+    for (size_t i = 0; i < show->n_versions; i++) {
+        const Kmw__KeyInfo *version = show->versions[i];
+
+        if (version->is_backed_up && version->state == KMW__KEY_STATE__KEY_ACTIVE &&
+            version->key_version < current->key_version)
+            chosen = MAX(chosen, version->key_version);
+    }
+
+    return chosen > 0 ? chosen : current->key_version;
+}
+
 static enum km_err encrypt_seed(const struct kms *kms, ProtobufCBinaryData seed,
                                 ProtobufCBinaryData *ret, char ret_key_id[KEY_ID_SIZE],
                                 struct km_error *error)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    CLUSTER_AUTO_FREE Kmw__Reply *shown = NULL;
     Kmw__Object *key = NULL;
 
     if (seed.len > PLAINTEXT_MAX)
         return km_fail(error, KM_ERR_TOO_LARGE, "the plaintext exceeds %d bytes", PLAINTEXT_MAX);
     if (login_try_find(kms->login, CKO_SECRET_KEY, kms->key, &reply, &key, error) != CLI_OK)
         return login_classify(error);
+    if (key_request_show(kms->login, key_reference(key->id, 0 /* version */), &shown, error) !=
+        CLI_OK)
+        return login_classify(error);
 
-    struct agent_cipher cipher = {.login = kms->login, .key = key, .domain = DOMAIN};
+    struct agent_cipher cipher = {.login = kms->login,
+                                  .key = key,
+                                  .domain = DOMAIN,
+                                  .version = choose_version(shown->key_show)};
     enum km_err err = agent_encrypt(&cipher, seed, ret, error);
     if (err)
         return km_fail(error, err, "cannot encrypt with key '%s': %s", kms->key, error->reason);

@@ -529,7 +529,8 @@ static void print_coverage(const Kmw__BackupDoneReply *reply)
 static void print_verdict(const struct job *job, const Kmw__BackupHeader *header,
                           const Kmw__BackupDoneReply *reply)
 {
-    struct km_proofs proofs = {.spare_sets = reply->spare_key_sets,
+    struct km_proofs proofs = {.spare_evidence = "as an operator has confirmed",
+                               .spare_sets = reply->spare_key_sets,
                                .n_spare_sets = reply->n_spare_key_sets};
     struct km_error place = {0};
     char time[KM_UTC_TEXT_MAX];

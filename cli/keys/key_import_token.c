@@ -284,6 +284,55 @@ static enum cli_exit find_copy(const struct migration *migration,
     return CLI_OK;
 }
 
+static bool is_from_source(const struct migration *migration, const Kml__Metadata *object,
+                           const Kmw__Object *stored)
+{
+    const Kmw__Attr *id = km_attr_find(stored->attrs, stored->n_attrs, CKA_ID);
+
+    for (size_t i = 0; id && i < migration->token.n_files; i++) {
+        const Kml__Metadata *other = migration->entries[i].metadata;
+
+        if (other && other->class_ == object->class_ &&
+            km_metadata_same_value(other, object, CKA_LABEL) &&
+            km_bytes_equal(value_of(other, CKA_ID), id->value))
+            return true;
+    }
+
+    return false;
+}
+
+/* A second object under its label would stop an object that the token has from elsewhere. */
+static enum cli_exit check_label(const struct migration *migration, const Kml__Metadata *object,
+                                 struct km_error *error)
+{
+    const ProtobufCBinaryData class = value_of(object, CKA_CLASS);
+    const ProtobufCBinaryData label = value_of(object, CKA_LABEL);
+    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct key_template template;
+
+    if (label.len == 0 || object->class_ == CKO_DATA)
+        return CLI_OK;
+
+    key_template_init(&template);
+    key_template_add(&template, CKA_CLASS, class.data, class.len);
+    key_template_add(&template, CKA_LABEL, label.data, label.len);
+    body.template_ = &template.message;
+
+    enum cli_exit code =
+        login_try_call(migration->login, &request, false /* is_change */, &reply, error);
+    for (size_t i = 0; code == CLI_OK && i < reply->objects->n_objects; i++) {
+        if (!is_from_source(migration, object, reply->objects->objects[i])) {
+            km_error_set(error,
+                         "another object in the token has this label; import into another token");
+            return CLI_REFUSED;
+        }
+    }
+
+    return code;
+}
+
 static enum cli_exit create(const struct migration *migration, const struct softhsm_object *object,
                             Kmw__Reply **ret, struct km_error *error)
 {
@@ -376,7 +425,9 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
         return prove(migration, object, stored, outcome);
     }
 
-    code = create(migration, object, &created, &outcome->error);
+    code = check_label(migration, object->metadata, &outcome->error);
+    if (code == CLI_OK)
+        code = create(migration, object, &created, &outcome->error);
     if (code != CLI_OK)
         return code;
 

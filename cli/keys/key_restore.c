@@ -35,6 +35,7 @@ struct object {
     ProtobufCBinaryData packed; /* a kml.BackupObject */
     Kml__Metadata *metadata;
     uint8_t key[KM_ID_LEN]; /* equal for the versions of a key, and for both halves of a pair */
+    ProtobufCBinaryData key_label; /* of that key; borrowed from the metadata of its first object */
     enum rank rank;
     uint32_t number;
     Kmw__KeyInfo *predicted; /* how the token would list it, or NULL */
@@ -253,8 +254,10 @@ static int compare_objects(const void *left, const void *right)
 {
     const struct object *a = left;
     const struct object *b = right;
-    int order = memcmp(a->key, b->key, KM_ID_LEN);
+    int order = key_compare_bytes(a->key_label, b->key_label);
 
+    if (order == 0)
+        order = memcmp(a->key, b->key, KM_ID_LEN);
     if (order != 0)
         return order;
     if (a->rank != b->rank)
@@ -262,6 +265,29 @@ static int compare_objects(const void *left, const void *right)
     if (a->number != b->number)
         return a->number < b->number ? -1 : 1;
     return memcmp(a->metadata->id.data, b->metadata->id.data, KM_ID_LEN);
+}
+
+static bool continues_key(const struct job *job, const struct object *object)
+{
+    return object > job->objects && memcmp(object->key, object[-1].key, KM_ID_LEN) == 0;
+}
+
+/* The first pass finds the first object of each key, and the second puts keys with one label side
+ * by side. */
+static void sort_objects(struct job *job)
+{
+    qsort(job->objects, job->n, sizeof(*job->objects), compare_objects);
+
+    for (struct object *each = job->objects; each < job->objects + job->n; each++) {
+        const ProtobufCBinaryData *label = km_metadata_value(each->metadata, CKA_LABEL);
+
+        if (continues_key(job, each))
+            each->key_label = each[-1].key_label;
+        else if (label)
+            each->key_label = *label;
+    }
+
+    qsort(job->objects, job->n, sizeof(*job->objects), compare_objects);
 }
 
 static enum km_err select_objects(struct job *job, const struct km_backup_payload *payload)
@@ -289,7 +315,7 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
                               "can restore",
                               job->from, cli_options.token);
 
-    qsort(job->objects, job->n, sizeof(*job->objects), compare_objects);
+    sort_objects(job);
     return KM_OK;
 }
 
@@ -315,11 +341,6 @@ static enum km_err read_backup(struct job *job)
 
 /* --- requests --- */
 
-static bool continues_key(const struct job *job, const struct object *object)
-{
-    return object > job->objects && memcmp(object->key, object[-1].key, KM_ID_LEN) == 0;
-}
-
 /* Returns the number of objects in the request that begins with `first`. It does not depend on
  * which of them are missing, so that a repeated command finds its approvals. */
 static size_t request_len(const struct job *job, const struct object *first, bool takes_one_key)
@@ -332,8 +353,13 @@ static size_t request_len(const struct job *job, const struct object *first, boo
         bool may_end =
             begins_key || (first[n].rank >= OTHER && first[n].number != first[n - 1].number);
 
-        if ((begins_key && takes_one_key) ||
-            (may_end && (n >= REQUEST_OBJECTS || bytes >= REQUEST_BYTES)))
+        /* The servers refuse a second key under a label that one key has, so keep these together.
+         */
+        bool is_namesake = begins_key && first[n].key_label.len > 0 &&
+                           km_bytes_equal(first[n].key_label, first[n - 1].key_label);
+        size_t n_max = is_namesake ? REQUEST_OBJECTS * 3 / 2 : REQUEST_OBJECTS;
+
+        if ((begins_key && takes_one_key) || (may_end && (n >= n_max || bytes >= REQUEST_BYTES)))
             break;
         bytes += first[n].packed.len;
     }

@@ -14,6 +14,7 @@
 #include "server/backend/secret_source.h"
 #include "server/net/listener.h"
 #include "server/preflight/ports.h"
+#include "server/recovery/data_dir.h"
 #include "server/recovery/known_servers.h"
 
 #include <errno.h>
@@ -376,6 +377,8 @@ enum km_err km_preflight_for_restart(const struct km_server_conf *conf, struct k
         /* The network process writes the data, so a process with the master key never parses it. */
         if (check->kind != KM_PREFLIGHT_ADVICE && check->run != km_preflight_data)
             err = check->run(&preflight, error);
+        if (check->run == km_preflight_data && !km_data_dir_has_log(conf))
+            err = km_fail(error, KM_ERR_NOT_FOUND, "%s has no Raft log", conf->data_dir);
 
         if (err == KM_ERR_UNDECIDED)
             err = KM_OK;

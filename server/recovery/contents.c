@@ -191,8 +191,10 @@ static void print_needed_sets(const Kmw__BackupHeader *header, const struct km_p
         for (size_t i = 0; i < proofs->n_spare_sets; i++)
             has_spare |= proofs->spare_sets[i] == set->number;
 
-        km_error_set(&text, "a spare HSM with key set %u (%s), and its PIN", set->number,
+        km_error_set(&text, "a spare HSM with key set %u (%s)", set->number,
                      km_keyset_fingerprint(set, fingerprint));
+        if (has_spare)
+            km_error_set(&text, "%s, %s", text.reason, proofs->spare_evidence);
         print_need("key_set", fingerprint, has_spare, text.reason);
     }
 }
@@ -220,6 +222,8 @@ void km_contents_print_needs(const Kmw__BackupHeader *header, const struct km_pr
     print_need("master_key", check, place != NULL, text.reason);
 
     print_needed_sets(header, proofs);
+    if (km_contents_needed_sets(header, (uint32_t[KM_KEYSETS_MAX]){0}) > 0)
+        print_need("hsm_pins", "", false, "the spare HSM's user and SO PINs, and its server.conf");
     if (header->hsm_only_keys > 0) {
         km_error_set(&text, "the vendor's backup of the keys that only HSMs hold: %" PRIu64,
                      header->hsm_only_keys);

@@ -40,7 +40,8 @@ struct km_proofs {
     const char *master_key_place; /* what holds the key, apart from the backup; NULL: unknown */
     const uint32_t *spare_sets;   /* the numbers of the key sets that a spare HSM has */
     size_t n_spare_sets;
-    bool has_hsm_only_keys; /* a spare HSM has all native and adopted keys */
+    const char *spare_evidence; /* how that is known */
+    bool has_hsm_only_keys;     /* a spare HSM has all native and adopted keys */
 };
 
 /* Prints everything that restoring a backup needs to standard output, and says for each item

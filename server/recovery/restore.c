@@ -506,21 +506,22 @@ static enum km_err check_contents(struct job *job)
     return KM_OK;
 }
 
-/* Returns the source from which the master key was read, if it is a plain one that no server uses.
- * Otherwise returns NULL. `buffer` may hold the result. */
+/* Returns the source from which the master key was read, unless it is encrypted or the server's
+ * own. Otherwise returns NULL. `buffer` may hold the result. */
 static const char *find_key_copy(const struct job *job, bool is_server, char buffer[PATH_MAX])
 {
-    const char *source = job->conf ? job->conf->master_key : "";
+    const char *own = job->conf ? job->conf->master_key : "";
+    const char *source = own;
 
     if (job->options->master_key) {
         snprintf(buffer, PATH_MAX, "file:%s", job->options->master_key);
-        is_server &= strcmp(buffer, source) == 0;
         source = buffer;
     }
 
-    if (is_server || km_source_protection(source) != KM_PROTECTION_NONE)
+    /* Compare the files, because one file has many paths. */
+    if (is_server && km_source_stamp(source) == km_source_stamp(own))
         return NULL;
-    return source;
+    return km_source_protection(source) == KM_PROTECTION_NONE ? source : NULL;
 }
 
 /* A server's own key file and HSM prove nothing, because they can be lost with it. */
@@ -536,6 +537,7 @@ static void print_needs(const struct job *job)
     const struct km_proofs proofs = {
         .has_shares = !job->options->header_only,
         .master_key_place = find_key_copy(job, is_server, source),
+        .spare_evidence = "such as this one",
         .spare_sets = sets,
         .n_spare_sets = is_spare ? km_contents_needed_sets(header, sets) : 0,
         .has_hsm_only_keys = is_spare && !job->options->header_only,

@@ -225,6 +225,9 @@ void km_counts_free(struct km_state *state);
 /* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that is not backed up. */
 void km_backup_count(struct km_state *state, const struct km_record *record, int delta);
 
+/* Stops later backups from relying on the master key in an earlier one. */
+void km_backup_forget_master_key(struct km_state *state);
+
 /* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
 void km_backup_limit_time(struct km_state *state);
 

@@ -225,7 +225,8 @@ void km_store_end_history(struct km_store *store, bool is_recovery);
 
 #define KM_BACKUP_KEY_SETS_MAX 64
 
-/* Makes `backup` (copied) the last backup of a state that was just restored from it. */
+/* Records `backup` (copied) in a state that was just restored from it, as if it had been reported.
+ * Versions that wait for it become usable even if it does not count. */
 void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup);
 
 /* After the backup of a large state, the status has too many missing keys until they are

@@ -168,19 +168,10 @@ static void put_backups(struct km_state *state, Kml__ClusterState cluster)
     km_series_note_backup(state);
 }
 
-bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *body,
-                            struct km_outcome *ret)
+/* Stores `cluster` with `backup` added. */
+static void add_backup(struct km_state *state, Kml__ClusterState cluster, Kml__BackupRecord backup)
 {
-    Kml__ClusterState cluster = *state->cluster;
-    Kml__BackupRecord backup = *body;
-
-    if (body->index == 0 || body->index >= state->index)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the backup's index is not in this cluster's log");
-    if (body->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the backup names too many key sets");
-
     /* Keep the newer record of each kind, because a request can be repeated or overtaken. */
-    backup.time_ms = state->time_ms;
     cluster.reported_backup_index = MAX(cluster.reported_backup_index, backup.index);
     if (backup.has_master_key && backup.index > index_of(cluster.key_backup))
         cluster.key_backup = &backup;
@@ -188,6 +179,20 @@ bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *bod
         cluster.pending_backup = &backup;
 
     put_backups(state, cluster);
+}
+
+bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *body,
+                            struct km_outcome *ret)
+{
+    Kml__BackupRecord backup = *body;
+
+    if (body->index == 0 || body->index >= state->index)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the backup's index is not in this cluster's log");
+    if (body->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the backup names too many key sets");
+
+    backup.time_ms = state->time_ms;
+    add_backup(state, *state->cluster, backup);
     return true;
 }
 
@@ -208,6 +213,14 @@ bool km_apply_key_set_spare(struct km_state *state, const Kml__KeySetSpare *body
     return km_refuse(ret, CKR_ARGUMENTS_BAD, "the cluster has no such key set");
 }
 
+void km_backup_forget_master_key(struct km_state *state)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    cluster.key_backup = NULL;
+    km_cluster_put(state, &cluster);
+}
+
 void km_backup_limit_time(struct km_state *state)
 {
     if (!state->cluster->last_backup || state->cluster->last_backup->time_ms <= state->time_ms)
@@ -221,25 +234,33 @@ void km_backup_limit_time(struct km_state *state)
     km_cluster_put(state, &cluster);
 }
 
+static void finish_activation(struct km_state *state)
+{
+    while (km_table_get(state, KM_TABLE_BACKUP_CURSOR, "", 0))
+        km_series_continue_activation(state);
+}
+
 void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup)
 {
+    Kml__ClusterState *original = km_store_cluster(store);
+    Kml__ClusterState releasing = *original;
     Kml__BackupRecord record = *backup;
 
     pthread_rwlock_wrlock(&store->lock);
-    Kml__ClusterState cluster = *store->state->cluster;
 
-    /* The restore is the proof that all its keys are backed up. Applications may also have used the
-     * versions that a later report has released, so those must not wait again. */
-    cluster.last_backup = &record;
-    cluster.pending_backup = NULL;
-    cluster.reported_backup_index = record.index;
-    if (record.has_master_key)
-        cluster.key_backup = &record;
+    /* The backup may have come to count after it was taken, and applications may then have used its
+     * waiting versions. So release those in any case. */
+    releasing.last_backup = &record;
+    km_cluster_put(store->state, &releasing);
+    km_series_note_backup(store->state);
+    finish_activation(store->state);
 
-    put_backups(store->state, cluster);
-    while (km_table_get(store->state, KM_TABLE_BACKUP_CURSOR, "", 0))
-        km_series_continue_activation(store->state);
+    /* The restore may have used a surviving server's key file or HSM, so it proves nothing. */
+    add_backup(store->state, *original, record);
+    finish_activation(store->state);
+
     pthread_rwlock_unlock(&store->lock);
+    kml__cluster_state__free_unpacked(original, NULL);
 }
 
 struct km_backup_status km_store_backup_status(struct km_store *store)

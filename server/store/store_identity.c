@@ -444,6 +444,10 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
         return draft_commit(state, &draft);
     }
 
+    /* Without this custodian's share, nobody may be able to open the earlier backups. */
+    if (strncmp(body->who, "custodian/", strlen("custodian/")) == 0)
+        km_backup_forget_master_key(state);
+
     if (entry) {
         if (!entry->revocation)
             entry->revocation = &revocation;

@@ -778,6 +778,10 @@ void km_series_continue_activation(struct km_state *state)
 
 void km_series_note_backup(struct km_state *state)
 {
+    /* Nothing would remove the cursor, and the leader proposes ticks as long as there is one. */
+    if (!state->cluster->last_backup)
+        return;
+
     put_cursor(state, (ProtobufCBinaryData){0});
     km_series_continue_activation(state);
 }

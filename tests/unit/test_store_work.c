@@ -354,6 +354,20 @@ static void a_backup_activates_versions_in_steps(void **state)
         assert_int_equal(km_store_version_of(f->store, id_of(n)).current, 2);
 }
 
+static void a_backup_that_does_not_count_leaves_no_work(void **state)
+{
+    struct fixture *f = *state;
+    Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.index = f->index;
+    command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
+    command.backup_record = &body;
+    OK(apply(f, &command, nobody));
+
+    assert_false(km_store_has_deferred_work(f->store));
+}
+
 static void put_key(struct fixture *f, uint64_t id)
 {
     const struct test_object key = {
@@ -503,6 +517,7 @@ int main(void)
         TEST(of_two_merged_state_entries_the_stricter_stays),
         TEST(a_new_token_visits_no_series_or_state_entries_of_others),
         TEST(a_backup_activates_versions_in_steps),
+        TEST(a_backup_that_does_not_count_leaves_no_work),
         TEST(the_keys_that_a_backup_lacks_are_counted_in_steps),
         TEST(a_clock_jump_visits_no_destructions_and_few_sessions),
         TEST(checking_the_key_sets_visits_no_objects),

@@ -242,11 +242,15 @@ static void check_backups(struct km_store *store, struct km_warning *ret)
 
     if (status.reported_index > status.keyed_index)
         km_error_set(&ret[KM_WARNING_BACKUP].message,
-                     "the newest backup cannot be restored, because only the servers have its "
-                     "master key");
+                     "the newest backup does not count, because only the servers are known to have "
+                     "its master key");
     else if (status.keyed_index > 0 && status.keyed_index < status.switch_index)
         km_error_set(&ret[KM_WARNING_BACKUP].message,
                      "the last backup needs an earlier master key");
+    else if (status.keyed_index > 0 && status.key_index == 0)
+        km_error_set(&ret[KM_WARNING_BACKUP].message,
+                     "no backup for the present custodians includes the master key, so a restore "
+                     "depends on your copy of it, or on former custodians");
 
     if (status.set_without_spare != 0)
         km_error_set(&ret[KM_WARNING_SPARE_HSM].message,

@@ -10,7 +10,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 from fixture import ck, keyset, master_key, wait_until
-from fixture.backup import run_timer, take_backup, verify
+from fixture.backup import restore, run_timer, take_backup, verify
 from fixture.remedy import advised
 
 from .backup_case import BackupCase
@@ -71,6 +71,8 @@ class Definition(BackedUpCase):
 
     def test_a_generated_master_key_must_be_in_a_backup(self):
         self.start()
+        self.assert_succeeds(self.nightly(), "backed up:   yes")
+        self.assertIn("depends on your copy", self.cluster.run("cluster", "status"))
         self.assert_succeeds(self.nightly(self.master_key), "backed up:   yes")
         good = self.files()
         self.cluster.run("master-key", "rotate", "--generate")
@@ -84,7 +86,16 @@ class Definition(BackedUpCase):
         check = bytes.fromhex(master_key.status(self.cluster)["master_key"])
         reply = master_key.step(self.cluster, self.server, "RETIRE", check)
         self.assert_refused(reply, "ACTION_PROHIBITED", "--master-key")
+        own_file = ["--master-key", f"{self.pki}/./master.key"]
+        process = verify(self.cluster, take_backup(self.cluster), *own_file)
+        self.assert_succeeds(process, "UNPROVEN  a plain copy of the master key")
         self.assertEqual(self.needs(), {"files": False, "shares": False, "master_key": False})
+
+        # A restore with the server's own key file proves nothing.
+        restore(self.cluster, take_backup(self.cluster))
+        self.user = self.cluster.connect(token=self.user.token).login()
+        self.assertEqual(self.status()["keys_since_backup"], 2)
+        self.assert_fails(self.cluster.keymoot("master-key", "retire", "--yes"), "--master-key")
 
         self.assertTrue(self.needs("--master-key", self.master_key)["master_key"])
         self.assert_backed_up(True, "backup")
@@ -95,6 +106,11 @@ class Definition(BackedUpCase):
         self.assert_succeeds(self.nightly(), "which is in the backup of")
         self.assert_backed_up(True, "backup")
         self.assertLess(good, self.files())
+
+        # A former custodian may have held a share of that backup.
+        officer = self.cluster.config("officer/officer")
+        self.cluster.run("identity", "revoke", "custodian/bob", "--yes", config=officer)
+        self.assert_fails(self.nightly(), "no backup includes the master key")
 
     def test_an_hsm_needs_a_spare_and_its_encrypted_master_key_a_backup(self):
         self.start(hsm=True)
@@ -135,7 +151,7 @@ class Definition(BackedUpCase):
         self.confirm_spare(key_file)
         keyset.retire(self.cluster)
         self.assert_succeeds(self.nightly(key_file), "backed up:   yes")
-        self.assertEqual(len(self.files()), 1)
+        self.assertEqual(len([name for name in self.files() if "nokey" not in name]), 1)
 
     def confirm_spare(self, key_file):
         backup = take_backup(self.cluster, "--master-key", key_file, has_spare=False)

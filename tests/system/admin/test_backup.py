@@ -275,7 +275,7 @@ class BuiltinKeys(RefusalCase):
 
     def test_status_counts_the_keys_that_are_newer_than_the_last_backup(self):
         self.assertIn("none; keys without a backup: 3", self.cluster.run("cluster", "status"))
-        backup = take_backup(self.cluster)
+        backup = take_backup(self.cluster, "--master-key", self.master_key)
         index = self.status()["last_backup"]["index"]
 
         self.user.generate_ec()

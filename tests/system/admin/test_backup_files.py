@@ -120,6 +120,8 @@ class ScheduledBackup(BackupCase):
         officer = self.cluster.config("officer/officer")
         self.cluster.run("token", "delete", "shared", "--yes", config=officer)
         self.assert_fails(self.try_take(), "the cluster is empty")
+        (mistaken,) = self.backups.glob("*-empty.kmb")  # later backups may need its master key
+        mistaken.unlink()
         self.assertEqual(set(os.listdir(self.backups)), {*kept, new})
 
         # A backup of the same history is not displaced, and may be empty itself.

@@ -449,7 +449,7 @@ class Servers(DoctorTest):
         user.generate_aes()
         self.finds("warning", "backup", "no backup yet; keys without a backup: 1", *self.admin)
 
-        take_backup(self.cluster)
+        take_backup(self.cluster, "--master-key", self.cluster.directory / "pki/master.key")
         self.shift_own_clock(2 * DAY)
         self.finds("ok", "backup", "48 h old", *self.admin)
         user.generate_aes()

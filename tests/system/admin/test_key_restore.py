@@ -219,10 +219,13 @@ class Versions(RestoreTest):
             make(LABEL=label.encode(), **old)
         earlier = aes(LABEL=b"renamed-later")
         aes(LABEL=b"renamed")
-        twins = {aes(LABEL=b"twin", ID=b"6").id for _ in range(40)}  # more than one request holds
+        twins = {aes(LABEL=b"twin", ID=b"6").id for _ in range(50)}  # more than one request holds
+        for cka_id in b"7", b"8":
+            aes(LABEL=b"couple", ID=cka_id)
+        kept = {earlier.id, pair(LABEL=b"signer", ID=b"9").id}
         backup = take_backup(self.cluster)
 
-        for each in self.found() - {earlier.id}:
+        for each in self.found() - kept:
             self.assert_ok(self.user.call(object_destroy={"id": each}))
         for make, _, live in cases.values():
             make(**live)
@@ -244,6 +247,12 @@ class Versions(RestoreTest):
 
         self.restore(backup, "twin")
         self.assertEqual(self.found(LABEL=b"twin"), twins)
+
+        # Once a key is alone under its label, the other one must not join it, nor take a new
+        # label that a key of another class has.
+        self.restore(backup, "--id", b"7".hex())
+        self.assertIn("--new-label", self.refusal(backup, "--id", b"8".hex()))
+        self.assertIn("ambiguous", self.refusal(backup, "--id", b"8".hex(), "--new-label", "signer"))
 
 
 class States(RestoreTest):

@@ -361,6 +361,11 @@ class Remedies(ProtectionCase):
         newer = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": True, "LABEL": b"newer"}
         self.assert_ok(self.user.create(**newer, VALUE=b"x"))
 
+        log = c.directory / "data/raft"
+        log.rename(c.directory / "raft")
+        self.await_warning("has no Raft log", c)
+        (c.directory / "raft").rename(log)
+
         # One server is repaired while it runs.
         Hsm(c).destroy(LABEL=RSA_LABEL)
         remedy = advised(self.await_warning("no key in the token", c), "restore")

@@ -211,7 +211,8 @@ class Site:
         self.step_backup_completely()
 
     def apply_policy(self, pins_custodian=False):
-        text = with_kms(POLICY)
+        # The plugin must be safe even without the safeguard of its guide.
+        text = with_kms(POLICY).replace("90d, backup_first: true", "90d")
         if pins_custodian:
             key = members.tls_key(self.cluster, "alice").hex()
             text += f"custodians: {{quorum: 1, keys: {{custodian/alice: 'sha256:{key}'}}}}\n"

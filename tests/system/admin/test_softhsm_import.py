@@ -275,6 +275,11 @@ class Tokens(Importing, ClusterTest):
             reasons = self.left_out(dns, *options, token="shared")
             self.assertIn("with this label and id, but with another CKA_", reasons["www"])
 
+        other_user.generate_aes(LABEL=b"orders", ID=b"1")
+        dns.create_secret(os.urandom(32), LABEL=b"orders", ID=b"2")
+        for options in [["--dry-run"], []]:
+            self.assertIn("has this label", self.left_out(dns, *options)["orders"])
+
         key = made(self.user.find(LABEL=b"www", CLASS=ck.CKO_PRIVATE_KEY))
         self.assert_ok(self.user.rotate(key, "STAGED"))
         self.assert_ok(self.user.promote(key, 2))
@@ -287,6 +292,17 @@ class Tokens(Importing, ClusterTest):
             token.create_ec(value, LABEL=b"adopted", ID=b"\7", **uses)
         adopt(self.cluster, "--id", "07")
         self.assertIn("only as an adopted one", self.left_out(web)["adopted"])
+
+    def test_a_dry_run_writes_nothing_to_an_hsm_in_native_mode(self):
+        self.start(hsm=True, sections="[hsm]\nmode = native\n")
+        old = self.old_token()
+        old.create_secret(os.urandom(32), LABEL=b"key", ID=b"1")
+
+        # An object that is created and destroyed again still changes its directory.
+        (directory,) = self.cluster.servers[0].directory.glob("hsm/tokens/*")
+        before = directory.stat().st_mtime_ns
+        self.assert_results(self.rows(old, "--dry-run"), "would import")
+        self.assertEqual(directory.stat().st_mtime_ns, before)
 
     def test_damaged_and_unsupported_objects_are_named_and_the_rest_is_imported(self):
         self.start()

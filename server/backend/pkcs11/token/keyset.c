@@ -294,8 +294,8 @@ void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_
 {
     if (sets->list.n == 0) {
         km_error_set(error,
-                     "the HSM has no keys of cluster %s: run keymoot hsm init (the first HSM) or "
-                     "keymoot hsm join",
+                     "the HSM has no keys of cluster %s: run keymoot hsm join or, only for the "
+                     "cluster's first HSM, keymoot hsm init",
                      conf->cluster);
         return;
     }

@@ -227,22 +227,24 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
     bool is_same_class = holder->class_ == metadata->class_;
     bool is_older = holder->created_ms <= item->source->time_ms;
     bool is_from_same_backup = holder->backup_ms == item->source->time_ms;
+    bool is_same_key =
+        item->fingerprint.len > 0 &&
+        memcmp(stored->fingerprint.data, item->fingerprint.data, KM_FINGERPRINT_LEN) == 0;
+    bool has_new_label = metadata->backup_ms == 0;
 
-    /* Objects may share their names again if they did in the backup. But two keys of one class
-     * and label are both unusable, so they return only together. */
-    if (is_from_same_backup && metadata->backup_ms != 0)
+    /* Objects may share their names again if they did in the backup; but see is_taken. */
+    if (is_from_same_backup && !has_new_label)
         return false;
     if (type == CKA_LABEL && is_key(metadata))
-        return is_same_class || (is_key(holder) && !is_older);
+        return is_same_class || (is_key(holder) && (!is_older || (has_new_label && !is_same_key)));
     if (is_older && (!holder->is_restored || is_from_same_backup))
         return false;
 
     /* A key's versions, its public key and its certificate may have its CKA_ID. */
     if (type == CKA_ID && km_metadata_is_secret_or_private_key(holder))
-        return (is_key(metadata) || metadata->backup_ms == 0) &&
+        return (is_key(metadata) || has_new_label) &&
                !km_metadata_same_value(holder, metadata, CKA_LABEL) &&
-               (is_same_class || item->fingerprint.len == 0 ||
-                memcmp(stored->fingerprint.data, item->fingerprint.data, KM_FINGERPRINT_LEN) != 0);
+               (is_same_class || !is_same_key);
     if (!is_same_class || is_key(metadata))
         return false;
     if (type == CKA_ID || holder->class_ != CKO_CERTIFICATE)
@@ -263,6 +265,7 @@ static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE
 {
     Kml__Attr *name = (Kml__Attr *)km_metadata_find(item->metadata, type);
     const struct km_object *found[HOLDERS_MAX];
+    size_t n_same_class = 0;
     bool has_rival = false;
     bool has_more;
 
@@ -278,11 +281,16 @@ static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE
             kml__metadata__unpack(NULL, found[i]->metadata_len, found[i]->metadata);
 
         has_rival |= !holder || is_rival(call, item, type, found[i], holder);
+        n_same_class += holder && holder->class_ == item->metadata->class_;
         kml__metadata__free_unpacked(holder, NULL);
         km_object_unref(found[i]);
     }
 
     item->is_label_free |= type == CKA_LABEL && n == 0;
+
+    /* A key that has its label to itself may be in use under it, whatever the backup had. */
+    if (type == CKA_LABEL && km_metadata_is_secret_or_private_key(item->metadata))
+        has_rival |= n_same_class == 1;
     return has_rival;
 }
 

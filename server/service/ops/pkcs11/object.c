@@ -6,6 +6,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
+#include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
@@ -14,6 +15,20 @@
 #include "server/service/ops/operations.h"
 
 #include <string.h>
+
+/* In native mode an import writes a permanent object to the HSM, which a dry run must not do. */
+static struct km_backend *backend_for_import(const struct km_call *call)
+{
+    struct km_keyset_list sets;
+
+    if (!km_call_is_dry_run(call))
+        return call->service->backend;
+
+    km_store_keysets(call->service->store, &sets);
+    if (sets.mode == KM_HSM_NATIVE)
+        return km_router_builtin(call->service->backend);
+    return call->service->backend;
+}
 
 /* Makes the record for the call's draft: with a new secret, the source object's secret, or none. */
 static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
@@ -25,8 +40,9 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
     struct km_error error = {0};
 
     if (call->n_secrets > 0) {
+        struct km_backend *importer = backend_for_import(call);
         enum km_backend_result result =
-            backend->ops->import(backend, metadata, call->secrets, call->n_secrets, ret, &error);
+            importer->ops->import(importer, metadata, call->secrets, call->n_secrets, ret, &error);
         return km_call_take_records(call, result, ret, &error);
     }
 
