@@ -35,7 +35,8 @@ dist_completion_DATA = contrib/completion/keymoot
 dist_zshcompletion_DATA = contrib/completion/_keymoot
 dist_fishcompletion_DATA = contrib/completion/keymoot.fish
 if SERVER
-systemdunit_DATA += contrib/systemd/keymootd.service
+systemdunit_DATA += contrib/systemd/keymootd.service contrib/systemd/keymootd-tpm.service
+dist_systemdunit_DATA += contrib/systemd/keymootd-tpm.timer
 dist_sysusers_DATA += contrib/systemd/sysusers.d/keymoot-server.conf
 dist_tmpfiles_DATA += contrib/systemd/tmpfiles.d/keymoot-server.conf
 endif

@@ -188,11 +188,13 @@ static enum km_err protect_others(const struct files *files, bool *was_plain,
         const char *path = files->copies.gl_pathv[i];
 
         enum km_err err = protect_file(path, &files->storage, was_plain, error);
+
+        /* The remedy after the cause is for the current key, and does not bring a copy back. */
         if (err == KM_ERR_BUSY)
-            km_log(
-                KM_LOG_WARN,
-                "skipping a copy; unless its device is lost, repeat this before you erase that: %s",
-                error->reason);
+            km_log(KM_LOG_WARN,
+                   "skipping a copy: %.*s; if that device is lost, move the copy away, and "
+                   "otherwise repeat this command before you erase the device",
+                   (int)strcspn(error->reason, ";"), error->reason);
         else if (err)
             return err;
     }

@@ -30,7 +30,6 @@
 #include <sysexits.h>
 #include <unistd.h>
 
-#define RUNTIME_DIRECTORY "/run/keymoot"
 #define CREDENTIAL_NAME "--name=keymoot-storage-key"
 
 /* systemd 252 needs a PCR. Unlike the default, 7, this one survives updates of the firmware, which
@@ -343,7 +342,7 @@ static void format_handover_path(const struct km_storage_key *key, char ret[PATH
     char name[KM_HEX_SIZE(sizeof(hash))];
 
     km_sha256(key->encrypted, key->len, hash);
-    snprintf(ret, PATH_MAX, RUNTIME_DIRECTORY "/%s",
+    snprintf(ret, PATH_MAX, KM_RUNTIME_DIRECTORY "/%s",
              km_hex_encode(hash, sizeof(hash), name, sizeof(name)));
 }
 
@@ -354,7 +353,7 @@ enum km_err km_storage_key_hand_over(const struct km_storage_key *key, struct km
     struct stat directory;
     char path[PATH_MAX];
 
-    if (key->protection != KM_PROTECTION_TPM || stat(RUNTIME_DIRECTORY, &directory) != 0)
+    if (key->protection != KM_PROTECTION_TPM || stat(KM_RUNTIME_DIRECTORY, &directory) != 0)
         return KM_OK;
 
     enum km_err err = km_storage_key_get(key, &value, error);

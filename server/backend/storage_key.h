@@ -22,6 +22,7 @@
 #define KM_KEY_FILE_MAX 12000         /* bytes of an encrypted file */
 
 #define KM_SERVICE_CONFIG "/etc/keymoot/server.conf"
+#define KM_RUNTIME_DIRECTORY "/run/keymoot" /* of keymootd.service */
 #define KM_STORAGE_OPTION "--storage-key"   /* of keymootd; see server/tools/storage_key.c */
 #define KM_RESTART_OPTION "--check-restart" /* likewise */
 #define KM_NO_LOCKED_MEMORY "cannot allocate locked memory; raise the memlock limit"

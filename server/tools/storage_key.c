@@ -20,11 +20,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sysexits.h>
 #include <unistd.h>
 
 #define DECRYPT_S 30
 #define CHECK_S 300
+#define TPM_PROBLEM_PATH KM_RUNTIME_DIRECTORY "/tpm-problem"
 
 enum pin_state { PIN_UNTRIED, PIN_ACCEPTED, PIN_REFUSED };
 
@@ -165,8 +167,11 @@ out:
     return err;
 }
 
+typedef enum km_err storage_key_fn(const struct km_storage_key *key, struct km_error *error);
+
 /* The server itself reports files that cannot be read. */
-static enum km_err hand_over(const struct km_server_conf *conf, struct km_error *error)
+static enum km_err for_each_storage_key(const struct km_server_conf *conf, storage_key_fn *visit,
+                                        struct km_error *error)
 {
     const char *sources[] = {conf->master_key, conf->next_master_key};
     struct km_storage_key key;
@@ -174,18 +179,77 @@ static enum km_err hand_over(const struct km_server_conf *conf, struct km_error 
     alarm(DECRYPT_S);
     km_tls_key_protection(conf->key, &key);
 
-    enum km_err err = km_storage_key_hand_over(&key, error);
+    enum km_err err = visit(&key, error);
     for (size_t i = 0; i < KM_KEY_FILES && !err; i++) {
         char path[PATH_MAX];
 
         if (km_source_path(sources[i], path) &&
             km_master_key_file_storage(path, &key, NULL) == KM_OK)
-            err = km_storage_key_hand_over(&key, error);
+            err = visit(&key, error);
     }
 
     if (err)
         km_error_set(error, "the TPM has not decrypted the server's keys: %s", error->reason);
     return err;
+}
+
+/* A signal handler may call this. The directory belongs to the server's user, so root must not open
+ * anything that exists there: O_EXCL also refuses a symbolic link. */
+static void write_tpm_problem(const char *text)
+{
+    unlink(TPM_PROBLEM_PATH);
+    umask(022);
+
+    int fd = open(TPM_PROBLEM_PATH, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0644);
+    if (fd < 0)
+        return;
+
+    km_file_write_all(fd, text, strlen(text));
+    close(fd);
+}
+
+static void on_tpm_timeout(int number)
+{
+    (void)number;
+    write_tpm_problem("the TPM did not respond in time");
+    _exit(EXIT_FAILURE);
+}
+
+static enum km_err decrypt_with_tpm(const struct km_storage_key *key, struct km_error *error)
+{
+    const struct km_secret *value = NULL;
+
+    if (key->protection != KM_PROTECTION_TPM)
+        return KM_OK;
+    return km_storage_key_get(key, &value, error);
+}
+
+static enum km_err test_tpm(const struct km_server_conf *conf, struct km_error *error)
+{
+    sigaction(SIGALRM, &(struct sigaction){.sa_handler = on_tpm_timeout}, NULL);
+
+    enum km_err err = for_each_storage_key(conf, decrypt_with_tpm, error);
+    if (err)
+        write_tpm_problem(error->reason);
+    else
+        unlink(TPM_PROBLEM_PATH);
+    return err;
+}
+
+static enum km_err read_tpm_problem(struct km_error *error)
+{
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    if (km_file_read(TPM_PROBLEM_PATH, KM_ERROR_REASON_MAX, &text, &len, NULL) != KM_OK)
+        return KM_OK;
+
+    km_error_set(error,
+                 "%s; restart no server; repair the TPM or see \"Lost hardware\" in "
+                 "docs/reference/master-key.md, then run `systemctl start keymootd-tpm`",
+                 (char *)text);
+    free(text);
+    return KM_ERR_IO;
 }
 
 int km_storage_main(const char *verb, const char *config)
@@ -202,7 +266,9 @@ int km_storage_main(const char *verb, const char *config)
     }
 
     if (strcmp(verb, "hand-over") == 0)
-        err = hand_over(&conf, &error);
+        err = for_each_storage_key(&conf, km_storage_key_hand_over, &error);
+    else if (strcmp(verb, "test-tpm") == 0)
+        err = test_tpm(&conf, &error);
     else if (strcmp(verb, "encrypt") == 0 || strcmp(verb, "decrypt") == 0)
         err = filter(&conf, strcmp(verb, "decrypt") == 0, &error);
     else
@@ -232,6 +298,8 @@ int km_check_restart_main(const char *config)
     alarm(CHECK_S);
     if (!err)
         err = km_preflight_for_restart(&conf, &error);
+    if (!err)
+        err = read_tpm_problem(&error);
 
     km_server_conf_fini(&conf);
     if (!err) {

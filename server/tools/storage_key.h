@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymootd --storage-key VERB CONFIG, which other keymoot processes and keymootd.service run.
+ * keymootd --storage-key VERB CONFIG, which other keymoot processes and the systemd units run.
  */
 #ifndef KM_SERVER_TOOLS_STORAGE_KEY_H
 #define KM_SERVER_TOOLS_STORAGE_KEY_H
@@ -8,9 +8,10 @@
 #include "server/backend/storage_key.h"
 
 /* With "encrypt" or "decrypt", filters a storage key through the HSM of the server.conf `config`.
- * With "hand-over", calls km_storage_key_hand_over for its key files. Returns the exit status,
- * which is EX_NOPERM if the HSM's PIN must not be tried again. The reason for a failure is the last
- * line on standard error. Main thread. */
+ * With "hand-over", calls km_storage_key_hand_over for its key files. With "test-tpm", has the TPM
+ * decrypt their storage keys, and leaves a failure for km_check_restart_main. Returns the exit
+ * status, which is EX_NOPERM if the HSM's PIN must not be tried again. The reason for a failure is
+ * the last line on standard error. Main thread. */
 int km_storage_main(const char *verb, const char *config);
 
 /* Checks that the server of `config` would work after a restart, including its HSM's PIN. Prints

@@ -372,7 +372,9 @@ class Remedies(ProtectionCase):
         self.assertEqual(remedy, ["restore", "--master-key-only"])
         self.assert_succeeds(self.restore_key(saved, c), "encrypted under the HSM")
         members.reissue(self.cluster, c)
-        self.assert_succeeds(self.protect(server=c))
+        protected = succeeded(self.protect(server=c))
+        self.assertIn("move the copy away", " ".join(protected.stderr.split()))
+        self.assertNotIn("--master-key-only", protected.stderr)
         self.await_warning("", c)
         self.assert_keys_work(c)
 
@@ -599,6 +601,34 @@ class WithTpm(BootstrapTest):
         server.environment = dict(os.environ)
         server.start()
 
+    def run_timer(self, before="", **variables):
+        """Runs keymootd-tpm.service for server a, with a directory of the test as /run/keymoot.
+        Returns the result of the server's check of a restart, whose own TPM works."""
+        unit = (SOURCE / "contrib/systemd/keymootd-tpm.service.in").read_text()
+        command = re.search("^ExecStart=(.*)", unit, re.M)[1].replace("@sbindir@", str(BUILD))
+        command = command.replace("/etc/keymoot/server.conf", str(self.a.config))
+        assignments = " ".join(map("=".join, variables.items()))
+        run = self.cluster.directory / "run"
+        (run / "keymoot").mkdir(parents=True, exist_ok=True)
+
+        script = f"""mount --bind {run} /run && cd /run/keymoot || exit
+            {before}
+            {assignments} {command} 2>/dev/null
+            {BUILD}/keymootd --check-restart {self.a.config}"""
+        return execute(["unshare", "--mount", "sh", "-c", script])
+
+    def check_that_the_timer_reports_a_failed_tpm(self):
+        run = self.cluster.directory / "run"
+
+        failed = self.run_timer("ln -s /run/victim tpm-problem", SYSTEMD_TPM2_DEVICE="/dev/missing")
+        self.assert_fails(failed, "the TPM has not decrypted the server's keys")
+        self.assertFalse((run / "victim").exists())
+        self.assertEqual((run / "keymoot/tpm-problem").stat().st_mode & 0o777, 0o644)
+
+        succeeded(self.run_timer())
+        self.assertEqual(contents(run), {})
+
+    @pytest.mark.namespaces
     def test_create_and_join_choose_the_tpm_and_nobody_handles_the_key(self):
         directory = self.cluster.directory
         path = self.a.directory / "server/master.key"
@@ -611,6 +641,7 @@ class WithTpm(BootstrapTest):
             key = user.generate_aes()
             succeeded(self.administer("operator", "master-key", "rotate", "--generate"))
             shares = backup.printed_shares(self.administer("operator", "backup", *saved).stdout)
+            self.check_that_the_timer_reports_a_failed_tpm()
 
         self.assertEqual(set(map(protection_of, directory.glob("*/server/*.key*"))), {"tpm"})
         self.cluster.stop()
