@@ -251,8 +251,8 @@ class Versions(RestoreTest):
         # Once a key is alone under its label, the other one must not join it, nor take a new
         # label that a key of another class has.
         self.restore(backup, "--id", b"7".hex())
-        self.assertIn("--new-label", self.refusal(backup, "--id", b"8".hex()))
-        self.assertIn("ambiguous", self.refusal(backup, "--id", b"8".hex(), "--new-label", "signer"))
+        for options in [], ["--new-label", "signer"]:
+            self.assertIn("ambiguous", self.refusal(backup, "--id", b"8".hex(), *options))
 
 
 class States(RestoreTest):
