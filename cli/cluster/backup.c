@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot backup. The order of the steps makes an interruption harmless: printed shares are
+ * keymoot backup create and hsm confirm-spare, which tell the servers what is backed up.
+ *
+ * The order of a backup's steps makes an interruption harmless: printed shares are
  * flushed before the file exists, the file appears complete or not at all, and the cluster
  * records the backup only after the file was synced and read back. Main thread.
  */
