@@ -17,7 +17,6 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #define DOMAIN "KMKUBERNETES"
 #define PLAINTEXT_MAX 512 /* a seed has 32 bytes, and Kubernetes accepts ciphertexts of 1024 */
@@ -55,24 +54,27 @@ static bool decode_key_id(const char *id, uint8_t ret_series[SERIES_LEN], uint32
 /* --- seeds --- */
 
 /* The API server moves its data to the version that it is told. So keep to the newest one that is
- * backed up, as long as that can encrypt. */
+ * backed up. If that can no longer encrypt, go forward, because a key id must never return. */
 static uint32_t choose_version(const Kmw__KeyShowReply *show)
 {
     const Kmw__KeyInfo *current = show->key;
-    uint32_t chosen = 0;
 
     if (current->is_backed_up || show->mode == KMW__ROTATION_MODE__ROTATION_TRANSPARENT)
         return current->key_version;
 
-    for (size_t i = 0; i < show->n_versions; i++) {
+    for (size_t i = show->n_versions; i-- > 0;) {
         const Kmw__KeyInfo *version = show->versions[i];
+        bool may_have_been_used =
+            version->is_backed_up || version->state == KMW__KEY_STATE__KEY_DESTROYED;
 
-        if (version->is_backed_up && version->state == KMW__KEY_STATE__KEY_ACTIVE &&
-            version->key_version < current->key_version)
-            chosen = MAX(chosen, version->key_version);
+        if (version->key_version >= current->key_version || !may_have_been_used)
+            continue;
+        if (version->state == KMW__KEY_STATE__KEY_ACTIVE)
+            return version->key_version;
+        break;
     }
 
-    return chosen > 0 ? chosen : current->key_version;
+    return current->key_version;
 }
 
 static enum km_err encrypt_seed(const struct kms *kms, ProtobufCBinaryData seed,

@@ -142,8 +142,7 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
         const Kmw__Warning *warning = status->warnings[i];
 
         if (strcmp(warning->topic, "backup") == 0 || strcmp(warning->topic, "spare-hsm") == 0) {
-            add(results, "backup", "warning",
-                json_sprintf("keys without a backup: %" PRIu64, n_keys), warning->remedy);
+            add(results, "backup", "warning", json_string(warning->message), warning->remedy);
             return;
         }
     }

@@ -284,48 +284,56 @@ static enum cli_exit find_copy(const struct migration *migration,
     return CLI_OK;
 }
 
-static bool is_from_source(const struct migration *migration, const Kml__Metadata *object,
-                           const Kmw__Object *stored)
+static bool is_from_source(const struct migration *migration, const Kmw__Object *stored)
 {
-    const Kmw__Attr *id = km_attr_find(stored->attrs, stored->n_attrs, CKA_ID);
-
-    for (size_t i = 0; id && i < migration->token.n_files; i++) {
+    for (size_t i = 0; i < migration->token.n_files; i++) {
         const Kml__Metadata *other = migration->entries[i].metadata;
+        bool is_same = other != NULL;
 
-        if (other && other->class_ == object->class_ &&
-            km_metadata_same_value(other, object, CKA_LABEL) &&
-            km_bytes_equal(value_of(other, CKA_ID), id->value))
+        for (size_t j = 0; j < KM_COUNT(name_attrs) && is_same; j++) {
+            const Kmw__Attr *attr = km_attr_find(stored->attrs, stored->n_attrs, name_attrs[j]);
+
+            is_same = km_bytes_equal(value_of(other, name_attrs[j]),
+                                     attr ? attr->value : km_bytes("", 0));
+        }
+
+        if (is_same)
             return true;
     }
 
     return false;
 }
 
-/* A second object under its label would stop an object that the token has from elsewhere. */
-static enum cli_exit check_label(const struct migration *migration, const Kml__Metadata *object,
-                                 struct km_error *error)
+/* A second object with its label or CKA_ID (`type`) would stop an object that the token has from
+ * elsewhere. Commands find keys by name alone, so keys of all classes compete. */
+static enum cli_exit check_name(const struct migration *migration, const Kml__Metadata *object,
+                                CK_ATTRIBUTE_TYPE type, struct km_error *error)
 {
-    const ProtobufCBinaryData class = value_of(object, CKA_CLASS);
-    const ProtobufCBinaryData label = value_of(object, CKA_LABEL);
+    const ProtobufCBinaryData name = value_of(object, type);
+    bool is_key = km_metadata_find(object, CKA_KEY_TYPE) != NULL;
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     struct key_template template;
 
-    if (label.len == 0 || object->class_ == CKO_DATA)
+    if (name.len == 0 || object->class_ == CKO_DATA)
         return CLI_OK;
 
     key_template_init(&template);
-    key_template_add(&template, CKA_CLASS, class.data, class.len);
-    key_template_add(&template, CKA_LABEL, label.data, label.len);
+    key_template_add(&template, type, name.data, name.len);
     body.template_ = &template.message;
 
     enum cli_exit code =
         login_try_call(migration->login, &request, false /* is_change */, &reply, error);
     for (size_t i = 0; code == CLI_OK && i < reply->objects->n_objects; i++) {
-        if (!is_from_source(migration, object, reply->objects->objects[i])) {
-            km_error_set(error,
-                         "another object in the token has this label; import into another token");
+        const Kmw__Object *other = reply->objects->objects[i];
+        bool competes =
+            km_attr_ulong(other->attrs, other->n_attrs, CKA_CLASS, CKO_DATA) == object->class_ ||
+            (is_key && km_attr_find(other->attrs, other->n_attrs, CKA_KEY_TYPE));
+
+        if (competes && !is_from_source(migration, other)) {
+            km_error_set(error, "another object in the token has its %s; import into another token",
+                         km_attr_name(type));
             return CLI_REFUSED;
         }
     }
@@ -425,7 +433,9 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
         return prove(migration, object, stored, outcome);
     }
 
-    code = check_label(migration, object->metadata, &outcome->error);
+    code = check_name(migration, object->metadata, CKA_LABEL, &outcome->error);
+    if (code == CLI_OK)
+        code = check_name(migration, object->metadata, CKA_ID, &outcome->error);
     if (code == CLI_OK)
         code = create(migration, object, &created, &outcome->error);
     if (code != CLI_OK)

@@ -151,7 +151,7 @@ class Definition(BackedUpCase):
         self.confirm_spare(key_file)
         keyset.retire(self.cluster)
         self.assert_succeeds(self.nightly(key_file), "backed up:   yes")
-        self.assertEqual(len([name for name in self.files() if "nokey" not in name]), 1)
+        self.assertEqual(len(self.files()), 1)
 
     def confirm_spare(self, key_file):
         backup = take_backup(self.cluster, "--master-key", key_file, has_spare=False)

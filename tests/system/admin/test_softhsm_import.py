@@ -275,10 +275,13 @@ class Tokens(Importing, ClusterTest):
             reasons = self.left_out(dns, *options, token="shared")
             self.assertIn("with this label and id, but with another CKA_", reasons["www"])
 
-        other_user.generate_aes(LABEL=b"orders", ID=b"1")
+        other_user.generate_ec(LABEL=b"orders", ID=b"live")
         dns.create_secret(os.urandom(32), LABEL=b"orders", ID=b"2")
+        dns.create_secret(os.urandom(32), LABEL=b"same-id", ID=b"live")
         for options in [["--dry-run"], []]:
-            self.assertIn("has this label", self.left_out(dns, *options)["orders"])
+            reasons = self.left_out(dns, *options)
+            self.assertIn("has its CKA_LABEL", reasons["orders"])
+            self.assertIn("has its CKA_ID", reasons["same-id"])
 
         key = made(self.user.find(LABEL=b"www", CLASS=ck.CKO_PRIVATE_KEY))
         self.assert_ok(self.user.rotate(key, "STAGED"))

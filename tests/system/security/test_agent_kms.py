@@ -137,6 +137,18 @@ class Keys(KmsTest):
         self.assertEqual({self.decrypt(stored) for stored in kept}, {SEED})
         self.assertEqual(len({stored.key_id for stored in [lost, *kept]}), len(kept) + 1)
 
+    def test_without_backup_first_it_waits_for_a_backup_but_never_goes_back(self):
+        self.set_up()
+        self.cluster.apply_policy(with_kms().replace(", backup_first: true", ""))
+        self.start_agent()
+        self.agent.rotate()
+        self.assertIn(":v2:", self.key_id())
+
+        self.key("rotate etcd")
+        self.assertIn(":v2:", self.round_trip().key_id)
+        self.key("revoke etcd --version 2 --yes")
+        self.assertIn(":v3:", self.round_trip().key_id)
+
     def test_key_ids_are_never_reused_and_old_ones_decrypt(self):
         self.check_key_ids()
 
