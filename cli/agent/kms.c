@@ -54,7 +54,8 @@ static bool decode_key_id(const char *id, uint8_t ret_series[SERIES_LEN], uint32
 /* --- seeds --- */
 
 /* The API server moves its data to the version that it is told. So keep to the newest one that is
- * backed up. If that can no longer encrypt, go forward, because a key id must never return. */
+ * backed up, or else the first. If that can no longer encrypt, go forward, because a key id must
+ * never return. */
 static uint32_t choose_version(const Kmw__KeyShowReply *show)
 {
     const Kmw__KeyInfo *current = show->key;
@@ -65,7 +66,7 @@ static uint32_t choose_version(const Kmw__KeyShowReply *show)
     for (size_t i = show->n_versions; i-- > 0;) {
         const Kmw__KeyInfo *version = show->versions[i];
         bool may_have_been_used =
-            version->is_backed_up || version->state == KMW__KEY_STATE__KEY_DESTROYED;
+            i == 0 || version->is_backed_up || version->state == KMW__KEY_STATE__KEY_DESTROYED;
 
         if (version->key_version >= current->key_version || !may_have_been_used)
             continue;

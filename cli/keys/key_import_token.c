@@ -286,15 +286,18 @@ static enum cli_exit find_copy(const struct migration *migration,
 
 static bool is_from_source(const struct migration *migration, const Kmw__Object *stored)
 {
+    static const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS, CKA_LABEL, CKA_ID, CKA_PUBLIC_KEY_INFO,
+                                              CKA_CHECK_VALUE};
+
     for (size_t i = 0; i < migration->token.n_files; i++) {
         const Kml__Metadata *other = migration->entries[i].metadata;
         bool is_same = other != NULL;
 
-        for (size_t j = 0; j < KM_COUNT(name_attrs) && is_same; j++) {
-            const Kmw__Attr *attr = km_attr_find(stored->attrs, stored->n_attrs, name_attrs[j]);
+        for (size_t j = 0; j < KM_COUNT(types) && is_same; j++) {
+            const Kmw__Attr *attr = km_attr_find(stored->attrs, stored->n_attrs, types[j]);
+            const ProtobufCBinaryData *value = km_metadata_value(other, types[j]);
 
-            is_same = km_bytes_equal(value_of(other, name_attrs[j]),
-                                     attr ? attr->value : km_bytes("", 0));
+            is_same = !value || (attr && km_bytes_equal(*value, attr->value));
         }
 
         if (is_same)

@@ -141,7 +141,9 @@ class Keys(KmsTest):
         self.set_up()
         self.cluster.apply_policy(with_kms().replace(", backup_first: true", ""))
         self.start_agent()
-        self.agent.rotate()
+        self.key("rotate etcd")
+        self.assertIn(":v1:", self.key_id())
+        take_backup(self.cluster)
         self.assertIn(":v2:", self.key_id())
 
         self.key("rotate etcd")
