@@ -10,6 +10,7 @@
 
 #include "cli/agent/cipher.h"
 #include "cli/agent/kms.h"
+#include "cli/client/key_request.h"
 #include "common/util/bytes.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
@@ -36,6 +37,25 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
     (void)login, (void)class, (void)label, (void)error;
     *ret_reply = kmw__reply__unpack(NULL, 0, series);
     *ret = &key;
+    return CLI_OK;
+}
+
+Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
+{
+    return (Kmw__Key){.id = id, .version = version};
+}
+
+enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                               struct km_error *error)
+{
+    Kmw__KeyInfo info = KMW__KEY_INFO__INIT;
+    Kmw__KeyShowReply show = KMW__KEY_SHOW_REPLY__INIT;
+    Kmw__Reply reply = KMW__REPLY__INIT;
+
+    (void)login, (void)key, (void)error;
+    show.key = &info;
+    km_message_select(&reply.base, &show.base);
+    *ret = km_message_dup(&reply.base);
     return CLI_OK;
 }
 
