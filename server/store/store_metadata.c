@@ -262,8 +262,10 @@ static enum km_err check_fields(const Kml__Metadata *metadata, struct km_error *
     return KM_OK;
 }
 
-enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored_metadata *ret,
-                                    struct km_error *error)
+/* As km_metadata_read_stored. `rest` is a buffer of twice the length of `packed`. */
+static enum km_err read_stored(ProtobufCBinaryData packed, uint8_t *rest,
+                               ProtobufCAllocator *allocator, struct km_stored_metadata *ret,
+                               struct km_error *error)
 {
     const uint8_t *start = packed.data;
     struct km_packed tail = {start, start + packed.len};
@@ -277,12 +279,11 @@ enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored
 
     /* Unpack the rest, which includes any attribute that is misplaced or not canonical. */
     size_t len = head_len + (size_t)(tail.end - tail.at);
-    uint8_t *rest = km_xrealloc(NULL, 2 * len + 1);
     uint8_t *again = rest + len;
 
     memcpy(rest, start, head_len);
     memcpy(rest + head_len, tail.at, len - head_len);
-    ret->fields = kml__metadata__unpack(&km_xallocator, len, rest);
+    ret->fields = kml__metadata__unpack(allocator, len, rest);
 
     enum km_err err = check_fields(ret->fields, error);
     if (!err)
@@ -294,7 +295,16 @@ enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored
                   memcmp(again, rest, kml__metadata__pack(ret->fields, again)) == 0))
         err = km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
 
-    free(rest);
+    return err;
+}
+
+enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored_metadata *ret,
+                                    struct km_error *error)
+{
+    uint8_t *buffer = km_xrealloc(NULL, 2 * packed.len + 1);
+    enum km_err err = read_stored(packed, buffer, &km_xallocator, ret, error);
+
+    free(buffer);
     return err;
 }
 
@@ -306,8 +316,14 @@ bool km_metadata_is_well_formed(ProtobufCBinaryData packed, bool is_session)
         km_message_check(&kml__metadata__descriptor, packed.data, packed.len, NULL) != KM_OK)
         return false;
 
-    bool is_valid = km_metadata_read_stored(packed, &stored, NULL) == KM_OK &&
+    /* This runs for a request, so a lack of memory must not end the process. */
+    uint8_t *buffer = malloc(2 * packed.len);
+    if (!buffer)
+        return false;
+
+    bool is_valid = read_stored(packed, buffer, NULL /* allocator */, &stored, NULL) == KM_OK &&
                     stored.fields->is_session == is_session;
+    free(buffer);
 
     for (struct km_stored_attr *attr = stored.attrs; attr < stored.attrs + stored.n_attrs; attr++)
         is_valid &= km_attr_is_valid(attr->type, attr->value.data, attr->value.len);
