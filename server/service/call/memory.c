@@ -107,12 +107,17 @@ bool km_call_own_object(struct km_call *call, const struct km_object *object)
     return add_cleanup(call, UNREF_OBJECT, (void *)object, 0);
 }
 
+bool km_call_is_large(const struct km_call *call)
+{
+    return call->decoded_bytes > LARGE_READ_BYTES;
+}
+
 enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)
 {
-    bool was_large = call->decoded_bytes > LARGE_READ_BYTES;
+    bool was_large = km_call_is_large(call);
 
     call->decoded_bytes += len;
-    if (was_large || call->decoded_bytes <= LARGE_READ_BYTES)
+    if (was_large || !km_call_is_large(call))
         return KM_FLOW_CONTINUE;
 
     /* Copy the identity, because the cleanup runs after the reply. */

@@ -56,4 +56,7 @@ enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryDa
  * May wait on a blocking thread. Errors: BUSY; out of memory. */
 enum km_flow km_call_charge_decoding(struct km_call *call, size_t len);
 
+/* True if the call has decoded so much that it holds its identity's one place for such calls. */
+bool km_call_is_large(const struct km_call *call);
+
 #endif

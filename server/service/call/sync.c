@@ -6,7 +6,9 @@
 #include "server/service/call/sync.h"
 
 #include "server/service/call/call.h"
+#include "server/service/call/memory.h"
 #include "server/service/call/result.h"
+#include "server/service/state/policy_cache.h"
 #include "server/service/state/state_private.h"
 
 enum km_flow km_call_no_lease(struct km_call *call)
@@ -64,6 +66,23 @@ static bool is_covered_by_lease(const struct km_call *call)
     return !call->in->change;
 }
 
+static bool has_newer_state(const struct km_call *call)
+{
+    struct km_service *service = call->service;
+    struct km_token token;
+
+    if (km_store_index(service->store) == call->start_index)
+        return false;
+    if (!km_call_is_large(call) || !call->has_token)
+        return true;
+
+    /* Some entry arrives during any slow call, and each repetition would lose its place to another
+     * large call. So repeat those only after a change of their token or the policy. */
+    return !km_store_token(service->store, call->token.id, &token) ||
+           token.version != call->token.version ||
+           !km_policy_cache_is_current(service->policy_cache, call->policies);
+}
+
 enum km_flow km_call_confirm_refusal(struct km_call *call)
 {
     struct km_replica *replica = call->service->replica;
@@ -88,9 +107,7 @@ enum km_flow km_call_confirm_refusal(struct km_call *call)
     call->is_confirmed = true;
     call->is_confirming = false;
     call->out.is_unconfirmed = false;
-    if (km_store_index(call->service->store) == call->start_index)
-        return KM_FLOW_REPLY;
-    return KM_FLOW_CONTINUE;
+    return has_newer_state(call) ? KM_FLOW_CONTINUE : KM_FLOW_REPLY;
 }
 
 enum km_flow km_call_confirm(struct km_call *call)
