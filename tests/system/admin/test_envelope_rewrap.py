@@ -31,7 +31,8 @@ class WithBackups(EnvelopeCase):
         self.assertEqual(self.refuse(refusal, "rewrap", stdin=old, status=4).stdout, b"")
         self.assertEqual(path.read_bytes(), old)
 
-        backup = take_backup(self.cluster)
+        key_file = self.cluster.directory / "pki/master.key"
+        backup = take_backup(self.cluster, "--master-key", key_file)
         self.succeed("rewrap", path)
         restore(self.cluster, backup)
         self.succeed("rewrap", "--to-key", "new", path)

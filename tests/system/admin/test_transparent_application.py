@@ -6,7 +6,7 @@ import re
 
 from fixture import TEST_POLICY, USER_PIN
 from fixture.application import Application
-from fixture.backup import Backup, printed_shares, restore
+from fixture.backup import Backup, confirm_spares, printed_shares, restore
 from fixture.environment import SOURCE
 from fixture.guide import GuideTest
 
@@ -37,7 +37,9 @@ class TransparentRotation(GuideTest):
 
     def rotate(self, script, number):
         path = self.cluster.directory / f"{number}.kmb"
-        return Backup(path, printed_shares(self.run_script(script, BACKUP=str(path))))
+        output = self.run_script(script, BACKUP=str(path))
+        confirm_spares(self.cluster, output)
+        return Backup(path, printed_shares(output))
 
     def versions_used(self, operation):
         records = self.cluster.final_audit_records(operation)
