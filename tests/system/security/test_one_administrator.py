@@ -380,4 +380,8 @@ class Once(Administrators):
 
         self.assertIn("replace the master key", self.command_needs_approval(*rotate))
         self.assertIn("is pending", self.keymoot(*rotate).stderr)
+
+        options = ["--out", self.cluster.directory / "out.kmb", "--quorum", "1", "--shares", "1"]
+        options += ["--master-key", self.cluster.directory / "pki/master.key"]
+        self.command_needs_approval("operator/ops", "backup", "create", *options)
         self.command_needs_approval("operator/ops", "master-key", "retire", "--yes")
