@@ -110,7 +110,10 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
 
     if (failure->is_pending)
         KM_STEP(count_failure(call, failure, &result));
-    if (failures_of(call, user_type) >= KM_PIN_TRIES) /* it may just have been unlocked */
+
+    /* The PIN may just have been unlocked, or set for the first time. */
+    if (failures_of(call, user_type) >= KM_PIN_TRIES ||
+        (user_type == CKU_USER && !call->token.has_user_pin))
         KM_STEP(km_call_sync(call));
 
     if (!km_store_token(call->service->store, call->token.id, &call->token) ||
