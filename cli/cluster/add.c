@@ -53,6 +53,13 @@ __attribute__((format(printf, 2, 3))) static void print_progress(const struct jo
             line);
 }
 
+static bool is_same_server(const Kmw__Server *a, const Kmw__Server *b)
+{
+    return strcmp(a->name, b->name) == 0 && strcmp(a->zone, b->zone) == 0 &&
+           strcmp(a->address, b->address) == 0 && strcmp(a->peer_address, b->peer_address) == 0 &&
+           km_bytes_equal(a->first_key, b->first_key);
+}
+
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
     const struct joining *joining = arg;
@@ -61,10 +68,7 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
 
     if (!s)
         return CLUSTER_NOT_BEGUN;
-    if (strcmp(s->name, wanted->name) != 0 || strcmp(s->zone, wanted->zone) != 0 ||
-        strcmp(s->address, wanted->address) != 0 ||
-        strcmp(s->peer_address, wanted->peer_address) != 0 ||
-        !km_bytes_equal(s->first_key, wanted->first_key)) {
+    if (!is_same_server(s, wanted)) {
         print_progress(joining,
                        "this id belongs to a member with a different name, zone, address or "
                        "--certificate; remove that member first, and use a new id");
@@ -336,13 +340,6 @@ enum cli_exit cli_cluster_replace(void)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "the cluster has no server %u; see `keymoot cluster status`", id);
 
-    /* A member with the new id and name is left from an interrupted run. */
-    const Kmw__Server *taken = cluster_find_any(status, by);
-    if (taken &&
-        (taken == old || taken->is_revoked || strcmp(taken->name, name ? name : old->name) != 0))
-        return KM_LOG_FAILURE(
-            CLI_REFUSED, "server %u is or was a member already; a new server needs a new id", by);
-
     Kmw__Server new = KMW__SERVER__INIT;
     new.role = old->role;
     new.id = by;
@@ -356,6 +353,17 @@ enum cli_exit cli_cluster_replace(void)
         !read_first_key(certificate, &new, key))
         return CLI_USAGE;
 
+    /* A member that equals the new server is left from an interrupted run. */
+    const Kmw__Server *taken = cluster_find_any(status, by);
+    if (taken && (taken == old || taken->is_revoked || !is_same_server(taken, &new)))
+        return KM_LOG_FAILURE(
+            CLI_REFUSED, "server %u is or was a member already; a new server needs a new id", by);
+
+    bool frees_name = cluster_find(status, id) && strcmp(old->name, new.name) == 0;
+    if (!taken && !frees_name && cluster_is_member(status, new.name))
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "server %s is a member already; give the new one another --name",
+                              new.name);
     if (old->is_up && strcmp(old->name, new.name) == 0)
         return KM_LOG_FAILURE(
             CLI_REFUSED, "server %s (%u) is up: stop it first, or give the new one another --name",

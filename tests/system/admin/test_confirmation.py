@@ -85,6 +85,9 @@ class DryRuns(ApprovalTest):
         policy = self.policy.replace("rules:\n", "rules:\n" + forbidden)
         self.cluster.apply_policy(policy + "quotas: {objects_per_identity: 5}\n")
         (self.cluster.directory / "other.yaml").write_text(self.policy + "cluster: other\n")
+        absent = {"name": "z", "zone": "z", "address": "127.0.0.1:1", "peer_address": "127.0.0.1:2"}
+        addition = {"server": absent | {"id": 8, "role": "standby"}}
+        self.assert_ok(self.cluster.operator().call(cluster_add=addition))
 
         for identity, line, reason in (
             (APP, "key destroy key", "rule no"),
@@ -106,6 +109,8 @@ class DryRuns(ApprovalTest):
             ("officer/ben", f"approval approve {rejected}", "used, rejected"),
             (OPERATOR, "cluster remove a", "only voter"),
             (ANA, "cluster replace --id 1 --by 2 --name b", "role"),
+            (OPERATOR, "cluster replace --id 8 --by 9 --name a", "member already"),
+            (OPERATOR, "cluster replace --id 1 --by 8 --name z", "member already"),
             (ANA, "hsm reset", "role"),
         ):
             with self.subTest(line):
