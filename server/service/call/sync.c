@@ -56,14 +56,15 @@ enum km_flow km_call_require_current(struct km_call *call)
 }
 
 /* A change that allows more returns only when every server has it or has lost its lease. A backup
- * activates versions without that wait. And an earlier attempt at a change may have succeeded. */
+ * activates versions and allows rewraps without that wait. And an earlier attempt at a change may
+ * have succeeded. */
 static bool is_covered_by_lease(const struct km_call *call)
 {
     for (size_t i = 0; i < KM_KEY_ROLES; i++)
         if (call->keys[i] && call->keys[i]->policy_object.version.awaits_backup)
             return false;
 
-    return !call->in->change;
+    return !call->in->change && !(call->use && call->use->rewrap);
 }
 
 static bool has_newer_state(const struct km_call *call)

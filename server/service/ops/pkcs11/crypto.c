@@ -145,15 +145,12 @@ static enum km_flow check_rewrap(struct km_call *call)
     const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
     uint32_t version = key->policy_object.version.number;
 
+    if (!call->use->rewrap)
+        return KM_FLOW_CONTINUE;
     if (!key->stored)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a rewrap needs a token key");
-    if (version == call->in->use->rewrap->from_version ||
+    if (version == call->use->rewrap->from_version ||
         km_store_is_backed_up(call->service->store, key->stored))
-        return KM_FLOW_CONTINUE;
-
-    /* Only the leader's state shows for certain that no backup has been recorded since. */
-    KM_STEP(km_call_sync(call));
-    if (km_store_is_backed_up(call->service->store, key->stored))
         return KM_FLOW_CONTINUE;
 
     return km_call_rv(
@@ -163,8 +160,6 @@ static enum km_flow check_rewrap(struct km_call *call)
 
 static enum km_flow execute_use(struct km_call *call)
 {
-    if (call->in->use->rewrap)
-        KM_STEP(check_rewrap(call));
     if (is_batchable(call))
         call->out.concurrency = call->service->concurrency;
 
@@ -175,7 +170,7 @@ static enum km_flow execute_use(struct km_call *call)
 }
 
 KM_DEFINE_OP(km_op_use, km_effects_of_operation, .parse = parse_use, .prepare = km_version_select,
-             .execute = execute_use);
+             .check = check_rewrap, .execute = execute_use);
 
 static enum km_flow parse_random(struct km_call *call)
 {
