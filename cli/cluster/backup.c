@@ -72,10 +72,9 @@ struct protection {
 
 static void job_fini(struct job *job)
 {
-    for (size_t i = 0; i < KM_SHARES_MAX; i++) {
-        X509_free(job->custodians[i].certificate);
+    custodians_fini(job->custodians);
+    for (size_t i = 0; i < KM_SHARES_MAX; i++)
         free(job->shares[i].sealed.data);
-    }
 
     for (size_t i = 0; i < CHAIN_MAX; i++)
         OPENSSL_free(job->certificates[i].data);
@@ -200,18 +199,10 @@ static enum cli_exit fetch_first(struct job *job)
     position.quorum = job->quorum;
     position.custodians = custodians;
 
-    for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++) {
-        int len = i2d_X509(job->custodians[i].certificate, &custodians[i].data);
+    for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++)
+        custodians[position.n_custodians++] = job->custodians[i].der;
 
-        cli_check_allocation(len > 0);
-        custodians[position.n_custodians++].len = (size_t)len;
-    }
-
-    enum cli_exit code = fetch_piece(job, &position, &job->first);
-
-    for (size_t i = 0; i < KM_SHARES_MAX; i++)
-        OPENSSL_free(custodians[i].data);
-    return code;
+    return fetch_piece(job, &position, &job->first);
 }
 
 /* Identifies the state and the options, so that a repeated command recognizes its own file. */

@@ -50,6 +50,10 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
             "%s is not a custodian of cluster %s: %s; see `keymoot pki issue custodian/NAME`", path,
             conf->cluster, error->reason);
 
+    int len = i2d_X509(ret->certificate, &ret->der.data);
+    cli_check_allocation(len > 0);
+    ret->der.len = (size_t)len;
+
     /* Refusing would stop scheduled backups. */
     if (X509_cmp_current_time(X509_get0_notAfter(ret->certificate)) < 0)
         km_log(KM_LOG_WARN,
@@ -114,6 +118,14 @@ enum km_err custodians_read(const char *paths, const struct km_client_conf *conf
     return err ? KM_LOG_FAILURE(err, "%s", error.reason) : KM_OK;
 }
 
+void custodians_fini(struct custodian list[KM_SHARES_MAX])
+{
+    for (size_t i = 0; i < KM_SHARES_MAX; i++) {
+        X509_free(list[i].certificate);
+        OPENSSL_free(list[i].der.data);
+    }
+}
+
 /* The servers know who is revoked, and whom the policy pins. */
 static bool ask_servers(const char *config, const struct custodian *list, unsigned n,
                         unsigned quorum, struct km_error *error)
@@ -127,12 +139,8 @@ static bool ask_servers(const char *config, const struct custodian *list, unsign
     if (cluster_open(config, cli_options.timeout_s, &client) != CLI_OK)
         return true;
 
-    for (unsigned i = 0; i < n; i++) {
-        int len = i2d_X509(list[i].certificate, &certificates[i].data);
-
-        cli_check_allocation(len > 0);
-        certificates[i].len = (size_t)len;
-    }
+    for (unsigned i = 0; i < n; i++)
+        certificates[i] = list[i].der;
 
     body.custodians = certificates;
     body.n_custodians = n;
@@ -145,8 +153,6 @@ static bool ask_servers(const char *config, const struct custodian *list, unsign
         km_error_set(error, "the policy does not pin these custodians with this quorum, so %s",
                      reply->reason);
 
-    for (unsigned i = 0; i < n; i++)
-        OPENSSL_free(certificates[i].data);
     km_client_free(client);
     return code != CLI_REFUSED && !needs_approval;
 }
@@ -164,8 +170,7 @@ bool custodians_check(const char *config, const char *paths, unsigned quorum, bo
     bool is_accepted = read_all(paths, &conf, list, &n, error) == KM_OK &&
                        (!asks_servers || ask_servers(config, list, n, quorum, error));
 
-    for (size_t i = 0; i < KM_SHARES_MAX; i++)
-        X509_free(list[i].certificate);
+    custodians_fini(list);
     km_client_conf_fini(&conf);
     return is_accepted;
 }

@@ -104,7 +104,9 @@ static void read_entries(struct migration *migration)
     qsort(migration->entries, token->n_files, sizeof(struct entry), compare_entries);
 }
 
-static size_t count_namesakes(const struct migration *migration, const Kml__Metadata *object)
+/* Counts the source's objects that agree with `attrs` in each of the `types` that they have. */
+static size_t count_matches(const struct migration *migration, Kmw__Attr *const *attrs,
+                            size_t n_attrs, const CK_ATTRIBUTE_TYPE *types, size_t n_types)
 {
     size_t n = 0;
 
@@ -112,9 +114,13 @@ static size_t count_namesakes(const struct migration *migration, const Kml__Meta
         const Kml__Metadata *other = migration->entries[i].metadata;
         bool is_same = other != NULL;
 
-        for (size_t j = 0; j < KM_COUNT(name_attrs) && is_same; j++)
-            is_same =
-                km_bytes_equal(value_of(object, name_attrs[j]), value_of(other, name_attrs[j]));
+        for (size_t j = 0; j < n_types && is_same; j++) {
+            const Kmw__Attr *attr = km_attr_find(attrs, n_attrs, types[j]);
+            const ProtobufCBinaryData *value = km_metadata_value(other, types[j]);
+
+            is_same = !value || (attr && km_bytes_equal(*value, attr->value));
+        }
+
         n += is_same;
     }
 
@@ -279,7 +285,9 @@ static enum cli_exit find_copy(const struct migration *migration,
     } while ((*ret_reply)->objects->more);
 
     /* Applications must not find more objects under one name than they did in SoftHSMv2. */
-    if (n_namesakes > 0 && n_namesakes >= count_namesakes(migration, object->metadata))
+    if (n_namesakes > 0 &&
+        n_namesakes >= count_matches(migration, template.message.attrs, template.message.n_attrs,
+                                     name_attrs, KM_COUNT(name_attrs)))
         return CLI_REFUSED;
     return CLI_OK;
 }
@@ -289,22 +297,7 @@ static bool is_from_source(const struct migration *migration, const Kmw__Object 
     static const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS, CKA_LABEL, CKA_ID, CKA_PUBLIC_KEY_INFO,
                                               CKA_CHECK_VALUE};
 
-    for (size_t i = 0; i < migration->token.n_files; i++) {
-        const Kml__Metadata *other = migration->entries[i].metadata;
-        bool is_same = other != NULL;
-
-        for (size_t j = 0; j < KM_COUNT(types) && is_same; j++) {
-            const Kmw__Attr *attr = km_attr_find(stored->attrs, stored->n_attrs, types[j]);
-            const ProtobufCBinaryData *value = km_metadata_value(other, types[j]);
-
-            is_same = !value || (attr && km_bytes_equal(*value, attr->value));
-        }
-
-        if (is_same)
-            return true;
-    }
-
-    return false;
+    return count_matches(migration, stored->attrs, stored->n_attrs, types, KM_COUNT(types)) > 0;
 }
 
 /* A second object with its label or CKA_ID (`type`) would stop an object that the token has from
