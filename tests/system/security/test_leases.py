@@ -10,9 +10,12 @@ from fixture import template, wait_until, wire
 from fixture.agent import Agent, encode, write_private
 from fixture.application import Application, run_pkcs11_tool
 from fixture.backup import take_backup
+from fixture.kmip import Gateway
+from fixture.kmip_case import decrypt, encrypt
 from fixture.members import PEER_PORT_OFFSET
 from fixture.network import Network
 from fixture.rotation import GCM_ONLY
+from fixture.ttlv import KmipClient, date
 
 REFUSING_POLICY = """\
   - {id: not-yet, who: client/app, class: held, forbid: [encrypt, wrap]}
@@ -202,6 +205,9 @@ class Refusals(LaggingServer):
         transparent = user.generate_aes(EXTRACTABLE=False, **GCM_ONLY)
         old = self.assert_ok(user.encrypt(transparent, GCM)).use.data
         foreign = other.generate_aes()
+        target = user.generate_aes()
+        blank = self.cluster.connect(server=self.leader)
+        blank.token = self.assert_ok(blank.init_token("blank")).token_init.token
 
         self.assert_ok(user.rotate(transparent, "TRANSPARENT"))
         self.assert_ok(officer.set_state("KEY_SUSPENDED", transparent, version=1))
@@ -222,11 +228,13 @@ class Refusals(LaggingServer):
         self.commit(officer, identity_revoke={"who": "client/rival", "kind": "RESUME"})
         text = (TEST_POLICY + REFUSING_POLICY.split("\n", 1)[1]).encode()
         self.commit(officer, policy_apply={"text": text, "expect_version": version})
+        self.commit(blank.as_so(), pin_init={"pin": USER_PIN})
 
         cases = {label: (user, encryption(key)) for label, key in keys.items()}
         cases["identity"] = (other, encryption(foreign))
         decryption = {"operation": "DECRYPT", "mechanism": GCM, "data": old}
         cases["old version"] = (user, decryption | {"key": reference(transparent)})
+        cases["rewrap"] = (user, encryption(target) | {"rewrap": {}})
         for name, (owner, use) in cases.items():
             with self.subTest(name):
                 self.assert_ok(owner.clone().call(use=use))
@@ -234,9 +242,15 @@ class Refusals(LaggingServer):
                 client = self.cluster.connect(*login, self.lagging)
                 reply = client.call_once(use=use, timeout_ms=1000)
 
-                is_covered_by_lease = name not in ("waiting", "old version")
+                is_covered_by_lease = name not in ("waiting", "old version", "rewrap")
                 self.assertEqual(reply.is_unconfirmed, is_covered_by_lease)
                 self.assertEqual(reply.verdict == wire.Reply.ANSWER, is_covered_by_lease)
+
+        with self.subTest("first PIN"):
+            blank.login()
+            client = self.cluster.connect(token=blank.token, server=self.lagging)
+            reply = client.exchange(client.login_request(USER_PIN, timeout_ms=1000))
+            self.assertNotEqual(reply.verdict, wire.Reply.ANSWER, reply.reason)
 
         # The client library goes on to another server. Verifiers ask again before they refuse.
         data, result = self.cluster.directory / "operator.conf", self.cluster.directory / "result"
@@ -251,6 +265,24 @@ class Refusals(LaggingServer):
         signature = "vault:v2:" + encode(result.read_bytes())
         body = {"input": encode(data.read_bytes()), "signature": signature}
         self.assertTrue(agent.data("POST", "shared/verify/waiting-ec", body)["valid"])
+
+    def test_a_kmip_gateway_finds_what_was_added_through_another_server(self):
+        near_leader = Gateway(self, self.cluster, "shared", self.config(self.leader)).start()
+        port = near_leader.address[1] + 1
+        gateway = Gateway(self, self.cluster, "shared", self.config(self.lagging), port).start()
+        files = near_leader.add_client("db")
+        writer = self.enterContext(KmipClient(near_leader.address, files))
+        reader = self.enterContext(KmipClient(gateway.address, files))
+        writer.create("old")
+
+        self.cut_off()
+        uid = writer.create("new", {"Object Group": "new", "Activation Date": date(0)})
+
+        # The gateway applies this condition itself, to a search that also finds the old key.
+        self.assertEqual(reader.locate(values={"Object Group": "new"}), [uid])
+        self.assertEqual(decrypt(reader, encrypt(writer, uid)), b"text")
+
+        self.network.restore()  # or the server would delay its stop for the waiting requests
 
     def test_a_refusal_is_decided_again_and_recorded_once(self):
         self.cluster.apply_policy(TEST_POLICY + REFUSING_POLICY)
