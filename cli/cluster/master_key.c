@@ -5,6 +5,7 @@
  * thread.
  */
 #include "cli/client/cluster.h"
+#include "cli/core/daemon.h"
 
 #include "common/util/clock.h"
 #include "common/util/hex.h"
@@ -22,7 +23,7 @@
 #define POLL_MS 250
 #define PRINT_MS 2000
 #define STALL_S 60
-#define PREPARE_MS 45000 /* a server first tests its HSM */
+#define PREPARE_MS 45000 /* a server first checks that a restart would work */
 
 static const struct timespec poll_pause = {.tv_nsec = POLL_MS * 1000000};
 
@@ -336,6 +337,10 @@ static enum cli_exit generate_key(const struct survey *survey,
     for (size_t i = 0; i < survey->n_members; i++)
         if (!answers(&survey->members[i]))
             code = CLI_REFUSED;
+
+    /* A server cannot test its own TPM, and the timer's result may be 15 minutes old. */
+    km_storage_configure(cli_find_daemon(), NULL);
+    km_storage_test_tpm();
 
     body.step = KMW__MASTER_KEY_CHANGE__STEP__GENERATE;
     body.check = survey->state->check;

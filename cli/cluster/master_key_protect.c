@@ -18,13 +18,15 @@
 
 static enum cli_exit protect_tls_key(const struct km_server_conf *conf, const char *path)
 {
+    const char *advice = path == conf->key ? KM_LOST_TLS_KEY_ADVICE
+                                           : "if that device is lost, put your offline copy back";
     struct km_error error = {0};
 
     enum km_err err =
         km_tls_key_protect((char *[]){conf->master_key, conf->next_master_key}, path, &error);
     if (err)
         return KM_LOG_FAILURE(CLI_FAILED, "%s; %s, and repeat this command", error.reason,
-                              err == KM_ERR_BUSY ? KM_LOST_TLS_KEY_ADVICE : "fix the cause");
+                              err == KM_ERR_BUSY ? advice : "fix the cause");
 
     km_print(stdout, "The TLS key %s is %s.\n", path,
              km_protection_text(km_tls_key_protection(path, NULL)));

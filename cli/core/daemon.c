@@ -92,7 +92,7 @@ enum km_err cli_unseal_tls_key(const char *path, struct km_secret *content, stru
     pthread_mutex_unlock(&lock);
 
     if (err == KM_ERR_BUSY && error)
-        km_error_set(error, "%s; meanwhile, use an administrator's key on another machine",
+        km_error_set(error, "%s; meanwhile, administer the cluster from another machine",
                      error->reason);
     return err;
 }

@@ -365,15 +365,13 @@ static enum km_err check_next_is_writable(char *const sources[KM_KEY_FILES],
             "there are %d earlier keys beside %s; move them and any %s to another directory",
             COPIES_MAX, files->current, files->next);
 
-    /* This precedes the login, whose failure could not be recorded in such a directory either. */
     if (faccessat(files->lock_fd, ".", W_OK, 0) != 0)
         return km_fail(
             error, KM_ERR_IO,
             "the server cannot write beside %s: %s; allow that, or install a key by hand",
             files->current, strerror(errno));
 
-    /* The new key exists nowhere else, so it must not be entrusted to an HSM that was erased. */
-    return km_master_key_test_hsm(sources[0], error);
+    return KM_OK;
 }
 
 static enum km_err accept_key(char *const sources[KM_KEY_FILES], const struct files *files,

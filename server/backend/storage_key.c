@@ -228,13 +228,15 @@ static enum km_err ask_hardware(enum km_protection protection, char *verb, const
                        "only root can use the TPM; run commands as root, and start the server with "
                        "`systemctl restart keymootd`");
 
-    return run_filter(tpm[0], tpm, input, len, ret, error);
+    enum km_err err = run_filter(tpm[0], tpm, input, len, ret, error);
+    if (err && error && strcmp(verb, "decrypt") == 0)
+        km_error_set(error, "%s; " KM_LOST_TPM_ADVICE, error->reason);
+    return err;
 }
 
-enum km_err km_storage_check_restart(struct km_error *error)
+static enum km_err run_check(char **arguments, struct km_error *error)
 {
     KM_WAITING_FOR("the HSM or TPM");
-    char *arguments[] = {"keymootd", KM_RESTART_OPTION, config_path, NULL};
     struct km_secret output = KM_SECRET_EMPTY;
 
     if (km_secret_new(&output, sizeof("ok\n")) != KM_OK)
@@ -243,6 +245,18 @@ enum km_err km_storage_check_restart(struct km_error *error)
     enum km_err err = run_filter(daemon_path, arguments, NULL, 0, &output, error);
     km_secret_free(&output);
     return err;
+}
+
+enum km_err km_storage_check_restart(struct km_error *error)
+{
+    return run_check((char *[]){"keymootd", KM_RESTART_OPTION, config_path, NULL}, error);
+}
+
+void km_storage_test_tpm(void)
+{
+    if (geteuid() == 0 && km_file_exists(KM_RUNTIME_DIRECTORY))
+        run_check((char *[]){"keymootd", KM_STORAGE_OPTION, "test-tpm", KM_SERVICE_CONFIG, NULL},
+                  NULL);
 }
 
 /* --- storage keys --- */

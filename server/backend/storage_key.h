@@ -26,6 +26,8 @@
 #define KM_STORAGE_OPTION "--storage-key"   /* of keymootd; see server/tools/storage_key.c */
 #define KM_RESTART_OPTION "--check-restart" /* likewise */
 #define KM_NO_LOCKED_MEMORY "cannot allocate locked memory; raise the memlock limit"
+#define KM_LOST_TPM_ADVICE \
+    "restart no server; repair the TPM or see \"Lost hardware\" in docs/reference/master-key.md"
 #define KM_LOST_TLS_KEY_ADVICE                                       \
     "if that device is lost, install a new TLS key and certificate " \
     "(docs/guides/replace-an-hsm.md)"
@@ -59,6 +61,10 @@ void km_storage_configure(const char *program, const char *config);
 /* Runs the checks of a start in a new process, which uses the hardware, and blocks until it ends.
  * `error` gets the first problem. Errors: as km_storage_key_decrypt. */
 enum km_err km_storage_check_restart(struct km_error *error) KM_CHECKED;
+
+/* If root calls this beside a running keymootd.service, does now what keymootd-tpm.timer does, and
+ * blocks. That server's next check of a restart reports the result. */
+void km_storage_test_tpm(void);
 
 /* --- storage keys --- */
 

@@ -211,7 +211,7 @@ static void write_tpm_problem(const char *text)
 static void on_tpm_timeout(int number)
 {
     (void)number;
-    write_tpm_problem("the TPM did not respond in time");
+    write_tpm_problem("the TPM did not respond in time; " KM_LOST_TPM_ADVICE);
     _exit(EXIT_FAILURE);
 }
 
@@ -244,10 +244,7 @@ static enum km_err read_tpm_problem(struct km_error *error)
     if (km_file_read(TPM_PROBLEM_PATH, KM_ERROR_REASON_MAX, &text, &len, NULL) != KM_OK)
         return KM_OK;
 
-    km_error_set(error,
-                 "%s; restart no server; repair the TPM or see \"Lost hardware\" in "
-                 "docs/reference/master-key.md, then run `systemctl start keymootd-tpm`",
-                 (char *)text);
+    km_error_set(error, "%s, then run `systemctl start keymootd-tpm`", (char *)text);
     free(text);
     return KM_ERR_IO;
 }

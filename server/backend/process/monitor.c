@@ -169,7 +169,15 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
     struct km_error error = {0};
     struct km_secret result = KM_SECRET_EMPTY;
 
-    reply.status = km_master_key_step(conf->master_keys, call->number, call->data, &result, &error);
+    /* A generated key exists nowhere else, and the kept storage key may be from lost hardware. */
+    if (call->number == KM_KEY_STEP_ACCEPT)
+        reply.status = km_monitor_check_restart(conf, &error);
+    if (reply.status != KM_OK)
+        km_error_set(&error, "a restart would fail: %s", error.reason);
+    else
+        reply.status =
+            km_master_key_step(conf->master_keys, call->number, call->data, &result, &error);
+
     reply.reason = error.reason;
     reply.data = km_bytes(result.data, result.len);
 

@@ -154,8 +154,8 @@ void km_monitor_protect_tls_key(const struct km_monitor_conf *conf)
 
     while (km_source_protection(conf->master_keys[0]) != KM_PROTECTION_NONE &&
            km_tls_key_protection(conf->tls_key, NULL) == KM_PROTECTION_NONE) {
-        /* The kept storage key may be from an HSM that was erased, so test that HSM first. */
-        if (km_master_key_test_hsm(conf->master_keys[0], &error) == KM_OK &&
+        /* The kept storage key may be from an HSM or TPM that was lost, so test that first. */
+        if (km_monitor_check_restart(conf, &error) == KM_OK &&
             km_tls_key_protect(conf->master_keys, conf->tls_key, &error) == KM_OK)
             break;
 

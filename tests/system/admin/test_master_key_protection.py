@@ -581,6 +581,11 @@ class Generated(ProtectionCase):
         self.assert_fails(self.protect("--protection", "hsm"), "has no HSM")
         self.assert_refused(self.step("OFFER", bytes(16)), "ACTION_PROHIBITED")
 
+        config = self.server.config.read_text()
+        self.server.config.write_text("unknown = 1\n" + config)
+        self.assert_fails(self.rotate(), "a restart would fail")
+        self.server.config.write_text(config)
+
         installed = master_key.install_next(self.servers)
         self.assert_fails(self.rotate(), "installed by hand")
         texts = [path.read_text() for path in sorted(self.server.directory.glob("master.key*"))]
@@ -643,15 +648,23 @@ class WithTpm(BootstrapTest):
             shares = backup.printed_shares(self.administer("operator", "backup", *saved).stdout)
             self.check_that_the_timer_reports_a_failed_tpm()
 
+        # The TPM is gone, so a new key would exist only in memory.
+        rotation = self.administer("operator", "master-key", "rotate", "--generate")
+        self.assert_fails(rotation, "a restart would fail")
         self.assertEqual(set(map(protection_of, directory.glob("*/server/*.key*"))), {"tpm"})
+
+        # So would a new TLS key, if the server encrypted it.
+        issue = ["pki", "issue", "server/a", "--ca-dir", self.admin / "pki", "--force"]
+        succeeded(self.keymoot(*issue, "--out", path.parent / "server"))
+        self.a.process.send_signal(signal.SIGHUP)
+        wait_until(lambda: "TLS key is not encrypted yet" in self.a.log(), "the key stays plain")
         self.cluster.stop()
 
         with software_tpm(directory / "new-tpm"):
             protect = self.keymoot("master-key", "protect", "--config", self.a.config)
             self.assert_fails(protect, "is encrypted under the TPM")
+            self.assert_fails(protect, "Lost hardware")
 
-            issue = ["pki", "issue", "server/a", "--ca-dir", self.admin / "pki", "--force"]
-            succeeded(self.keymoot(*issue, "--out", path.parent / "server"))
             restore = ["restore", "all.kmb", "--master-key-only", "--config", self.a.config]
             restored = succeeded(self.keymoot(*restore, stdin=shares))
             self.assertIn("encrypted under the TPM", restored.stdout)
