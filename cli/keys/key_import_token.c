@@ -24,6 +24,7 @@ struct entry {
     const char *file;
     Kml__Metadata *metadata; /* from the first pass; NULL if the file cannot be decoded */
     bool is_accepted;        /* by a dry run */
+    bool is_left_out;
 };
 
 struct migration {
@@ -33,6 +34,7 @@ struct migration {
     struct entry *entries; /* one for each file of the token */
     struct cli_table *table;
     size_t n_refused_proofs;
+    bool is_unreadable; /* the policy refuses to reveal the value of the current data object */
 };
 
 struct outcome {
@@ -179,7 +181,45 @@ static enum cli_exit check_unique(const struct migration *migration, const Kml__
     return CLI_OK;
 }
 
+/* A certificate or public key without its key is useless, and could be taken for another key's. */
+static enum cli_exit check_its_key(const struct migration *migration, const Kml__Metadata *object,
+                                   struct km_error *error)
+{
+    bool is_orphan = false;
+
+    if (object->class_ != CKO_PUBLIC_KEY && object->class_ != CKO_CERTIFICATE)
+        return CLI_OK;
+
+    for (size_t i = 0; i < migration->token.n_files; i++) {
+        const struct entry *key = &migration->entries[i];
+
+        if (!key->metadata || key->metadata->class_ != CKO_PRIVATE_KEY)
+            continue;
+
+        bool is_same = km_metadata_same_value(object, key->metadata, CKA_PUBLIC_KEY_INFO);
+        if (is_same && !key->is_left_out)
+            return CLI_OK;
+
+        is_orphan |= key->is_left_out &&
+                     (is_same || (value_of(object, CKA_ID).len > 0 &&
+                                  km_metadata_same_value(object, key->metadata, CKA_ID)));
+    }
+
+    if (is_orphan)
+        km_error_set(error, "its private key is left out; remove the cause of that");
+    return is_orphan ? CLI_REFUSED : CLI_OK;
+}
+
 /* --- the object in the cluster --- */
+
+/* True if both have the attribute `type`, with different values. */
+static bool differs(const Kml__Metadata *object, const Kmw__Object *stored, CK_ATTRIBUTE_TYPE type)
+{
+    const Kmw__Attr *attr = km_attr_find(stored->attrs, stored->n_attrs, type);
+    const ProtobufCBinaryData value = value_of(object, type);
+
+    return attr && attr->value.len > 0 && value.len > 0 && !km_bytes_equal(value, attr->value);
+}
 
 /* Sets `*ret_type` to the first attribute that `stored` lacks or has with another value. */
 static bool has_attrs(const Kmw__Object *stored, Kml__Attr *const *attrs, size_t n,
@@ -198,7 +238,7 @@ static bool has_attrs(const Kmw__Object *stored, Kml__Attr *const *attrs, size_t
 
 /* Sets `*ret_is_same`, and if that is false, explains it in `error`. The attributes include the
  * public key or check value, which the back end has computed from the value that it keeps. */
-static enum cli_exit compare(struct login *login, const struct softhsm_object *object,
+static enum cli_exit compare(const struct migration *migration, const struct softhsm_object *object,
                              const Kmw__Object *stored, bool *ret_is_same, struct km_error *error)
 {
     const Kml__Metadata *metadata = object->metadata;
@@ -206,7 +246,7 @@ static enum cli_exit compare(struct login *login, const struct softhsm_object *o
 
     *ret_is_same = has_attrs(stored, metadata->attrs, metadata->n_attrs, &type);
 
-    if (*ret_is_same && metadata->class_ == CKO_DATA) {
+    if (*ret_is_same && metadata->class_ == CKO_DATA && !migration->is_unreadable) {
         Kmw__Key key = key_reference(stored->id, 0 /* version */);
         Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
         Kmw__Request request = km_request_of(&body.base);
@@ -215,7 +255,8 @@ static enum cli_exit compare(struct login *login, const struct softhsm_object *o
         body.key = &key;
         body.with_secrets = true;
 
-        enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+        enum cli_exit code =
+            login_try_call(migration->login, &request, false /* is_change */, &reply, error);
         if (code != CLI_OK) {
             km_error_set(error, "cannot read the copy to compare it: %s", error->reason);
             return code;
@@ -230,10 +271,15 @@ static enum cli_exit compare(struct login *login, const struct softhsm_object *o
         }
     }
 
-    if (!*ret_is_same)
+    if (km_metadata_find(metadata, CKA_KEY_TYPE) &&
+        (differs(metadata, stored, CKA_PUBLIC_KEY_INFO) ||
+         differs(metadata, stored, CKA_CHECK_VALUE)))
+        km_error_set(error, "the token has a different key with this label and id; import into "
+                            "another token");
+    else if (!*ret_is_same)
         km_error_set(error,
                      "the token has an object with this label and id, but with another %s; "
-                     "import into another token, or remove that object if it is wrong",
+                     "import into another token",
                      km_attr_name(type));
     return CLI_OK;
 }
@@ -257,6 +303,14 @@ static enum cli_exit find_copy(const struct migration *migration,
             key_template_add(&template, name_attrs[i], value->data, value->len);
     }
 
+    size_t n_originals = count_matches(migration, template.message.attrs, template.message.n_attrs,
+                                       name_attrs, KM_COUNT(name_attrs));
+    if (migration->is_unreadable && n_originals > 1) {
+        km_error_set(error, "only its value distinguishes it from another object, and the policy "
+                            "forbids reading that; allow `export`, or rename it in SoftHSMv2");
+        return CLI_REFUSED;
+    }
+
     body.template_ = &template.message;
     do {
         cluster_free_reply(ret_reply);
@@ -269,7 +323,7 @@ static enum cli_exit find_copy(const struct migration *migration,
             const Kmw__Object *stored = (*ret_reply)->objects->objects[i];
             bool is_same = false;
 
-            code = compare(migration->login, object, stored, &is_same, error);
+            code = compare(migration, object, stored, &is_same, error);
             if (code == CLI_OK && is_same) {
                 *ret = stored;
                 return CLI_OK;
@@ -285,9 +339,7 @@ static enum cli_exit find_copy(const struct migration *migration,
     } while ((*ret_reply)->objects->more);
 
     /* Applications must not find more objects under one name than they did in SoftHSMv2. */
-    if (n_namesakes > 0 &&
-        n_namesakes >= count_matches(migration, template.message.attrs, template.message.n_attrs,
-                                     name_attrs, KM_COUNT(name_attrs)))
+    if (n_namesakes > 0 && n_namesakes >= n_originals)
         return CLI_REFUSED;
     return CLI_OK;
 }
@@ -301,7 +353,8 @@ static bool is_from_source(const struct migration *migration, const Kmw__Object 
 }
 
 /* A second object with its label or CKA_ID (`type`) would stop an object that the token has from
- * elsewhere. Commands find keys by name alone, so keys of all classes compete. */
+ * elsewhere. Commands find keys by name alone, so keys of all classes compete. Applications pair a
+ * key with the certificate of its name, so those two must have the same public key. */
 static enum cli_exit check_name(const struct migration *migration, const Kml__Metadata *object,
                                 CK_ATTRIBUTE_TYPE type, struct km_error *error)
 {
@@ -325,7 +378,8 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
         const Kmw__Object *other = reply->objects->objects[i];
         bool competes =
             km_attr_ulong(other->attrs, other->n_attrs, CKA_CLASS, CKO_DATA) == object->class_ ||
-            (is_key && km_attr_find(other->attrs, other->n_attrs, CKA_KEY_TYPE));
+            (is_key && km_attr_find(other->attrs, other->n_attrs, CKA_KEY_TYPE)) ||
+            differs(object, other, CKA_PUBLIC_KEY_INFO);
 
         if (competes && !is_from_source(migration, other)) {
             km_error_set(error, "another object in the token has its %s; import into another token",
@@ -338,7 +392,7 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
 }
 
 static enum cli_exit create(const struct migration *migration, const struct softhsm_object *object,
-                            Kmw__Reply **ret, struct km_error *error)
+                            bool is_dry_run, Kmw__Reply **ret, struct km_error *error)
 {
     const Kml__Metadata *metadata = object->metadata;
     Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
@@ -352,7 +406,7 @@ static enum cli_exit create(const struct migration *migration, const struct soft
                          object->secrets[i]->value.len);
 
     body.template_ = &template.message;
-    request.dry_run = migration->is_dry_run;
+    request.dry_run = is_dry_run;
 
     enum cli_exit code =
         login_try_call(migration->login, &request, !request.dry_run /* is_change */, ret, error);
@@ -364,6 +418,17 @@ static enum cli_exit create(const struct migration *migration, const struct soft
     if (code == CLI_OK && (*ret)->objects->needs_unused_id)
         code = check_unique(migration, metadata, CKA_ID, error);
     return code;
+}
+
+/* True for a data object whose value the policy would not let this client read back. */
+static bool is_unreadable(const struct migration *migration, const struct softhsm_object *object)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    struct km_error ignored = {0};
+
+    return object->metadata->class_ == CKO_DATA &&
+           create(migration, object, true /* is_dry_run */, &reply, &ignored) == CLI_OK &&
+           reply->result_case == KMW__REPLY__RESULT_OBJECTS && reply->objects->is_unreadable;
 }
 
 /* An adopted key looks like a copy, but would be lost with the SoftHSMv2 token. */
@@ -392,7 +457,7 @@ static enum cli_exit prove(struct migration *migration, const struct softhsm_obj
 {
     bool is_secret = object->metadata->class_ == CKO_SECRET_KEY;
 
-    outcome->proof = "value";
+    outcome->proof = migration->is_unreadable ? "attributes" : "value";
     if (!km_metadata_is_secret_or_private_key(object->metadata))
         return CLI_OK;
 
@@ -419,6 +484,8 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
     CLUSTER_AUTO_FREE Kmw__Reply *created = NULL;
     const Kmw__Object *stored = NULL;
 
+    migration->is_unreadable = is_unreadable(migration, object);
+
     enum cli_exit code = find_copy(migration, object, &found, &stored, &outcome->error);
     if (stored && stored->needs_hsm)
         code = refuse_adopted(migration->login, stored, &outcome->error);
@@ -433,7 +500,9 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
     if (code == CLI_OK)
         code = check_name(migration, object->metadata, CKA_ID, &outcome->error);
     if (code == CLI_OK)
-        code = create(migration, object, &created, &outcome->error);
+        code = check_its_key(migration, object->metadata, &outcome->error);
+    if (code == CLI_OK)
+        code = create(migration, object, migration->is_dry_run, &created, &outcome->error);
     if (code != CLI_OK)
         return code;
 
@@ -497,8 +566,13 @@ static enum cli_exit import_entry(struct migration *migration, struct entry *ent
         code = transfer(migration, entry, &object, &outcome);
 
     *ret_is_unavailable = code != CLI_OK && login_is_unavailable(&outcome.error);
+    entry->is_left_out = code != CLI_OK;
     if (code == CLI_OK) {
         outcome.error.reason[0] = '\0';
+        if (migration->is_unreadable)
+            log_object(KM_LOG_WARN, entry->file, object.metadata,
+                       "the policy forbids reading its value, so that cannot be compared with the "
+                       "copy's; an application that reads it needs the action `export`");
         if (object.warning)
             log_object(KM_LOG_WARN, entry->file, object.metadata, object.warning);
     } else {

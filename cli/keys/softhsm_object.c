@@ -7,11 +7,13 @@
 #include "cli/keys/softhsm_object.h"
 
 #include "common/crypto/curve_template.h"
+#include "common/wire/x509.h"
 #include "common/util/clock.h"
 #include "server/backend/builtin/crypto.h"
 #include "server/object/pubkey.h"
 
 #include <inttypes.h>
+#include <stdlib.h>
 
 static const Kmw__Attr *find(const struct softhsm_object *object, CK_ATTRIBUTE_TYPE type)
 {
@@ -214,6 +216,21 @@ static enum km_err describe_key(struct softhsm_object *object, struct km_error *
     return KM_OK;
 }
 
+/* The public key shows to which key a certificate belongs. */
+static enum km_err describe_certificate(Kml__Metadata *metadata)
+{
+    const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_VALUE);
+    if (metadata->key_type != CKC_X_509 || !value || value->len == 0)
+        return KM_OK;
+
+    ProtobufCBinaryData info = km_x509_copy_key_info(*value);
+    enum km_err err =
+        info.data ? km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, info.data, info.len) : KM_OK;
+
+    free(info.data);
+    return err;
+}
+
 static enum km_err convert(struct softhsm_object *object, struct km_error *error)
 {
     enum km_err err = km_metadata_new(&object->metadata);
@@ -233,8 +250,10 @@ static enum km_err convert(struct softhsm_object *object, struct km_error *error
                        "SoftHSMv2\" in docs/reference/migration.md");
 
     err = take_attrs(object, error);
-    if (err || object->metadata->class_ == CKO_DATA || object->metadata->class_ == CKO_CERTIFICATE)
+    if (err || object->metadata->class_ == CKO_DATA)
         return err;
+    if (object->metadata->class_ == CKO_CERTIFICATE)
+        return describe_certificate(object->metadata);
     return describe_key(object, error);
 }
 

@@ -562,6 +562,12 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     KM_STEP(km_reply_objects(call, 0));
     call->out.objects->needs_unused_label = body.needs_unused_label;
     call->out.objects->needs_unused_id = body.needs_unused_label || body.needs_unused_id;
+
+    /* An import must not find this out by trying, which would raise an alert. */
+    const struct km_policy_object object = {.metadata = call->drafts[0]};
+    call->out.objects->is_unreadable = object.metadata->class_ == CKO_DATA &&
+                                       km_metadata_has_sealed_value(object.metadata) &&
+                                       !km_call_may(call, KM_OPERATION_OBJECT_EXPORT, &object);
     return flow;
 }
 

@@ -91,6 +91,12 @@ def content_of(directory):
     return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in files}
 
 
+def create_certificate(session, path, **names):
+    der = base64.b64decode(path.read_text().split("-----")[2])
+    certificate = {"CLASS": ck.CKO_CERTIFICATE, "CERTIFICATE_TYPE": ck.CKC_X_509, "TOKEN": True}
+    create(session, VALUE=der, SUBJECT=b"\x30\0", **certificate, **names)
+
+
 class Importing:
     identity = "client/app"
 
@@ -115,12 +121,13 @@ class Importing:
         return json.loads(process.stdout)["objects"]
 
     def left_out(self, old, *options, **where):
-        """Maps the label, or else the file, of each object that is left out to the reason."""
+        """Maps the label, or else the file, of each object that is left out to the reason. For a
+        pair, that is the reason of the private key."""
         rows = self.rows(old, *options, succeeds=False, **where)
         rows = [row for row in rows if row["result"] == "left out"]
         for row in rows:
             self.assertIn(row["file"], self.messages)
-        return {row["label"] or row["file"]: row["reason"] for row in rows}
+        return {row["label"] or row["file"]: row["reason"] for row in reversed(rows)}
 
     def assert_results(self, rows, *expected):
         self.assertEqual({row["result"] for row in rows}, set(expected), rows)
@@ -145,10 +152,7 @@ class Tokens(Importing, ClusterTest):
             else:
                 create(session, CLASS=ck.CKO_SECRET_KEY, **attributes)
 
-        der = (self.cluster.directory / "pki/ca.crt").read_text().split("-----")[2]
-        certificate = {"CLASS": ck.CKO_CERTIFICATE, "CERTIFICATE_TYPE": ck.CKC_X_509}
-        certificate |= {"VALUE": base64.b64decode(der), "SUBJECT": b"\x30\0", "ID": b"ca"}
-        create(session, TOKEN=True, LABEL=b"ca", **certificate)
+        create_certificate(session, self.cluster.directory / "pki/ca.crt", LABEL=b"ca", ID=b"ca")
         create(session, LABEL=b"notes", APPLICATION=b"app", VALUE=b"open", PRIVATE=False, **DATA)
         create(session, LABEL=b"password", VALUE=os.urandom(5000), PRIVATE=True, **DATA)
         create(session, LABEL=b"empty", PRIVATE=True, **DATA)
@@ -259,7 +263,7 @@ class Tokens(Importing, ClusterTest):
                 session.call("generate", "AES_KEY_GEN", PROTECTED | {"VALUE_LEN": 32})
                 create(session, VALUE=os.urandom(8), PRIVATE=True, **DATA)
         with dns.session() as session:
-            generate_pair(session, "www")
+            generate_pair(session, "www", SIGN_RECOVER=False)
 
         # A run that was interrupted has imported only some of the objects.
         part = shutil.copytree(web.path, self.cluster.directory / "part")
@@ -273,15 +277,20 @@ class Tokens(Importing, ClusterTest):
         # Another token's key must not join the one that applications find under this name.
         for options in [["--dry-run"], []]:
             reasons = self.left_out(dns, *options, token="shared")
-            self.assertIn("with this label and id, but with another CKA_", reasons["www"])
+            self.assertIn("has a different key with this label and id", reasons["www"])
+            self.assertNotIn("remove that", self.messages)
 
         other_user.generate_ec(LABEL=b"orders", ID=b"live")
         dns.create_secret(os.urandom(32), LABEL=b"orders", ID=b"2")
         dns.create_secret(os.urandom(32), LABEL=b"same-id", ID=b"live")
+        with dns.session() as session:
+            path = self.cluster.directory / "pki/ca.crt"
+            create_certificate(session, path, LABEL=b"foreign", ID=b"live")
         for options in [["--dry-run"], []]:
             reasons = self.left_out(dns, *options)
             self.assertIn("has its CKA_LABEL", reasons["orders"])
             self.assertIn("has its CKA_ID", reasons["same-id"])
+            self.assertIn("has its CKA_ID", reasons["foreign"])
 
         key = made(self.user.find(LABEL=b"www", CLASS=ck.CKO_PRIVATE_KEY))
         self.assert_ok(self.user.rotate(key, "STAGED"))
@@ -355,7 +364,7 @@ class Tokens(Importing, ClusterTest):
         self.assertEqual(reasons.keys(), expected.keys())
         for name, text in expected.items():
             self.assertIn(text, reasons[name])
-        self.assertEqual(self.count(), 2)  # "sound", and the public key of "ec-bit"
+        self.assertEqual(self.count(), 1)  # "sound"
 
         def error(*options, **where):
             process = self.try_import(old, *options, **where)
@@ -410,3 +419,23 @@ class Policies(Importing, ProductionCase):
         predicted = accepted("--dry-run")
         self.assertEqual(predicted.count(False), 4)
         self.assertEqual(accepted(), predicted)
+
+    def test_what_belongs_to_a_refused_key_is_left_out_and_unreadable_data_is_not(self):
+        user = self.deploy("web", "deploy")
+        old = self.old_token("web")
+        with old.session() as session:
+            generate_pair(session, "www", "RSA_PKCS_KEY_PAIR_GEN", RSA)
+            create_certificate(session, self.cluster.directory / "pki/ca.crt", ID=b"www")
+            for label in b"password", b"twin", b"twin":
+                create(session, LABEL=label, VALUE=os.urandom(8), PRIVATE=True, **DATA)
+
+        for options, result in (["--dry-run"], "would import"), ([], "imported"), ([], "present"):
+            with self.subTest(result):
+                rows = self.rows(old, *options, succeeds=False)
+                kept = [(r["label"], r["result"]) for r in rows if r["result"] != "left out"]
+                self.assertEqual(kept, [("password", result)])
+                self.assertRegex(self.messages, "'password'.*cannot be compared")
+
+        self.assertEqual(len(user.login().find().objects.objects), 1)
+        alerts = self.assert_ok(self.ana.call(alert_list={})).alert_list.alerts
+        self.assertNotIn("export-attempt", [alert.rule for alert in alerts])
