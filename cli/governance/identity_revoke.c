@@ -47,7 +47,9 @@ static bool show_keys(const char *who)
     enum cli_exit code = identity_print(who, false /* is_json */, &n);
     if (code == CLI_UNREACHABLE)
         cli_exit(code);
-    if (code == CLI_OK && n == 0)
+
+    /* A custodian never connects, so the list cannot have it. */
+    if (code == CLI_OK && n == 0 && strncmp(who, "custodian/", strlen("custodian/")) != 0)
         km_log(KM_LOG_WARN, "the cluster has not seen %s; check the spelling", who);
 
     return code == CLI_OK;
