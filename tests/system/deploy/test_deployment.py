@@ -21,6 +21,7 @@ STEPS = host_steps(
     "guides/nginx.md",
     "guides/prometheus.md",
     "guides/back-up.md",
+    "guides/keep-a-spare-hsm.md",
     "guides/troubleshoot.md",
     "guides/run-a-drill.md",
     "guides/replace-a-server.md",
@@ -49,6 +50,11 @@ systemctl stop keymootd && mount -t tmpfs -o size=300M tmpfs /mnt &&
 PROTECT = "keymoot master-key protect --server-config /etc/keymoot/server.conf"
 SECRET = "keymoot secret {} password --token web --pin-file /etc/keymoot/web.pin"
 
+BACK_UP = """
+systemctl start keymoot-backup && journalctl --sync &&
+    journalctl --identifier keymoot-backup --output cat | grep '^backed up:' | tail -n 1
+"""
+
 # Decrypts a copy of the master key's files in memory, and prints the keys.
 PRINT_MASTER_KEYS = """
 cp -a /etc/keymoot/server /run/copy &&
@@ -73,6 +79,12 @@ START_TPM = """
 systemd-run --quiet --unit tpm --property StateDirectory=tpm --property Type=forking \\
     swtpm socket --daemon --tpm2 --tpmstate dir=/var/lib/tpm --flags not-need-init,startup-clear \\
     --server type=unixio,path=/run/tpm --ctrl type=unixio,path=/run/tpm.ctrl
+"""
+
+# Prints the result of the timer's service, and the problem that it leaves for the server.
+TEST_TPM = """
+systemctl start keymootd-tpm 2>/dev/null
+systemctl show --value --property Result keymootd-tpm && find /run/keymoot -type f -exec cat {} +
 """
 
 # systemd relies on a resource manager, normally the kernel's, to close its sessions.
@@ -120,6 +132,7 @@ def find_step(start):
 class Deployment(unittest.TestCase):
     def setUp(self):
         self.fingerprints = {}
+        self.key_set = ""
 
     def boot_hosts(self):
         packages = self.enterContext(tempfile.TemporaryDirectory())
@@ -135,6 +148,7 @@ class Deployment(unittest.TestCase):
         # The operator types the fingerprint that the requesting server has shown.
         sponsored = re.search(r"hsm sponsor .* (\w+)\.request", command)
         typed = self.fingerprints[sponsored[1]] if sponsored else ""
+        command = command.replace("confirm-spare FINGERPRINT", f"confirm-spare {self.key_set}")
         deadline = time.monotonic() + TIMEOUT_S
 
         while not (result := run(host, command, typed)).matches(expected):
@@ -149,6 +163,8 @@ class Deployment(unittest.TestCase):
         print(f"{host}# {command.rstrip()}", flush=True)
         if fingerprint := FINGERPRINT.search(result.output):
             self.fingerprints[host] = fingerprint[0]
+        if key_set := re.search(r"hsm confirm-spare (\w+)", result.output):
+            self.key_set = key_set[1]
 
     def test_the_first_signature_takes_few_commands(self):
         commands = [
@@ -185,6 +201,7 @@ class Deployment(unittest.TestCase):
     @pytest.mark.program("debootstrap", "systemd-nspawn", "ssh-keygen")
     def test_the_commands_work_as_shown(self):
         self.boot_hosts()
+        self.prepare_the_spare()
         for step in STEPS:
             for host in hosts_of(step):
                 self.check(host, step["command"], step["output"])
@@ -194,11 +211,20 @@ class Deployment(unittest.TestCase):
             self.check(host, "find /var/lib/keymoot* /etc/keymoot/server ! -user keymoot", "")
             self.check(host, "systemctl is-system-running", "running\n")
 
+        self.check("a", BACK_UP, "backed up: yes\n")
         self.check_that_a_disk_without_its_hsm_yields_nothing()
         self.check_that_repeated_commands_keep_the_hsm()
         self.check("a", USE_ENCRYPTED_OPERATOR_KEY, "... v1 hsm\n")
         self.check_the_units_with_a_tpm()
         self.check_the_drill_that_fills_a_disk()
+
+    def prepare_the_spare(self):
+        """Its guide refers to the servers' steps before the first one with server.conf."""
+        for step in STEPS:
+            if "server.conf" in step["command"]:
+                return
+            if hosts_of(step) == SERVERS:
+                self.check("spare", step["command"], step["output"])
 
     def wait_for_servers(self, n):
         command = "keymoot cluster status --json --config /etc/keymoot/admin/operator.conf"
@@ -242,11 +268,16 @@ class Deployment(unittest.TestCase):
         self.check("a", rotation["command"], rotation["output"])
         self.check("a", f"export {TPM}{USE_ENCRYPTED_OPERATOR_KEY}", "... v1 tpm\n")
 
+        self.check("a", "systemctl is-active keymootd-tpm.timer", "active\n")
+        self.check("a", TEST_TPM, "success\n")
+
         self.check("a", f"systemctl set-environment {NO_TPM}", "")
+        self.check("a", TEST_TPM, "exit-code\nthe TPM has not decrypted the server's keys: ...")
         self.check("a", "systemctl restart --no-block keymootd", "")
         self.wait_for_servers(2)
         self.check("a", f"systemctl set-environment {TPM}", "")
         self.wait_for_servers(3)
+        self.check("a", TEST_TPM, "success\n")
         self.check("a", "ls /run/keymoot", "")
 
         self.check("a", OPEN_TPM_DEVICE, "")
