@@ -127,9 +127,15 @@ static void check_zones(json_t *results, const struct cluster_report *report)
             NULL);
 }
 
+bool cluster_is_backup_topic(const char *topic)
+{
+    return strcmp(topic, "backup") == 0 || strcmp(topic, "spare-hsm") == 0;
+}
+
 static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
                          const char *operator_config)
 {
+    const size_t n_before = json_array_size(results);
     uint64_t n_keys = status->keys_since_backup;
     uint64_t age_s = cluster_backup_age_s(status);
     uint64_t age_max_s = n_keys > 0 ? BACKUP_AGE_WITH_NEW_KEYS_MAX_S : BACKUP_AGE_MAX_S;
@@ -141,11 +147,11 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
     for (size_t i = 0; i < status->n_warnings; i++) {
         const Kmw__Warning *warning = status->warnings[i];
 
-        if (strcmp(warning->topic, "backup") == 0 || strcmp(warning->topic, "spare-hsm") == 0) {
+        if (cluster_is_backup_topic(warning->topic))
             add(results, "backup", "warning", json_string(warning->message), warning->remedy);
-            return;
-        }
     }
+    if (json_array_size(results) > n_before)
+        return;
 
     if (status->backup_index == 0) {
         is_needed = n_keys > 0;

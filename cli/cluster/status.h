@@ -35,6 +35,9 @@ json_t *cluster_warnings(const struct cluster_report *report);
  * which the caller releases. Commands in the remedies name `operator_config`. */
 json_t *cluster_health(const struct cluster_report *report, const char *operator_config);
 
+/* True if cluster_health reports the servers' warnings with this topic, in its check "backup". */
+bool cluster_is_backup_topic(const char *topic);
+
 /* A server whose HSM encrypts the master key cannot start without it. */
 #define CLUSTER_MIN_HSMS_ADVICE                                                                   \
     "lower min_hsms in every server.conf and restart only the servers whose HSMs work, one at a " \

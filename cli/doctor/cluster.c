@@ -228,6 +228,9 @@ void doctor_check_warnings(struct doctor *doctor)
     for (size_t i = 0; i < json_array_size(warnings); i++) {
         const json_t *warning = json_array_get(warnings, i);
 
+        if (cluster_is_backup_topic(json_string_value(json_object_get(warning, "topic"))))
+            continue;
+
         doctor_add(doctor, DOCTOR_WARNING, "%s",
                    json_string_value(json_object_get(warning, "message")));
         doctor_remedy(doctor, "%s", json_string_value(json_object_get(warning, "remedy")));
@@ -245,7 +248,7 @@ void doctor_check_warnings(struct doctor *doctor)
     }
 
     if (doctor->worst == DOCTOR_OK)
-        doctor_add(doctor, DOCTOR_OK, "the servers report no warnings");
+        doctor_add(doctor, DOCTOR_OK, "the servers report no warnings, backups aside");
 }
 
 /* --- PINs --- */

@@ -53,16 +53,20 @@ class Definition(BackedUpCase):
         options = ["--versions", "--rotation", "--json"]
         listing = self.cluster.run("key", "list", *options, config=officer)
         (row,) = (row for row in json.loads(listing)["keys"] if row["version"] == 2)
-        (health,) = (result for result in status["health"] if result["check"] == "backup")
+        health = [result["status"] for result in status["health"] if result["check"] == "backup"]
 
         seen = {
             "status": status["keys_since_backup"] == 0,
             "warning": topic not in [warning["topic"] for warning in status["warnings"]],
-            "doctor and console": health["status"] == "ok",
+            "doctor and console": health == ["ok"],
             "key list": row["backed_up"],
             "backup_first": row["state"] == "active",
         }
         self.assertEqual(seen, dict.fromkeys(seen, is_expected))
+
+        report = self.cluster.keymoot("doctor").stdout
+        for warning in status["warnings"]:
+            self.assertEqual(report.count(warning["message"]), 1, report)
 
     def needs(self, *options):
         arguments = ["--out", self.backups / os.urandom(8).hex(), "--quorum", "1", "--shares", "1"]
