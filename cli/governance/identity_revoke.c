@@ -49,7 +49,9 @@ static bool show_keys(const char *who)
         cli_exit(code);
 
     /* A custodian never connects, so the list cannot have it. */
-    if (code == CLI_OK && n == 0 && strncmp(who, "custodian/", strlen("custodian/")) != 0)
+    if (strncmp(who, "custodian/", strlen("custodian/")) == 0)
+        km_log(KM_LOG_WARN, "the cluster cannot check the name %s; check the spelling", who);
+    else if (code == CLI_OK && n == 0)
         km_log(KM_LOG_WARN, "the cluster has not seen %s; check the spelling", who);
 
     return code == CLI_OK;

@@ -183,7 +183,7 @@ class Revocation(RevocationTest):
         for name in "xy":
             cluster.config(f"custodian/{name}")
         custodians = ",".join(f"{cluster.directory}/pki/{name}.crt" for name in "xy")
-        succeeded(revoke(cluster, "custodian/y"))
+        self.assertIn("check the spelling", succeeded(revoke(cluster, "custodian/y")).stderr)
 
         process = cluster.keymoot("backup", "--out", out, "--quorum=1", "--custodians", custodians)
         self.assertEqual(process.returncode, 4)
