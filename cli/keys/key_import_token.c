@@ -129,6 +129,19 @@ static size_t count_matches(const struct migration *migration, Kmw__Attr *const 
     return n;
 }
 
+/* True if the source has another data object with the name and the CKA_PRIVATE of `data`. */
+static bool has_twin(const struct migration *migration, const Kml__Metadata *data)
+{
+    static const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS, CKA_LABEL, CKA_APPLICATION, CKA_OBJECT_ID,
+                                              CKA_PRIVATE};
+    struct key_template template;
+
+    key_template_init(&template);
+    key_template_add_metadata(&template, data);
+    return count_matches(migration, template.message.attrs, template.message.n_attrs, types,
+                         KM_COUNT(types)) > 1;
+}
+
 /* SoftHSMv2's files have no checksum, so only the other half of a pair can reveal a changed bit. */
 static bool contradicts_public_key(const struct migration *migration, const Kml__Metadata *key)
 {
@@ -305,7 +318,7 @@ static enum cli_exit find_copy(const struct migration *migration,
 
     size_t n_originals = count_matches(migration, template.message.attrs, template.message.n_attrs,
                                        name_attrs, KM_COUNT(name_attrs));
-    if (migration->is_unreadable && n_originals > 1) {
+    if (migration->is_unreadable && has_twin(migration, object->metadata)) {
         km_error_set(error, "only its value distinguishes it from another object, and the policy "
                             "forbids reading that; allow `export`, or rename it in SoftHSMv2");
         return CLI_REFUSED;
@@ -420,15 +433,21 @@ static enum cli_exit create(const struct migration *migration, const struct soft
     return code;
 }
 
-/* True for a data object whose value the policy would not let this client read back. */
-static bool is_unreadable(const struct migration *migration, const struct softhsm_object *object)
+/* Sets `is_unreadable`. Fails if that is unknown, because a read could raise an alert. */
+static enum cli_exit check_readable(struct migration *migration,
+                                    const struct softhsm_object *object, struct km_error *error)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    struct km_error ignored = {0};
 
-    return object->metadata->class_ == CKO_DATA &&
-           create(migration, object, true /* is_dry_run */, &reply, &ignored) == CLI_OK &&
-           reply->result_case == KMW__REPLY__RESULT_OBJECTS && reply->objects->is_unreadable;
+    migration->is_unreadable = false;
+    if (object->metadata->class_ != CKO_DATA ||
+        !km_metadata_bool(object->metadata, CKA_PRIVATE, true))
+        return CLI_OK;
+
+    enum cli_exit code = create(migration, object, true /* is_dry_run */, &reply, error);
+    if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_OBJECTS)
+        migration->is_unreadable = reply->objects->is_unreadable;
+    return code;
 }
 
 /* An adopted key looks like a copy, but would be lost with the SoftHSMv2 token. */
@@ -484,13 +503,20 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
     CLUSTER_AUTO_FREE Kmw__Reply *created = NULL;
     const Kmw__Object *stored = NULL;
 
-    migration->is_unreadable = is_unreadable(migration, object);
-
-    enum cli_exit code = find_copy(migration, object, &found, &stored, &outcome->error);
+    enum cli_exit code = check_readable(migration, object, &outcome->error);
+    if (code == CLI_OK)
+        code = find_copy(migration, object, &found, &stored, &outcome->error);
     if (stored && stored->needs_hsm)
         code = refuse_adopted(migration->login, stored, &outcome->error);
     if (code != CLI_OK)
         return code;
+    if (stored && migration->is_unreadable) {
+        outcome->result = "unproven";
+        km_error_set(&outcome->error,
+                     "the token has data with this name, but the policy forbids reading it, so its "
+                     "value may differ; allow `export`, or import into another token");
+        return CLI_REFUSED;
+    }
     if (stored) {
         outcome->result = "present";
         return prove(migration, object, stored, outcome);

@@ -428,14 +428,31 @@ class Policies(Importing, ProductionCase):
             create_certificate(session, self.cluster.directory / "pki/ca.crt", ID=b"www")
             for label in b"password", b"twin", b"twin":
                 create(session, LABEL=label, VALUE=os.urandom(8), PRIVATE=True, **DATA)
+            create(session, LABEL=b"password", VALUE=b"a hint", PRIVATE=False, **DATA)
 
-        for options, result in (["--dry-run"], "would import"), ([], "imported"), ([], "present"):
-            with self.subTest(result):
-                rows = self.rows(old, *options, succeeds=False)
-                kept = [(r["label"], r["result"]) for r in rows if r["result"] != "left out"]
-                self.assertEqual(kept, [("password", result)])
-                self.assertRegex(self.messages, "'password'.*cannot be compared")
+        def kept(source, *options):
+            rows = self.rows(source, *options, succeeds=False, token="web")
+            rows = [row for row in rows if row["result"] != "left out"]
+            self.assertLessEqual({row["label"] for row in rows}, {"password"})
+            return sorted((row["result"], row["proof"]) for row in rows)
 
-        self.assertEqual(len(user.login().find().objects.objects), 1)
-        alerts = self.assert_ok(self.ana.call(alert_list={})).alert_list.alerts
-        self.assertNotIn("export-attempt", [alert.rule for alert in alerts])
+        other = self.old_token("other")
+        with other.session() as session:
+            create(session, LABEL=b"password", VALUE=b"another", PRIVATE=True, **DATA)
+
+        self.assertEqual(kept(old, "--dry-run"), [("would import", None)] * 2)
+        self.assertEqual(kept(old), [("imported", "attributes"), ("imported", "value")])
+        self.assertRegex(self.messages, "'password'.*cannot be compared")
+
+        # Nothing tells the copy from an earlier run apart from another token's value.
+        self.assertEqual(kept(other), [("unproven", None)])
+        self.assertEqual(kept(old), [("present", "value"), ("unproven", None)])
+        self.assertEqual(len(user.login().find().objects.objects), 2)
+
+        path = self.cluster.directory / "sample.yaml"
+        path.write_text(path.read_text() + "quotas: {objects_per_identity: 2}\n")
+        self.command_needs_approval("officer/ana", "policy", "apply", "--yes", path)
+        self.assertIn("quota", self.left_out(other, token="web")["password"])
+
+        # Two runs have read the public object. An attempt at the private one would raise an alert.
+        self.assertEqual(len(self.cluster.final_audit_records("object.export")), 2)
