@@ -23,7 +23,7 @@
 #define POLL_MS 250
 #define PRINT_MS 2000
 #define STALL_S 60
-#define PREPARE_MS 45000 /* a server first checks that a restart would work */
+#define STEP_MS 45000 /* a server first checks that a restart would work */
 
 static const struct timespec poll_pause = {.tv_nsec = POLL_MS * 1000000};
 
@@ -103,8 +103,8 @@ static enum cli_exit send_change(const Kmw__Server *server, Kmw__MasterKeyChange
     Kmw__Request request = km_request_of(&body->base);
     struct km_error error = {0};
 
-    if (body->step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE)
-        request.timeout_ms = PREPARE_MS;
+    if (body->step != KMW__MASTER_KEY_CHANGE__STEP__RETIRE)
+        request.timeout_ms = STEP_MS;
 
     enum cli_exit code = call_server(server, &request, ret, &error);
     if (code != CLI_OK && server)
@@ -338,10 +338,6 @@ static enum cli_exit generate_key(const struct survey *survey,
         if (!answers(&survey->members[i]))
             code = CLI_REFUSED;
 
-    /* A server cannot test its own TPM, and the timer's result may be 15 minutes old. */
-    km_storage_configure(cli_find_daemon(), NULL);
-    km_storage_test_tpm();
-
     body.step = KMW__MASTER_KEY_CHANGE__STEP__GENERATE;
     body.check = survey->state->check;
 
@@ -431,6 +427,10 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
     uint8_t generated[KM_MASTER_CHECK_LEN] = {0};
     ProtobufCBinaryData target = km_bytes(generated, sizeof(generated));
     enum cli_exit code = CLI_OK;
+
+    /* A server cannot test its own TPM, and the timer's result may be 15 minutes old. */
+    km_storage_configure(cli_find_daemon(), NULL);
+    km_storage_test_tpm();
 
     if (generates)
         code = generate_key(survey, generated);

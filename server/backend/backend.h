@@ -197,6 +197,7 @@ enum km_key_step {
     KM_KEY_STEP_GENERATE, /* takes public keys, and returns a new key's envelope for each */
     KM_KEY_STEP_ACCEPT,   /* takes an envelope, and writes its key to next_master_key */
     KM_KEY_STEP_PROMOTE,  /* takes that key's check value, and moves the file to master_key */
+    KM_KEY_STEP_TEST,     /* for any rotation: takes a key file's index, and tests its hardware */
 };
 
 /* The operations that only the built-in back end has. `state` is a packed kml.MasterKeyState.

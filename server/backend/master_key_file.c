@@ -247,7 +247,7 @@ enum km_err km_tls_key_protect(char *const sources[KM_KEY_FILES], const char *pa
     return err;
 }
 
-enum km_err km_master_key_test_hsm(const char *source, struct km_error *error)
+enum km_err km_master_key_test_hardware(const char *source, struct km_error *error)
 {
     struct km_secret value = KM_SECRET_EMPTY;
     struct km_storage_key storage;
@@ -255,13 +255,15 @@ enum km_err km_master_key_test_hsm(const char *source, struct km_error *error)
 
     if (!km_source_path(source, path) ||
         km_master_key_file_storage(path, &storage, NULL) != KM_OK ||
-        storage.protection != KM_PROTECTION_HSM)
+        storage.protection == KM_PROTECTION_NONE ||
+        (storage.protection == KM_PROTECTION_TPM && geteuid() != 0))
         return KM_OK;
 
     enum km_err err = km_storage_key_decrypt(&storage, &value, error);
     km_secret_free(&value);
     if (err)
-        km_error_set(error, "%s is encrypted under the HSM: %s", path, error->reason);
+        km_error_set(error, "%s is %s: %s", path, km_protection_text(storage.protection),
+                     error->reason);
     return err;
 }
 

@@ -32,9 +32,9 @@ enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_pro
 enum km_err km_tls_key_protect(char *const sources[KM_KEY_FILES], const char *path,
                                struct km_error *error) KM_CHECKED;
 
-/* If the file of `source` is encrypted under an HSM, proves that the HSM still decrypts it,
- * whatever this process has kept. Errors: as km_storage_key_decrypt. */
-enum km_err km_master_key_test_hsm(const char *source, struct km_error *error) KM_CHECKED;
+/* If the file of `source` is encrypted, proves that its hardware still decrypts it, whatever this
+ * process has kept. Only root tests a TPM. Errors: as km_storage_key_decrypt. */
+enum km_err km_master_key_test_hardware(const char *source, struct km_error *error) KM_CHECKED;
 
 /* True if the key with this check value has a copy beside the file of `source`. Reads no file. */
 bool km_master_key_has_copy(const char *source, const uint8_t check[KM_MASTER_CHECK_LEN]);

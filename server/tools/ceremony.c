@@ -451,7 +451,7 @@ static int status(struct work *w)
 /* A running server has kept its storage key, so it would work with a new HSM until its restart. */
 static int test_master_key(struct work *w)
 {
-    if (km_master_key_test_hsm(w->conf.master_key, &w->error) == KM_OK)
+    if (km_master_key_test_hardware(w->conf.master_key, &w->error) == KM_OK)
         return EXIT_SUCCESS;
 
     fflush(stdout);

@@ -6,6 +6,7 @@
 #include "server/backend/process/monitor.h"
 
 #include "common/util/broker.h"
+#include "common/util/log.h"
 #include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/process/child_spawn.h"
@@ -168,15 +169,27 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
     Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
     struct km_error error = {0};
     struct km_secret result = KM_SECRET_EMPTY;
+    bool is_test = call->number == KM_KEY_STEP_TEST && call->data.len == 1 &&
+                   call->data.data[0] < KM_KEY_FILES;
 
     /* A generated key exists nowhere else, and the kept storage key may be from lost hardware. */
     if (call->number == KM_KEY_STEP_ACCEPT)
         reply.status = km_monitor_check_restart(conf, &error);
-    if (reply.status != KM_OK)
-        km_error_set(&error, "a restart would fail: %s", error.reason);
-    else
+    if (is_test)
+        reply.status =
+            km_monitor_test_key_file(conf, conf->master_keys[call->data.data[0]], &error);
+
+    if (reply.status != KM_OK) {
+        /* A reply to the operator is too short for the whole cause and its remedy. */
+        km_log(KM_LOG_WARN, "refusing a new master key: %s", error.reason);
+        error.reason[strcspn(error.reason, ";")] = '\0';
+        km_error_set(&error,
+                     "a restart would fail: %.160s; restart no server, and see this server's log",
+                     error.reason);
+    } else if (!is_test) {
         reply.status =
             km_master_key_step(conf->master_keys, call->number, call->data, &result, &error);
+    }
 
     reply.reason = error.reason;
     reply.data = km_bytes(result.data, result.len);

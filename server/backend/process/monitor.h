@@ -64,6 +64,11 @@ enum km_err km_monitor_decrypt(const struct km_monitor_conf *conf, const struct 
 enum km_err km_monitor_check_restart(const struct km_monitor_conf *conf,
                                      struct km_error *error) KM_CHECKED;
 
+/* Inside the monitor, fails if the key file of `source` is encrypted and a restart could not read
+ * it. Errors: as km_monitor_check_restart. */
+enum km_err km_monitor_test_key_file(const struct km_monitor_conf *conf, const char *source,
+                                     struct km_error *error) KM_CHECKED;
+
 /* Inside the monitor, encrypts a plain TLS key if the master key is encrypted. It logs a failure
  * and keeps trying, so it can block for good; a concurrent call returns at once. */
 void km_monitor_protect_tls_key(const struct km_monitor_conf *conf);

@@ -143,6 +143,17 @@ enum km_err km_monitor_check_restart(const struct km_monitor_conf *conf, struct 
     return err;
 }
 
+enum km_err km_monitor_test_key_file(const struct km_monitor_conf *conf, const char *source,
+                                     struct km_error *error)
+{
+    if (km_source_protection(source) == KM_PROTECTION_NONE)
+        return KM_OK;
+
+    /* The first check knows of a rejected PIN and of the TPM's timer, but either file passes it. */
+    enum km_err err = km_monitor_check_restart(conf, error);
+    return err ? err : km_master_key_test_hardware(source, error);
+}
+
 void km_monitor_protect_tls_key(const struct km_monitor_conf *conf)
 {
     static atomic_bool is_running;
@@ -155,7 +166,7 @@ void km_monitor_protect_tls_key(const struct km_monitor_conf *conf)
     while (km_source_protection(conf->master_keys[0]) != KM_PROTECTION_NONE &&
            km_tls_key_protection(conf->tls_key, NULL) == KM_PROTECTION_NONE) {
         /* The kept storage key may be from an HSM or TPM that was lost, so test that first. */
-        if (km_monitor_check_restart(conf, &error) == KM_OK &&
+        if (km_monitor_test_key_file(conf, conf->master_keys[0], &error) == KM_OK &&
             km_tls_key_protect(conf->master_keys, conf->tls_key, &error) == KM_OK)
             break;
 

@@ -153,6 +153,18 @@ class WithHsm(ProtectionCase):
         self.cluster.restart()
         self.assert_keys_work()
 
+        # A plain next key lets the server start, but the TLS key would depend on the erased HSM.
+        Hsm(self.server).destroy(LABEL=RSA_LABEL)
+        master_key.install_next(self.servers)
+        members.reissue(self.cluster, self.server)
+
+        def has_decided():
+            return "not encrypted yet" in self.server.log() or protection_of(self.tls_key) == "hsm"
+
+        self.server.process.send_signal(signal.SIGHUP)
+        wait_until(has_decided, "the server has loaded the key")
+        self.assertEqual(protection_of(self.tls_key), "none")
+
     def test_the_network_process_does_not_get_the_master_key_as_its_tls_key(self):
         self.start_protected()
         self.server.stop()
@@ -209,11 +221,20 @@ class WithHsm(ProtectionCase):
         self.start_protected()
         master_key.wait_until_files_are_read(self.cluster)
         self.cluster.run("master-key", "rotate", "--generate")
+        current = bytes.fromhex(master_key.status(self.cluster)["master_key"])
+        prepared = master_key.generate(self.cluster, current)
         Hsm(self.server).destroy(LABEL=RSA_LABEL)
+
+        # The key of the unfinished rotation now exists only in memory.
+        for name in "SWITCH", "PREPARE":
+            reply = master_key.step(self.cluster, self.server, name, prepared)
+            self.assert_refused(reply, "ACTION_PROHIBITED", "a restart would fail")
 
         join = ["hsm", "join", "--out", self.cluster.directory / "request"]
         self.assert_fails(self.cluster.keymoot(*join, config=self.server.config), "Lost hardware")
-        self.assert_fails(self.cluster.keymoot("master-key", "rotate", "--generate"), "Lost hard")
+        rotation = self.cluster.keymoot("master-key", "rotate", "--generate")
+        self.assert_fails(rotation, "see this server's log")
+        self.assertIn("Lost hardware", self.server.log())
 
         master_key.rotate(self.cluster)
         self.assert_fails(self.protect(), "install a new TLS key")
@@ -653,12 +674,14 @@ class WithTpm(BootstrapTest):
         self.assert_fails(rotation, "a restart would fail")
         self.assertEqual(set(map(protection_of, directory.glob("*/server/*.key*"))), {"tpm"})
 
-        # So would a new TLS key, if the server encrypted it.
+        # So would a new TLS key, if the server encrypted it. A plain next key does not hide that.
+        master_key.write_key(path.with_suffix(".key.next"), master_key.new_key())
         issue = ["pki", "issue", "server/a", "--ca-dir", self.admin / "pki", "--force"]
         succeeded(self.keymoot(*issue, "--out", path.parent / "server"))
         self.a.process.send_signal(signal.SIGHUP)
         wait_until(lambda: "TLS key is not encrypted yet" in self.a.log(), "the key stays plain")
         self.cluster.stop()
+        path.with_suffix(".key.next").unlink()
 
         with software_tpm(directory / "new-tpm"):
             protect = self.keymoot("master-key", "protect", "--config", self.a.config)

@@ -237,16 +237,22 @@ static enum km_flow refuse_missing_key(struct km_call *call)
                       "repeat `rotate --generate`");
 }
 
+/* Every report and every switch passes here: a restart must be able to read the key. */
 static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData check)
 {
+    const struct km_master_key_ops *ops = km_router_builtin(call->service->backend)->master_key_ops;
     struct km_key_file files[KM_KEY_FILES];
+    struct km_error error = {0};
 
     km_master_keys_read_files(call->service->master_keys, files);
-    for (size_t i = 0; i < KM_KEY_FILES; i++) {
+    for (uint8_t i = 0; i < KM_KEY_FILES; i++) {
         if (!files[i].has_key || !km_master_check_is(check, files[i].check))
             continue;
         if (!files[i].is_synced)
             return km_call_rv(call, CKR_FUNCTION_FAILED, files[i].error.reason);
+        if (files[i].is_encrypted && ops->step &&
+            ops->step(KM_KEY_STEP_TEST, km_bytes(&i, sizeof(i)), NULL, &error) != KM_OK)
+            return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
         return KM_FLOW_CONTINUE;
     }
 
