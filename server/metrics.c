@@ -402,6 +402,8 @@ static void collect_connections(const struct km_metrics *metrics, struct km_samp
         km_client_listener_counts(listener, &counts);
 
     km_samples_gauge(out, "client_connections", "Open client connections", (double)counts.open_now);
+    km_samples_gauge(out, "client_connections_max", "The limit on the connections of applications",
+                     counts.connections_max);
     km_samples_counter(out, "client_connections_accepted_total", "Accepted client connections",
                        (double)counts.accepted);
 
@@ -411,6 +413,17 @@ static void collect_connections(const struct km_metrics *metrics, struct km_samp
     km_samples_add(out, KM_LABELS("reason", "limit"), (double)counts.refused_limit);
     km_samples_add(out, KM_LABELS("reason", "timeout"), (double)counts.timed_out);
     km_samples_add(out, KM_LABELS("reason", "malformed"), (double)counts.malformed);
+
+    km_samples_begin(out, "client_handshakes_total", "counter", "TLS handshakes with clients");
+    km_samples_add(out, KM_LABELS("outcome", "completed"), (double)counts.handshakes.completed);
+    km_samples_add(out, KM_LABELS("outcome", "refused"), (double)counts.handshakes.refused);
+    km_samples_add(out, KM_LABELS("outcome", "abandoned"), (double)counts.handshakes.abandoned);
+    km_samples_counter(out, "client_handshake_seconds_total", "Processor time for handshakes",
+                       (double)counts.handshakes.time_us / 1e6);
+    km_samples_gauge(out, "client_handshake_threads", "Threads for handshakes",
+                     counts.handshakes.n_threads);
+    km_samples_gauge(out, "client_handshakes_waiting", "Connections whose handshake has not begun",
+                     (double)counts.handshakes.waiting_now);
 }
 
 static void collect_alerts(const struct km_metrics *metrics, struct km_samples *out)

@@ -433,9 +433,6 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .credentials = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
     struct km_client_listener_conf listener = {.address = conf->listen_address,
                                                .handshake_ms = conf->handshake_ms,
-                                               .unauthenticated_max = conf->unauthenticated_max,
-                                               .unauthenticated_per_source =
-                                                   conf->unauthenticated_per_source,
                                                .connections_max = conf->connections_max,
                                                .buffer_bytes_max = KM_CLIENT_BUFFER_BYTES,
                                                .check_issuer = km_service_check_issuer,

@@ -37,8 +37,6 @@ struct km_server_conf {
     unsigned request_timeout_ms;
     unsigned erase_within_s;
     unsigned connections_max;
-    unsigned unauthenticated_max;
-    unsigned unauthenticated_per_source;
     unsigned handshake_ms;
     struct km_member members[KM_SERVERS_MAX]; /* the initial members, by id and without roles */
     size_t n_members;

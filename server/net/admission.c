@@ -8,11 +8,23 @@
  */
 #include "server/net/admission.h"
 
+#include "common/util/hash_table.h"
+
 #include <assert.h>
+#include <stdlib.h>
 #include <string.h>
 #include <utlist.h>
 
 #define SLOW_HANDSHAKE_MS 1000 /* after this, an active connection may be evicted too */
+#define POSTPONEMENT_MS 2000   /* see may_stay */
+#define CANDIDATES_MAX 256     /* per list, so that an eviction stays cheap with a high limit */
+
+struct km_admission_source {
+    struct km_remote_source key;
+    struct km_admission_entry *entries; /* those that count, oldest first */
+    unsigned n_entries;
+    UT_hash_handle hh;
+};
 
 void km_admission_init(struct km_admission *admission, unsigned total_max, unsigned per_source_max,
                        km_admission_closer close)
@@ -51,64 +63,91 @@ static void unwatch(struct km_admission *admission, struct km_admission_entry *e
     DL_DELETE(admission->watched, entry);
 }
 
-/* Whether `other` counts towards the limit of the source of `entry`. */
-static bool shares_source(const struct km_admission_entry *entry,
-                          const struct km_admission_entry *other)
-{
-    return other->n_from_source > 0 &&
-           memcmp(&entry->source, &other->source, sizeof(entry->source)) == 0;
-}
-
 static void exempt(struct km_admission *admission, struct km_admission_entry *entry)
 {
+    struct km_admission_source *source = entry->counted_in;
+
     unwatch(admission, entry);
-    if (entry->n_from_source == 0)
+    if (!source)
         return;
 
-    entry->n_from_source = 0;
+    entry->counted_in = NULL;
     admission->n_counted--;
-    for (struct km_admission_entry *other = admission->watched; other; other = other->next)
-        if (shares_source(entry, other))
-            other->n_from_source--;
+    DL_DELETE2(source->entries, entry, prev_in_source, next_in_source);
+    if (--source->n_entries == 0) {
+        HASH_DEL(admission->sources, source);
+        free(source);
+    }
 }
 
-static void start_counting(struct km_admission *admission, struct km_admission_entry *entry)
+/* Returns false if out of memory. */
+static bool start_counting(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    entry->n_from_source = 1;
+    struct km_admission_source *source;
+
+    HASH_FIND(hh, admission->sources, &entry->source, sizeof(entry->source), source);
+    if (!source) {
+        source = calloc(1, sizeof(*source));
+        if (!source)
+            return false;
+
+        source->key = entry->source;
+        HASH_ADD(hh, admission->sources, key, sizeof(source->key), source);
+        if (!KM_HASH_WAS_ADDED(source)) {
+            free(source);
+            return false;
+        }
+    }
+
+    entry->counted_in = source;
     admission->n_counted++;
-    for (struct km_admission_entry *other = admission->watched; other; other = other->next)
-        if (shares_source(entry, other))
-            entry->n_from_source = ++other->n_from_source;
+    DL_APPEND2(source->entries, entry, prev_in_source, next_in_source);
+    source->n_entries++;
+    return true;
 }
 
-static bool is_better_victim(const struct km_admission_entry *entry,
-                             const struct km_admission_entry *older)
+/* Whether `other` is a better one to evict in favor of `entry` than `victim`, which may be NULL. */
+static bool is_better_victim(const struct km_admission_entry *other,
+                             const struct km_admission_entry *victim,
+                             const struct km_admission_entry *entry)
 {
-    if (entry->is_preferred != older->is_preferred)
-        return older->is_preferred;
-    if (entry->is_active != older->is_active)
-        return older->is_active;
-    return entry->n_from_source > older->n_from_source;
+    if (other == entry || !other->counted_in)
+        return false;
+
+    unsigned n_from_source = other->counted_in->n_entries;
+    if (other->is_active && entry->opened_ms - other->opened_ms <= SLOW_HANDSHAKE_MS &&
+        n_from_source <= entry->counted_in->n_entries)
+        return false;
+
+    if (!victim)
+        return true;
+    if (other->is_preferred != victim->is_preferred)
+        return victim->is_preferred;
+    if (other->is_active != victim->is_active)
+        return victim->is_active;
+    return n_from_source > victim->counted_in->n_entries;
 }
 
-/* Evicts a connection if `entry`, which is the last in the watched list, exceeds a limit. */
+/* Evicts a connection if the new `entry` exceeds a limit. Returns false if it cannot. */
 static bool make_room(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    bool is_source_full = entry->n_from_source > admission->per_source_max;
+    bool is_source_full = entry->counted_in->n_entries > admission->per_source_max;
     struct km_admission_entry *victim = NULL;
 
     if (!is_source_full && admission->n_counted <= admission->total_max)
         return true;
 
-    for (struct km_admission_entry *other = admission->watched; other != entry;
-         other = other->next) {
-        if (other->n_from_source == 0 || (is_source_full && !shares_source(entry, other)))
-            continue;
-        if (other->is_active && entry->opened_ms - other->opened_ms <= SLOW_HANDSHAKE_MS)
-            continue;
-        if (!victim || is_better_victim(other, victim))
+    struct km_admission_entry *other = is_source_full ? NULL : admission->watched;
+    for (unsigned n = 0; other && n < CANDIDATES_MAX; n++, other = other->next)
+        if (is_better_victim(other, victim, entry))
             victim = other;
-    }
+
+    /* The oldest connections may all be from before a flood, so consider the new one's source too.
+     */
+    other = entry->counted_in->entries;
+    for (unsigned n = 0; other && n < CANDIDATES_MAX; n++, other = other->next_in_source)
+        if (is_better_victim(other, victim, entry))
+            victim = other;
 
     if (!victim)
         return false;
@@ -124,10 +163,9 @@ bool km_admission_add(struct km_admission *admission, struct km_admission_entry 
     pthread_mutex_lock(&admission->lock);
     assert(!entry->is_open);
     entry->is_open = true;
-    start_counting(admission, entry);
     watch(admission, entry);
 
-    bool is_added = make_room(admission, entry);
+    bool is_added = start_counting(admission, entry) && make_room(admission, entry);
     if (is_added) {
         DL_APPEND2(admission->entries, entry, prev_open, next_open);
         admission->n_open++;
@@ -183,7 +221,7 @@ void km_admission_set_deadline(struct km_admission *admission, struct km_admissi
     entry->deadline_ms = deadline_ms;
     if (deadline_ms != 0)
         watch(admission, entry);
-    else if (entry->n_from_source == 0)
+    else if (!entry->counted_in)
         unwatch(admission, entry);
     pthread_mutex_unlock(&admission->lock);
 }
@@ -198,7 +236,12 @@ void km_admission_close_expired(struct km_admission *admission, int64_t now_ms)
         if (entry->deadline_ms > now_ms)
             continue;
 
-        admission->close(entry, entry->n_from_source > 0 ? KM_CLOSE_TIMED_OUT : KM_CLOSE_OTHER);
+        if (admission->may_stay && admission->may_stay(entry)) {
+            entry->deadline_ms = now_ms + POSTPONEMENT_MS;
+            continue;
+        }
+
+        admission->close(entry, entry->counted_in ? KM_CLOSE_TIMED_OUT : KM_CLOSE_OTHER);
         exempt(admission, entry);
     }
 

@@ -13,6 +13,8 @@
 #include <pthread.h>
 #include <stdbool.h>
 
+struct km_admission_source;
+
 /* One connection. The caller owns the memory, and zeroes it before it sets the first group. */
 struct km_admission_entry {
     struct km_remote_source source;
@@ -25,8 +27,10 @@ struct km_admission_entry {
     struct km_admission_entry *next_open;
     struct km_admission_entry *prev; /* in the list of watched entries */
     struct km_admission_entry *next;
-    unsigned n_from_source; /* counted entries with its source, including itself; 0 if exempt */
-    bool is_open;           /* added, and not yet removed */
+    struct km_admission_source *counted_in; /* NULL if it is exempt */
+    struct km_admission_entry *prev_in_source;
+    struct km_admission_entry *next_in_source;
+    bool is_open; /* added, and not yet removed */
     bool is_watched;
     bool is_active; /* has begun a valid handshake */
 };
@@ -45,12 +49,17 @@ struct km_admission {
     pthread_mutex_t lock;
     pthread_cond_t empty; /* signaled when the last entry is removed */
     struct km_admission_entry *entries;
-    struct km_admission_entry *watched; /* those that count or have a deadline, oldest first */
+    struct km_admission_entry *watched;  /* those that count or have a deadline, oldest first */
+    struct km_admission_source *sources; /* a hash table of those with counted entries */
     unsigned n_open;
     unsigned n_counted;
     unsigned total_max;
     unsigned per_source_max;
     km_admission_closer close;
+
+    /* The owner may set this after km_admission_init. It runs under the lock when an entry's
+     * deadline has passed. If it returns true, the deadline is postponed. */
+    bool (*may_stay)(const struct km_admission_entry *entry);
 };
 
 /* Initializes `admission` with the two limits on connections that are not exempt. */
@@ -61,14 +70,15 @@ void km_admission_init(struct km_admission *admission, unsigned total_max, unsig
 void km_admission_fini(struct km_admission *admission);
 
 /* Adds a connection, which counts towards the limits. At a limit, another one is evicted. Returns
- * false, without adding `entry`, if km_admission_mark_active protects all candidates. */
+ * false, without adding `entry`, if km_admission_mark_active protects all candidates, or if memory
+ * is short. */
 bool km_admission_add(struct km_admission *admission, struct km_admission_entry *entry);
 
 /* Removes an entry. Later calls for it have no effect, unless it is added again. */
 void km_admission_remove(struct km_admission *admission, struct km_admission_entry *entry);
 
-/* Records that the connection has begun a valid handshake, which protects it from eviction during
- * its first second. */
+/* Records that the connection has begun a valid handshake. During its first second it is then
+ * evicted only in favor of a source that has fewer connections. */
 void km_admission_mark_active(struct km_admission *admission, struct km_admission_entry *entry);
 
 /* Undoes km_admission_mark_active, so that the connection is among the first to be evicted. */

@@ -3,6 +3,10 @@
  * The client protocol on top of listener.h: the TLS handshake, multi-part messages, and each
  * identity's share of connections and buffers.
  *
+ * A new connection waits until a thread begins its handshake. Waiting costs little, whereas clients
+ * that are turned away dial again, so many may wait. A handshake that has begun holds more memory,
+ * has a lower limit, and is finished before another begins.
+ *
  * A connection has one request in progress at a time. Its state belongs to the thread that has
  * that request: first an I/O thread, and then whichever thread replies.
  */
@@ -28,6 +32,13 @@
 #define REFUSAL_MS 300          /* time for a TLS alert to reach a refused client */
 #define PART_TIMEOUT_MS 30000   /* between two parts of one message */
 
+/* Limits on unauthenticated connections. A thread needs a second or two to begin this many. */
+#define WAITING_MAX 16384u
+#define BEGUN_PER_THREAD 1024u
+
+/* An anonymous caller needs up to three to check for removed servers and to exchange its JWT. */
+#define PRIORITIZED_REQUESTS 3u
+
 /* This many connections keep their TLS buffers between messages, which takes about 17 MB. */
 #define CACHED_CHANNELS_MAX 512u
 
@@ -50,13 +61,15 @@ struct km_client_listener {
     void *arg;
     pthread_mutex_t tls_lock;
     struct km_tls *tls;
-    atomic_uint trust_epoch; /* of `tls`, for readers without the lock */
-    struct km_admission admission;
+    atomic_uint trust_epoch;       /* of `tls`, for readers without the lock */
+    struct km_admission waiting;   /* connections whose handshake has not begun */
+    struct km_admission admission; /* all other connections */
     struct km_log_limiter limiter;
     struct km_fair_share *connections;
     struct km_fair_share *buffers; /* bytes of multi-part requests and replies */
     atomic_uint n_admitted;
-    int64_t next_sweep_ms; /* for the connections of revoked certificates; used by on_tick */
+    unsigned n_descriptors; /* for waiting and admitted connections together */
+    int64_t next_sweep_ms;  /* for the connections of revoked certificates; used by on_tick */
 
     /* See struct km_client_listener_counts. */
     atomic_ullong accepted;
@@ -66,10 +79,15 @@ struct km_client_listener {
     atomic_ullong timed_out;
     atomic_ullong malformed;
     atomic_ullong requests;
+    atomic_ullong handshakes_completed;
+    atomic_ullong handshakes_refused;
+    atomic_ullong handshakes_abandoned;
+    atomic_ullong handshake_time_us;
 };
 
 struct connection {
     struct km_admission_entry entry; /* first, so that a pointer to it is one to the connection */
+    struct km_admission_entry waiting_entry;
     struct km_client_listener *owner;
     struct km_pipe *pipe;
     struct in6_addr host;
@@ -80,8 +98,9 @@ struct connection {
     /* The fields below belong to the thread that has the request in progress. */
     struct km_channel *channel;
     unsigned n_handshakes;
-    bool should_retry; /* the handshake failed only because this server is not ready */
-    bool is_unproven;  /* check_issuer has returned KM_ERR_DENIED */
+    unsigned n_requests; /* counted only if gets_no_share is set */
+    bool should_retry;   /* the handshake failed only because this server is not ready */
+    bool is_unproven;    /* check_issuer has returned KM_ERR_DENIED */
     bool is_authenticated;
     struct km_identity identity; /* valid once is_authenticated is set */
     bool gets_no_share;          /* anonymous, or revoked at the time of the handshake */
@@ -111,6 +130,7 @@ static void unref_listener(struct km_client_listener *listener)
     if (!listener || atomic_fetch_sub(&listener->refs, 1) != 1)
         return;
 
+    km_admission_fini(&listener->waiting);
     km_admission_fini(&listener->admission);
     km_log_limiter_fini(&listener->limiter);
     km_fair_share_free(listener->connections);
@@ -406,6 +426,44 @@ static bool admit(struct connection *conn)
     return true;
 }
 
+static void count_excess(struct connection *conn)
+{
+    atomic_fetch_add(&conn->owner->refused_limit, 1);
+    km_log_limited(&conn->owner->limiter, KM_LOG_WARN,
+                   "too many unauthenticated connections (from %s)", conn->address);
+}
+
+/* Ends the wait of a connection. Returns false if the connection must be closed instead. */
+static bool begin_handshake(struct connection *conn)
+{
+    struct km_client_listener *listener = conn->owner;
+
+    conn->entry.source = conn->waiting_entry.source;
+    conn->entry.opened_ms = km_now_ms();
+    conn->entry.deadline_ms = conn->entry.opened_ms + listener->conf.handshake_ms;
+    if (!km_admission_add(&listener->admission, &conn->entry)) {
+        atomic_fetch_add(&listener->handshakes_refused, 1);
+        count_excess(conn);
+        return false;
+    }
+
+    /* Only now, so that km_client_listener_close finds the connection in one of the two. */
+    km_admission_remove(&listener->waiting, &conn->waiting_entry);
+
+    /* In a storm of connections, the work on a handshake is lost unless it is finished soon. */
+    km_admission_mark_active(&listener->admission, &conn->entry);
+    km_pipe_prioritize(conn->pipe, true);
+    return new_channel(listener, &conn->channel) == KM_OK;
+}
+
+static uint64_t thread_time_us(void)
+{
+    struct timespec now;
+
+    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
+    return (uint64_t)now.tv_sec * 1000000 + (uint64_t)now.tv_nsec / 1000;
+}
+
 static void on_handshake(struct connection *conn, const struct km_pipe_header *header,
                          const uint8_t *body, size_t body_len)
 {
@@ -414,9 +472,9 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     size_t len = 0;
     bool is_done = false;
 
-    if (!conn->channel &&
-        (km_pipe_is_reset(conn->pipe) || new_channel(listener, &conn->channel) != KM_OK)) {
-        close_connection(conn);
+    /* A client resets the connection when it gives up, or when another server was faster. */
+    if (km_pipe_is_reset(conn->pipe) || (!conn->channel && !begin_handshake(conn))) {
+        km_pipe_close(conn->pipe);
         return;
     }
 
@@ -425,9 +483,6 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         return;
     }
 
-    /* In a storm of connections, the work on a handshake is lost unless it is finished soon. */
-    km_admission_mark_active(&listener->admission, &conn->entry);
-    km_pipe_prioritize(conn->pipe, true);
     km_channel_accept_enrolled(conn->channel, is_issued, conn);
 
     enum km_err err = km_channel_handshake(conn->channel, body, body_len, &frame, &len, &is_done);
@@ -437,6 +492,7 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     }
 
     if (is_done) {
+        atomic_fetch_add(&listener->handshakes_completed, 1);
         conn->is_authenticated = true;
         conn->identity = *km_channel_peer(conn->channel);
 
@@ -556,8 +612,8 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
     bool has_more;
 
     /* An anonymous or revoked caller shares the threads for handshakes. It loses its priority after
-     * the first request, so that further ones cannot starve new handshakes. */
-    if (conn->gets_no_share)
+     * a few requests, so that further ones cannot starve new handshakes. */
+    if (conn->gets_no_share && ++conn->n_requests >= PRIORITIZED_REQUESTS)
         km_pipe_prioritize(conn->pipe, false);
 
     /* The client reconnects, and its certificate is then verified again. */
@@ -587,12 +643,16 @@ static void on_message(void *arg, const struct km_pipe_header *header, const uin
 {
     struct connection *conn = arg;
 
-    if (conn->is_closing)
+    if (conn->is_closing) {
         close_connection(conn);
-    else if (!conn->is_authenticated)
-        on_handshake(conn, header, body, len);
-    else
+    } else if (conn->is_authenticated) {
         on_data(conn, header, body, len);
+    } else {
+        uint64_t start_us = thread_time_us();
+
+        on_handshake(conn, header, body, len);
+        atomic_fetch_add(&conn->owner->handshake_time_us, thread_time_us() - start_us);
+    }
 }
 
 /* --- opening and closing connections */
@@ -604,15 +664,12 @@ static void on_end(void *arg, const char *violation)
 
     if (violation)
         count_malformed(conn, violation);
+    else if (conn->channel && !conn->is_authenticated && !conn->is_closing)
+        atomic_fetch_add(&listener->handshakes_abandoned, 1);
+
+    km_admission_remove(&listener->waiting, &conn->waiting_entry);
     km_admission_remove(&listener->admission, &conn->entry);
     unref_conn(conn);
-}
-
-static void count_excess(struct connection *conn)
-{
-    atomic_fetch_add(&conn->owner->refused_limit, 1);
-    km_log_limited(&conn->owner->limiter, KM_LOG_WARN,
-                   "too many unauthenticated connections (from %s)", conn->address);
 }
 
 static void close_entry(struct km_admission_entry *entry, enum km_close_cause cause)
@@ -632,6 +689,31 @@ static void close_entry(struct km_admission_entry *entry, enum km_close_cause ca
     km_pipe_close(conn->pipe);
 }
 
+static struct connection *of_waiting_entry(const struct km_admission_entry *entry)
+{
+    return (struct connection *)((char *)entry - offsetof(struct connection, waiting_entry));
+}
+
+static void close_waiting_entry(struct km_admission_entry *entry, enum km_close_cause cause)
+{
+    struct connection *conn = of_waiting_entry(entry);
+
+    if (cause == KM_CLOSE_EVICTED)
+        atomic_fetch_add(&conn->owner->handshakes_refused, 1);
+
+    /* A client that has given up is not late. */
+    if (cause == KM_CLOSE_TIMED_OUT && km_pipe_is_reset(conn->pipe))
+        cause = KM_CLOSE_OTHER;
+    close_entry(&conn->entry, cause);
+}
+
+static bool waits_for_server(const struct km_admission_entry *entry)
+{
+    const struct km_pipe *pipe = of_waiting_entry(entry)->pipe;
+
+    return km_pipe_is_queued(pipe) && !km_pipe_is_reset(pipe);
+}
+
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
     struct km_client_listener *listener = arg;
@@ -645,16 +727,17 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     atomic_init(&conn->refs, 1);
     conn->owner = listener;
     conn->pipe = pipe;
-    conn->entry.opened_ms = km_now_ms();
-    conn->entry.deadline_ms = conn->entry.opened_ms + listener->conf.handshake_ms;
-    conn->entry.source = km_remote_source_of(from);
+    conn->waiting_entry.deadline_ms = km_now_ms() + listener->conf.handshake_ms;
+    conn->waiting_entry.source = km_remote_source_of(from);
     conn->host = km_remote_host_of(from);
     km_remote_address_format(from, conn->address);
 
-    if (km_admission_add(&listener->admission, &conn->entry))
+    /* Only this thread adds waiting connections, so it may change their limit. */
+    listener->waiting.total_max =
+        MIN(listener->waiting.per_source_max, listener->n_descriptors - listener->n_admitted);
+    if (km_admission_add(&listener->waiting, &conn->waiting_entry))
         return conn;
 
-    count_excess(conn);
     conn->pipe = NULL; /* the listener keeps its reference */
     unref_conn(conn);
     return NULL;
@@ -672,6 +755,7 @@ static void on_tick(void *arg)
 {
     struct km_client_listener *listener = arg;
 
+    km_admission_close_expired(&listener->waiting, km_now_ms());
     km_admission_close_expired(&listener->admission, km_now_ms());
     if (km_now_ms() >= listener->next_sweep_ms) {
         km_admission_close_if(&listener->admission, was_revoked_since_admission);
@@ -683,16 +767,34 @@ static void on_tick(void *arg)
 
 /* --- the listener */
 
-/* Creates the connection quota, reduced if necessary so that descriptors cannot run out. */
-static struct km_fair_share *new_connection_quota(const struct km_client_listener_conf *conf)
+/* Half of the cores. */
+static unsigned handshake_threads(void)
 {
+    return km_listener_threads() / 4;
+}
+
+/* Sets the limits on connections, reduced if necessary so that descriptors cannot run out. */
+static void init_limits(struct km_client_listener *listener)
+{
+    struct km_client_listener_conf *conf = &listener->conf;
     struct rlimit files;
 
     if (getrlimit(RLIMIT_NOFILE, &files) != 0)
         files.rlim_cur = RLIM_INFINITY;
 
-    rlim_t usable =
-        files.rlim_cur - MIN(files.rlim_cur / 2, OWN_DESCRIPTORS + conf->unauthenticated_max);
+    /* One source may use all places, as a NAT gateway does, until another source needs one. */
+    unsigned waiting_max = MIN(WAITING_MAX, conf->connections_max);
+    unsigned begun_max = MIN(BEGUN_PER_THREAD * handshake_threads(), conf->connections_max);
+    begun_max = (unsigned)MIN(begun_max, files.rlim_cur / 8);
+    km_admission_init(&listener->waiting, waiting_max, waiting_max, close_waiting_entry);
+    km_admission_init(&listener->admission, begun_max, begun_max, close_entry);
+    listener->waiting.may_stay = waits_for_server;
+
+    /* Waiting connections also use the descriptors that admitted ones leave; see on_open. */
+    rlim_t shared = files.rlim_cur - MIN(files.rlim_cur / 2, OWN_DESCRIPTORS + begun_max);
+    rlim_t usable = shared - MIN(shared / 16, waiting_max);
+    listener->n_descriptors = (unsigned)MIN(shared, UINT_MAX);
+
     rlim_t reserve = MIN(usable / 16, CONNECTION_RESERVE);
     rlim_t capacity = MIN(usable - (KM_SHARE_CLASSES - 1) * reserve, conf->connections_max);
 
@@ -700,7 +802,8 @@ static struct km_fair_share *new_connection_quota(const struct km_client_listene
         km_log(KM_LOG_INFO,
                "connections_max is reduced to %u by the limit of %u open files (ulimit -n)",
                (unsigned)capacity, (unsigned)files.rlim_cur);
-    return km_fair_share_new((size_t)capacity, (size_t)reserve);
+    conf->connections_max = (unsigned)capacity;
+    listener->connections = km_fair_share_new((size_t)capacity, (size_t)reserve);
 }
 
 enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, struct km_tls *tls,
@@ -720,17 +823,15 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
     listener->arg = arg;
     listener->tls = km_tls_ref(tls);
     pthread_mutex_init(&listener->tls_lock, NULL);
-    km_admission_init(&listener->admission, conf->unauthenticated_max,
-                      conf->unauthenticated_per_source, close_entry);
     km_log_limiter_init(&listener->limiter);
-    listener->connections = new_connection_quota(conf);
+    init_limits(listener);
     listener->buffers = km_fair_share_new(conf->buffer_bytes_max, BUFFER_RESERVE);
 
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     const struct km_listener_conf port_conf = {
         .address = conf->address,
         .thread_name = "km-client-io",
-        .n_threads = km_listener_threads() / 4, /* for handshakes: half of the cores */
+        .n_threads = handshake_threads(),
         .n_group_threads = km_listener_threads(),
         .body_max = KM_FRAME_MAX,
     };
@@ -769,6 +870,7 @@ void km_client_listener_close(struct km_client_listener *listener)
     if (listener->port)
         km_listener_stop(listener->port);
 
+    km_admission_close_all(&listener->waiting);
     km_admission_close_all(&listener->admission);
     km_listener_close(listener->port);
     unref_listener(listener);
@@ -777,9 +879,14 @@ void km_client_listener_close(struct km_client_listener *listener)
 void km_client_listener_counts(const struct km_client_listener *listener,
                                struct km_client_listener_counts *ret)
 {
-    /* The cast is needed only to take the lock. */
-    struct km_admission *admission = (struct km_admission *)&listener->admission;
-    unsigned open_now;
+    unsigned open_waiting;
+    unsigned open_others;
+
+    /* The casts are needed only to take the locks. */
+    unsigned n_waiting =
+        km_admission_count((struct km_admission *)&listener->waiting, &open_waiting);
+    unsigned n_begun =
+        km_admission_count((struct km_admission *)&listener->admission, &open_others);
 
     *ret = (struct km_client_listener_counts){
         .accepted = listener->accepted,
@@ -789,7 +896,14 @@ void km_client_listener_counts(const struct km_client_listener *listener,
         .timed_out = listener->timed_out,
         .malformed = listener->malformed,
         .requests = listener->requests,
+        .open_now = open_waiting + open_others,
+        .unauthenticated_now = n_waiting + n_begun,
+        .connections_max = listener->conf.connections_max,
+        .handshakes.completed = listener->handshakes_completed,
+        .handshakes.refused = listener->handshakes_refused,
+        .handshakes.abandoned = listener->handshakes_abandoned,
+        .handshakes.time_us = listener->handshake_time_us,
+        .handshakes.waiting_now = n_waiting,
+        .handshakes.n_threads = handshake_threads(),
     };
-    ret->unauthenticated_now = km_admission_count(admission, &open_now);
-    ret->open_now = open_now;
 }

@@ -17,13 +17,10 @@ struct km_client_request; /* a request in progress; keeps its connection's state
 
 struct km_client_listener_conf {
     const char *address;   /* host:port */
-    unsigned handshake_ms; /* time that a connection has to authenticate */
+    unsigned handshake_ms; /* time to authenticate, apart from the wait for the server */
 
-    /* Limits on unauthenticated connections: in total, and for each source address. */
-    unsigned unauthenticated_max;
-    unsigned unauthenticated_per_source;
-
-    /* Shared by all applications. connections_max is reduced to fit RLIMIT_NOFILE. */
+    /* Shared by all applications. connections_max is reduced to fit RLIMIT_NOFILE. The limits on
+     * unauthenticated connections are at most as high. */
     unsigned connections_max;
     size_t buffer_bytes_max; /* for multi-part messages; normally KM_CLIENT_BUFFER_BYTES */
 
@@ -66,7 +63,7 @@ void km_client_listener_set_tls(struct km_client_listener *listener, struct km_t
  * must still be given to km_client_listener_reply. `listener` may be NULL. */
 void km_client_listener_close(struct km_client_listener *listener);
 
-/* Totals since the listener was opened, except for the last two. */
+/* Totals since the listener was opened, current values and limits. */
 struct km_client_listener_counts {
     uint64_t accepted;      /* connections */
     uint64_t authenticated; /* connections */
@@ -77,6 +74,16 @@ struct km_client_listener_counts {
     uint64_t requests;      /* passed to the handler */
     uint64_t open_now;
     uint64_t unauthenticated_now;
+    unsigned connections_max; /* as reduced */
+
+    struct {
+        uint64_t completed;
+        uint64_t refused;   /* at a limit, before any work */
+        uint64_t abandoned; /* begun, and then closed by either side without an error */
+        uint64_t time_us;   /* processor time */
+        uint64_t waiting_now;
+        unsigned n_threads;
+    } handshakes;
 };
 
 /* Reads the counters. Any thread. */

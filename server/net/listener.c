@@ -13,7 +13,7 @@
  *                      |                                 \--> on_end, if the pipe is closed
  *                      \--> parked until the previous reply has been written
  *
- * Each group of pipes has its own ready queue, and the groups take turns. More connections
+ * Each group of pipes has its own ready queues, and the groups take turns. More connections
  * therefore give a group no more processor time. Among ungrouped pipes, the sources take turns.
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
@@ -22,6 +22,7 @@
 #include "common/util/broker.h"
 #include "common/util/clock.h"
 #include "common/util/hash_table.h"
+#include "common/util/random_id.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
 #include "server/net/remote_address.h"
@@ -42,7 +43,12 @@
 #define THREADS_MIN 4
 #define THREADS_MAX 32
 
-#define GROUPS 4096 /* names with the same hash share a group */
+#define GROUPS 4096  /* names with the same hash share a group */
+#define SOURCES 4093 /* likewise for sources and their queues; a prime, see source_index */
+
+/* See take_next. */
+#define IN_ORDER_MAX 16
+#define SKIP_MAX 256
 
 /* A message is overdue after this time in a ready queue, if this many others are waiting too. */
 #define OVERDUE_MS 1000
@@ -51,12 +57,29 @@
 /* Ordinary pipes get a turn after this many prioritized messages, so that they cannot starve. */
 #define OVERTAKES_MAX 16
 
+enum priority { ORDINARY, PRIORITIZED, PRIORITIES };
+
+/* Pipes with a message that waits for an I/O thread. */
+struct queue {
+    struct km_pipe *pipes; /* a circular list */
+    unsigned n_pipes;
+    struct queue *prev; /* in its `ring`, while it has pipes */
+    struct queue *next;
+};
+
+/* Queues that take turns. */
+struct ring {
+    struct queue *queues; /* a circular list */
+    unsigned n_queues;
+};
+
 struct group {
-    struct km_pipe *ready;       /* pipes that wait for an I/O thread, in order */
-    struct km_pipe *ready_first; /* the same for prioritized pipes */
-    unsigned n_overtakes;        /* prioritized messages that `ready` has waited for */
-    unsigned n_available;        /* further I/O threads that it may occupy */
-    struct group *prev;          /* in the listener's `waiting` */
+    struct km_pipe *ended; /* closed pipes that wait for on_end */
+    struct ring ready[PRIORITIES];
+    struct queue own[PRIORITIES]; /* the first group has a queue for each source instead */
+    unsigned n_overtakes;         /* prioritized messages that ordinary ones have waited for */
+    unsigned n_available;         /* further I/O threads that it may occupy */
+    struct group *prev;           /* in the listener's `waiting`; NULL if it is not there */
     struct group *next;
 };
 
@@ -71,6 +94,7 @@ struct km_listener {
     bool has_acceptor;
     pthread_t threads[2 * THREADS_MAX];
     unsigned n_threads;
+    unsigned source_base; /* see source_index */
 
     pthread_mutex_t lock; /* protects the fields below */
     pthread_cond_t acceptor_wakeup;
@@ -79,7 +103,9 @@ struct km_listener {
     pthread_cond_t pipe_ready;
     struct group groups[GROUPS]; /* new pipes are in the first */
     struct group *waiting;       /* the groups with ready pipes, in the order of their turns */
+    struct queue sources[SOURCES][PRIORITIES];
     unsigned n_ready;
+    unsigned random_state;
     bool is_closing; /* ends the I/O threads */
 };
 
@@ -88,24 +114,26 @@ struct km_pipe {
     nng_stream *stream;
     nng_aio *receive_aio;
     nng_aio *send_aio;
-    struct km_remote_source source;
+    unsigned source; /* in the listener's `sources` */
     void *arg;
 
     /* The input; see the diagram above. */
     struct km_listener *listener; /* valid until on_end */
-    struct km_pipe *prev;         /* in a ready queue */
+    struct queue *queue;          /* in which it waits, or NULL; under the listener's lock */
+    struct km_pipe *prev;         /* in that queue, or in the group's `ended` */
     struct km_pipe *next;
     uint8_t *in;
     size_t in_len;
     size_t in_cap;
     bool is_greeted;
+    size_t body_max;
     size_t message_len; /* of the complete message at the start of `in`, with its prefix; or 0 */
     struct km_pipe_header header;
     const char *violation;
     struct group *group;
     int64_t ready_ms;
     bool is_overdue;
-    bool is_prioritized;
+    enum priority priority;
 
     pthread_mutex_t lock; /* protects the fields below */
     enum { IDLE, IN_PROGRESS, SENDING } state;
@@ -116,6 +144,64 @@ struct km_pipe {
 };
 
 static void advance(struct km_pipe *pipe);
+
+/* --- ready queues. These functions require the listener's lock. */
+
+static void join_queue(struct km_listener *listener, struct km_pipe *pipe)
+{
+    struct ring *ring = &pipe->group->ready[pipe->priority];
+    struct queue *queue = &pipe->group->own[pipe->priority];
+
+    if (pipe->group == &listener->groups[0])
+        queue = &listener->sources[pipe->source][pipe->priority];
+
+    if (queue->n_pipes++ == 0) {
+        CDL_APPEND(ring->queues, queue);
+        ring->n_queues++;
+    }
+
+    CDL_APPEND(queue->pipes, pipe);
+    pipe->queue = queue;
+    listener->n_ready++;
+}
+
+static void leave_queue(struct km_listener *listener, struct km_pipe *pipe)
+{
+    struct ring *ring = &pipe->group->ready[pipe->priority];
+    struct queue *queue = pipe->queue;
+
+    if (--queue->n_pipes == 0) {
+        CDL_DELETE(ring->queues, queue);
+        ring->n_queues--;
+    }
+
+    CDL_DELETE(queue->pipes, pipe);
+    pipe->queue = NULL;
+    listener->n_ready--;
+}
+
+static unsigned choose_skip(struct km_listener *listener, unsigned length)
+{
+    return length > IN_ORDER_MAX ? (unsigned)rand_r(&listener->random_state) % SKIP_MAX : 0;
+}
+
+/* Takes a pipe from the queue whose turn it is. Under overload, the client that has waited longest
+ * is about to give up, and so is each one behind it when its turn comes. If `is_shuffled` is set,
+ * long lists are therefore served in random order. */
+static struct km_pipe *take_next(struct km_listener *listener, struct ring *ring, bool is_shuffled)
+{
+    for (unsigned n = is_shuffled ? choose_skip(listener, ring->n_queues) : 0; n > 0; n--)
+        ring->queues = ring->queues->next;
+
+    struct queue *queue = ring->queues;
+    ring->queues = queue->next;
+    for (unsigned n = is_shuffled ? choose_skip(listener, queue->n_pipes) : 0; n > 0; n--)
+        queue->pipes = queue->pipes->next;
+
+    struct km_pipe *pipe = queue->pipes;
+    leave_queue(listener, pipe);
+    return pipe;
+}
 
 /* --- pipe lifetime */
 
@@ -137,8 +223,23 @@ void km_pipe_unref(struct km_pipe *pipe)
 
 static void close_locked(struct km_pipe *pipe)
 {
+    struct km_listener *listener = pipe->listener;
+
+    /* The pipe may have ended, and its listener may be gone. */
+    if (pipe->is_closed)
+        return;
+
     pipe->is_closed = true;
     nng_stream_close(pipe->stream);
+
+    /* It ends without waiting for its turn, or evicted pipes would pile up with their sockets. */
+    pthread_mutex_lock(&listener->lock);
+    if (pipe->queue) {
+        leave_queue(listener, pipe);
+        DL_APPEND(pipe->group->ended, pipe);
+    }
+
+    pthread_mutex_unlock(&listener->lock);
 }
 
 void km_pipe_close(struct km_pipe *pipe)
@@ -278,7 +379,7 @@ static bool parse_header(const uint8_t *message, size_t len, struct km_pipe_head
 static const char *parse_input(struct km_pipe *pipe)
 {
     static const char too_large[] = "message exceeds the size limit";
-    size_t body_max = pipe->listener->conf.body_max;
+    size_t body_max = pipe->body_max;
 
     if (!pipe->is_greeted) {
         if (memcmp(pipe->in, km_sp_greeting_req, MIN(pipe->in_len, KM_SP_GREETING_LEN)) != 0)
@@ -310,19 +411,21 @@ static const char *parse_input(struct km_pipe *pipe)
 
 /* --- receiving */
 
-static void enqueue_ready(struct km_pipe *pipe)
+static void enqueue_ready(struct km_pipe *pipe, bool has_ended)
 {
     struct km_listener *listener = pipe->listener;
     struct group *group = pipe->group;
-    struct km_pipe **queue = pipe->is_prioritized ? &group->ready_first : &group->ready;
 
     pipe->ready_ms = km_now_ms();
 
     pthread_mutex_lock(&listener->lock);
-    if (!group->ready_first && !group->ready)
+    if (has_ended)
+        DL_APPEND(group->ended, pipe);
+    else
+        join_queue(listener, pipe);
+
+    if (!group->prev)
         DL_APPEND(listener->waiting, group);
-    DL_APPEND(*queue, pipe);
-    listener->n_ready++;
     if (group->n_available > 0)
         pthread_cond_signal(&listener->pipe_ready);
     pthread_mutex_unlock(&listener->lock);
@@ -350,7 +453,8 @@ static void advance(struct km_pipe *pipe)
         close_locked(pipe);
     }
 
-    if (pipe->is_closed) {
+    bool has_ended = pipe->is_closed;
+    if (has_ended) {
         is_ready = true;
     } else if (pipe->message_len == 0) {
         nng_iov space = {pipe->in + pipe->in_len, pipe->in_cap - pipe->in_len};
@@ -366,7 +470,7 @@ static void advance(struct km_pipe *pipe)
 
     pthread_mutex_unlock(&pipe->lock);
     if (is_ready)
-        enqueue_ready(pipe);
+        enqueue_ready(pipe, has_ended);
 }
 
 static void on_read(void *arg)
@@ -393,36 +497,28 @@ static struct km_pipe *dequeue_ready(struct km_listener *listener)
     if (!group)
         return NULL;
 
-    bool is_ordinary = group->ready && (!group->ready_first || group->n_overtakes >= OVERTAKES_MAX);
-    struct km_pipe **queue = is_ordinary ? &group->ready : &group->ready_first;
-    struct km_pipe *pipe = *queue;
+    struct ring *ordinary = &group->ready[ORDINARY];
+    struct ring *prioritized = &group->ready[PRIORITIZED];
+    struct km_pipe *pipe = group->ended;
 
-    DL_DELETE(*queue, pipe);
+    if (pipe) {
+        DL_DELETE(group->ended, pipe);
+    } else if (prioritized->queues && (!ordinary->queues || group->n_overtakes < OVERTAKES_MAX)) {
+        pipe = take_next(listener, prioritized, false /* is_shuffled */);
+        group->n_overtakes = ordinary->queues ? group->n_overtakes + 1 : 0;
+    } else {
+        pipe = take_next(listener, ordinary, group == &listener->groups[0] /* is_shuffled */);
+        group->n_overtakes = 0;
+    }
+
     DL_DELETE(listener->waiting, group);
-    if (group->ready_first || group->ready)
+    group->prev = NULL;
+    if (group->ended || ordinary->queues || prioritized->queues)
         DL_APPEND(listener->waiting, group);
 
-    listener->n_ready--;
     pipe->is_overdue =
         listener->n_ready >= OVERDUE_BACKLOG && km_now_ms() - pipe->ready_ms > OVERDUE_MS;
     return pipe;
-}
-
-/* Moves the pipes of `source` to the end of `queue`, in their order. Requires the lock. */
-static void end_turn(struct km_pipe **queue, const struct km_remote_source *source)
-{
-    struct km_pipe *moved = NULL;
-    struct km_pipe *next;
-
-    for (struct km_pipe *pipe = *queue; pipe; pipe = next) {
-        next = pipe->next;
-        if (memcmp(&pipe->source, source, sizeof(*source)) == 0) {
-            DL_DELETE(*queue, pipe);
-            DL_APPEND(moved, pipe);
-        }
-    }
-
-    DL_CONCAT(*queue, moved);
 }
 
 void km_pipe_set_group(struct km_pipe *pipe, const char *name)
@@ -435,12 +531,20 @@ void km_pipe_set_group(struct km_pipe *pipe, const char *name)
 
 void km_pipe_prioritize(struct km_pipe *pipe, bool is_prioritized)
 {
-    pipe->is_prioritized = is_prioritized;
+    pipe->priority = is_prioritized ? PRIORITIZED : ORDINARY;
 }
 
 bool km_pipe_is_overdue(const struct km_pipe *pipe)
 {
     return pipe->is_overdue;
+}
+
+bool km_pipe_is_queued(const struct km_pipe *pipe)
+{
+    pthread_mutex_lock(&pipe->listener->lock);
+    bool is_queued = pipe->queue != NULL;
+    pthread_mutex_unlock(&pipe->listener->lock);
+    return is_queued;
 }
 
 bool km_pipe_is_reset(const struct km_pipe *pipe)
@@ -459,6 +563,7 @@ static void deliver_message(struct km_pipe *pipe)
 
     consume_input(pipe, pipe->message_len);
     pipe->message_len = 0;
+    pipe->body_max = pipe->listener->conf.body_max;
     advance(pipe);
 }
 
@@ -475,13 +580,10 @@ static void *run_io_thread(void *arg)
         }
 
         struct group *group = pipe->group; /* the event may change it or free the pipe */
-        struct km_remote_source source = pipe->source;
-        bool overtakes = pipe->is_prioritized && group->ready;
         group->n_available--;
         pthread_mutex_unlock(&listener->lock);
 
-        bool has_ended = is_closed(pipe);
-        if (has_ended) {
+        if (is_closed(pipe)) {
             listener->events.on_end(pipe->arg, pipe->violation);
             km_pipe_unref(pipe);
         } else {
@@ -490,13 +592,6 @@ static void *run_io_thread(void *arg)
 
         pthread_mutex_lock(&listener->lock);
         group->n_available++;
-
-        /* Ending a pipe takes no turn, or evicted pipes would pile up with their descriptors. */
-        if (group == &listener->groups[0] && !has_ended) {
-            group->n_overtakes = overtakes ? group->n_overtakes + 1 : 0;
-            end_turn(&group->ready_first, &source);
-            end_turn(&group->ready, &source);
-        }
     }
 
     pthread_mutex_unlock(&listener->lock);
@@ -527,6 +622,7 @@ static struct km_pipe *pipe_new(struct km_listener *listener, nng_stream *stream
     pipe->stream = stream;
     pipe->listener = listener;
     pipe->group = &listener->groups[0];
+    pipe->body_max = MIN(listener->conf.body_max, KM_PIPE_FIRST_BODY_MAX);
     pipe->in = malloc(SMALL_BUFFER);
     pipe->in_cap = SMALL_BUFFER;
 
@@ -537,6 +633,17 @@ static struct km_pipe *pipe_new(struct km_listener *listener, nng_stream *stream
     }
 
     return pipe;
+}
+
+/* A polynomial hash with a secret base, so that a stranger cannot choose whose queue to share. */
+static unsigned source_index(const struct km_listener *listener, const struct sockaddr *address)
+{
+    struct km_remote_source source = km_remote_source_of(address);
+    unsigned index = 0;
+
+    for (size_t i = 0; i < sizeof(source.bytes); i++)
+        index = (index * listener->source_base + source.bytes[i]) % SOURCES;
+    return index;
 }
 
 static void open_pipe(struct km_listener *listener, nng_stream *stream)
@@ -556,7 +663,7 @@ static void open_pipe(struct km_listener *listener, nng_stream *stream)
     /* This fails if the connection was already reset, which the first read then reports. */
     (void)nng_stream_get_addr(stream, NNG_OPT_REMADDR, &remote);
     km_nng_to_sockaddr(&remote, &from);
-    pipe->source = km_remote_source_of((struct sockaddr *)&from);
+    pipe->source = source_index(listener, (struct sockaddr *)&from);
 
     pipe->arg = listener->events.on_open(listener->arg, pipe, (struct sockaddr *)&from);
     if (!pipe->arg) {
@@ -740,6 +847,8 @@ enum km_err km_listener_open(const struct km_listener_conf *conf,
     listener->conf.thread_name = NULL;
     listener->events = *events;
     listener->arg = arg;
+    listener->source_base = 1 + (unsigned)(km_random_id() % (SOURCES - 1));
+    listener->random_state = (unsigned)km_random_id();
     pthread_mutex_init(&listener->lock, NULL);
     pthread_cond_init(&listener->acceptor_wakeup, NULL);
     pthread_cond_init(&listener->pipe_ready, NULL);

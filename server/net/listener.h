@@ -23,6 +23,9 @@
 /* Bytes of request ids: the client's, and those of up to seven nng devices in between. */
 #define KM_PIPE_HEADER_MAX 32
 
+/* Bytes in the body of a pipe's first request. It holds a ClientHello of the largest size. */
+#define KM_PIPE_FIRST_BODY_MAX (17u * 1024)
+
 #define KM_LISTENER_TICK_MS 250
 
 struct km_pipe;
@@ -101,6 +104,9 @@ void km_pipe_prioritize(struct km_pipe *pipe, bool is_prioritized);
 /* Whether the message has waited for over a second, and many others are still waiting. Valid only
  * during on_message. */
 bool km_pipe_is_overdue(const struct km_pipe *pipe);
+
+/* Whether a message of the pipe waits for an I/O thread. Any thread, until on_end returns. */
+bool km_pipe_is_queued(const struct km_pipe *pipe);
 
 /* Whether the other end has reset the connection. Makes a system call. Any thread. */
 bool km_pipe_is_reset(const struct km_pipe *pipe);

@@ -114,6 +114,8 @@ static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t le
 
     out.version = KM_WIRE_VERSION;
     out.verdict = (Kmw__Reply__Verdict)verdict;
+    if (server->has_no_lease && in && in->op_case != KMW__REQUEST__OP_SERVER_LIST)
+        out.verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
     out.lacks_hsm = atomic_load(&server->lacks_hsm);
     out.index = server->index;
     out.reason = (char *)(uintptr_t)"as the test wants it";
@@ -126,7 +128,7 @@ static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t le
     } else if (in != NULL && in->op_case == KMW__REQUEST__OP_SERVER_LIST) {
         itself.name = server->name;
         list.servers = members;
-        list.n_servers = 1;
+        list.n_servers = !server->has_no_lease;
         list.offers_endorsements = true;
         out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
         out.server_list = &list;
@@ -238,8 +240,6 @@ static void start_server(struct net_server *server, const char *name, const char
     struct km_client_listener_conf conf = {
         .address = address,
         .handshake_ms = WAIT_TIMEOUT_MS,
-        .unauthenticated_max = 64,
-        .unauthenticated_per_source = 32,
         .connections_max = connections_max,
         .buffer_bytes_max = buffer_bytes_max,
         .check_issuer = check_issuer,
@@ -292,13 +292,12 @@ void net_assert_identity(struct net_server *server, const char *uri)
 
 int net_start_stopped(struct net_server *server, const char *name)
 {
-    struct sockaddr_in addr = loopback(0);
-    socklen_t len = sizeof(addr);
+    struct sockaddr_in addr = loopback(net_free_port());
     int fd = socket(AF_INET, SOCK_STREAM, 0);
 
+    assert(setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0);
     assert(bind(fd, (struct sockaddr *)&addr, sizeof(addr)) == 0);
     assert(listen(fd, 10) == 0);
-    assert(getsockname(fd, (struct sockaddr *)&addr, &len) == 0);
     memset(server, 0, sizeof(*server));
     strcpy(server->name, name);
     server->port = ntohs(addr.sin_port);

@@ -39,6 +39,7 @@ struct net_server {
     atomic_int n_before_hold;  /* but not those to the first this many calls */
     atomic_int n_blocking; /* the first this many calls occupy their I/O threads until it is 0 */
     atomic_bool admits_anonymous; /* as if the policy had `issuers` */
+    atomic_bool has_no_lease;     /* it lists no servers, and replies RETRY_OTHER to all else */
     atomic_bool lacks_hsm;
     atomic_int missing_key; /* keys whose id starts with this byte are missing; 0 for none */
     atomic_int n_calls;

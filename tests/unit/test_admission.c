@@ -85,6 +85,24 @@ static void the_source_with_the_most_connections_loses_one(void **state)
     km_admission_fini(&admission);
 }
 
+static void new_handshakes_of_one_source_do_not_lock_out_another(void **state)
+{
+    (void)state;
+    km_admission_init(&admission, 3, 3, close_entry);
+    for (unsigned i = 1; i <= 3; i++) {
+        assert_true(add(i, 1, 0));
+        km_admission_mark_active(&admission, &entries[i]);
+    }
+
+    assert_false(add(4, 1, 0));
+    assert_true(add(5, 2, 0));
+    assert_int_equal(victim, 1);
+
+    while (admission.entries)
+        km_admission_remove(&admission, admission.entries);
+    km_admission_fini(&admission);
+}
+
 /* A request that is still in progress may set a deadline after its pipe has ended. */
 static void a_removed_connection_gets_no_deadline(void **state)
 {
@@ -127,6 +145,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_oldest_idle_connection_is_evicted_at_a_limit),
         cmocka_unit_test(the_source_with_the_most_connections_loses_one),
+        cmocka_unit_test(new_handshakes_of_one_source_do_not_lock_out_another),
         cmocka_unit_test(a_removed_connection_gets_no_deadline),
         cmocka_unit_test(a_source_is_an_ipv6_prefix_or_a_mapped_ipv4_address),
     };

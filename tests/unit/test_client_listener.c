@@ -208,7 +208,7 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
     struct km_client *client = net_client("app", &server, 1);
     assert_int_equal(net_random(client, 32), KM_OK);
     expect_closed(&server, "GET / HTTP/1.1\r\n\r\n", 18);
-    expect_closed(&server, GREETING "\0\0\0\0\0\1\1\1", 16); /* oversized */
+    expect_closed(&server, GREETING "\0\0\0\0\0\0\x50\0", 16); /* too large for a first one */
     expect_closed(&server, GREETING "\xff\xff\xff\xff\xff\xff\xff\xff", 16);
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\2xx", 18);           /* no request id */
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\5\x80\0\0\1\1", 21); /* an empty handshake */
@@ -226,8 +226,7 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
 
     /* A truncated message is ended by the handshake timeout. */
     int fd = net_connect(server.port, 0 /* host */);
-    assert_int_equal(send(fd, GREETING "\0\0\0\0\0\0\xff\xff\x80\0\0\1\1KMT", 24, MSG_NOSIGNAL),
-                     24);
+    assert_int_equal(send(fd, GREETING "\0\0\0\0\0\0\x40\0\x80\0\0\1\1KMT", 24, MSG_NOSIGNAL), 24);
     expire_handshakes(&server, 1);
     wait_until_closed(fd);
     assert_int_equal(counts_of(&server).timed_out, 1);
@@ -301,7 +300,7 @@ static void clients_are_served_during_a_thousand_silent_connections(void **state
     if (limit.rlim_max > old.rlim_max)
         limit = (struct rlimit){old.rlim_max, old.rlim_max};
     setrlimit(RLIMIT_NOFILE, &limit);
-    net_server_start(&server, "a", net_free_port());
+    net_server_start_limited(&server, "a", net_free_port(), 64, KM_CLIENT_BUFFER_BYTES);
 
     struct km_client *client = net_client("app", &server, 1);
     assert_int_equal(net_random(client, 32), KM_OK);
@@ -313,7 +312,7 @@ static void clients_are_served_during_a_thousand_silent_connections(void **state
     for (int i = 0; i < N; i++) {
         fds[i] = net_connect(server.port, i % 3 == 0);
         if (i % 2 == 0)
-            assert_int_equal(send(fds[i], GREETING "\0\0\0\0\0\0\xff\xff", 16, MSG_NOSIGNAL), 16);
+            assert_int_equal(send(fds[i], GREETING "\0\0\0\0\0\0\x40\0", 16, MSG_NOSIGNAL), 16);
         else
             assert_int_equal(send(fds[i], GREETING, 8, MSG_NOSIGNAL), 8);
         if (i % 50 == 0) {
@@ -402,7 +401,7 @@ static void strangers_get_none_of_the_clients_threads(void **state)
     struct net_server server;
     int silent[N_SILENT];
 
-    net_server_start(&server, "a", net_free_port());
+    net_server_start_limited(&server, "a", net_free_port(), 64, KM_CLIENT_BUFFER_BYTES);
     server.admits_anonymous = true;
     server.n_blocking = INT_MAX;
     for (int i = 0; i < n_threads; i++)
@@ -411,12 +410,12 @@ static void strangers_get_none_of_the_clients_threads(void **state)
     struct net_raw *anonymous = send_requests(&server, NULL, N_ANONYMOUS);
     for (int i = 0; i < N_SILENT; i++) {
         silent[i] = net_connect(server.port, 1 /* host */);
-        assert_int_equal(send(silent[i], GREETING "\0\0\0\0\0\0\xff\xff", 16, MSG_NOSIGNAL), 16);
+        assert_int_equal(send(silent[i], GREETING "\0\0\0\0\0\0\x40\0", 16, MSG_NOSIGNAL), 16);
     }
 
-    WAIT_UNTIL(counts_of(&server).refused_limit == N_SILENT - 32 &&
+    WAIT_UNTIL(counts_of(&server).refused_limit == N_SILENT - 64 &&
                server.n_calls >= n_threads / 4);
-    assert_int_equal(counts_of(&server).unauthenticated_now, 64);
+    assert_int_equal(counts_of(&server).unauthenticated_now, 64 + N_ANONYMOUS);
     assert_int_equal(server.n_calls, n_threads / 4);
 
     for (int i = 0; i < n_threads; i++)
@@ -443,7 +442,7 @@ static void failed_handshakes_count_towards_the_limit(void **state)
     struct net_server server;
     int fds[N];
 
-    net_server_start(&server, "a", net_free_port());
+    net_server_start_limited(&server, "a", net_free_port(), 32, KM_CLIENT_BUFFER_BYTES);
     for (int i = 0; i < N; i++) {
         fds[i] = net_connect(server.port, 0 /* host */);
         assert_true(write(fds[i], empty_hello, sizeof(empty_hello) - 1) > 0);

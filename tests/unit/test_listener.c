@@ -21,7 +21,8 @@
 #define CROWD_PIPES 15
 
 /* The bodies of the messages. */
-enum { PRIORITIZED = 'p', ORDINARY = 'o', CROWD = 'c', SINGLE = 's' };
+enum { PRIORITIZED = 'p', ORDINARY = 'o', CROWD = 'c', SINGLE = 's', BLOCKING = 'b' };
+enum { FIRST_NUMBER = 128, N_NUMBERED = 100 };
 
 static atomic_int n_ordinary;
 static atomic_int n_prioritized;
@@ -32,6 +33,11 @@ static atomic_int n_in_long_burst;
 static atomic_int n_single;
 static atomic_int n_crowd;
 static atomic_int n_crowd_in_burst;
+
+static atomic_bool is_blocked;
+static struct km_pipe *_Atomic last_opened;
+static atomic_int n_numbered;
+static atomic_int n_in_order;
 
 static int early_port;
 static int early_clients[EARLY_CLIENTS];
@@ -51,6 +57,7 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
 {
     (void)arg;
     (void)from;
+    last_opened = pipe;
     return pipe;
 }
 
@@ -59,6 +66,17 @@ static void on_message(void *pipe, const struct km_pipe_header *header, const ui
 {
     (void)header;
     (void)len;
+    if (body[0] == BLOCKING) {
+        is_blocked = true;
+        WAIT_UNTIL(!is_blocked);
+        return;
+    }
+
+    if (body[0] >= FIRST_NUMBER) {
+        n_in_order += body[0] - FIRST_NUMBER == n_numbered++;
+        return;
+    }
+
     if (body[0] == PRIORITIZED) {
         km_pipe_prioritize(pipe, true);
         n_prioritized++;
@@ -194,6 +212,32 @@ static void a_source_gets_one_turn_for_all_its_pipes(void **state)
     assert_in_range(n_crowd_in_burst, 0, BURST - 1);
 }
 
+/* Under overload, the oldest clients would all give up in the middle of their handshakes. */
+static void a_long_queue_is_not_served_oldest_first(void **state)
+{
+    int port = net_free_port();
+    struct km_listener *listener = open_listener(port);
+    int fds[N_NUMBERED];
+
+    (void)state;
+    int blocking = send_messages(port, BLOCKING, 1);
+    WAIT_UNTIL(is_blocked);
+    for (int i = 0; i < N_NUMBERED; i++) {
+        last_opened = NULL;
+        fds[i] = send_messages(port, (uint8_t)(FIRST_NUMBER + i), 1);
+        WAIT_UNTIL(last_opened && km_pipe_is_queued(last_opened));
+    }
+
+    is_blocked = false;
+    WAIT_UNTIL(n_numbered == N_NUMBERED);
+    assert_in_range(n_in_order, 0, N_NUMBERED / 2);
+
+    close(blocking);
+    for (int i = 0; i < N_NUMBERED; i++)
+        close(fds[i]);
+    close_listener(listener, N_NUMBERED + 1);
+}
+
 /* Waits until the listener has accepted `client`, and returns its descriptor for it, or -1. */
 static int find_other_end(int client)
 {
@@ -247,6 +291,7 @@ int main(void)
         cmocka_unit_test(a_prioritized_pipe_does_not_wait_for_others),
         cmocka_unit_test(a_prioritized_flood_leaves_turns_to_others),
         cmocka_unit_test(a_source_gets_one_turn_for_all_its_pipes),
+        cmocka_unit_test(a_long_queue_is_not_served_oldest_first),
         cmocka_unit_test(the_first_connections_get_the_short_keepalive_too),
     };
 

@@ -16,7 +16,7 @@
 #include <unistd.h>
 
 #define N_SILENT 300
-#define SOURCE_LIMIT 32 /* the fixture's unauthenticated_per_source */
+#define LIMIT 32
 
 static atomic_int n_reported;
 
@@ -91,9 +91,9 @@ static void the_stream_listener_limits_silent_connections(void **state)
     int fds[N_SILENT];
 
     (void)state;
-    net_server_start(&server, "a", net_free_port());
+    net_server_start_limited(&server, "a", net_free_port(), LIMIT, KM_CLIENT_BUFFER_BYTES);
     connect_silently(server.port, fds);
-    WAIT_UNTIL(count_open(fds) == SOURCE_LIMIT);
+    WAIT_UNTIL(count_open(fds) == LIMIT);
 
     close_all(fds);
     net_server_stop(&server);

@@ -371,7 +371,7 @@ class Anonymous(WorkloadCase):
             self.cluster.connect("anonymous").call(server_list={})
 
     def test_a_flood_displaces_no_client_and_fills_no_log(self):
-        self.start(unauthenticated_max=8, connections_max=8)
+        self.start(connections_max=8)
         callers = []
         for _ in range(40):
             callers.append(self.cluster.connect("anonymous"))
