@@ -113,6 +113,7 @@ common_libkmtools_la_SOURCES = \
 common_libkmcommon_la_SOURCES = \
 	common/client/attempt.c \
 	common/client/attempt.h \
+	common/client/background.c \
 	common/client/batch.c \
 	common/client/batch.h \
 	common/client/client.c \

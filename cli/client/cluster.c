@@ -149,6 +149,7 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
 
     /* A lagging server may lack the second key that makes a label ambiguous. */
     conf->confirms_lookups = !(cli_invocation.command->flags & CLI_ONLY_USES_KEYS);
+    conf->fails_fast = cli_invocation.command->flags & CLI_IS_THREADED;
     if (km_client_new(conf, NULL /* previous */, ret, &error) == KM_OK)
         return CLI_OK;
 

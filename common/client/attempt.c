@@ -75,6 +75,7 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
     size_t at = 0;
 
     *ret_is_sent = false;
+    call->has_connected |= conn->idle_since_ms == 0;
     for (; call->len - at > KM_PART_MAX; at += KM_PART_MAX) {
         const uint8_t *part;
         size_t len;
@@ -216,6 +217,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
         atomic_store(call->index, reply->index);
     km_index_raise(call->index, reply->index);
     call->replied |= 1u << server;
+    call->unavailable &= ~(1u << server);
     if (reply->lacks_majority)
         call->without_quorum |= 1u << server;
 
@@ -258,6 +260,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
             call->without_hsm |= 1u << server;
             km_pool_note_no_hsm(call->pool, server);
         } else {
+            call->unavailable |= 1u << server;
             km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         }
         break;

@@ -37,6 +37,8 @@ struct km_outgoing_request {
     bool may_hedge;         /* it may be sent to a second server while the first is pending */
     bool needs_hsm;         /* set by the caller, or after a server reported lacks_hsm */
     bool may_have_executed; /* a server may have executed it without our seeing the result */
+    bool follows_late;      /* it began long after the previous call had timed out */
+    bool has_connected;     /* it was sent on a new connection */
     bool accepts_refusal;   /* no other HSM is left, so an HSM's refusal is the answer */
 
     /* Sets of servers, one bit each. A round tries every server once and resets the first six. */
@@ -47,6 +49,7 @@ struct km_outgoing_request {
     uint32_t foreign;        /* they have another history */
     uint32_t refusing;       /* their HSM refuses the key */
     uint32_t without_key;    /* their HSM lacks the request's key; kept across rounds */
+    uint32_t unavailable;    /* their last reply was that they cannot serve; likewise */
     uint32_t excluded;       /* the caller does not want their answer */
     Kmw__Reply *refusal;  /* the last reply with is_unconfirmed, or NULL; its server is excluded */
     unsigned concurrency; /* Reply.concurrency, scaled by the round-trip time */
@@ -57,6 +60,12 @@ struct km_outgoing_request {
     struct km_failures failures;
     struct km_connector connector;
 };
+
+/* Returns a bit for each server that `call` has found unreachable or unable to serve. */
+static inline uint32_t km_down_servers(const struct km_outgoing_request *call)
+{
+    return call->connector.down | call->unavailable;
+}
 
 /* Sends the request on `conn` and waits for the reply, hedging if that is allowed. Takes
  * ownership of `conn`. On KM_ATTEMPT_ANSWERED the caller frees `*ret`. */

@@ -26,9 +26,12 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-/* The pause after a round in which no server answered. It doubles up to PAUSE_MAX_MS. */
+/* The pause after a round in which no server answered. It doubles up to PAUSE_MAX_MS. Later it is a
+ * part of the time that the call has waited, because thousands of clients may be waiting too. */
 #define PAUSE_FIRST_MS 5
 #define PAUSE_MAX_MS 50
+#define LATE_PAUSE_DIVISOR 4
+#define LATE_PAUSE_MAX_MS 750
 
 /* The longest wait in the batch queue. */
 #define BATCH_WAIT_MS 100
@@ -43,6 +46,8 @@
 
 /* A conservative transfer rate, used to extend the timeout of long messages. */
 #define TRANSFER_BYTES_PER_MS 8192
+
+#define STILL_DOWN "every server is still down"
 
 /* --- creation and destruction --- */
 
@@ -113,6 +118,7 @@ void km_client_reload_certificates(struct km_client *client, bool may_change_ide
 
 void km_client_disconnect(struct km_client *client)
 {
+    km_client_end_background(client);
     km_pool_clear(client->pool, -1 /* all servers */);
 }
 
@@ -121,6 +127,7 @@ void km_client_free(struct km_client *client)
     if (!client)
         return;
 
+    km_client_end_background(client);
     km_pool_free(client->pool);
     km_client_conf_fini(&client->conf);
     free(client);
@@ -245,6 +252,8 @@ static bool has_history_ended(const struct km_client *client, struct km_outgoing
 static enum km_attempt_result run_rounds(struct km_client *client, struct km_outgoing_request *call,
                                          const Kmw__Request *request, Kmw__Reply **ret)
 {
+    int64_t start_ms = km_now_ms();
+
     for (int64_t pause_ms = PAUSE_FIRST_MS;; pause_ms = MIN(2 * pause_ms, PAUSE_MAX_MS)) {
         enum km_attempt_result outcome = try_each_server(call, ret);
         if (outcome != KM_ATTEMPT_RETRY || km_now_ms() >= call->deadline)
@@ -262,6 +271,12 @@ static enum km_attempt_result run_rounds(struct km_client *client, struct km_out
             return outcome;
 
         int64_t until = km_now_ms() + pause_ms;
+        int64_t late_pause_ms =
+            MIN((km_now_ms() - start_ms) / LATE_PAUSE_DIVISOR, LATE_PAUSE_MAX_MS);
+
+        /* Changes are few, and every election makes them wait, so they keep the short pause. */
+        if (!call->is_change || call->replied == 0)
+            until = MAX(until, km_now_ms() + late_pause_ms);
         if (call->replied == 0)
             until = MAX(until, km_connector_next_dial_ms(&call->connector));
         (void)km_connector_wait(&call->connector, MIN(until, call->deadline), NULL /* watched */);
@@ -336,17 +351,20 @@ static void describe_attempts(const struct km_client *client, const struct km_fa
 }
 
 /* Logs a failed call. During an outage an application may retry very often, so at most one
- * failure per second is logged as an error, with a count of the others. */
+ * failure per second is logged as an error, with a count of the others. `call` is NULL if the
+ * request was not sent because of an outage. */
 static void log_failure(struct km_client *client, const struct km_outgoing_request *call,
                         const Kmw__Request *request, bool is_expected)
 {
-    const char *what = call->may_have_executed ? "outcome unknown" : "no server answered";
+    const char *what = STILL_DOWN;
     char more[128];
     int64_t now = km_now_ms();
     int64_t last = atomic_load(&client->logged_ms);
     bool is_logged = !is_expected && now - last >= 1000 &&
                      atomic_compare_exchange_strong(&client->logged_ms, &last, now);
 
+    if (call)
+        what = call->may_have_executed ? "outcome unknown" : "no server answered";
     if (!is_logged && !is_expected)
         atomic_fetch_add(&client->n_suppressed, 1);
 
@@ -357,7 +375,11 @@ static void log_failure(struct km_client *client, const struct km_outgoing_reque
         what = more;
     }
 
-    log_attempts(is_logged ? KM_LOG_ERROR : KM_LOG_DEBUG, client, call, request, what);
+    enum km_log_level level = is_logged ? KM_LOG_ERROR : KM_LOG_DEBUG;
+    if (call)
+        log_attempts(level, client, call, request, what);
+    else
+        km_log(level, "%s: %s", name_of(request), what);
 }
 
 /* Returns a number shared by requests of similar cost: the same operation, mechanism and back end,
@@ -440,7 +462,8 @@ static void attach(struct km_client *client, struct km_outgoing_request *call)
 }
 
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
-                                 bool may_wait, struct km_list_outcome *ret_outcome)
+                                 const struct km_list_patience *patience,
+                                 struct km_list_outcome *ret_outcome)
 {
     Kmw__Request request = km_request_of(&body.base);
     Kmw__Reply *reply = NULL;
@@ -457,13 +480,18 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body,
 
     /* Short timeouts in client.conf do not lower this. The client would otherwise miss the
      * revocations of distant members, which take four round trips on a new connection. */
-    call.deadline = km_now_ms() + MAX(may_wait ? call.attempt_ms : 0, SERVER_LIST_TIMEOUT_MS);
+    call.deadline = km_now_ms() + SERVER_LIST_TIMEOUT_MS;
+    if (patience && patience->has_attempt_timeout)
+        call.deadline = MAX(call.deadline, km_now_ms() + call.attempt_ms);
+    if (patience)
+        call.connector.queue_end = patience->queue_end;
 
     (void)send_with_retries(client, &call, &request, &reply);
     km_connector_fini(&call.connector, !reply /* has_timed_out */);
     free(call.bytes);
     if (ret_outcome) {
         ret_outcome->reached = call.connector.reached;
+        ret_outcome->down = km_down_servers(&call);
         ret_outcome->server = call.server;
         strcpy(ret_outcome->name, call.server_name);
     }
@@ -683,6 +711,12 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
         km_client_reload_certificates(client, false /* may_change_identity */);
         km_client_reload_servers(client);
     }
+    if (km_client_is_in_outage(client)) {
+        if (!error)
+            log_failure(client, NULL /* call */, request, client->conf.is_failure_expected);
+        return km_fail(error, KM_ERR_NET, STILL_DOWN);
+    }
+
     if (carries_pin_or_secret(request))
         km_client_check_servers(client, false /* may_give_up */);
 
@@ -714,6 +748,7 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
 
     call.kind = kind_of(request, call.len);
     call.deadline = km_now_ms() + client->conf.timeout_ms;
+    km_client_take_places(client, &call);
 
     uint32_t without_key = km_key_routes_get(&client->routes, request);
     call.without_key = without_key;
@@ -724,6 +759,8 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
         (call.history == 0 || call.history == client->history.configured))
         adopt_history(&client->history, reply);
 
+    if (outcome == KM_ATTEMPT_RETRY)
+        km_client_keep_places(client, &call);
     km_connector_fini(&call.connector, outcome == KM_ATTEMPT_RETRY /* has_timed_out */);
     if (call.without_key != without_key)
         km_key_routes_put(&client->routes, request, call.without_key);
@@ -741,8 +778,11 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
         update_own_index(client, request, reply);
 
         /* Nobody has replied if the reply came in another thread's batch. */
-        if (call.replied && !client->conf.is_pinned)
+        if (call.replied && !client->conf.is_pinned) {
             km_client_update_servers(client, &call, reply->members_version);
+            km_client_keep_spare(client, &call);
+        }
+
         *ret = reply;
         return KM_OK;
     }
@@ -752,6 +792,8 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
     else
         log_failure(client, &call, request,
                     client->conf.is_failure_expected || has_no_hsm_to_query(&call, request));
+
+    km_client_note_failure(client, &call);
     if (call.may_have_executed)
         return KM_ERR_UNDECIDED;
     if (has_lost_quorum(&call, request))

@@ -3,7 +3,8 @@
  * The cluster client, used by the module, the command line and servers that call their peers. It
  * sends a request to one of the configured servers and fails over to another if that one is
  * down, has no lease or is busy. It has no threads: the calling thread takes or opens a
- * connection, sends the request, reads the reply and returns the connection to the pool.
+ * connection, sends the request, reads the reply and returns the connection to the pool. A process
+ * that runs for a minute also keeps a spare connection to another zone.
  *
  * A forked child closes the inherited connections, without writing to them, on its first call.
  * It keeps the configuration, the certificates and what is known about failed servers.
@@ -49,6 +50,7 @@ struct km_client_conf {
     uint64_t stamp;              /* its km_file_stamp when it was last read */
     bool is_failure_expected;    /* log failed calls at debug level; not set by the file */
     bool confirms_lookups;       /* the lease does not suffice for reads; not set by the file */
+    bool fails_fast;             /* during an outage (see km_client_call); not set by the file */
     bool is_pinned;              /* discover no servers, and do not redial; not set by the file */
     unsigned timeout_ms;         /* for a whole call */
     unsigned connect_timeout_ms; /* for opening one connection */
@@ -91,6 +93,10 @@ void km_client_free(struct km_client *client);
  * until one answers or conf.timeout_ms has passed. If `is_retryable` is false, the request is
  * not repeated once a server may have received it. A request for TokenList.hsm_mechanisms fails
  * as soon as every reachable server has reported that it has no HSM.
+ *
+ * With conf.fails_fast, a call that times out while every server is unreachable or has no lease
+ * begins an outage. Later calls of the same process fail at once with KM_ERR_NET, and some of them
+ * probe the servers, until one serves again.
  *
  * On failure, one log line lists the servers that were tried and the cause for each. Errors:
  * KM_ERR_TIMEOUT, KM_ERR_NET, KM_ERR_TLS, KM_ERR_TOO_LARGE, KM_ERR_NOMEM; KM_ERR_UNDECIDED if

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The client's state, shared by client.c and client_servers.c.
+ * The client's state, shared by client.c, client_servers.c and background.c.
  */
 #ifndef KM_COMMON_CLIENT_CLIENT_PRIVATE_H
 #define KM_COMMON_CLIENT_CLIENT_PRIVATE_H
@@ -36,6 +36,26 @@ struct km_client_history {
     _Atomic int64_t retry_ms;   /* when to try `configured` again */
 };
 
+/* See background.c. The times are from km_now_ms. */
+struct km_background {
+    _Atomic pid_t outage_pid; /* the process that has found every server down, or 0 */
+    _Atomic uint32_t reached; /* the servers that have accepted a connection during the outage */
+    _Atomic int64_t probe_ms; /* when the next probe is due */
+    _Atomic int64_t spare_ms; /* when the spare connection is checked next */
+    _Atomic int64_t timed_out_ms; /* when a call timed out, if no other has begun since; or 0 */
+    _Atomic pid_t user_pid; /* the process in which a thread is using the fields below, or 0 */
+
+    pid_t dials_pid; /* the process that has set up `connector` */
+    struct km_connector connector;
+    struct km_failures failures;
+    int64_t deadline;
+
+    bool is_dialing_spare;
+    unsigned spare;         /* the server that is being dialed */
+    uint32_t failed_spares; /* a bit for each server that is passed over until retry_spares_ms */
+    int64_t retry_spares_ms;
+};
+
 /* Returns conf->history in the form of Reply.history, or 0. */
 uint64_t km_client_conf_history(const struct km_client_conf *conf);
 
@@ -48,6 +68,7 @@ struct km_client {
     _Atomic int64_t logged_ms;     /* when a failed call was last logged */
     _Atomic unsigned n_suppressed; /* failures since then that were not logged */
     struct km_membership membership;
+    struct km_background background;
     struct km_hedging hedging;
     struct km_key_routes routes;
     char program[PROGRAM_MAX];
@@ -56,17 +77,25 @@ struct km_client {
 
 struct km_list_outcome {
     uint32_t reached; /* as in struct km_connector; also set if there was no answer */
+    uint32_t down;    /* as from km_down_servers; likewise */
 
     /* The sender. Another thread can reuse its position, so the name is from its certificate. */
     unsigned server;
     char name[KM_NAME_MAX + 1];
 };
 
+/* How long km_client_fetch_list waits beyond its own short timeout. */
+struct km_list_patience {
+    bool has_attempt_timeout; /* for as long as one attempt may take */
+    int64_t queue_end;        /* as in struct km_connector */
+};
+
 /* Fetches a ServerListReply from one of the servers in the bit set `servers`, trying each once.
- * With `may_wait` it has the attempt timeout, if that exceeds its own. Returns NULL if there was
- * no answer. The caller frees the reply, which may carry an error. `ret_outcome` may be NULL. */
+ * Returns NULL if there was no answer. The caller frees the reply, which may carry an error.
+ * `patience` and `ret_outcome` may be NULL. */
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
-                                 bool may_wait, struct km_list_outcome *ret_outcome);
+                                 const struct km_list_patience *patience,
+                                 struct km_list_outcome *ret_outcome);
 
 /* Fetches servers and revocations from the server that answered `call`, if `version`
  * (Reply.members_version) has changed there. */
@@ -76,5 +105,27 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
 /* Adds the servers and revocations that have been added to conf.path. A process that was idle while
  * all servers were replaced has no other way to find the cluster. */
 void km_client_reload_servers(struct km_client *client);
+
+/* Asks `server`, and returns true if it cannot be reached or has no lease. */
+bool km_client_is_down(struct km_client *client, unsigned server);
+
+/* If `call` has timed out in the queues of busy servers, keeps its dials for the next call. */
+void km_client_keep_places(struct km_client *client, struct km_outgoing_request *call);
+
+/* Gives such dials to `call`, which has its deadline and no dials yet. */
+void km_client_take_places(struct km_client *client, struct km_outgoing_request *call);
+
+/* True if a call must fail at once, because km_client_note_failure has found an outage and it has
+ * not ended. Probes the servers if that is due. */
+bool km_client_is_in_outage(struct km_client *client);
+
+/* Records an outage if conf.fails_fast is set and `call` has timed out with every server down. */
+void km_client_note_failure(struct km_client *client, const struct km_outgoing_request *call);
+
+/* After a server has answered `call`, checks or opens the spare connection if that is due. */
+void km_client_keep_spare(struct km_client *client, const struct km_outgoing_request *call);
+
+/* Abandons the dials that no call is waiting for, unless another thread is using them. */
+void km_client_end_background(struct km_client *client);
 
 #endif

@@ -55,7 +55,7 @@ static uint32_t set_of(int at)
 static bool answers(struct km_client *client, unsigned server)
 {
     Kmw__Reply *reply =
-        km_client_fetch_list(client, plain_list, 1u << server, false /* may_wait */, NULL);
+        km_client_fetch_list(client, plain_list, 1u << server, NULL /* patience */, NULL);
     bool has_reply = reply != NULL;
 
     kmw__reply__free_unpacked(reply, NULL);
@@ -174,6 +174,17 @@ static bool is_incomplete(const Kmw__Reply *reply)
     return has_list(reply) && reply->server_list->n_servers == 0;
 }
 
+bool km_client_is_down(struct km_client *client, unsigned server)
+{
+    struct km_list_outcome outcome = {0};
+    Kmw__Reply *reply =
+        km_client_fetch_list(client, plain_list, 1u << server, NULL /* patience */, &outcome);
+    bool is_down = reply ? is_incomplete(reply) : outcome.down != 0;
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return is_down;
+}
+
 /* The list has one writer. Other threads continue with the servers that they know. */
 static bool begin_update(struct km_membership *known)
 {
@@ -247,7 +258,7 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
         return;
 
     Kmw__Reply *reply =
-        km_client_fetch_list(client, plain_list, 1u << server, false /* may_wait */, NULL);
+        km_client_fetch_list(client, plain_list, 1u << server, NULL /* patience */, NULL);
     if (has_list(reply)) {
         apply_notices(client, reply->server_list);
         if (!is_incomplete(reply))
@@ -271,6 +282,8 @@ struct check {
     uint32_t uncounted;  /* the others that have answered */
     uint32_t relays;     /* those that have offered to fetch endorsements */
     uint32_t reached;    /* they have accepted a new TCP connection */
+
+    int64_t queue_end; /* as in struct km_connector */
 
     /* A name counts once, whatever the number of its addresses. */
     char names[KM_SERVERS_MAX][KM_NAME_MAX + 1];
@@ -311,7 +324,7 @@ static void check_through(struct km_client *client, struct check *check)
     body.nonce = km_bytes(nonce, sizeof(nonce));
     body.endorsements = (uint32_t)(answers_needed(client) - check->n_answers);
     if (tls && RAND_bytes(nonce, sizeof(nonce)) == 1)
-        reply = km_client_fetch_list(client, body, check->relays, false /* may_wait */, NULL);
+        reply = km_client_fetch_list(client, body, check->relays, NULL /* patience */, NULL);
 
     if (has_list(reply)) {
         const Kmw__ServerListReply *list = reply->server_list;
@@ -346,7 +359,8 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
     if (servers == 0 || check->n_answers >= answers_needed(client))
         return false;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, plain_list, servers, may_wait, &outcome);
+    const struct km_list_patience patience = {may_wait, check->queue_end};
+    Kmw__Reply *reply = km_client_fetch_list(client, plain_list, servers, &patience, &outcome);
     check->reached |= outcome.reached;
     if (!reply)
         return false;
@@ -409,6 +423,10 @@ void km_client_check_servers(struct km_client *client, bool may_give_up)
     uint32_t all = UINT32_MAX >> (KM_SERVERS_MAX - n);
     struct check check = {.unanswered = all, .unasked = all, .trusted = known->in_file};
     bool has_measured = false;
+
+    /* Wait for a server that is busy with other handshakes. Otherwise a storm of connections would
+     * make the client skip the check. */
+    check.queue_end = km_now_ms() + MIN(client->conf.timeout_ms, KM_CLIENT_TIMEOUT_MS);
 
     /* Ask the fastest servers first, and stop as soon as enough have answered. */
     while (check_one_of(client, &check, check.unasked, false /* may_wait */) &&

@@ -6,7 +6,9 @@
  * TLS handshake wins.
  *
  * The kernel accepts TCP connections even for a stopped process, so the first sign of life is the
- * SP greeting. Runs on the calling thread.
+ * SP greeting. A server that has greeted but not begun the handshake has a queue of them. Dialing
+ * it again would only add to its load, so the dial then outlasts connect_timeout_ms. Runs on the
+ * calling thread.
  */
 #include "common/client/connector.h"
 
@@ -31,6 +33,13 @@
 #define BACKOFF_FIRST_MS 500
 #define BACKOFF_MAX_MS 5000
 
+/* How long after its head start km_connector_advance abandons a dial. TCP would repeat a lost SYN
+ * only after a second and more. */
+#define OVERDUE_MS 500
+
+/* How long a place in a server's queue may outlast the call; see km_connector_hand_over. */
+#define QUEUE_WAIT_MS 120000
+
 #define URGENT_LOOKUP_INTERVAL_MS 1000
 
 struct km_dial {
@@ -46,6 +55,7 @@ struct km_dial {
     int64_t next_urgent_lookup_ms;
     unsigned backoff_ms;
     int64_t redial_ms; /* no new dial starts before this */
+    int64_t failed_ms;
 };
 
 void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
@@ -127,6 +137,17 @@ static void add_failure(struct km_connector *connector, unsigned server, const s
 
 /* --- one server --- */
 
+static bool is_active(const struct km_dial *dial)
+{
+    return dial && dial->is_active;
+}
+
+/* True if `server` has greeted the dial in progress. */
+static bool is_greeted(const struct km_connector *connector, unsigned server)
+{
+    return is_active(connector->dials[server]) && !(connector->down & (1u << server));
+}
+
 static bool has_attempts(const struct km_dial *dial)
 {
     for (unsigned i = 0; i < dial->n_started; i++)
@@ -138,12 +159,7 @@ static bool has_attempts(const struct km_dial *dial)
 
 static void stop_dial(struct km_connector *connector, struct km_dial *dial)
 {
-    static const struct linger reset = {.l_onoff = 1};
-
     for (unsigned i = 0; i < dial->n_started; i++) {
-        /* A server skips the queued handshake of a connection that was reset. */
-        if (dial->conns[i])
-            (void)setsockopt(dial->conns[i]->sp.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset));
         km_pool_drop(connector->pool, dial->conns[i]);
         dial->conns[i] = NULL;
     }
@@ -154,6 +170,7 @@ static void stop_dial(struct km_connector *connector, struct km_dial *dial)
 static void fail_dial(struct km_connector *connector, struct km_dial *dial)
 {
     stop_dial(connector, dial);
+    dial->failed_ms = km_now_ms();
     connector->failed |= 1u << dial->server;
     km_pool_note_unreachable(connector->pool, dial->server);
 }
@@ -163,7 +180,8 @@ static void fail_dial(struct km_connector *connector, struct km_dial *dial)
 static void look_up(struct km_connector *connector, struct km_dial *dial)
 {
     size_t n_servers = km_pool_conf(connector->pool)->n_servers;
-    bool is_urgent = (size_t)__builtin_popcount(connector->failed) == n_servers &&
+    bool is_urgent = !connector->is_background &&
+                     (size_t)__builtin_popcount(connector->failed) == n_servers &&
                      km_now_ms() >= dial->next_urgent_lookup_ms;
     int64_t took_ms = km_pool_look_up(connector->pool, dial->server, is_urgent);
 
@@ -236,12 +254,28 @@ static void continue_dial(struct km_connector *connector, struct km_dial *dial, 
         connector->failed &= ~(1u << dial->server);
 }
 
+static unsigned backoff_max_ms(const struct km_connector *connector)
+{
+    return MIN(km_pool_conf(connector->pool)->timeout_ms / 3, BACKOFF_MAX_MS);
+}
+
+/* While the call has a place in one server's queue, it seldom dials those that have failed. */
+static bool may_redial(const struct km_connector *connector, const struct km_dial *dial)
+{
+    int64_t redial_ms = dial->redial_ms;
+
+    for (unsigned s = 0; s < KM_SERVERS_MAX && dial->failed_ms != 0; s++)
+        if (is_greeted(connector, s))
+            redial_ms = MAX(redial_ms, dial->failed_ms + backoff_max_ms(connector));
+    return km_now_ms() >= redial_ms;
+}
+
 /* Returns the server's dial, or NULL if out of memory. */
 static struct km_dial *start_dial(struct km_connector *connector, unsigned server, bool may_look_up)
 {
     struct km_dial *dial = connector->dials[server];
 
-    if (dial && (dial->is_active || km_now_ms() < dial->redial_ms))
+    if (dial && (dial->is_active || !may_redial(connector, dial)))
         return dial;
     if (!dial)
         dial = connector->dials[server] = calloc(1, sizeof(*dial));
@@ -252,6 +286,7 @@ static struct km_dial *start_dial(struct km_connector *connector, unsigned serve
 
     dial->server = server;
     dial->is_overtaken = false;
+    connector->down |= 1u << server;
     if (may_look_up)
         look_up(connector, dial);
 
@@ -267,9 +302,7 @@ static struct km_dial *start_dial(struct km_connector *connector, unsigned serve
  * once, it would do nothing else. */
 static void back_off(struct km_connector *connector, struct km_dial *dial)
 {
-    unsigned max_ms = MIN(km_pool_conf(connector->pool)->timeout_ms / 3, BACKOFF_MAX_MS);
-
-    dial->backoff_ms = MIN(MAX(4 * dial->backoff_ms, BACKOFF_FIRST_MS), max_ms);
+    dial->backoff_ms = MIN(MAX(4 * dial->backoff_ms, BACKOFF_FIRST_MS), backoff_max_ms(connector));
 
     /* A proxy also closes connections while its server is down, so keep time for more dials. */
     int64_t now_ms = km_now_ms();
@@ -290,8 +323,17 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
     if (err == KM_ERR_NET && (cause == 0 || cause == ECONNRESET || cause == EPIPE))
         back_off(connector, dial);
 
+    if (err == KM_ERR_NET)
+        connector->down |= 1u << dial->server;
+
+    /* The wait in the server's queue is over. */
+    if (was_greeted)
+        dial->deadline =
+            MIN(dial->deadline, km_now_ms() + km_pool_conf(connector->pool)->connect_timeout_ms);
+
     if (err != KM_OK) {
         add_failure(connector, dial->server, conn, err);
+        km_sp_reset_on_close(&conn->sp, false); /* the alert must arrive */
         km_pool_drop(connector->pool, conn);
         dial->conns[i] = NULL;
     } else if (km_channel_peer(conn->channel)) {
@@ -300,6 +342,9 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
         dial->conns[i] = NULL;
         stop_dial(connector, dial);
     } else if (!was_greeted && conn->sp.state == KM_SP_OPEN) {
+        connector->down &= ~(1u << dial->server);
+        *connector->deadline = MAX(*connector->deadline, connector->queue_end);
+        dial->deadline = MAX(dial->deadline, *connector->deadline + QUEUE_WAIT_MS);
         dial->head_start_end =
             km_now_ms() + HANDSHAKE_MS + 2 * km_pool_rtt_ms(connector->pool, dial->server);
     }
@@ -334,11 +379,6 @@ static bool has_event(const struct poll_set *set, const struct km_sp *sp)
             return set->fds[i].revents != 0;
 
     return false;
-}
-
-static bool is_active(const struct km_dial *dial)
-{
-    return dial && dial->is_active;
 }
 
 bool km_connector_wait(struct km_connector *connector, int64_t until, const struct km_sp *watched)
@@ -447,6 +487,63 @@ struct km_conn *km_connector_connect(struct km_connector *connector, const unsig
     return conn;
 }
 
+/* The application may close the sockets of a dial that outlasts a call. */
+static bool owns_sockets(const struct km_dial *dial)
+{
+    for (unsigned i = 0; i < dial->n_started; i++)
+        if (dial->conns[i] && !km_sp_owns_fd(&dial->conns[i]->sp))
+            return false;
+
+    return true;
+}
+
+static void abandon_if_overdue(struct km_connector *connector, struct km_dial *dial)
+{
+    if (!owns_sockets(dial)) {
+        stop_dial(connector, dial);
+    } else if (km_now_ms() >= dial->head_start_end + OVERDUE_MS) {
+        /* The next dial to a distant server then has more time. */
+        for (unsigned i = 0; i < dial->n_started; i++)
+            if (dial->conns[i])
+                km_pool_note_distance(connector->pool, dial->conns[i]);
+        fail_dial(connector, dial);
+    }
+}
+
+uint32_t km_connector_advance(struct km_connector *connector, uint32_t servers, int wait_ms)
+{
+    int64_t earliest_end = km_now_ms() + wait_ms;
+    int64_t until = 0;
+    uint32_t pending;
+
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
+        if (is_active(connector->dials[s]))
+            abandon_if_overdue(connector, connector->dials[s]);
+        if (servers & (1u << s))
+            start_dial(connector, s, true /* may_look_up */);
+    }
+
+    do {
+        (void)km_connector_wait(connector, until, NULL /* watched */);
+
+        pending = 0;
+        until = 0;
+        for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
+            struct km_conn *conn = take_ready(connector, &s, 1);
+
+            if (conn)
+                km_pool_put(connector->pool, conn);
+            if (!is_active(connector->dials[s]))
+                continue;
+
+            pending |= 1u << s;
+            until = MAX(until, MAX(connector->dials[s]->head_start_end, earliest_end));
+        }
+    } while (wait_ms != KM_CONNECTOR_NO_WAIT && km_now_ms() < until);
+
+    return pending;
+}
+
 uint32_t km_connector_find_near(struct km_connector *connector, uint32_t servers, unsigned ms)
 {
     for (unsigned s = 0; s < KM_SERVERS_MAX; s++)
@@ -484,6 +581,19 @@ bool km_connector_is_pending(const struct km_connector *connector)
     }
 
     return false;
+}
+
+void km_connector_hand_over(struct km_connector *from, struct km_connector *to)
+{
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
+        if (!is_greeted(from, s) || !owns_sockets(from->dials[s]))
+            continue;
+
+        km_failures_add(from->failures, s, KM_ERR_TIMEOUT, "busy with other handshakes");
+        to->dials[s] = from->dials[s];
+        to->down &= ~(1u << s);
+        from->dials[s] = NULL;
+    }
 }
 
 void km_connector_fini(struct km_connector *connector, bool has_timed_out)

@@ -21,14 +21,17 @@ struct km_failures {
 
 struct km_dial;
 
-/* The caller sets the first three members and zeroes the others. */
+/* The caller sets the first group of members and zeroes the others. */
 struct km_connector {
     struct km_pool *pool;
     struct km_failures *failures;
-    int64_t *deadline; /* of the call; postponed by lookups, unless all servers have failed */
+    int64_t *deadline;  /* of the call; postponed by lookups, unless all servers have failed */
+    int64_t queue_end;  /* a server's greeting postpones the deadline to this time; may be 0 */
+    bool is_background; /* no call depends on it, so lookups are never urgent */
 
     uint32_t reached; /* a bit for each server that has accepted a TCP connection */
     uint32_t failed;  /* a bit for each server to which connecting has failed */
+    uint32_t down; /* a bit for each server that has not greeted its last dial, or has closed it */
     struct km_dial *dials[KM_SERVERS_MAX];
 };
 
@@ -50,6 +53,14 @@ struct km_conn *km_connector_connect(struct km_connector *connector, const unsig
  * because `watched`, which may be NULL, is readable. */
 bool km_connector_wait(struct km_connector *connector, int64_t until, const struct km_sp *watched);
 
+#define KM_CONNECTOR_NO_WAIT (-1)
+
+/* For dials that outlast a call of the application. Abandons those that are overdue, dials
+ * `servers` (a bit for each), and puts the connections that are ready into the pool. Unless
+ * `wait_ms` is KM_CONNECTOR_NO_WAIT, it waits for each dial until its head start is over, but for
+ * at least `wait_ms`. Returns the servers that are still being dialed. */
+uint32_t km_connector_advance(struct km_connector *connector, uint32_t servers, int wait_ms);
+
 /* Dials `servers` (a bit for each), and returns those that accept the TCP connection within `ms`.
  * Their kernels do that, so it does not depend on their load. */
 uint32_t km_connector_find_near(struct km_connector *connector, uint32_t servers, unsigned ms);
@@ -60,6 +71,10 @@ int64_t km_connector_next_dial_ms(const struct km_connector *connector);
 
 /* True if a dial is in progress to a server that has not failed yet. */
 bool km_connector_is_pending(const struct km_connector *connector);
+
+/* Moves the dials that wait for a busy server to `to`, which has none. They count as timeouts of
+ * `from`. */
+void km_connector_hand_over(struct km_connector *from, struct km_connector *to);
 
 /* Abandons the dials in progress, and returns unused connections to the pool. If `has_timed_out` is
  * set, those dials are recorded as failures. */

@@ -597,6 +597,8 @@ static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
     if (err != KM_OK)
         return err;
 
+    /* A server skips the queued handshake of a connection that was reset. */
+    km_sp_reset_on_close(&conn->sp, true);
     conn->slot = km_process_state_add_fd(process, &conn->sp);
     if (!conn->slot)
         return KM_ERR_NOMEM;
@@ -639,12 +641,21 @@ enum km_err km_pool_dial(struct km_pool *pool, unsigned server, const union km_a
     return KM_OK;
 }
 
+void km_pool_note_distance(struct km_pool *pool, const struct km_conn *conn)
+{
+    unsigned rtt_us = km_sp_rtt_us(&conn->sp);
+
+    if (rtt_us != 0)
+        pool->servers[conn->server].rtt_us = rtt_us;
+}
+
 void km_pool_note_connected(struct km_pool *pool, struct km_conn *conn,
                             const union km_address *address)
 {
     struct km_process_state *process = km_process_state_get(&pool->process);
     struct server *s = &pool->servers[conn->server];
 
+    km_sp_reset_on_close(&conn->sp, false);
     km_sp_limit_ack_wait(&conn->sp, true);
     conn->rtt_us = km_sp_rtt_us(&conn->sp);
     s->rtt_us = MAX(conn->rtt_us, 1);

@@ -104,6 +104,9 @@ void km_pool_get_addresses(struct km_pool *pool, unsigned server, struct km_addr
 enum km_err km_pool_dial(struct km_pool *pool, unsigned server, const union km_address *address,
                          struct km_conn **ret, struct km_error *error) KM_CHECKED;
 
+/* Records the round-trip time of a connection that is not open, if TCP has measured one. */
+void km_pool_note_distance(struct km_pool *pool, const struct km_conn *conn);
+
 /* Records the address, round-trip time and TLS ticket of a connection that has just been opened. */
 void km_pool_note_connected(struct km_pool *pool, struct km_conn *conn,
                             const union km_address *address);

@@ -398,7 +398,17 @@ unsigned km_sp_rtt_us(const struct km_sp *sp)
 {
     struct tcp_info info = {.tcpi_min_rtt = 0};
     socklen_t len = sizeof(info);
-    return getsockopt(sp->fd, IPPROTO_TCP, TCP_INFO, &info, &len) == 0 ? info.tcpi_min_rtt : 0;
+
+    if (getsockopt(sp->fd, IPPROTO_TCP, TCP_INFO, &info, &len) != 0)
+        return 0;
+    return info.tcpi_min_rtt == UINT32_MAX ? 0 : info.tcpi_min_rtt; /* nothing measured yet */
+}
+
+void km_sp_reset_on_close(const struct km_sp *sp, bool resets)
+{
+    const struct linger linger = {.l_onoff = resets};
+
+    (void)setsockopt(sp->fd, SOL_SOCKET, SO_LINGER, &linger, sizeof(linger));
 }
 
 void km_sp_limit_ack_wait(const struct km_sp *sp, bool is_limited)

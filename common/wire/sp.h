@@ -108,6 +108,9 @@ bool km_sp_is_idle(const struct km_sp *sp);
 /* Returns the kernel's minimum round-trip time in microseconds, or 0 if it is unknown. */
 unsigned km_sp_rtt_us(const struct km_sp *sp);
 
+/* Sets whether closing the socket, which includes the end of the process, sends a TCP reset. */
+void km_sp_reset_on_close(const struct km_sp *sp, bool resets);
+
 /* If `is_limited` is set, the connection fails with ETIMEDOUT when the peer's kernel has not
  * acknowledged data or a keepalive probe for a second plus two round trips. Unlike a late reply,
  * that shows a dropped connection and not a busy server. Otherwise TCP's usual limits apply. */

@@ -5,6 +5,8 @@
  */
 #include "tests/module/loop/loop.h"
 
+#include "tests/unit/wait.h"
+
 #include <dirent.h>
 #include <dlfcn.h>
 #include <openssl/ec.h>
@@ -320,4 +322,12 @@ void loop_signal_server(int signal_number)
     /* kill() returns before all threads have stopped, and a running thread could still reply. */
     while (signal_number == SIGSTOP && !is_stopped(pid))
         usleep(1000);
+
+    if (signal_number == SIGCONT) {
+        CK_SESSION_HANDLE session = loop_open(0);
+        CK_BYTE random[8];
+
+        WAIT_UNTIL(F->C_GenerateRandom(session, random, sizeof(random)) == CKR_OK);
+        OK(C_CloseSession(session));
+    }
 }

@@ -71,7 +71,8 @@ void loop_check_sign_verify(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HAND
                             size_t expected_len);
 
 /* Sends a signal to the server ($KEYMOOT_SERVER_PID), or skips the test if the variable is not
- * set. After SIGSTOP, waits until all of the server's threads have stopped. */
+ * set. After SIGSTOP, waits until all of the server's threads have stopped, and after SIGCONT until
+ * the module has noticed. */
 void loop_signal_server(int signal_number);
 
 /* Returns the number of visible objects with this label, up to 64. */

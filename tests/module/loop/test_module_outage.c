@@ -35,6 +35,10 @@ static void calls_fail_during_an_outage_and_sessions_survive(void **state)
     assert_int_equal(sign(s, private), CKR_OK);
     loop_signal_server(SIGSTOP);
     rv = sign(s, private);
+
+    /* Each of these would take a whole timeout if it waited, and the test would not end. */
+    for (int i = 0; i < 10000 && rv == CKR_DEVICE_ERROR; i++)
+        rv = sign(s, private);
     loop_signal_server(SIGCONT);
     assert_int_equal(rv, CKR_DEVICE_ERROR);
     OK(C_GetSessionInfo(s, &info));

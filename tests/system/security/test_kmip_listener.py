@@ -27,7 +27,7 @@ from fixture.clock import DAY, HOUR, Clock
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.kmip import Gateway
 from fixture.process import find_in_memory
-from fixture.ttlv import KmipClient, KmipError, decode, message, operation, result
+from fixture.ttlv import creation, KmipClient, KmipError, decode, message, operation, result
 
 pytestmark = pytest.mark.xdist_group("kmip_listener")
 
@@ -351,17 +351,22 @@ class ListenerTest(unittest.TestCase):
         with self.cluster.servers[0].paused():
             self.gateway.start(timeout_s=2)
             self.assertEqual(self.gateway.metrics()["cluster_available"], 0)
-
-            clients = [self.connect(greedy) for _ in range(24)] + [self.connect()]
-            for client in clients:
-                client.socket.sendall(message(operation("LOCATE")))
-            self.assertEqual(set(map(next_result, clients)), {"GENERAL_FAILURE"})
-
-        waiting = re.findall(r"client '(\w+)'.*still in progress", self.gateway.log())
-        self.assertEqual(set(waiting), {"greedy1"})
+            client = self.connect()
+            self.assertEqual(result(*client.batch(operation("LOCATE"))), "GENERAL_FAILURE")
 
         self.wait_for_metric("cluster_available", 1)
         wait_until(lambda: result(*client.batch(operation("LOCATE"))) == "OK", "it works again")
+
+        # In an outage requests fail at once, so make them wait for a slow server instead.
+        clients = [self.connect(greedy) for _ in range(24)] + [self.connect()]
+        with self.cluster.servers[0].paused("keys"):
+            for i, each in enumerate(clients):
+                each.socket.sendall(message(creation(f"slow-{i}")))
+            wait_until(lambda: "still in progress" in self.gateway.log(), "a message is refused")
+        self.assertIn("GENERAL_FAILURE", list(map(next_result, clients)))
+
+        waiting = re.findall(r"client '(\w+)'.*still in progress", self.gateway.log())
+        self.assertEqual(set(waiting), {"greedy1"})
 
         with self.cluster.servers[0].paused():
             self.wait_for_metric("cluster_available", 0)
