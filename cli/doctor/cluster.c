@@ -18,6 +18,10 @@
 
 #define CLOCK_WARNING_MS 5000
 
+/* The part of its time that a thread has for handshakes while the server also accepts connections
+ * and serves requests (docs/reference/sizing.md). */
+#define HANDSHAKE_SHARE 0.5
+
 #define START_REMEDY \
     "on server %s, run `keymoot doctor`; if it is well, allow TCP to %s in the firewalls"
 
@@ -525,7 +529,73 @@ void doctor_check_backup(struct doctor *doctor)
     doctor_check_backup_timer(doctor);
 }
 
+/* Returns the first sample of a metric, or 0. */
+static double metric(const struct doctor_probe *probe, const char *name)
+{
+    const Kmw__MetricsReply *metrics = probe->metrics_reply->metrics;
+
+    for (size_t i = 0; i < metrics->n_families; i++)
+        if (strcmp(metrics->families[i]->name, name) == 0 && metrics->families[i]->n_samples > 0)
+            return metrics->families[i]->samples[0]->value;
+    return 0;
+}
+
+/* Assumes the worst case: each connection to the zone needs a new handshake elsewhere. */
+static void check_takeover(struct doctor *doctor, const char *zone, unsigned timeout_ms)
+{
+    const struct cluster_report *report = &doctor->report;
+    double connections = 0;
+    double free_places = 0;
+    double per_second = 0;
+
+    DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {
+        size_t i = 0;
+
+        while (i < report->status->n_servers && doctor->report_replies[i] != probe->status_reply)
+            i++;
+        if (!probe->metrics_reply || i == report->status->n_servers)
+            continue;
+
+        double open = metric(probe, "keymoot_client_connections");
+        double seconds = metric(probe, "keymoot_client_handshake_seconds_total");
+
+        if (strcmp(report->status->servers[i]->zone, zone) == 0) {
+            connections += open;
+        } else if (seconds > 0) {
+            free_places += MAX(metric(probe, "keymoot_client_connections_max") - open, 0);
+            per_second += HANDSHAKE_SHARE * metric(probe, "keymoot_client_handshake_threads") *
+                          metric(probe, "keymoot_client_handshakes_total") / seconds;
+        }
+    }
+
+    /* Without another zone, the check of the quorum has warned. */
+    if (per_second == 0)
+        return;
+
+    /* One application gets only half of the free places. */
+    if (connections > free_places / 2) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "zone %s has %.0f client connections, and the other zones have room for %.0f "
+                   "more of one application",
+                   zone, connections, free_places / 2);
+        doctor_remedy(doctor, "raise connections_max and the open file limit on the other servers");
+    } else if (connections / per_second > timeout_ms / 1000.0) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the other zones could need %.1f s to take over the %.0f client connections of "
+                   "zone %s, and calls time out after %.1f s",
+                   connections / per_second, connections, zone, timeout_ms / 1000.0);
+        doctor_remedy(doctor, "add cores or standbys in the other zones, or raise timeout_ms in "
+                              "client.conf (docs/reference/sizing.md)");
+    }
+}
+
 void doctor_check_zones(struct doctor *doctor)
 {
+    const struct km_client_conf *application = &doctor->views[DOCTOR_APPLICATION].conf;
+    unsigned timeout_ms = application->certificate ? application->timeout_ms : KM_CLIENT_TIMEOUT_MS;
+    const Kmw__ClusterStatusReply *status = doctor->report.status;
+
     add_health_results(doctor, "the loss of a zone");
+    for (size_t i = 0; status && i < status->n_servers; i++)
+        check_takeover(doctor, status->servers[i]->zone, timeout_ms);
 }

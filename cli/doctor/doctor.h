@@ -36,7 +36,8 @@ struct doctor_probe {
     Kmw__Reply *tokens_reply; /* NULL unless the server has listed the tokens */
     Kmw__Reply *status_reply; /* only for an administrator */
     struct km_error status_error;
-    bool has_starter_policy; /* false if that is unknown */
+    Kmw__Reply *metrics_reply; /* likewise */
+    bool has_starter_policy;   /* false if that is unknown */
 };
 
 /* The cluster, as seen with one configuration file. */

@@ -130,6 +130,7 @@ void doctor_view_fini(struct doctor_view *view)
         kmw__reply__free_unpacked(probe->list_reply, NULL);
         kmw__reply__free_unpacked(probe->tokens_reply, NULL);
         kmw__reply__free_unpacked(probe->status_reply, NULL);
+        kmw__reply__free_unpacked(probe->metrics_reply, NULL);
     }
 
     json_decref(view->expiries);
@@ -250,6 +251,19 @@ static void fetch_status(struct km_client *client, struct doctor_probe *probe)
         kmw__reply__free_unpacked(reply, NULL);
 }
 
+static void fetch_metrics(struct km_client *client, struct doctor_probe *probe)
+{
+    Kmw__Metrics body = KMW__METRICS__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    Kmw__Reply *reply = NULL;
+    struct km_error ignored = {0};
+
+    if (cluster_try_call(client, &request, &reply, &ignored) == CLI_OK)
+        probe->metrics_reply = reply;
+    else
+        kmw__reply__free_unpacked(reply, NULL);
+}
+
 static void *probe_client_port(void *arg)
 {
     const struct task *task = arg;
@@ -261,6 +275,8 @@ static void *probe_client_port(void *arg)
         probe->err = fetch_list(client, task);
     if (!probe->err && task->wants_status)
         fetch_status(client, probe);
+    if (probe->status_reply)
+        fetch_metrics(client, probe);
     if (!probe->err && probe->list->is_serving && !cluster_has_role(client, KM_ROLE_SERVER))
         fetch_tokens(client, task);
 

@@ -470,6 +470,25 @@ class Zones(DoctorTest):
         self.assertIn("spread the voters", remedy)
         self.assertNotIn("without zone c", self.doctor(*self.admin).stdout)
 
+    def test_more_clients_than_the_other_zones_can_take_over(self):
+        a, b, c = self.start(3)
+        connections = [self.cluster.connect(server=a) for _ in range(800)]
+        for connection in connections:
+            connection.list_tokens()
+        self.assertNotIn("client connections", self.doctor(*self.admin).stdout)
+
+        config = self.directory / "client.conf"
+        config.write_text("timeout_ms = 100\n" + config.read_text())
+        remedy = self.finds("warning", "zones", "client connections of zone a", *self.admin)
+        self.assertIn("timeout_ms", remedy)
+
+        for server in b, c:
+            server.stop()
+            server.config.write_text("connections_max = 700\n" + server.config.read_text())
+            server.start()
+            self.cluster.operator(server=server).list_tokens()
+        self.assertIn("connections_max", self.finds("warning", "zones", "have room", *self.admin))
+
     def test_hsms_that_fail_one_by_one(self):
         a, b, c = self.start(3, hsm=True, hsm_settings="min_hsms = 2")
         self.finds("ok", "zones", "enough HSMs", *self.admin)
