@@ -3,10 +3,17 @@
  * Simulates many application processes for tests/bench/overload. Each is an instance of the
  * module's client library, with its own connections, batches, retries and hedging.
  *
- * Usage: crowd CLIENT.CONF REQUEST-FILE ZONES CLIENTS THREADS RATE warm|cold
+ * Usage: crowd CLIENT.CONF REQUEST-FILE ZONES CLIENTS THREADS RATE START HOST HOSTS
  *
- * The clients are spread over ZONES, which has one letter for each. Warm clients first make one
- * call each. The program then prints "ready", and starts when it reads a byte. Calls arrive at
+ * The clients are spread over ZONES, which has one letter for each, and over HOSTS source addresses
+ * from number HOST on. START is one of:
+ *
+ *   cold       they have no connection
+ *   anonymous  they have no certificate either
+ *   warm       each first makes one call
+ *   running    each also has its spare connection, as a process has after a minute
+ *
+ * The program then prints "ready", and starts when it reads a byte. Calls arrive at
  * random, RATE per second in all; one that finds its thread busy is made next, and further ones
  * are dropped. With a RATE of 0, each thread calls until it has succeeded once.
  *
@@ -14,7 +21,7 @@
  * and the duration, both in microseconds, and 1 for a success or else 0.
  */
 #define _GNU_SOURCE /* __CONST_SOCKADDR_ARG */
-#include "common/client/client.h"
+#include "common/client/client_private.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -25,6 +32,8 @@
 #include <netinet/in.h>
 #include <poll.h>
 #include <pthread.h>
+#include <sched.h>
+#include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -32,7 +41,7 @@
 #include <unistd.h>
 
 #define CERTS_MAX 16
-#define HOSTS 250
+#define RETRY_US 500000
 #define THREADS_MAX 20000
 
 static struct caller {
@@ -42,9 +51,10 @@ static struct caller {
 
 static Kmw__Request *request;
 static double interval_us; /* the mean for one thread */
-static pthread_barrier_t start;
+static sem_t start;
 static atomic_uint n_running;
 static FILE *results;
+static bool is_anonymous;
 static _Thread_local unsigned host;
 
 static void require(bool is_good, const char *what)
@@ -75,6 +85,13 @@ static int trust_any_chain(X509_STORE_CTX *store, void *arg)
 {
     (void)store;
     (void)arg;
+    return 1;
+}
+
+REPLACES_OPENSSL int EVP_DigestVerify(EVP_MD_CTX *ctx, const unsigned char *signature,
+                                      size_t signature_len, const unsigned char *data, size_t len)
+{
+    (void)ctx, (void)signature, (void)signature_len, (void)data, (void)len;
     return 1;
 }
 
@@ -127,8 +144,9 @@ static bool call(struct km_client *client)
 {
     Kmw__Request copy = *request;
     Kmw__Reply *reply = NULL;
-    bool is_ok = km_client_call(client, &copy, true /* retry */, &reply) == KM_OK && reply->rv == 0;
+    bool is_ok = km_client_call(client, &copy, true /* retry */, &reply) == KM_OK;
 
+    require(!is_ok || reply->rv == 0, is_ok ? reply->reason : "");
     kmw__reply__free_unpacked(reply, NULL);
     return is_ok;
 }
@@ -141,7 +159,7 @@ static void *run_caller(void *arg)
     bool is_ok;
 
     host = caller->host;
-    pthread_barrier_wait(&start);
+    sem_wait(&start);
 
     do {
         double gap_us = -interval_us * log((rand_r(&seed) + 1.0) / (RAND_MAX + 1.0));
@@ -152,9 +170,29 @@ static void *run_caller(void *arg)
         is_ok = call(caller->client);
         took_us = km_now_us() - start_us;
         fprintf(results, "%" PRId64 " %" PRId64 " %d\n", start_us + took_us, took_us, is_ok);
+
+        /* During an outage a call fails at once. */
+        if (!is_ok && interval_us == 0)
+            usleep(RETRY_US);
     } while (interval_us > 0 || !is_ok);
 
     n_running--;
+    return NULL;
+}
+
+/* Real clients have cores of their own. If all of a storm competed for this one, they would answer
+ * the servers seconds late, so each starts when the core has time for it. */
+static void *start_callers(void *n_threads)
+{
+    if (interval_us == 0)
+        require(sched_setscheduler(0, SCHED_IDLE, &(struct sched_param){0}) == 0, "cannot yield");
+
+    for (unsigned i = 0; i < *(unsigned *)n_threads; i++) {
+        sem_post(&start);
+        if (interval_us == 0)
+            sched_yield();
+    }
+
     return NULL;
 }
 
@@ -167,6 +205,9 @@ static struct km_client *new_client(const char *path, char zone, unsigned number
     require(km_client_conf_read(path, &conf, &error) == KM_OK, error.reason);
     conf.zone[0] = zone;
     conf.is_failure_expected = true;
+    conf.fails_fast = !is_anonymous; /* as in the module */
+    if (is_anonymous)
+        conf.certificate = NULL;
 
     /* Real processes are spread over equally distant servers by their ids. */
     for (size_t i = 1; i < conf.n_servers; i++) {
@@ -177,7 +218,8 @@ static struct km_client *new_client(const char *path, char zone, unsigned number
         conf.servers[k] = server;
     }
 
-    require(km_client_new(&conf, callers[0].client, &client, &error) == KM_OK, error.reason);
+    struct km_client *previous = is_anonymous ? NULL : callers[0].client;
+    require(km_client_new(&conf, previous, &client, &error) == KM_OK, error.reason);
 
     struct km_tls *tls = km_client_tls(client);
     SSL_CTX_set_cert_verify_callback(tls->ctx, trust_any_chain, NULL);
@@ -192,9 +234,9 @@ int main(int argc, char **argv)
     char *text;
     size_t len;
 
-    require(argc == 8, "usage: CLIENT.CONF REQUEST-FILE ZONES CLIENTS THREADS RATE warm|cold");
+    require(argc == 10, "usage: see tests/bench/crowd.c");
     require(km_file_read(argv[2], KM_PART_MAX, &packed, &len, &error) == KM_OK, error.reason);
-    require(km_log_open("crowd", "stderr", KM_LOG_WARN) == KM_OK, "cannot open the log");
+    require(km_log_open("crowd", "stderr", KM_LOG_ERROR) == KM_OK, "cannot open the log");
     request = kmw__request__unpack(NULL, len, packed);
     results = open_memstream(&text, &len);
 
@@ -202,17 +244,28 @@ int main(int argc, char **argv)
     unsigned n_clients = (unsigned)atoi(argv[4]);
     unsigned n_threads = n_clients * (unsigned)atoi(argv[5]);
     require(request && results && n_clients > 0 && n_threads <= THREADS_MAX, "invalid arguments");
-    bool is_cold = strcmp(argv[7], "cold") == 0;
+    bool is_running = strcmp(argv[7], "running") == 0;
+    bool is_warm = is_running || strcmp(argv[7], "warm") == 0;
+    is_anonymous = strcmp(argv[7], "anonymous") == 0;
     if (atof(argv[6]) > 0)
         interval_us = 1e6 * n_threads / atof(argv[6]);
 
     for (unsigned i = 0; i < n_clients; i++) {
-        callers[i] = (struct caller){new_client(argv[1], zones[i % strlen(zones)], i), i % HOSTS};
-        require(is_cold || call(callers[i].client), "the first call failed");
+        struct km_client *client = new_client(argv[1], zones[i % strlen(zones)], i);
+
+        host = (unsigned)atoi(argv[8]) + i % (unsigned)atoi(argv[9]);
+        callers[i] = (struct caller){client, host};
+        require(!is_warm || call(client), "the first call failed");
+
+        /* Skip the wait for the spare connection. The next check is then due as usual. */
+        if (is_running) {
+            client->background.spare_ms = 1;
+            require(call(client), "the second call failed");
+        }
     }
 
     n_running = n_threads;
-    pthread_barrier_init(&start, NULL, n_threads + 1);
+    sem_init(&start, 0, 0);
     for (unsigned i = 0; i < n_threads; i++) {
         pthread_t thread;
 
@@ -224,7 +277,8 @@ int main(int argc, char **argv)
     puts("ready");
     fflush(stdout);
     require(getchar() != EOF, "not started");
-    pthread_barrier_wait(&start);
+    pthread_t starter;
+    require(pthread_create(&starter, NULL, start_callers, &n_threads) == 0, "too many threads");
     while (n_running > 0 && poll(&(struct pollfd){STDIN_FILENO, POLLIN, 0}, 1, 50) == 0)
         continue;
 

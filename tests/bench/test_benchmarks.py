@@ -80,9 +80,10 @@ def test_overload(run_suite):
     smallest = {"SCALE": 0.01, "HSM_BITS": 2048}
 
     assert_reports(
-        run_suite("tests/bench/overload", "hsm", "reconnect", env=smallest),
+        run_suite("tests/bench/overload", "hsm", "reconnect", "restart", "pods", env=smallest),
         "useful signatures per second / peak # # #",
-        "reconnected after # s / all # # #",
+        "served after # s #",
+        "handshakes abandoned / served # # #",
         "quiet p99, ms / alone # # #",
         "elections #",
     )
