@@ -2,6 +2,12 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/system/hosts/run
 # Apache httpd, whose workers are forks of a fork, across a graceful restart and a leader failure.
 
+# apache_site provider|engine KEY PORT
+apache_site() {
+    snip apache-provider.conf KEY="$2" DIR="$scratch/etc" LISTEN="127.0.0.1:$3" |
+        set_key_line "$1" SSLCertificateKeyFile apache-engine.conf "$2"
+}
+
 # apache_start provider|engine
 apache_start() {
     local method=$1 d=$scratch/apache
@@ -27,9 +33,9 @@ DocumentRoot $d/htdocs
 SSLSessionCache none
 SSLSessionTickets off
 END
-        snip "apache-$method.conf" KEY=ec DIR="$scratch/etc" LISTEN="127.0.0.1:$((web + 2))"
-        snip "apache-$method.conf" KEY=rsa DIR="$scratch/etc" LISTEN="127.0.0.1:$((web + 3))" |
-            grep -v '^SSLCryptoDevice'
+        [ "$method" != engine ] || echo "SSLCryptoDevice pkcs11"
+        apache_site "$method" ec $((web + 2))
+        apache_site "$method" rsa $((web + 3))
     } >"$d/httpd.conf"
     "with_$method" "$scratch/etc" /usr/sbin/apache2 -f "$d/httpd.conf" -k start \
         >"$d/start.log" 2>&1 || {

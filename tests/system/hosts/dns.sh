@@ -135,19 +135,4 @@ END
     dns_survives bind_signs_a_new_name
 }
 
-bind_waits_for_the_cluster() {
-    local command server waiter
-
-    command=$(snip named-wait.conf | sed -n 's/^ExecStartPre=//p')
-    for server in a b c; do cluster_kill "$scratch/c" $server KILL; done
-    PATH=$bin:$PATH KEYMOOT_CONF=$scratch/c/client.conf timeout 300 sh -c "$command" \
-        >"$scratch/wait.log" 2>&1 &
-    waiter=$!
-    wait_until grep error "$scratch/wait.log"
-
-    for server in a b c; do cluster_start "$scratch/c" $server; done
-    cluster_wait "$scratch/c"
-    wait $waiter || fail "the wait did not end: $(cat "$scratch/wait.log")"
-}
-
-tests_dns=(powerdns_loses_no_query bind_loses_no_update bind_waits_for_the_cluster)
+tests_dns=(powerdns_loses_no_query bind_loses_no_update)

@@ -20,6 +20,27 @@ run_snip() {
     commands=$(snip "$@")
     bash -euc "$commands"
 }
+
+# Prints the top-level directives of nginx's guide. The tests' client.conf is not in /etc/keymoot.
+nginx_main() {
+    sed -n "s/^web# echo '\(.*\)' >.*/\1/p" "$src/docs/guides/nginx.md"
+    echo "env KEYMOOT_CONF;"
+}
+
+# nginx_site KEY PORT DIR: prints the guide's site, with DIR/KEY.crt and DIR/KEY.pem.
+nginx_site() {
+    sed -nE -e "s/443/127.0.0.1:$2/; s/www.example.com/localhost/; s, www\., $3/$1.," \
+        -e '/^ *(root|index) /d; /^server \{/,/^\}/p' "$src/docs/guides/nginx.md"
+}
+
+# set_key_line METHOD SETTING BLOCK KEY: a filter. For the engine, the block replaces that setting.
+set_key_line() {
+    local edit=
+
+    [ "$1" != engine ] || edit="s/$2.*/$(snip "$3" KEY="$4")/"
+    sed "$edit"
+}
+
 uri() { echo "pkcs11:token=shared;object=$1;type=private"; }
 
 # uri_bytes HEX: prints the bytes as a PKCS#11 URI has them.

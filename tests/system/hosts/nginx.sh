@@ -3,14 +3,19 @@
 # nginx, in the foreground and as a daemon, across a reload, a killed worker and a leader failure.
 nginx_pid=
 
+# nginx_site_with provider|guide|engine KEY PORT
+nginx_site_with() {
+    nginx_site "$2" "$3" "$scratch/etc" |
+        set_key_line "$1" ssl_certificate_key nginx-engine.conf "$2"
+}
+
 # nginx_start provider|guide|engine DAEMON [KEY]: DAEMON is on or off. KEY replaces the key "ec".
 nginx_start() {
-    local method=$1 key=${3:-ec} d=$scratch/nginx words=(DIR="$scratch/etc")
-    local site=nginx-${method/guide/provider}.conf
+    local method=$1 key=${3:-ec} d=$scratch/nginx
     nginx_stop # a failed test may have left it running
     rm -rf "$d" && mkdir -p "$d/tmp" && chmod 711 "$scratch" "$d"
     {
-        snip nginx-main.conf
+        nginx_main
         cat <<END
 daemon $2; master_process on; worker_processes 2; user www-data;
 pid $d/nginx.pid; error_log $d/error.log info;
@@ -20,11 +25,12 @@ http {
     fastcgi_temp_path $d/tmp/f; uwsgi_temp_path $d/tmp/u; scgi_temp_path $d/tmp/s;
     ssl_session_cache off; ssl_session_tickets off; ssl_protocols TLSv1.2 TLSv1.3;
 END
-        snip "$site" KEY="$key" LISTEN="127.0.0.1:$web" "${words[@]}"
-        snip "$site" KEY=rsa LISTEN="127.0.0.1:$((web + 1))" "${words[@]}"
+        nginx_site_with "$method" "$key" "$web"
+        nginx_site_with "$method" rsa $((web + 1))
         echo "}"
     } >"$d/nginx.conf"
-    "with_$method" "$scratch/etc" nginx -c "$d/nginx.conf" -e "$d/error.log" 2>"$d/start.log" &
+    "with_$method" "$scratch/etc" "$(command -v nginx)" -c "$d/nginx.conf" -e "$d/error.log" \
+        2>"$d/start.log" &
     wait_until https "$web" "$scratch/etc/$key.crt" || {
         cat "$d/start.log" "$d/error.log" >&2
         fail "nginx did not answer"
@@ -100,6 +106,25 @@ nginx_needs_only_the_action_sign() {
 
     nginx_start provider off
     nginx_handshakes 2>"$scratch/handshakes" || fail_with_log "$scratch/handshakes" "no handshake"
+}
+
+nginx_has_new_master_or_failed() {
+    [ "$(cat "$scratch/nginx/nginx.pid")" -ne "$nginx_pid" ] ||
+        grep emerg "$scratch/nginx/error.log"
+}
+
+# Debian's package upgrades nginx with these signals.
+nginx_upgrades_its_binary() {
+    needs nginx-light nginx
+    needs_provider
+    nginx_start provider on
+
+    kill -USR2 "$nginx_pid"
+    wait_until nginx_has_new_master_or_failed
+    omits emerg cat "$scratch/nginx/error.log" || fail "the new binary did not start"
+    stop_daemon "$scratch/nginx/nginx.pid.oldbin" QUIT
+    nginx_answers "the new binary does not answer"
+    nginx_stop
 }
 
 # By default the provider makes a session copy of the key in each worker.
@@ -225,6 +250,7 @@ nginx_with_the_engine_survives_certificate_renewals() {
 tests_nginx=(
     nginx_with_the_provider_loses_no_handshake
     nginx_needs_only_the_action_sign
+    nginx_upgrades_its_binary
 )
 tests_nginx_variants=(
     nginx_as_a_daemon_with_a_key_cache_loses_no_handshake

@@ -51,16 +51,16 @@ pg_query() {
     }
 }
 
-# pg_write_service SERVICE_FILE: configures the client with this block of the README.
+# pg_write_service provider|engine: configures the client.
 pg_write_service() {
-    snip "$1" DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres \
-        >"$scratch/etc/pg_service.conf"
+    snip pg_service.conf DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres |
+        set_key_line "$1" sslkey pg_service-engine.conf rsa >"$scratch/etc/pg_service.conf"
     cp "$scratch/etc/ec.crt" "$scratch/etc/server-ca.crt" # the server's certificate is self-signed
 }
 
-# postgresql_scenario provider|engine SERVICE_FILE
+# postgresql_scenario provider|engine
 postgresql_scenario() {
-    pg_write_service "$2"
+    pg_write_service "$1"
     pg_start
     wait_until pg_query "$1" || pg_query "$1" || {
         tail -20 "$pg/log"
@@ -78,13 +78,13 @@ postgresql_scenario() {
 postgresql_and_a_client_with_the_provider_lose_no_connection() {
     needs postgresql "$pg_bin/postgres"
     needs_provider
-    postgresql_scenario provider pg_service.conf
+    postgresql_scenario provider
 }
 a_postgresql_client_with_the_engine_loses_no_connection() {
     needs postgresql "$pg_bin/postgres"
     needs_provider
     needs_engine
-    postgresql_scenario engine pg_service-engine.conf
+    postgresql_scenario engine
 }
 
 tests_postgresql=(
