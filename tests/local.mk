@@ -49,7 +49,8 @@ EXTRA_DIST += tests/run tests/debian13 tests/pytest.ini tests/tsan.supp tests/su
 	tests/support/copy-tree tests/support/dev.sh tests/support/debian-root.sh \
 	tests/support/hsm-leaks.supp tests/parts.ini \
 	tests/support/fixture/policy.yaml tests/support/python-leaks.supp tests/support/start-server \
-	tests/system/deploy/boot tests/system/deploy/hosts.sh tests/system/kmip/mongodb_field.c
+	tests/system/deploy/boot tests/system/deploy/hosts.sh tests/system/deploy/recipes.sh \
+	tests/system/kmip/mongodb_field.c
 EXTRA_DIST += $(filter-out %.py %__pycache__,$(wildcard $(srcdir)/tests/protections/*))
 EXTRA_DIST += contrib/hosts/snippet contrib/cluster.sh contrib/quickstart
 

@@ -14,8 +14,10 @@ TESTS = SOURCE / "tests"
 # The example in the fixture's documentation.
 EXAMPLE = "support/fixture/__init__.py::test_a_private_key_needs_a_login"
 
-# A benchmark and the fault suite compose the names of these functions.
-COMPOSED = re.compile(r"measure_\w+|([a-z]+|host_start)_(ready|on|seen|off|cleanup)")
+# A benchmark, the fault suite and the table of recipes compose the names of these functions.
+COMPOSED = re.compile(
+    r"measure_\w+|([a-z]+|host_start)_(ready|on|seen|off|cleanup)|[a-z]+_(set_up|serves|upgrade)"
+)
 
 
 @pytest.mark.xdist_group("collection")

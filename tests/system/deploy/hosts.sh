@@ -141,11 +141,23 @@ host_boot() {
         systemd-id128 new >"$dir/root/etc/machine-id"
 
         ip netns add "$name"
-        ip link add "to-$name" up master hosts type veth peer name eth0 netns "$name"
+        ip link add "to-$name" master hosts type veth peer name eth0 netns "$name"
         ip -n "$name" address add "$address/24" dev eth0
         ip -n "$name" link set eth0 up
         ip -n "$name" link set lo up
     ' sh "$name" "$address" || return
+
+    host_power_on "$name"
+    hosts_wait host_has_booted "$name" && return
+    cat "$HOSTS_DIR/$name.console" >&2
+    return 1
+}
+
+# host_power_on NAME: starts the host's systemd, and does not wait for it.
+host_power_on() {
+    local name=$1
+
+    hosts_enter ip link set "to-$name" up || return
 
     # By default, systemd-nspawn forbids Landlock, which the sandbox of an HSM's library needs, and
     # bpf, without which systemd does not enforce a unit's restrictions on devices.
@@ -158,10 +170,15 @@ host_boot() {
             --system-call-filter "landlock_create_ruleset landlock_add_rule landlock_restrict_self"
     ' sh "$name" </dev/null >"$HOSTS_DIR/$name.console" 2>&1 &
     disown
+}
 
-    hosts_wait host_has_booted "$name" && return
-    cat "$HOSTS_DIR/$name.console" >&2
-    return 1
+# host_power_off NAME: kills all processes of the host. Its files stay, and its peers get no notice.
+host_power_off() {
+    hosts_enter sh -ec '
+        ip link set "to-$1" down
+        kill -KILL "$(pgrep --exact systemd --parent "$(cat "/run/hosts/$1/pid")")"
+    ' sh "$1" || return
+    hosts_wait find "$HOSTS_DIR/cgroup/$1" -depth -type d -delete
 }
 
 host_has_booted() { [[ $(host_run "$1" systemctl is-system-running) =~ ^(running|degraded)$ ]]; }
