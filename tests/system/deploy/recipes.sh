@@ -150,12 +150,11 @@ barbican_set_up() {
             'sql_connection = sqlite:////var/lib/barbican/database'
         block barbican.conf
     } >/etc/barbican/barbican.conf
-    drop_in barbican-api barbican-drop-in.conf
+    drop_in barbican-api named-wait.conf
     runuser -u barbican -- bash -euc "$(block barbican-keys.sh)"
 
-    # There is no Keystone. With one process, each request meets what the earlier ones have left.
+    # There is no Keystone.
     sed -i 's/: barbican-api-keystone$/: barbican_api/' /etc/barbican/barbican-api-paste.ini
-    sed -i 's/^processes = .*/processes = 1/' /etc/barbican/barbican-api-uwsgi.ini
     systemctl restart barbican-api
 }
 barbican_serves() {
