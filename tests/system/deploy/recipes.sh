@@ -128,6 +128,7 @@ bind_serves() {
 
 powerdns_set_up() {
     common_setup pdns
+    drop_in pdns named-wait.conf
     write_zone >/var/lib/powerdns/test.zone
     echo 'zone "test" { type master; file "/var/lib/powerdns/test.zone"; };' \
         >>/etc/powerdns/named.conf
