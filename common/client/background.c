@@ -15,6 +15,7 @@
 #include "common/util/log.h"
 #include "common/util/random_id.h"
 
+#include <pthread.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -42,6 +43,9 @@ static bool acquire(struct km_client *client)
     if (user_pid == pid || !atomic_compare_exchange_strong(&background->user_pid, &user_pid, pid))
         return false;
 
+    /* A thread that was cancelled here would keep the process in an outage for good. */
+    (void)pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &background->cancel_state);
+
     /* A forked child forgets its parent's dials. The pool closes their sockets. */
     if (background->dials_pid != pid) {
         background->dials_pid = pid;
@@ -56,6 +60,14 @@ static bool acquire(struct km_client *client)
     return true;
 }
 
+static void release(struct km_background *background)
+{
+    int cancel_state = background->cancel_state;
+
+    background->user_pid = 0;
+    (void)pthread_setcancelstate(cancel_state, &cancel_state);
+}
+
 static void end_dials(struct km_background *background)
 {
     km_connector_fini(&background->connector, false /* has_timed_out */);
@@ -68,7 +80,7 @@ void km_client_end_background(struct km_client *client)
         return;
 
     end_dials(&client->background);
-    client->background.user_pid = 0;
+    release(&client->background);
 }
 
 /* True if the pool has an idle connection to `server` that the server has not closed. */
@@ -98,7 +110,7 @@ void km_client_keep_places(struct km_client *client, struct km_outgoing_request 
     if (!call->follows_late)
         km_connector_hand_over(&call->connector, &background->connector);
     background->timed_out_ms = km_now_ms();
-    background->user_pid = 0;
+    release(background);
 }
 
 void km_client_take_places(struct km_client *client, struct km_outgoing_request *call)
@@ -113,12 +125,12 @@ void km_client_take_places(struct km_client *client, struct km_outgoing_request 
         km_connector_hand_over(&background->connector, &call->connector);
     end_dials(background);
     background->timed_out_ms = 0;
-    background->user_pid = 0;
+    release(background);
 }
 
 /* --- outages --- */
 
-/* True if a server serves again, or is so busy that it cannot be asked. */
+/* True if a server serves again, is too busy to be asked, or refuses this client. */
 static bool probe(struct km_client *client, bool is_busy)
 {
     struct km_connector *connector = &client->background.connector;
@@ -140,11 +152,17 @@ static bool probe(struct km_client *client, bool is_busy)
     if (pending & (opened | ~connector->down))
         pending = km_connector_advance(connector, 0 /* servers */, 0 /* wait_ms */);
 
-    for (unsigned i = 0; i < n_servers; i++)
-        if (is_connected(client->pool, i) && !km_client_is_down(client, i))
-            return true;
+    uint32_t alive = (pending & opened) | (unconnected & ~connector->down);
+    for (unsigned i = 0; i < n_servers; i++) {
+        bool is_up = alive & (1u << i);
 
-    return (pending & (opened | ~connector->down)) != 0;
+        if (is_connected(client->pool, i))
+            is_up = !km_client_is_down(client, i);
+        if (is_up)
+            return true;
+    }
+
+    return false;
 }
 
 bool km_client_is_in_outage(struct km_client *client)
@@ -168,7 +186,7 @@ bool km_client_is_in_outage(struct km_client *client)
         km_log(KM_LOG_WARN, "a server has returned; calls wait for the cluster again");
     }
 
-    background->user_pid = 0;
+    release(background);
     return !has_ended;
 }
 
@@ -179,6 +197,12 @@ void km_client_note_failure(struct km_client *client, const struct km_outgoing_r
     /* Only a whole timeout tells an outage from an election or a restart. */
     if (!client->conf.fails_fast || km_now_ms() < call->deadline || km_down_servers(call) != all)
         return;
+
+    /* A server may have refused only this request, for example because it needs the leader. */
+    for (unsigned i = 0; i < client->conf.n_servers; i++)
+        if ((call->unavailable & ~call->connector.down & (1u << i)) &&
+            !km_client_is_down(client, i))
+            return;
 
     client->background.probe_ms = km_now_ms();
     client->background.reached = call->connector.reached;
@@ -269,5 +293,5 @@ void km_client_keep_spare(struct km_client *client, const struct km_outgoing_req
         postpone_spare(background);
     else
         background->spare_ms = km_now_ms();
-    background->user_pid = 0;
+    release(background);
 }

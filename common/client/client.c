@@ -273,6 +273,7 @@ static enum km_attempt_result run_rounds(struct km_client *client, struct km_out
         int64_t until = km_now_ms() + pause_ms;
         int64_t late_pause_ms =
             MIN((km_now_ms() - start_ms) / LATE_PAUSE_DIVISOR, LATE_PAUSE_MAX_MS);
+        late_pause_ms = MIN(late_pause_ms, (call->deadline - km_now_ms()) / 2);
 
         /* Changes are few, and every election makes them wait, so they keep the short pause. */
         if (!call->is_change || call->replied == 0)

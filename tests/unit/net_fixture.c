@@ -114,7 +114,8 @@ static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t le
 
     out.version = KM_WIRE_VERSION;
     out.verdict = (Kmw__Reply__Verdict)verdict;
-    if (server->has_no_lease && in && in->op_case != KMW__REQUEST__OP_SERVER_LIST)
+    if ((server->has_no_lease || server->has_no_leader) && in &&
+        in->op_case != KMW__REQUEST__OP_SERVER_LIST)
         out.verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
     out.lacks_hsm = atomic_load(&server->lacks_hsm);
     out.index = server->index;

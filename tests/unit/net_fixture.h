@@ -40,6 +40,7 @@ struct net_server {
     atomic_int n_blocking; /* the first this many calls occupy their I/O threads until it is 0 */
     atomic_bool admits_anonymous; /* as if the policy had `issuers` */
     atomic_bool has_no_lease;     /* it lists no servers, and replies RETRY_OTHER to all else */
+    atomic_bool has_no_leader;    /* likewise, but it lists itself */
     atomic_bool lacks_hsm;
     atomic_int missing_key; /* keys whose id starts with this byte are missing; 0 for none */
     atomic_int n_calls;

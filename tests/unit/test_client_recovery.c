@@ -263,7 +263,7 @@ static void a_busy_process_does_not_wait_for_its_spare(void **state)
 
 /* --- an outage --- */
 
-enum fault { ENDED, STOPPED, WITHOUT_LEASE, OVERLOADED };
+enum fault { ENDED, STOPPED, WITHOUT_LEASE, OVERLOADED, WITHOUT_LEADER };
 
 /* Returns a client whose only call has timed out, and the socket of a stopped server or -1. */
 static struct km_client *meet_fault(struct net_server *server, enum fault fault, int *ret_stopped)
@@ -277,16 +277,22 @@ static struct km_client *meet_fault(struct net_server *server, enum fault fault,
     if (fault == ENDED)
         net_server_stop(server);
     server->has_no_lease = fault == WITHOUT_LEASE;
-    server->verdict = fault == OVERLOADED ? KMW__REPLY__VERDICT__BUSY : KMW__REPLY__VERDICT__ANSWER;
+    server->has_no_leader = fault == WITHOUT_LEADER;
+    if (fault == OVERLOADED)
+        server->verdict = KMW__REPLY__VERDICT__BUSY;
 
     struct km_client *client = net_client("app", server, 1);
     struct call call;
 
     client->conf.fails_fast = true;
     start_call(&call, client);
-    if (fault == WITHOUT_LEASE || fault == OVERLOADED)
+    if (fault >= WITHOUT_LEASE) {
         WAIT_UNTIL((manual_clock_advance(10), server->n_calls >= 2));
-    WAIT_UNTIL((manual_clock_advance(WAIT_TIMEOUT_MS), call.is_done));
+        manual_clock_advance(WAIT_TIMEOUT_MS); /* only once, because the call then asks again */
+    } else {
+        WAIT_UNTIL((manual_clock_advance(WAIT_TIMEOUT_MS), call.is_done));
+    }
+
     assert_int_equal(finish_call(&call), KM_ERR_TIMEOUT);
     return client;
 }
@@ -340,14 +346,32 @@ static void the_first_call_long_after_an_outage_succeeds(void **state)
     net_server_stop(&server);
 }
 
-static void an_overloaded_server_is_no_outage(void **state)
+/* Other requests of the process may still succeed there. */
+static void a_server_with_a_lease_is_no_outage(void **state)
+{
+    (void)state;
+    for (enum fault fault = OVERLOADED; fault <= WITHOUT_LEADER; fault++) {
+        struct net_server server;
+        int stopped;
+        struct km_client *client = meet_fault(&server, fault, &stopped);
+
+        assert_int_equal(client->background.outage_pid, 0);
+        km_client_free(client);
+        net_server_stop(&server);
+    }
+}
+
+static void a_refused_certificate_is_not_reported_as_an_outage(void **state)
 {
     struct net_server server;
     int stopped;
 
     (void)state;
-    struct km_client *client = meet_fault(&server, OVERLOADED, &stopped);
-    assert_int_equal(client->background.outage_pid, 0);
+    struct km_client *client = meet_fault(&server, ENDED, &stopped);
+
+    net_server_start(&server, "b", server.port);
+    manual_clock_advance(4 * PROBE_PAUSE_MS);
+    assert_int_equal(net_random(client, 32), KM_ERR_TLS);
 
     km_client_free(client);
     net_server_stop(&server);
@@ -362,7 +386,8 @@ int main(void)
         MANUAL_CLOCK_TEST(a_busy_process_does_not_wait_for_its_spare),
         MANUAL_CLOCK_TEST(calls_fail_at_once_during_an_outage_and_succeed_after_it),
         MANUAL_CLOCK_TEST(the_first_call_long_after_an_outage_succeeds),
-        MANUAL_CLOCK_TEST(an_overloaded_server_is_no_outage),
+        MANUAL_CLOCK_TEST(a_server_with_a_lease_is_no_outage),
+        MANUAL_CLOCK_TEST(a_refused_certificate_is_not_reported_as_an_outage),
     };
 
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
