@@ -417,8 +417,10 @@ static void collect_connections(const struct km_metrics *metrics, struct km_samp
     km_samples_begin(out, "client_handshakes_total", "counter", "TLS handshakes with clients");
     km_samples_add(out, KM_LABELS("outcome", "completed"), (double)counts.handshakes.completed);
     km_samples_add(out, KM_LABELS("outcome", "refused"), (double)counts.handshakes.refused);
+    km_samples_add(out, KM_LABELS("outcome", "withdrawn"), (double)counts.handshakes.withdrawn);
     km_samples_add(out, KM_LABELS("outcome", "abandoned"), (double)counts.handshakes.abandoned);
-    km_samples_counter(out, "client_handshake_seconds_total", "Processor time for handshakes",
+    km_samples_counter(out, "client_handshake_seconds_total",
+                       "Processor time of completed handshakes",
                        (double)counts.handshakes.time_us / 1e6);
     km_samples_gauge(out, "client_handshake_threads", "Threads for handshakes",
                      counts.handshakes.n_threads);

@@ -93,7 +93,7 @@ static void check_zone(json_t *results, const struct cluster_report *report, con
     }
 }
 
-static bool is_first_in_zone(const Kmw__ClusterStatusReply *status, size_t i)
+bool cluster_is_first_in_zone(const Kmw__ClusterStatusReply *status, size_t i)
 {
     for (size_t earlier = 0; earlier < i; earlier++)
         if (strcmp(status->servers[earlier]->zone, status->servers[i]->zone) == 0)
@@ -117,7 +117,7 @@ static void check_zones(json_t *results, const struct cluster_report *report)
     }
 
     for (size_t i = 0; i < status->n_servers; i++)
-        if (is_first_in_zone(status, i))
+        if (cluster_is_first_in_zone(status, i))
             check_zone(results, report, status->servers[i]->zone, now.n_voters_up < now.n_voters);
 
     if (json_array_size(results) == n_before)

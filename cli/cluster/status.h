@@ -46,4 +46,7 @@ bool cluster_is_backup_topic(const char *topic);
 /* Prints the settings as one line. */
 void cluster_print_settings(const Kmw__ClusterSettings *settings);
 
+/* True if no server before number `i` of `status` is in its zone. */
+bool cluster_is_first_in_zone(const Kmw__ClusterStatusReply *status, size_t i);
+
 #endif

@@ -597,5 +597,6 @@ void doctor_check_zones(struct doctor *doctor)
 
     add_health_results(doctor, "the loss of a zone");
     for (size_t i = 0; status && i < status->n_servers; i++)
-        check_takeover(doctor, status->servers[i]->zone, timeout_ms);
+        if (cluster_is_first_in_zone(status, i))
+            check_takeover(doctor, status->servers[i]->zone, timeout_ms);
 }

@@ -217,6 +217,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
         atomic_store(call->index, reply->index);
     km_index_raise(call->index, reply->index);
     call->replied |= 1u << server;
+    call->available |= 1u << server;
     call->unavailable &= ~(1u << server);
     if (reply->lacks_majority)
         call->without_quorum |= 1u << server;
@@ -260,6 +261,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
             call->without_hsm |= 1u << server;
             km_pool_note_no_hsm(call->pool, server);
         } else {
+            call->available &= ~(1u << server);
             call->unavailable |= 1u << server;
             km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         }

@@ -50,6 +50,7 @@ struct km_outgoing_request {
     uint32_t refusing;       /* their HSM refuses the key */
     uint32_t without_key;    /* their HSM lacks the request's key; kept across rounds */
     uint32_t unavailable;    /* their last reply was that they cannot serve; likewise */
+    uint32_t available;      /* their last reply was another one; likewise */
     uint32_t excluded;       /* the caller does not want their answer */
     Kmw__Reply *refusal;  /* the last reply with is_unconfirmed, or NULL; its server is excluded */
     unsigned concurrency; /* Reply.concurrency, scaled by the round-trip time */
@@ -64,7 +65,8 @@ struct km_outgoing_request {
 /* Returns a bit for each server that `call` has found unreachable or unable to serve. */
 static inline uint32_t km_down_servers(const struct km_outgoing_request *call)
 {
-    return call->connector.down | call->unavailable;
+    /* A dial that has only just begun does not outweigh a reply. */
+    return (call->connector.down & (call->connector.failed | ~call->available)) | call->unavailable;
 }
 
 /* Sends the request on `conn` and waits for the reply, hedging if that is allowed. Takes

@@ -18,6 +18,7 @@
 #include <pthread.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #define BUSY_MS 250 /* a process is busy if a call comes this soon after the work was due */
 
@@ -26,8 +27,15 @@
 #define PROBE_PAUSE_MIN_MS 250
 #define PROBE_PAUSE_MAX_MS 1000
 
-/* A server that has begun a handshake waits 5 s for the client by default. */
-#define PLACE_KEPT_MS 4000
+/* A port may be open because the server is stopped, or because a proxy stands before it. A probe
+ * waits for its greeting for this part of the time that the process was idle, up to the maximum. */
+#define GREETING_WAIT_DIVISOR 20
+#define GREETING_WAIT_MAX_MS 500
+
+#define LOOKUP_PAUSE_MAX_MS 10000 /* during an outage, which may include the name service */
+
+/* How long a dial stays useful without a call. By default a server waits 5 s for a client. */
+#define DIAL_KEPT_MS 4000
 
 #define SPARE_CHECK_MS 30000            /* plus up to as much again, which spreads the processes */
 #define SPARE_RETRY_MS (10 * 60 * 1000) /* how long a server that has failed is passed over */
@@ -120,7 +128,7 @@ void km_client_take_places(struct km_client *client, struct km_outgoing_request 
     if (background->timed_out_ms == 0 || !acquire(client))
         return;
 
-    call->follows_late = km_now_ms() - background->timed_out_ms > PLACE_KEPT_MS;
+    call->follows_late = km_now_ms() - background->timed_out_ms > DIAL_KEPT_MS;
     if (!call->follows_late)
         km_connector_hand_over(&background->connector, &call->connector);
     end_dials(background);
@@ -131,20 +139,30 @@ void km_client_take_places(struct km_client *client, struct km_outgoing_request 
 /* --- outages --- */
 
 /* True if a server serves again, is too busy to be asked, or refuses this client. */
-static bool probe(struct km_client *client, bool is_busy)
+static bool probe(struct km_client *client, int64_t late_ms)
 {
     struct km_connector *connector = &client->background.connector;
     unsigned n_servers = (unsigned)client->conf.n_servers;
     uint32_t unconnected = 0;
 
+    if (late_ms > DIAL_KEPT_MS)
+        end_dials(&client->background);
+
+    km_pool_hasten_lookups(client->pool, LOOKUP_PAUSE_MAX_MS);
     connector->reached = 0;
     (void)km_connector_advance(connector, 0 /* servers */, KM_CONNECTOR_NO_WAIT);
     for (unsigned i = 0; i < n_servers; i++)
         if (!is_connected(client->pool, i))
             unconnected |= 1u << i;
 
+    bool is_busy = late_ms < BUSY_MS;
     uint32_t pending =
         km_connector_advance(connector, unconnected, is_busy ? KM_CONNECTOR_NO_WAIT : 0);
+
+    int64_t extra_ms =
+        MIN(late_ms / GREETING_WAIT_DIVISOR, GREETING_WAIT_MAX_MS) - KM_CONNECT_RACE_MS;
+    if (extra_ms > 0 && (pending & connector->reached & connector->down))
+        pending = km_connector_advance(connector, 0 /* servers */, (int)extra_ms);
 
     /* A server is alive if it has greeted, or if its port has opened since the outage began. */
     uint32_t opened =
@@ -173,15 +191,27 @@ bool km_client_is_in_outage(struct km_client *client)
         return false;
 
     int64_t start_ms = km_now_ms();
-    if (start_ms < background->probe_ms || !acquire(client))
+    int64_t late_ms = start_ms - background->probe_ms;
+    if (late_ms < 0)
         return true;
 
-    bool has_ended = probe(client, start_ms - background->probe_ms < BUSY_MS);
+    /* If the last probe is old, use the result of the one that another thread is making. */
+    if (!acquire(client)) {
+        km_fork_barrier_suspend();
+        while (late_ms >= BUSY_MS && background->user_pid == km_cached_pid())
+            usleep(1000);
+        km_fork_barrier_resume();
+        return background->outage_pid == km_cached_pid();
+    }
+
+    if (late_ms < BUSY_MS)
+        background->probe_ms = INT64_MAX; /* the other threads need not wait */
+
+    bool has_ended = background->outage_pid != km_cached_pid() || probe(client, late_ms);
     int64_t pause_ms = PROBE_PAUSE_FACTOR * (km_now_ms() - start_ms);
 
     background->probe_ms = km_now_ms() + MIN(MAX(pause_ms, PROBE_PAUSE_MIN_MS), PROBE_PAUSE_MAX_MS);
-    if (has_ended) {
-        background->outage_pid = 0;
+    if (has_ended && atomic_exchange(&background->outage_pid, 0) != 0) {
         end_dials(background);
         km_log(KM_LOG_WARN, "a server has returned; calls wait for the cluster again");
     }
@@ -289,6 +319,8 @@ void km_client_keep_spare(struct km_client *client, const struct km_outgoing_req
     if (late_ms < 0 || !acquire(client))
         return;
 
+    if (late_ms > DIAL_KEPT_MS)
+        end_dials(background);
     if (connect_spare(client, call->server, late_ms < BUSY_MS))
         postpone_spare(background);
     else

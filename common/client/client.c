@@ -492,7 +492,7 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body,
     free(call.bytes);
     if (ret_outcome) {
         ret_outcome->reached = call.connector.reached;
-        ret_outcome->down = km_down_servers(&call);
+        ret_outcome->down = km_down_servers(&call) | (call.tried & ~call.replied);
         ret_outcome->server = call.server;
         strcpy(ret_outcome->name, call.server_name);
     }

@@ -78,7 +78,7 @@ struct km_client {
 
 struct km_list_outcome {
     uint32_t reached; /* as in struct km_connector; also set if there was no answer */
-    uint32_t down;    /* as from km_down_servers; likewise */
+    uint32_t down;    /* as from km_down_servers, or silent; likewise */
 
     /* The sender. Another thread can reuse its position, so the name is from its certificate. */
     unsigned server;

@@ -33,8 +33,8 @@
 #define BACKOFF_FIRST_MS 500
 #define BACKOFF_MAX_MS 5000
 
-/* How long after its head start km_connector_advance abandons a dial. TCP would repeat a lost SYN
- * only after a second and more. */
+/* km_connector_advance abandons a dial this long after its head start and its last step. TCP would
+ * repeat a lost SYN only after a second and more. */
 #define OVERDUE_MS 500
 
 /* How long a place in a server's queue may outlast the call; see km_connector_hand_over. */
@@ -160,6 +160,9 @@ static bool has_attempts(const struct km_dial *dial)
 static void stop_dial(struct km_connector *connector, struct km_dial *dial)
 {
     for (unsigned i = 0; i < dial->n_started; i++) {
+        /* The next probe of a distant server then has more time. */
+        if (connector->is_background && dial->conns[i] && km_sp_owns_fd(&dial->conns[i]->sp))
+            km_pool_note_distance(connector->pool, dial->conns[i]);
         km_pool_drop(connector->pool, dial->conns[i]);
         dial->conns[i] = NULL;
     }
@@ -323,6 +326,8 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
     if (err == KM_ERR_NET && (cause == 0 || cause == ECONNRESET || cause == EPIPE))
         back_off(connector, dial);
 
+    if (connector->is_background)
+        dial->head_start_end = MAX(dial->head_start_end, km_now_ms()); /* see OVERDUE_MS */
     if (err == KM_ERR_NET)
         connector->down |= 1u << dial->server;
 
@@ -497,28 +502,24 @@ static bool owns_sockets(const struct km_dial *dial)
     return true;
 }
 
-static void abandon_if_overdue(struct km_connector *connector, struct km_dial *dial)
-{
-    if (!owns_sockets(dial)) {
-        stop_dial(connector, dial);
-    } else if (km_now_ms() >= dial->head_start_end + OVERDUE_MS) {
-        /* The next dial to a distant server then has more time. */
-        for (unsigned i = 0; i < dial->n_started; i++)
-            if (dial->conns[i])
-                km_pool_note_distance(connector->pool, dial->conns[i]);
-        fail_dial(connector, dial);
-    }
-}
-
 uint32_t km_connector_advance(struct km_connector *connector, uint32_t servers, int wait_ms)
 {
     int64_t earliest_end = km_now_ms() + wait_ms;
     int64_t until = 0;
     uint32_t pending;
 
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++)
+        if (is_active(connector->dials[s]) && !owns_sockets(connector->dials[s]))
+            stop_dial(connector, connector->dials[s]);
+
+    /* First take what has arrived since the application's last call. */
+    (void)km_connector_wait(connector, 0 /* until */, NULL /* watched */);
+
     for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
-        if (is_active(connector->dials[s]))
-            abandon_if_overdue(connector, connector->dials[s]);
+        struct km_dial *dial = connector->dials[s];
+
+        if (is_active(dial) && km_now_ms() >= dial->head_start_end + OVERDUE_MS)
+            fail_dial(connector, dial);
         if (servers & (1u << s))
             start_dial(connector, s, true /* may_look_up */);
     }

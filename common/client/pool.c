@@ -140,6 +140,20 @@ int64_t km_pool_look_up(struct km_pool *pool, unsigned server, bool is_urgent)
     return is_due ? look_up(pool, server, LOOKUP_TIMEOUT_S) : 0;
 }
 
+void km_pool_hasten_lookups(struct km_pool *pool, unsigned ms)
+{
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    int64_t latest_ms = km_now_ms() + ms;
+
+    if (!process)
+        return;
+
+    pthread_mutex_lock(&process->lock);
+    for (struct server *s = pool->servers; s < pool->servers + KM_SERVERS_MAX; s++)
+        s->next_lookup_ms = MIN(s->next_lookup_ms, latest_ms);
+    pthread_mutex_unlock(&process->lock);
+}
+
 void km_pool_get_addresses(struct km_pool *pool, unsigned server, struct km_address_list *ret)
 {
     struct km_process_state *process = km_process_state_get(&pool->process);

@@ -96,6 +96,9 @@ struct km_conn *km_pool_take(struct km_pool *pool, unsigned server);
  * if `is_urgent` is set. If that fails, the old addresses stay. Returns the time taken in ms. */
 int64_t km_pool_look_up(struct km_pool *pool, unsigned server, bool is_urgent);
 
+/* Makes each server's next lookup due within `ms`. */
+void km_pool_hasten_lookups(struct km_pool *pool, unsigned ms);
+
 /* Copies the addresses of `server`, beginning with the one that worked last. There may be none. */
 void km_pool_get_addresses(struct km_pool *pool, unsigned server, struct km_address_list *ret);
 

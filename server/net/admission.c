@@ -137,6 +137,9 @@ static bool make_room(struct km_admission *admission, struct km_admission_entry 
     if (!is_source_full && admission->n_counted <= admission->total_max)
         return true;
 
+    /* A source that has most of the places must not take even the idle ones of another. */
+    is_source_full |= entry->counted_in->n_entries > admission->total_max / 2 + 1;
+
     struct km_admission_entry *other = is_source_full ? NULL : admission->watched;
     for (unsigned n = 0; other && n < CANDIDATES_MAX; n++, other = other->next)
         if (is_better_victim(other, victim, entry))

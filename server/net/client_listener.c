@@ -81,6 +81,7 @@ struct km_client_listener {
     atomic_ullong requests;
     atomic_ullong handshakes_completed;
     atomic_ullong handshakes_refused;
+    atomic_ullong handshakes_withdrawn;
     atomic_ullong handshakes_abandoned;
     atomic_ullong handshake_time_us;
 };
@@ -98,6 +99,7 @@ struct connection {
     /* The fields below belong to the thread that has the request in progress. */
     struct km_channel *channel;
     unsigned n_handshakes;
+    uint64_t handshake_time_us;
     unsigned n_requests; /* counted only if gets_no_share is set */
     bool should_retry;   /* the handshake failed only because this server is not ready */
     bool is_unproven;    /* check_issuer has returned KM_ERR_DENIED */
@@ -444,6 +446,7 @@ static bool begin_handshake(struct connection *conn)
     if (!km_admission_add(&listener->admission, &conn->entry)) {
         atomic_fetch_add(&listener->handshakes_refused, 1);
         count_excess(conn);
+        conn->is_closing = true;
         return false;
     }
 
@@ -651,7 +654,11 @@ static void on_message(void *arg, const struct km_pipe_header *header, const uin
         uint64_t start_us = thread_time_us();
 
         on_handshake(conn, header, body, len);
-        atomic_fetch_add(&conn->owner->handshake_time_us, thread_time_us() - start_us);
+
+        /* Count only completed ones, or a stranger could falsify their average cost. */
+        conn->handshake_time_us += thread_time_us() - start_us;
+        if (conn->is_authenticated)
+            atomic_fetch_add(&conn->owner->handshake_time_us, conn->handshake_time_us);
     }
 }
 
@@ -662,13 +669,15 @@ static void on_end(void *arg, const char *violation)
     struct connection *conn = arg;
     struct km_client_listener *listener = conn->owner;
 
-    if (violation)
-        count_malformed(conn, violation);
-    else if (conn->channel && !conn->is_authenticated && !conn->is_closing)
-        atomic_fetch_add(&listener->handshakes_abandoned, 1);
-
     km_admission_remove(&listener->waiting, &conn->waiting_entry);
     km_admission_remove(&listener->admission, &conn->entry);
+
+    /* A connection that is closing has been counted for its failure. */
+    if (violation)
+        count_malformed(conn, violation);
+    else if (!conn->is_authenticated && !conn->is_closing)
+        atomic_fetch_add(
+            conn->channel ? &listener->handshakes_abandoned : &listener->handshakes_withdrawn, 1);
     unref_conn(conn);
 }
 
@@ -705,6 +714,8 @@ static void close_waiting_entry(struct km_admission_entry *entry, enum km_close_
     if (cause == KM_CLOSE_TIMED_OUT && km_pipe_is_reset(conn->pipe))
         cause = KM_CLOSE_OTHER;
     close_entry(&conn->entry, cause);
+    if (cause != KM_CLOSE_OTHER)
+        conn->is_closing = true;
 }
 
 static bool waits_for_server(const struct km_admission_entry *entry)
@@ -901,6 +912,7 @@ void km_client_listener_counts(const struct km_client_listener *listener,
         .connections_max = listener->conf.connections_max,
         .handshakes.completed = listener->handshakes_completed,
         .handshakes.refused = listener->handshakes_refused,
+        .handshakes.withdrawn = listener->handshakes_withdrawn,
         .handshakes.abandoned = listener->handshakes_abandoned,
         .handshakes.time_us = listener->handshake_time_us,
         .handshakes.waiting_now = n_waiting,

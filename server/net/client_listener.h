@@ -79,8 +79,9 @@ struct km_client_listener_counts {
     struct {
         uint64_t completed;
         uint64_t refused;   /* at a limit, before any work */
+        uint64_t withdrawn; /* by the client, before any work */
         uint64_t abandoned; /* begun, and then closed by either side without an error */
-        uint64_t time_us;   /* processor time */
+        uint64_t time_us;   /* processor time of the completed ones */
         uint64_t waiting_now;
         unsigned n_threads;
     } handshakes;

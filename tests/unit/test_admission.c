@@ -98,6 +98,9 @@ static void new_handshakes_of_one_source_do_not_lock_out_another(void **state)
     assert_true(add(5, 2, 0));
     assert_int_equal(victim, 1);
 
+    /* Nor does that source displace the other's idle connection. */
+    assert_false(add(6, 1, 0));
+
     while (admission.entries)
         km_admission_remove(&admission, admission.entries);
     km_admission_fini(&admission);

@@ -146,6 +146,7 @@ static void a_storm_of_clients_wastes_no_handshake(void **state)
     struct km_client_listener_counts counts = counts_of(&server);
     assert_in_range(counts.accepted, n_threads + N, n_threads + N + N / 10);
     assert_int_equal(counts.handshakes.completed, n_threads + N - N_LEAVING);
+    WAIT_UNTIL(counts_of(&server).handshakes.withdrawn == N_LEAVING);
     assert_int_equal(counts.handshakes.abandoned, 0);
     assert_int_equal(counts.handshakes.refused, 0);
 
@@ -329,7 +330,7 @@ static void calls_fail_at_once_during_an_outage_and_succeed_after_it(void **stat
     }
 }
 
-static void the_first_call_long_after_an_outage_succeeds(void **state)
+static void the_first_calls_long_after_an_outage_succeed(void **state)
 {
     struct net_server server;
     int stopped;
@@ -340,10 +341,46 @@ static void the_first_call_long_after_an_outage_succeeds(void **state)
 
     net_server_start(&server, "a", server.port);
     manual_clock_advance(4 * PROBE_PAUSE_MS);
-    assert_int_equal(net_random(client, 32), KM_OK);
+
+    struct call calls[8];
+    for (int i = 0; i < 8; i++)
+        start_call(&calls[i], client);
+    for (int i = 0; i < 8; i++)
+        assert_int_equal(finish_call(&calls[i]), KM_OK);
 
     km_client_free(client);
     net_server_stop(&server);
+}
+
+/* As behind a proxy, the port is always open, and the greeting comes after the probe's wait. */
+static void a_probe_notices_a_greeting_that_came_between_calls(void **state)
+{
+    struct net_server server;
+    struct call call;
+    int stopped;
+
+    (void)state;
+    struct km_client *client = meet_fault(&server, STOPPED, &stopped);
+
+    while (net_is_dialed(stopped, 0))
+        close(accept(stopped, NULL, NULL));
+
+    client->background.reached = 1;
+    client->background.probe_ms = km_now_ms();
+    assert_int_equal(net_random(client, 32), KM_ERR_NET);
+
+    int fd = accept(stopped, NULL, NULL);
+    assert_int_equal(write(fd, km_sp_greeting_rep, KM_SP_GREETING_LEN), KM_SP_GREETING_LEN);
+    manual_clock_advance(4 * PROBE_PAUSE_MS);
+    start_call(&call, client);
+    WAIT_UNTIL((manual_clock_advance(10), client->background.outage_pid == 0 || call.is_done));
+    assert_int_equal(client->background.outage_pid, 0);
+
+    WAIT_UNTIL((manual_clock_advance(WAIT_TIMEOUT_MS), call.is_done));
+    finish_call(&call);
+    km_client_free(client);
+    close(fd);
+    close(stopped);
 }
 
 /* Other requests of the process may still succeed there. */
@@ -385,7 +422,8 @@ int main(void)
         MANUAL_CLOCK_TEST(a_running_process_fails_over_without_a_handshake),
         MANUAL_CLOCK_TEST(a_busy_process_does_not_wait_for_its_spare),
         MANUAL_CLOCK_TEST(calls_fail_at_once_during_an_outage_and_succeed_after_it),
-        MANUAL_CLOCK_TEST(the_first_call_long_after_an_outage_succeeds),
+        MANUAL_CLOCK_TEST(the_first_calls_long_after_an_outage_succeed),
+        MANUAL_CLOCK_TEST(a_probe_notices_a_greeting_that_came_between_calls),
         MANUAL_CLOCK_TEST(a_server_with_a_lease_is_no_outage),
         MANUAL_CLOCK_TEST(a_refused_certificate_is_not_reported_as_an_outage),
     };
