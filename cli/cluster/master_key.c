@@ -71,8 +71,18 @@ static bool has_key(const struct member *member, ProtobufCBinaryData check)
 static enum cli_exit call_server(const Kmw__Server *server, Kmw__Request *request, Kmw__Reply **ret,
                                  struct km_error *error)
 {
-    if (!server)
+    if (!server && request->timeout_ms == 0)
         return cluster_try_call(cluster_connect(), request, ret, error);
+
+    /* The command's usual client would give up earlier than the request allows. */
+    if (!server) {
+        struct km_client *client = NULL;
+
+        cli_exit_on_failure(cluster_open(cli_options.config, request->timeout_ms / 1000, &client));
+        enum cli_exit code = cluster_try_call(client, request, ret, error);
+        km_client_free(client);
+        return code;
+    }
 
     if (server->is_up && request->timeout_ms == 0)
         request->timeout_ms = CLUSTER_STEP_S * 1000;
