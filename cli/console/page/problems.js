@@ -106,6 +106,8 @@ function* checkStatus(status) {
   for (const server of status.servers) yield* checkServer(server);
 
   for (const { topic, message, remedy } of status.warnings) {
+    if (status.health.some((result) => result.message === message)) continue;
+
     yield problem(TOPIC_TONES.get(topic) ?? "warning", null, heading(message), "",
       sentence(remedy));
   }
