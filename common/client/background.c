@@ -235,7 +235,7 @@ void km_client_note_failure(struct km_client *client, const struct km_outgoing_r
             return;
 
     client->background.probe_ms = km_now_ms();
-    client->background.reached = call->connector.reached;
+    client->background.reached = call->connector.reached | call->unavailable;
     if (atomic_exchange(&client->background.outage_pid, km_cached_pid()) != km_cached_pid())
         km_log(KM_LOG_WARN, "every server is down; calls fail at once until one returns");
 }
