@@ -75,7 +75,7 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
     size_t at = 0;
 
     *ret_is_sent = false;
-    call->has_connected |= conn->idle_since_ms == 0;
+    call->has_reconnected |= conn->idle_since_ms == 0;
     for (; call->len - at > KM_PART_MAX; at += KM_PART_MAX) {
         const uint8_t *part;
         size_t len;
@@ -296,6 +296,7 @@ static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
     }
 
     km_pool_drop(call->pool, conn);
+    call->has_reconnected = true;
     if (is_sent && (call->is_change || !call->is_retryable))
         call->may_have_executed = true;
     return is_sent && !call->is_retryable ? KM_ATTEMPT_FAILED : KM_ATTEMPT_RETRY;

@@ -38,7 +38,7 @@ struct km_outgoing_request {
     bool needs_hsm;         /* set by the caller, or after a server reported lacks_hsm */
     bool may_have_executed; /* a server may have executed it without our seeing the result */
     bool follows_late;      /* it began long after the previous call had timed out */
-    bool has_connected;     /* it was sent on a new connection */
+    bool has_reconnected;   /* it has lost a connection, or was sent on a new one */
     bool accepts_refusal;   /* no other HSM is left, so an HSM's refusal is the answer */
 
     /* Sets of servers, one bit each. A round tries every server once and resets the first six. */

@@ -145,12 +145,16 @@ static bool probe(struct km_client *client, int64_t late_ms)
     unsigned n_servers = (unsigned)client->conf.n_servers;
     uint32_t unconnected = 0;
 
+    km_pool_hasten_lookups(client->pool, LOOKUP_PAUSE_MAX_MS);
+    connector->reached = 0;
+    connector->greeted = 0;
+    (void)km_connector_advance(connector, 0 /* servers */, KM_CONNECTOR_NO_WAIT);
+
+    /* The server has closed so old a dial by now. But if it has greeted, it will again. */
+    bool expects_greeting = late_ms > DIAL_KEPT_MS && connector->greeted != 0;
     if (late_ms > DIAL_KEPT_MS)
         end_dials(&client->background);
 
-    km_pool_hasten_lookups(client->pool, LOOKUP_PAUSE_MAX_MS);
-    connector->reached = 0;
-    (void)km_connector_advance(connector, 0 /* servers */, KM_CONNECTOR_NO_WAIT);
     for (unsigned i = 0; i < n_servers; i++)
         if (!is_connected(client->pool, i))
             unconnected |= 1u << i;
@@ -161,7 +165,9 @@ static bool probe(struct km_client *client, int64_t late_ms)
 
     int64_t extra_ms =
         MIN(late_ms / GREETING_WAIT_DIVISOR, GREETING_WAIT_MAX_MS) - KM_CONNECT_RACE_MS;
-    if (extra_ms > 0 && (pending & connector->reached & connector->down))
+    if (expects_greeting)
+        pending = km_connector_advance(connector, 0 /* servers */, PROBE_PAUSE_MAX_MS);
+    else if (extra_ms > 0 && (pending & connector->reached & connector->down))
         pending = km_connector_advance(connector, 0 /* servers */, (int)extra_ms);
 
     /* A server is alive if it has greeted, or if its port has opened since the outage began. */
@@ -310,9 +316,9 @@ void km_client_keep_spare(struct km_client *client, const struct km_outgoing_req
 {
     struct km_background *background = &client->background;
 
-    /* Short processes need no spare. And if this one has just had to connect, others may still be
+    /* Short processes need no spare. And if this one has just had to reconnect, others may still be
      * waiting for their first connection. */
-    if (call->has_connected || background->spare_ms == 0)
+    if (call->has_reconnected || background->spare_ms == 0)
         postpone_spare(background);
 
     int64_t late_ms = km_now_ms() - background->spare_ms;

@@ -328,7 +328,7 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
 
     if (connector->is_background)
         dial->head_start_end = MAX(dial->head_start_end, km_now_ms()); /* see OVERDUE_MS */
-    if (err == KM_ERR_NET)
+    if (err == KM_ERR_NET && was_greeted)
         connector->down |= 1u << dial->server;
 
     /* The wait in the server's queue is over. */
@@ -338,7 +338,7 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
 
     if (err != KM_OK) {
         add_failure(connector, dial->server, conn, err);
-        km_sp_reset_on_close(&conn->sp, false); /* the alert must arrive */
+        km_sp_set_waiting(&conn->sp, false); /* the alert must arrive */
         km_pool_drop(connector->pool, conn);
         dial->conns[i] = NULL;
     } else if (km_channel_peer(conn->channel)) {
@@ -347,6 +347,7 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
         dial->conns[i] = NULL;
         stop_dial(connector, dial);
     } else if (!was_greeted && conn->sp.state == KM_SP_OPEN) {
+        connector->greeted |= 1u << dial->server;
         connector->down &= ~(1u << dial->server);
         *connector->deadline = MAX(*connector->deadline, connector->queue_end);
         dial->deadline = MAX(dial->deadline, *connector->deadline + QUEUE_WAIT_MS);

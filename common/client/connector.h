@@ -30,6 +30,7 @@ struct km_connector {
     bool is_background; /* no call depends on it, so lookups are never urgent */
 
     uint32_t reached; /* a bit for each server that has accepted a TCP connection */
+    uint32_t greeted; /* a bit for each server that has sent its greeting */
     uint32_t failed;  /* a bit for each server to which connecting has failed */
     uint32_t down; /* a bit for each server that has not greeted its last dial, or has closed it */
     struct km_dial *dials[KM_SERVERS_MAX];

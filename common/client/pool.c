@@ -611,8 +611,7 @@ static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
     if (err != KM_OK)
         return err;
 
-    /* A server skips the queued handshake of a connection that was reset. */
-    km_sp_reset_on_close(&conn->sp, true);
+    km_sp_set_waiting(&conn->sp, true);
     conn->slot = km_process_state_add_fd(process, &conn->sp);
     if (!conn->slot)
         return KM_ERR_NOMEM;
@@ -669,7 +668,7 @@ void km_pool_note_connected(struct km_pool *pool, struct km_conn *conn,
     struct km_process_state *process = km_process_state_get(&pool->process);
     struct server *s = &pool->servers[conn->server];
 
-    km_sp_reset_on_close(&conn->sp, false);
+    km_sp_set_waiting(&conn->sp, false);
     km_sp_limit_ack_wait(&conn->sp, true);
     conn->rtt_us = km_sp_rtt_us(&conn->sp);
     s->rtt_us = MAX(conn->rtt_us, 1);

@@ -30,6 +30,9 @@ static const uint8_t magic[] = {'K', 'M', 'T', KM_FRAME_VERSION};
 #define PLAIN_KEPT 4096u           /* the largest buffer that an idle channel keeps */
 #define SMALL_PART_MAX 2048u       /* parts up to this size are encrypted from the stack */
 
+static const char removed_server[] =
+    "revoked certificate of a removed server; a successor needs a new key";
+
 static enum km_err refuse(struct km_channel *channel, enum km_err err, const char *reason)
 {
     channel->state = KM_CH_FAILED;
@@ -102,8 +105,7 @@ enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
         return refuse(channel, KM_ERR_IDENTITY,
                       "certificate of another server than the one configured");
     if (!channel->tls->is_server && km_is_revoked(id.name, id.tls_key))
-        return refuse(channel, KM_ERR_IDENTITY,
-                      "revoked certificate of a removed server; a successor needs a new key");
+        return refuse(channel, KM_ERR_IDENTITY, removed_server);
 
     channel->peer = id;
     return KM_OK;
@@ -297,6 +299,10 @@ static enum km_err confirm(struct km_channel *channel, bool *ret_done)
         return refuse(channel, KM_ERR_PROTO, "data inside the handshake");
     if (SSL_get_error(channel->ssl, 0) != SSL_ERROR_WANT_READ)
         return refuse_tls(channel, "the server refused our certificate");
+
+    /* A server can withhold this frame until after the client has learned of its removal. */
+    if (km_is_revoked(channel->peer.name, channel->peer.tls_key))
+        return refuse(channel, KM_ERR_IDENTITY, removed_server);
 
     channel->state = KM_CH_OPEN;
     channel->io.out_len = 0;

@@ -31,6 +31,8 @@
 #define SLACK_MS 20u
 #define ID_LAST 0x80000000u
 #define ACK_WAIT_MS 1000u
+#define KEEPALIVE_IDLE_S 30
+#define KEEPALIVE_INTERVAL_S 5
 
 /* Keepalive probes keep firewalls and NAT from forgetting an idle connection. */
 static const struct {
@@ -38,9 +40,10 @@ static const struct {
     int name;
     int value;
 } socket_options[] = {
-    {IPPROTO_TCP, TCP_NODELAY, 1},   {SOL_SOCKET, SO_KEEPALIVE, 1},
-    {IPPROTO_TCP, TCP_KEEPIDLE, 30}, /* seconds */
-    {IPPROTO_TCP, TCP_KEEPINTVL, 5}, /* seconds */
+    {IPPROTO_TCP, TCP_NODELAY, 1},
+    {SOL_SOCKET, SO_KEEPALIVE, 1},
+    {IPPROTO_TCP, TCP_KEEPIDLE, KEEPALIVE_IDLE_S},
+    {IPPROTO_TCP, TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S},
     {IPPROTO_TCP, TCP_KEEPCNT, 4},
 };
 
@@ -404,11 +407,13 @@ unsigned km_sp_rtt_us(const struct km_sp *sp)
     return info.tcpi_min_rtt == UINT32_MAX ? 0 : info.tcpi_min_rtt; /* nothing measured yet */
 }
 
-void km_sp_reset_on_close(const struct km_sp *sp, bool resets)
+void km_sp_set_waiting(const struct km_sp *sp, bool is_waiting)
 {
-    const struct linger linger = {.l_onoff = resets};
+    const struct linger linger = {.l_onoff = is_waiting};
+    int idle_s = is_waiting ? KEEPALIVE_INTERVAL_S : KEEPALIVE_IDLE_S;
 
     (void)setsockopt(sp->fd, SOL_SOCKET, SO_LINGER, &linger, sizeof(linger));
+    (void)setsockopt(sp->fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof(idle_s));
 }
 
 void km_sp_limit_ack_wait(const struct km_sp *sp, bool is_limited)

@@ -108,8 +108,10 @@ bool km_sp_is_idle(const struct km_sp *sp);
 /* Returns the kernel's minimum round-trip time in microseconds, or 0 if it is unknown. */
 unsigned km_sp_rtt_us(const struct km_sp *sp);
 
-/* Sets whether closing the socket, which includes the end of the process, sends a TCP reset. */
-void km_sp_reset_on_close(const struct km_sp *sp, bool resets);
+/* Sets whether the connection may be waiting in a server's queue. Closing it then sends a TCP
+ * reset, also at the end of the process, so that the server skips it. And keepalive probes begin
+ * sooner, because nothing else would show that the server's host has restarted. */
+void km_sp_set_waiting(const struct km_sp *sp, bool is_waiting);
 
 /* If `is_limited` is set, the connection fails with ETIMEDOUT when the peer's kernel has not
  * acknowledged data or a keepalive probe for a second plus two round trips. Unlike a late reply,

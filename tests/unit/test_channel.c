@@ -10,6 +10,8 @@
 #include <cmocka.h>
 
 #include "common/wire/tls.h"
+#include "common/wire/message.h"
+#include "common/wire/revocation.h"
 #include "tests/unit/pki.h"
 
 #include <stdio.h>
@@ -490,6 +492,37 @@ static void the_network_cannot_read_change_replay_or_redirect(void **state)
     pair_free(&misled);
 }
 
+/* This runs last, because a process keeps its revocations. */
+static void a_server_that_is_removed_during_the_handshake_is_refused(void **state)
+{
+    struct km_tls *client_tls = pki_tls(&pki, "app", &pki, false);
+    struct km_tls *server_tls = pki_tls(&pki, "srv", &pki, true);
+    const struct km_identity *self = km_tls_self(server_tls);
+    struct pair pair = {0};
+    const uint8_t *frame = NULL;
+    size_t len = 0;
+    bool is_done = false;
+
+    (void)state;
+    assert_int_equal(km_channel_new(client_tls, self->name, NULL, &pair.client), KM_OK);
+    assert_int_equal(km_channel_new(server_tls, NULL, NULL, &pair.server), KM_OK);
+    while (!is_done) {
+        assert_int_equal(km_channel_handshake(pair.client, frame, len, &frame, &len, &is_done),
+                         KM_OK);
+        assert_int_equal(km_channel_handshake(pair.server, frame, len, &frame, &len, &is_done),
+                         KM_OK);
+    }
+
+    assert_int_equal(km_revoke(self->name, km_bytes(self->tls_key, KM_TLS_KEY_LEN)), KM_OK);
+    assert_int_equal(km_channel_handshake(pair.client, frame, len, &frame, &len, &is_done),
+                     KM_ERR_IDENTITY);
+
+    km_channel_free(pair.client);
+    km_channel_free(pair.server);
+    km_tls_unref(client_tls);
+    km_tls_unref(server_tls);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -505,6 +538,7 @@ int main(void)
         cmocka_unit_test(a_frame_cannot_hold_many_key_updates),
         cmocka_unit_test(both_ends_refuse_a_costly_certificate),
         cmocka_unit_test(the_network_cannot_read_change_replay_or_redirect),
+        cmocka_unit_test(a_server_that_is_removed_during_the_handshake_is_refused),
     };
 
     return cmocka_run_group_tests(tests, setup, teardown);

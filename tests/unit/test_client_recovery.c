@@ -233,6 +233,8 @@ static void a_running_process_fails_over_without_a_handshake(void **state)
         }
     }
 
+    /* The next check is due, but must not add to the load after a zone's loss. */
+    manual_clock_advance(2 * SPARE_CHECK_MAX_MS);
     net_server_stop(&servers[0]);
     assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(handshakes_of(servers, 1), 1);
