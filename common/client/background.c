@@ -218,7 +218,7 @@ bool km_client_is_in_outage(struct km_client *client)
 
     background->probe_ms = km_now_ms() + MIN(MAX(pause_ms, PROBE_PAUSE_MIN_MS), PROBE_PAUSE_MAX_MS);
     if (has_ended && atomic_exchange(&background->outage_pid, 0) != 0) {
-        end_dials(background);
+        background->timed_out_ms = km_now_ms(); /* the call takes over the probe's dials */
         km_log(KM_LOG_WARN, "a server has returned; calls wait for the cluster again");
     }
 

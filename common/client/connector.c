@@ -33,12 +33,17 @@
 #define BACKOFF_FIRST_MS 500
 #define BACKOFF_MAX_MS 5000
 
-/* km_connector_advance abandons a dial this long after its head start and its last step. TCP would
- * repeat a lost SYN only after a second and more. */
+/* km_connector_advance abandons a dial that is not connected this long after its head start. TCP
+ * would repeat a lost SYN only after a second and more. */
 #define OVERDUE_MS 500
 
 /* How long a place in a server's queue may outlast the call; see km_connector_hand_over. */
 #define QUEUE_WAIT_MS 120000
+
+/* A server that is silent on an open connection may be stopped, or behind with accepting. If its
+ * clients kept dialing anew, it would accept only those that have given up. So from the second
+ * dial on, the greeting may take this long. */
+#define ACCEPT_WAIT_MS 20000
 
 #define URGENT_LOOKUP_INTERVAL_MS 1000
 
@@ -50,6 +55,8 @@ struct km_dial {
     struct km_conn *ready; /* the winner, until it is taken */
     bool is_active;
     bool is_overtaken;
+    bool is_connected;      /* by TCP */
+    bool was_silent;        /* an earlier dial was connected, and timed out */
     int64_t head_start_end; /* of the address that was started last */
     int64_t deadline;
     int64_t next_urgent_lookup_ms;
@@ -205,6 +212,7 @@ static bool reset_dial(struct km_connector *connector, struct km_dial *dial)
 
     km_pool_get_addresses(connector->pool, dial->server, &dial->addresses);
     dial->n_started = 0;
+    dial->is_connected = false;
     dial->is_active = true;
     dial->deadline = km_now_ms() + km_pool_conf(connector->pool)->connect_timeout_ms;
 
@@ -239,6 +247,7 @@ static void continue_dial(struct km_connector *connector, struct km_dial *dial, 
 {
     if (km_now_ms() >= dial->deadline) {
         add_failure(connector, dial->server, NULL, KM_ERR_TIMEOUT);
+        dial->was_silent = dial->is_connected;
     } else {
         start_address(connector, dial);
         if (has_attempts(dial))
@@ -321,13 +330,16 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
     enum km_err err = advance(conn, dial->deadline);
     int cause = conn->sp.sys_errno;
 
-    if (err == KM_OK && conn->sp.state != KM_SP_DIALING)
+    if (err == KM_OK && conn->sp.state != KM_SP_DIALING) {
+        if (!dial->is_connected && (dial->was_silent || connector->is_background))
+            dial->deadline = MAX(dial->deadline, km_now_ms() + ACCEPT_WAIT_MS);
+        dial->is_connected = true;
         connector->reached |= 1u << dial->server;
+    }
+
     if (err == KM_ERR_NET && (cause == 0 || cause == ECONNRESET || cause == EPIPE))
         back_off(connector, dial);
 
-    if (connector->is_background)
-        dial->head_start_end = MAX(dial->head_start_end, km_now_ms()); /* see OVERDUE_MS */
     if (err == KM_ERR_NET && was_greeted)
         connector->down |= 1u << dial->server;
 
@@ -519,7 +531,8 @@ uint32_t km_connector_advance(struct km_connector *connector, uint32_t servers, 
     for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
         struct km_dial *dial = connector->dials[s];
 
-        if (is_active(dial) && km_now_ms() >= dial->head_start_end + OVERDUE_MS)
+        if (is_active(dial) && !dial->is_connected &&
+            km_now_ms() >= dial->head_start_end + OVERDUE_MS)
             fail_dial(connector, dial);
         if (servers & (1u << s))
             start_dial(connector, s, true /* may_look_up */);
@@ -588,12 +601,20 @@ bool km_connector_is_pending(const struct km_connector *connector)
 void km_connector_hand_over(struct km_connector *from, struct km_connector *to)
 {
     for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
-        if (!is_greeted(from, s) || !owns_sockets(from->dials[s]))
+        struct km_dial *dial = from->dials[s];
+        uint32_t down = from->down & (1u << s);
+
+        if (!is_active(dial) || !dial->is_connected || !owns_sockets(dial))
             continue;
 
-        km_failures_add(from->failures, s, KM_ERR_TIMEOUT, "busy with other handshakes");
-        to->dials[s] = from->dials[s];
-        to->down &= ~(1u << s);
+        km_failures_add(from->failures, s, KM_ERR_TIMEOUT, "%s",
+                        down ? km_err_text(KM_ERR_TIMEOUT) : "busy with other handshakes");
+        if (down)
+            km_pool_note_unreachable(from->pool, s);
+
+        to->dials[s] = dial;
+        to->down = (to->down & ~(1u << s)) | down;
+        to->reached |= 1u << s;
         from->dials[s] = NULL;
     }
 }

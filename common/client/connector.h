@@ -73,8 +73,8 @@ int64_t km_connector_next_dial_ms(const struct km_connector *connector);
 /* True if a dial is in progress to a server that has not failed yet. */
 bool km_connector_is_pending(const struct km_connector *connector);
 
-/* Moves the dials that wait for a busy server to `to`, which has none. They count as timeouts of
- * `from`. */
+/* Moves the dials that wait on an open connection to `to`, which has none. They count as timeouts
+ * of `from`. */
 void km_connector_hand_over(struct km_connector *from, struct km_connector *to);
 
 /* Abandons the dials in progress, and returns unused connections to the pool. If `has_timed_out` is

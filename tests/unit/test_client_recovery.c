@@ -354,6 +354,30 @@ static void the_first_calls_long_after_an_outage_succeed(void **state)
     net_server_stop(&server);
 }
 
+/* If it is only behind with accepting, new dials would fill its backlog with abandoned ones. */
+static void probes_keep_their_connection_to_a_silent_server(void **state)
+{
+    struct net_server server;
+    int n_dials = 0;
+    int stopped;
+
+    (void)state;
+    struct km_client *client = meet_fault(&server, STOPPED, &stopped);
+
+    client->background.probe_ms = km_now_ms();
+    for (int ms = 0; ms < 10000; ms += 10) {
+        assert_int_equal(net_random(client, 32), KM_ERR_NET);
+        manual_clock_advance(10);
+    }
+
+    for (; net_is_dialed(stopped, 0); n_dials++)
+        close(accept(stopped, NULL, NULL));
+    assert_in_range(n_dials, 1, 4);
+
+    km_client_free(client);
+    close(stopped);
+}
+
 /* As behind a proxy, the port is always open, and the greeting comes after the probe's wait. */
 static void a_probe_notices_a_greeting_that_came_between_calls(void **state)
 {
@@ -364,6 +388,7 @@ static void a_probe_notices_a_greeting_that_came_between_calls(void **state)
     (void)state;
     struct km_client *client = meet_fault(&server, STOPPED, &stopped);
 
+    km_client_disconnect(client);
     while (net_is_dialed(stopped, 0))
         close(accept(stopped, NULL, NULL));
 
@@ -425,6 +450,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_busy_process_does_not_wait_for_its_spare),
         MANUAL_CLOCK_TEST(calls_fail_at_once_during_an_outage_and_succeed_after_it),
         MANUAL_CLOCK_TEST(the_first_calls_long_after_an_outage_succeed),
+        MANUAL_CLOCK_TEST(probes_keep_their_connection_to_a_silent_server),
         MANUAL_CLOCK_TEST(a_probe_notices_a_greeting_that_came_between_calls),
         MANUAL_CLOCK_TEST(a_server_with_a_lease_is_no_outage),
         MANUAL_CLOCK_TEST(a_refused_certificate_is_not_reported_as_an_outage),
