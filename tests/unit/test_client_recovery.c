@@ -297,6 +297,10 @@ static struct km_client *meet_fault(struct net_server *server, enum fault fault,
     }
 
     assert_int_equal(finish_call(&call), KM_ERR_TIMEOUT);
+
+    /* The clock may have jumped before the call saw the open port. A probe would wait for it. */
+    if (fault == STOPPED)
+        client->background.reached = 1;
     return client;
 }
 
@@ -392,7 +396,6 @@ static void a_probe_notices_a_greeting_that_came_between_calls(void **state)
     while (net_is_dialed(stopped, 0))
         close(accept(stopped, NULL, NULL));
 
-    client->background.reached = 1;
     client->background.probe_ms = km_now_ms();
     assert_int_equal(net_random(client, 32), KM_ERR_NET);
 
