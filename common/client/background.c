@@ -177,6 +177,7 @@ static bool probe(struct km_client *client, int64_t late_ms)
         pending = km_connector_advance(connector, 0 /* servers */, 0 /* wait_ms */);
 
     uint32_t alive = (pending & opened) | (unconnected & ~connector->down);
+    bool all_mismatch = true; /* calls must then report the wrong certificates */
     for (unsigned i = 0; i < n_servers; i++) {
         bool is_up = alive & (1u << i);
 
@@ -184,9 +185,12 @@ static bool probe(struct km_client *client, int64_t late_ms)
             is_up = !km_client_is_down(client, i);
         if (is_up)
             return true;
+
+        all_mismatch &=
+            (connector->greeted & (1u << i)) && connector->failures->err[i] == KM_ERR_IDENTITY;
     }
 
-    return false;
+    return all_mismatch;
 }
 
 bool km_client_is_in_outage(struct km_client *client)

@@ -340,7 +340,8 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
     if (err == KM_ERR_NET && (cause == 0 || cause == ECONNRESET || cause == EPIPE))
         back_off(connector, dial);
 
-    if (err == KM_ERR_NET && was_greeted)
+    /* If another server has taken over the address, the one that was dialed is down. */
+    if ((err == KM_ERR_NET || err == KM_ERR_IDENTITY) && was_greeted)
         connector->down |= 1u << dial->server;
 
     /* The wait in the server's queue is over. */

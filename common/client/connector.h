@@ -32,7 +32,7 @@ struct km_connector {
     uint32_t reached; /* a bit for each server that has accepted a TCP connection */
     uint32_t greeted; /* a bit for each server that has sent its greeting */
     uint32_t failed;  /* a bit for each server to which connecting has failed */
-    uint32_t down; /* a bit for each server that has not greeted its last dial, or has closed it */
+    uint32_t down; /* a bit for each server that has not greeted, has closed, or is another one */
     struct km_dial *dials[KM_SERVERS_MAX];
 };
 

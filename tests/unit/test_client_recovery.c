@@ -444,6 +444,34 @@ static void a_refused_certificate_is_not_reported_as_an_outage(void **state)
     net_server_stop(&server);
 }
 
+/* A process never forgets a server, and its successor may have another name. */
+static void a_former_server_at_a_reused_address_counts_as_down(void **state)
+{
+    struct net_server servers[2];
+
+    (void)state;
+    net_server_start(&servers[0], "a", net_free_port());
+    net_server_start(&servers[1], "b", net_free_port());
+    struct km_client *client = net_client("app", servers, 2);
+
+    net_server_stop(&servers[1]);
+    net_server_start(&servers[1], "c", servers[1].port);
+    servers[0].has_no_lease = true;
+
+    client->background.outage_pid = getpid();
+    client->background.probe_ms = km_now_ms();
+    manual_clock_advance(4 * PROBE_PAUSE_MS);
+    assert_true(km_client_is_in_outage(client));
+
+    servers[0].has_no_lease = false;
+    manual_clock_advance(4 * PROBE_PAUSE_MS);
+    assert_int_equal(net_random(client, 32), KM_OK);
+
+    km_client_free(client);
+    net_server_stop(&servers[0]);
+    net_server_stop(&servers[1]);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -457,6 +485,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_probe_notices_a_greeting_that_came_between_calls),
         MANUAL_CLOCK_TEST(a_server_with_a_lease_is_no_outage),
         MANUAL_CLOCK_TEST(a_refused_certificate_is_not_reported_as_an_outage),
+        MANUAL_CLOCK_TEST(a_former_server_at_a_reused_address_counts_as_down),
     };
 
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
