@@ -29,6 +29,7 @@
 #include "server/recovery/data_dir.h"
 #include "server/service/call/caller.h"
 #include "server/service/state/warnings.h"
+#include "server/util/thread.h"
 
 #include <fcntl.h>
 #include <stdatomic.h>
@@ -412,7 +413,7 @@ static void init_metrics(struct km_server *server)
 static enum km_err start_service(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
-    unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN);
+    unsigned cores = km_core_count();
 
     struct km_service_conf service = {
         .cluster = conf->cluster,

@@ -781,7 +781,7 @@ static void on_tick(void *arg)
 /* Half of the cores. */
 static unsigned handshake_threads(void)
 {
-    return km_listener_threads() / 4;
+    return MAX(km_listener_threads() / 4, 1);
 }
 
 /* Sets the limits on connections, reduced if necessary so that descriptors cannot run out. */

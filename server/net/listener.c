@@ -33,14 +33,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <unistd.h>
 #include <utlist.h>
 
 /* Bytes of input buffer that a pipe keeps. Most requests and a TLS ClientHello fit. */
 #define SMALL_BUFFER 2048u
 
 #define THREADS_PER_CORE 2
-#define THREADS_MIN 4
+#define THREADS_MIN 2
 #define THREADS_MAX 32
 
 #define GROUPS 4096  /* names with the same hash share a group */
@@ -600,9 +599,7 @@ static void *run_io_thread(void *arg)
 
 unsigned km_listener_threads(void)
 {
-    long wanted = sysconf(_SC_NPROCESSORS_ONLN) * THREADS_PER_CORE;
-
-    return (unsigned)MIN(MAX(wanted, THREADS_MIN), THREADS_MAX);
+    return MIN(MAX(km_core_count() * THREADS_PER_CORE, THREADS_MIN), THREADS_MAX);
 }
 
 /* --- acceptor thread */

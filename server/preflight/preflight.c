@@ -16,6 +16,7 @@
 #include "server/preflight/ports.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/known_servers.h"
+#include "server/util/thread.h"
 
 #include <errno.h>
 #include <limits.h>
@@ -40,7 +41,7 @@ static rlim_t limit_of(int resource)
  * a thread in the key process. */
 static unsigned threads_needed(const struct km_server_conf *conf)
 {
-    unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN);
+    unsigned cores = km_core_count();
     unsigned workers = conf->workers ? conf->workers : 2 * (cores + 2);
     unsigned hsm = conf->hsm.is_there ? KM_HSM_SESSIONS_MAX : 0;
 

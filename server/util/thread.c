@@ -3,10 +3,12 @@
  * A new thread inherits the signal mask of its creator, so signals are blocked while it is
  * created. Any thread.
  */
-#define _GNU_SOURCE /* pthread_setname_np */
+#define _GNU_SOURCE /* pthread_setname_np, sched_getaffinity */
 #include "server/util/thread.h"
 
 #include <errno.h>
+#include <sched.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -61,6 +63,22 @@ bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *nam
     }
 
     return rv == 0;
+}
+
+unsigned km_core_count(void)
+{
+    static atomic_uint count;
+    cpu_set_t allowed;
+
+    if (count > 0)
+        return count;
+
+    /* The call fails if the machine has more cores than the set can hold. */
+    if (sched_getaffinity(0, sizeof(allowed), &allowed) == 0)
+        count = (unsigned)CPU_COUNT(&allowed);
+    else
+        count = CPU_SETSIZE;
+    return count;
 }
 
 void km_cond_init_monotonic(pthread_cond_t *cond)

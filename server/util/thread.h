@@ -24,6 +24,10 @@ void km_thread_restore_signals(const sigset_t *old);
 bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name,
                      void *(*run)(void *), void *arg);
 
+/* Returns the number of cores on which the process could run when this was first called. A cpuset
+ * or an affinity mask makes that less than the machine has. */
+unsigned km_core_count(void);
+
 /* Initializes a condition variable whose timed waits use CLOCK_MONOTONIC. */
 void km_cond_init_monotonic(pthread_cond_t *cond);
 

@@ -413,14 +413,15 @@ static void strangers_get_none_of_the_clients_threads(void **state)
         assert_int_equal(send(silent[i], GREETING "\0\0\0\0\0\0\x40\0", 16, MSG_NOSIGNAL), 16);
     }
 
+    int n_for_handshakes = (int)counts_of(&server).handshakes.n_threads;
     WAIT_UNTIL(counts_of(&server).refused_limit == N_SILENT - 64 &&
-               server.n_calls >= n_threads / 4);
+               server.n_calls >= n_for_handshakes);
     assert_int_equal(counts_of(&server).unauthenticated_now, 64 + N_ANONYMOUS);
-    assert_int_equal(server.n_calls, n_threads / 4);
+    assert_int_equal(server.n_calls, n_for_handshakes);
 
     for (int i = 0; i < n_threads; i++)
         net_raw_send(&clients[i], "request", 7);
-    WAIT_UNTIL(server.n_calls == n_threads / 4 + n_threads);
+    WAIT_UNTIL(server.n_calls == n_for_handshakes + n_threads);
 
     server.n_blocking = 0;
     for (int i = 0; i < N_SILENT; i++)
@@ -468,7 +469,7 @@ static void an_abandoned_handshake_is_skipped(void **state)
 
     /* Two identities occupy all I/O threads. */
     net_server_start(&server, "a", net_free_port());
-    server.n_blocking = n + n / 4;
+    server.n_blocking = n + (int)counts_of(&server).handshakes.n_threads;
     struct net_raw *first = send_requests(&server, "app", n);
     struct net_raw *second = send_requests(&server, "b", n);
     WAIT_UNTIL(server.n_calls == server.n_blocking);

@@ -7,7 +7,6 @@
 
 #include "common/client/client_private.h"
 #include "common/util/clock.h"
-#include "server/net/listener.h"
 #include "tests/unit/manual_clock.h"
 #include "tests/unit/net_fixture.h"
 
@@ -85,7 +84,7 @@ static int count_greeted_sockets(void)
  * to 0. Returns the number of threads. */
 static int block_handshakes(struct net_server *server, struct net_raw ret[THREADS_MAX])
 {
-    int n_threads = (int)km_listener_threads() / 4;
+    int n_threads = (int)counts_of(server).handshakes.n_threads;
 
     server->admits_anonymous = true;
     server->n_blocking = n_threads;

@@ -49,6 +49,16 @@ class Idle(ClusterTest):
         wait_until(is_idle, "the threads of the pools and of the key process have ended")
         self.assert_ok(user.encrypt(user.generate_aes()))
 
+    def test_only_the_cores_that_the_server_may_use_get_threads(self):
+        cores = os.sched_getaffinity(0)
+        self.addCleanup(os.sched_setaffinity, 0, cores)
+        os.sched_setaffinity(0, {min(cores)})
+
+        (server,) = self.start_cluster().servers
+
+        # Two for clients, and one for handshakes.
+        self.assertEqual(count_threads(server.process.pid)["km-client-io"], 3)
+
     def test_the_hsm_process_has_no_threads_for_unused_sessions(self):
         cluster = self.start_cluster(hsm=True)
         user = cluster.new_token()
