@@ -402,6 +402,8 @@ static void collect_connections(const struct km_metrics *metrics, struct km_samp
         km_client_listener_counts(listener, &counts);
 
     km_samples_gauge(out, "client_connections", "Open client connections", (double)counts.open_now);
+    km_samples_gauge(out, "client_connections_used", "Open client connections that are not spare",
+                     (double)counts.used_now);
     km_samples_gauge(out, "client_connections_max", "The limit on the connections of applications",
                      counts.connections_max);
     km_samples_counter(out, "client_connections_accepted_total", "Accepted client connections",

@@ -540,7 +540,7 @@ static double metric(const struct doctor_probe *probe, const char *name)
     return 0;
 }
 
-/* Assumes the worst case: each connection to the zone needs a new handshake elsewhere. */
+/* Assumes the worst case: each used connection to the zone needs a new handshake elsewhere. */
 static void check_takeover(struct doctor *doctor, const char *zone, unsigned timeout_ms)
 {
     const struct cluster_report *report = &doctor->report;
@@ -560,7 +560,7 @@ static void check_takeover(struct doctor *doctor, const char *zone, unsigned tim
         double seconds = metric(probe, "keymoot_client_handshake_seconds_total");
 
         if (strcmp(report->status->servers[i]->zone, zone) == 0) {
-            connections += open;
+            connections += metric(probe, "keymoot_client_connections_used");
         } else if (seconds > 0) {
             free_places += MAX(metric(probe, "keymoot_client_connections_max") - open, 0);
             per_second += HANDSHAKE_SHARE * metric(probe, "keymoot_client_handshake_threads") *

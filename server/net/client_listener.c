@@ -39,6 +39,10 @@
 /* An anonymous caller needs up to three to check for removed servers and to exchange its JWT. */
 #define PRIORITIZED_REQUESTS 3u
 
+/* A connection counts as used from this request on. A spare one has no requests, and one that a
+ * check for removed servers has left open has fewer. */
+#define USED_REQUESTS 4u
+
 /* This many connections keep their TLS buffers between messages, which takes about 17 MB. */
 #define CACHED_CHANNELS_MAX 512u
 
@@ -68,6 +72,7 @@ struct km_client_listener {
     struct km_fair_share *connections;
     struct km_fair_share *buffers; /* bytes of multi-part requests and replies */
     atomic_uint n_admitted;
+    atomic_uint n_used;
     unsigned n_descriptors; /* for waiting and admitted connections together */
     int64_t next_sweep_ms;  /* for the connections of revoked certificates; used by on_tick */
 
@@ -100,9 +105,9 @@ struct connection {
     struct km_channel *channel;
     unsigned n_handshakes;
     uint64_t handshake_time_us;
-    unsigned n_requests; /* counted only if gets_no_share is set */
-    bool should_retry;   /* the handshake failed only because this server is not ready */
-    bool is_unproven;    /* check_issuer has returned KM_ERR_DENIED */
+    uint64_t n_requests;
+    bool should_retry; /* the handshake failed only because this server is not ready */
+    bool is_unproven;  /* check_issuer has returned KM_ERR_DENIED */
     bool is_authenticated;
     struct km_identity identity; /* valid once is_authenticated is set */
     bool gets_no_share;          /* anonymous, or revoked at the time of the handshake */
@@ -199,6 +204,9 @@ static void unref_conn(struct connection *conn)
         atomic_fetch_sub(&listener->n_admitted, 1);
         km_fair_share_release(listener->connections, &conn->identity, 1);
     }
+
+    if (!conn->gets_no_share && conn->n_requests >= USED_REQUESTS)
+        atomic_fetch_sub(&listener->n_used, 1);
 
     drop_request(conn);
     km_channel_free(conn->channel);
@@ -614,9 +622,12 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
     size_t len;
     bool has_more;
 
+    if (++conn->n_requests == USED_REQUESTS && !conn->gets_no_share)
+        atomic_fetch_add(&conn->owner->n_used, 1);
+
     /* An anonymous or revoked caller shares the threads for handshakes. It loses its priority after
      * a few requests, so that further ones cannot starve new handshakes. */
-    if (conn->gets_no_share && ++conn->n_requests >= PRIORITIZED_REQUESTS)
+    if (conn->gets_no_share && conn->n_requests >= PRIORITIZED_REQUESTS)
         km_pipe_prioritize(conn->pipe, false);
 
     /* The client reconnects, and its certificate is then verified again. */
@@ -908,6 +919,7 @@ void km_client_listener_counts(const struct km_client_listener *listener,
         .malformed = listener->malformed,
         .requests = listener->requests,
         .open_now = open_waiting + open_others,
+        .used_now = listener->n_used,
         .unauthenticated_now = n_waiting + n_begun,
         .connections_max = listener->conf.connections_max,
         .handshakes.completed = listener->handshakes_completed,

@@ -73,6 +73,7 @@ struct km_client_listener_counts {
     uint64_t malformed;     /* connections closed for a protocol violation */
     uint64_t requests;      /* passed to the handler */
     uint64_t open_now;
+    uint64_t used_now; /* the open ones that have had several requests, unlike spare ones */
     uint64_t unauthenticated_now;
     unsigned connections_max; /* as reduced */
 

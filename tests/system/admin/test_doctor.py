@@ -475,10 +475,19 @@ class Zones(DoctorTest):
         connections = [self.cluster.connect(server=a) for _ in range(800)]
         for connection in connections:
             connection.list_tokens()
+
+        # Spare connections need no successor.
+        config = self.directory / "client.conf"
+        settings = config.read_text()
+        config.write_text("timeout_ms = 100\n" + settings)
         self.assertNotIn("client connections", self.doctor(*self.admin).stdout)
 
-        config = self.directory / "client.conf"
-        config.write_text("timeout_ms = 100\n" + config.read_text())
+        for connection in connections * 4:
+            connection.list_tokens()
+        config.write_text(settings)
+        self.assertNotIn("client connections", self.doctor(*self.admin).stdout)
+
+        config.write_text("timeout_ms = 100\n" + settings)
         remedy = self.finds("warning", "zones", "client connections of zone a", *self.admin)
         self.assertIn("timeout_ms", remedy)
 
