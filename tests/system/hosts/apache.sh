@@ -5,7 +5,7 @@
 # apache_site provider|engine KEY PORT
 apache_site() {
     snip apache-provider.conf KEY="$2" DIR="$scratch/etc" LISTEN="127.0.0.1:$3" |
-        set_key_line "$1" SSLCertificateKeyFile apache-engine.conf "$2"
+        set_key_line "$1" SSLCertificateKeyFile "SSLCertificateKeyFile \"$(uri "$2")\""
 }
 
 # apache_start provider|engine

@@ -33,11 +33,11 @@ nginx_site() {
         -e '/^ *(root|index) /d; /^server \{/,/^\}/p' "$src/docs/guides/nginx.md"
 }
 
-# set_key_line METHOD SETTING BLOCK KEY: a filter. For the engine, the block replaces that setting.
+# set_key_line METHOD SETTING LINE: a filter. For the engine, the line replaces that setting.
 set_key_line() {
     local edit=
 
-    [ "$1" != engine ] || edit="s/$2.*/$(snip "$3" KEY="$4")/"
+    [ "$1" != engine ] || edit="s/$2.*/$3/"
     sed "$edit"
 }
 

@@ -6,7 +6,7 @@ nginx_pid=
 # nginx_site_with provider|guide|engine KEY PORT
 nginx_site_with() {
     nginx_site "$2" "$3" "$scratch/etc" |
-        set_key_line "$1" ssl_certificate_key nginx-engine.conf "$2"
+        set_key_line "$1" ssl_certificate_key "ssl_certificate_key \"engine:pkcs11:$(uri "$2")\";"
 }
 
 # nginx_start provider|guide|engine DAEMON [KEY]: DAEMON is on or off. KEY replaces the key "ec".

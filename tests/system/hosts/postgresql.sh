@@ -54,7 +54,7 @@ pg_query() {
 # pg_write_service provider|engine: configures the client.
 pg_write_service() {
     snip pg_service.conf DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres |
-        set_key_line "$1" sslkey pg_service-engine.conf rsa >"$scratch/etc/pg_service.conf"
+        set_key_line "$1" sslkey "sslkey=pkcs11:$(uri rsa)" >"$scratch/etc/pg_service.conf"
     cp "$scratch/etc/ec.crt" "$scratch/etc/server-ca.crt" # the server's certificate is self-signed
 }
 
