@@ -151,7 +151,7 @@ barbican_set_up() {
             'sql_connection = sqlite:////var/lib/barbican/database'
         block barbican.conf
     } >/etc/barbican/barbican.conf
-    drop_in barbican-api named-wait.conf
+    drop_in barbican-api barbican-workers.conf
     runuser -u barbican -- bash -euc "$(block barbican-keys.sh)"
 
     # There is no Keystone.
