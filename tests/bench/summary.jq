@@ -64,7 +64,7 @@ def idle($what; $side; $goal):
         group("P-256, 16 threads, signatures per second";
             compare("/ SoftHSMv2 in process"; "keymoot-3"; "softhsm"; "ecdsa"; 16; ">= 1.0"),
             compare("on SoftHSMv2 / in process"; "keymoot-hsm"; "softhsm"; "ecdsa"; 16; ">= 0.6"),
-            optional_sides("ecdsa"; 16; ">= 5"),
+            optional_sides("ecdsa"; 16; ">= 10"),
             compare("1,000 rules / one rule"; "1000-rules"; "keymoot-1"; "ecdsa"; 16; ">= 0.95")),
         group("RSA-2048, 16 threads, signatures per second";
             compare("/ openssl speed -multi"; "keymoot-3"; "openssl-speed"; "rsa"; 16; ">= 0.85"),
@@ -94,7 +94,7 @@ def idle($what; $side; $goal):
             leader_kill("longest signature of a running process"; "sign-kill"; max; "<= 0.02"),
             ((map(.op | capture("^start-(?<program>.*)-kill$").program) | unique[]) as $program
                 | leader_kill("longest start to signature: \($program)"; "start-\($program)-kill";
-                    max; "<= 0.1")),
+                    max; "<= 0.05")),
             leader_kill("longest change, median of the kills"; "leader-kill"; median; "<= 1.25"),
             leader_kill("longest change"; "leader-kill"; max; null),
             row("failed calls"; map(select(.op | endswith("-kill")).errors) | add; "<= 0")),
