@@ -39,8 +39,8 @@
 /* An anonymous caller needs up to three to check for removed servers and to exchange its JWT. */
 #define PRIORITIZED_REQUESTS 3u
 
-/* A connection counts as used from this request on. A spare one has no requests, and one that a
- * check for removed servers has left open has fewer. */
+/* A connection counts as used from this request on. A spare one has no requests, and one that the
+ * check for removed servers has left open has one for each login. */
 #define USED_REQUESTS 4u
 
 /* This many connections keep their TLS buffers between messages, which takes about 17 MB. */

@@ -11,6 +11,7 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 void km_thread_block_signals(sigset_t *ret_old)
 {
@@ -77,7 +78,7 @@ unsigned km_core_count(void)
     if (sched_getaffinity(0, sizeof(allowed), &allowed) == 0)
         count = (unsigned)CPU_COUNT(&allowed);
     else
-        count = CPU_SETSIZE;
+        count = (unsigned)sysconf(_SC_NPROCESSORS_ONLN);
     return count;
 }
 

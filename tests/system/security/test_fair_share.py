@@ -72,7 +72,7 @@ class FairShare(ClusterTest):
         _, key = user.generate_rsa()
 
         # Give each I/O thread 80 requests.
-        io_threads = min(max(2 * os.cpu_count(), 4), 32)
+        io_threads = min(2 * len(os.sched_getaffinity(0)), 32)
         flood = [user.clone() for _ in range(80 * io_threads)]
         use = {"key": reference(key), "mechanism": mechanism("SHA256_RSA_PKCS"), "data": b"text"}
 
