@@ -151,12 +151,20 @@ barbican_set_up() {
             'sql_connection = sqlite:////var/lib/barbican/database'
         block barbican.conf
     } >/etc/barbican/barbican.conf
-    drop_in barbican-api barbican-workers.conf
+    drop_in barbican-api named-wait.conf
+    block barbican.wsgi >/etc/barbican/barbican.wsgi
+    sed -i 's,^wsgi-file =.*,wsgi-file = /etc/barbican/barbican.wsgi,' \
+        /etc/barbican/barbican-api-uwsgi.ini
     runuser -u barbican -- bash -euc "$(block barbican-keys.sh)"
 
     # There is no Keystone.
     sed -i 's/: barbican-api-keystone$/: barbican_api/' /etc/barbican/barbican-api-paste.ini
     systemctl restart barbican-api
+
+    # A worker must not wait for its first request, which could come during an outage.
+    until runuser -u barbican -- sh -c 'grep -qs keymoot-pkcs11.so /proc/[0-9]*/maps'; do
+        sleep 1
+    done
 }
 barbican_serves() {
     curl -fsS -H 'X-Project-Id: test' http://127.0.0.1:9311/v1/secrets \
