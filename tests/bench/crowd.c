@@ -18,7 +18,8 @@
  * are dropped. With a RATE of 0, each thread calls until it has succeeded once.
  *
  * When all threads or the input have ended, it prints each call: the end on the monotonic clock
- * and the duration, both in microseconds, and 1 for a success or else 0.
+ * and the duration, both in microseconds, and 1 for a success or else 0. It exits at the end
+ * of the input.
  */
 #define _GNU_SOURCE /* __CONST_SOCKADDR_ARG */
 #include "common/client/client_private.h"
@@ -51,10 +52,13 @@ static struct caller {
 
 static Kmw__Request *request;
 static double interval_us; /* the mean for one thread */
+static sem_t prepared;
 static sem_t start;
 static atomic_uint n_running;
 static FILE *results;
 static bool is_anonymous;
+static bool is_warm;
+static bool is_running;
 static _Thread_local unsigned host;
 
 static void require(bool is_good, const char *what)
@@ -151,6 +155,18 @@ static bool call(struct km_client *client)
     return is_ok;
 }
 
+/* Runs on the caller's own thread, which would otherwise get its memory during the measurement. */
+static void warm_up(struct km_client *client)
+{
+    require(!is_warm || call(client), "the first call failed");
+
+    /* Skip the wait for the spare connection. The next check is then due as usual. */
+    if (is_running) {
+        client->background.spare_ms = 1;
+        require(call(client), "the second call failed");
+    }
+}
+
 static void *run_caller(void *arg)
 {
     struct caller *caller = arg;
@@ -159,6 +175,8 @@ static void *run_caller(void *arg)
     bool is_ok;
 
     host = caller->host;
+    warm_up(caller->client);
+    sem_post(&prepared);
     sem_wait(&start);
 
     do {
@@ -176,7 +194,10 @@ static void *run_caller(void *arg)
             usleep(RETRY_US);
     } while (interval_us > 0 || !is_ok);
 
+    /* Ending a thread would take the core from the clients that are still waiting. */
     n_running--;
+    for (;;)
+        pause();
     return NULL;
 }
 
@@ -244,8 +265,8 @@ int main(int argc, char **argv)
     unsigned n_clients = (unsigned)atoi(argv[4]);
     unsigned n_threads = n_clients * (unsigned)atoi(argv[5]);
     require(request && results && n_clients > 0 && n_threads <= THREADS_MAX, "invalid arguments");
-    bool is_running = strcmp(argv[7], "running") == 0;
-    bool is_warm = is_running || strcmp(argv[7], "warm") == 0;
+    is_running = strcmp(argv[7], "running") == 0;
+    is_warm = is_running || strcmp(argv[7], "warm") == 0;
     is_anonymous = strcmp(argv[7], "anonymous") == 0;
     if (atof(argv[6]) > 0)
         interval_us = 1e6 * n_threads / atof(argv[6]);
@@ -253,18 +274,12 @@ int main(int argc, char **argv)
     for (unsigned i = 0; i < n_clients; i++) {
         struct km_client *client = new_client(argv[1], zones[i % strlen(zones)], i);
 
-        host = (unsigned)atoi(argv[8]) + i % (unsigned)atoi(argv[9]);
-        callers[i] = (struct caller){client, host};
-        require(!is_warm || call(client), "the first call failed");
-
-        /* Skip the wait for the spare connection. The next check is then due as usual. */
-        if (is_running) {
-            client->background.spare_ms = 1;
-            require(call(client), "the second call failed");
-        }
+        callers[i].client = client;
+        callers[i].host = (unsigned)atoi(argv[8]) + i % (unsigned)atoi(argv[9]);
     }
 
     n_running = n_threads;
+    sem_init(&prepared, 0, 0);
     sem_init(&start, 0, 0);
     for (unsigned i = 0; i < n_threads; i++) {
         pthread_t thread;
@@ -272,6 +287,7 @@ int main(int argc, char **argv)
         if (i >= n_clients)
             callers[i] = callers[i % n_clients];
         require(pthread_create(&thread, NULL, run_caller, &callers[i]) == 0, "too many threads");
+        sem_wait(&prepared);
     }
 
     puts("ready");
@@ -286,5 +302,9 @@ int main(int argc, char **argv)
     fflush(results);
     fwrite(text, 1, len, stdout);
     fflush(stdout);
+
+    /* Real clients stay connected, so the servers must not spend a storm closing connections. */
+    while (getchar() != EOF)
+        continue;
     _exit(0);
 }
