@@ -35,6 +35,9 @@
 /* The delay before hedging again, if the second server did not answer the request. */
 #define NEXT_HEDGE_MS 30
 
+/* The expected latency of a server that has just taken over another one's clients. */
+#define TAKEOVER_MS 330
+
 /* The interval between Progress requests. */
 #define POLL_MS 250
 #define POLL_LEN_MAX 64
@@ -569,6 +572,11 @@ static unsigned hedging_delay_ms(const struct km_outgoing_request *call)
 enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn,
                                       Kmw__Reply **ret)
 {
+    /* After a server's loss, the one behind the spare connection is slow for a while. If all its
+     * new clients hedged, each would add a handshake, which costs more than failing over does. */
+    if (call->has_reconnected && conn->idle_since_ms != 0)
+        km_hedging_note_slow(call->hedging, call->kind, TAKEOVER_MS);
+
     int64_t started_ms = km_now_ms();
     int64_t earliest_reply_ms = started_ms + conn->rtt_us / 1000;
     int64_t until = earlier(started_ms + call->attempt_ms, call->deadline);
@@ -592,7 +600,7 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
     if (is_late && km_hedging_try_spend(call->hedging)) {
         outcome = hedge(call, conn, until, ret);
         if (outcome == KM_ATTEMPT_ANSWERED && call->server == server)
-            km_hedging_note_futile(call->hedging, call->kind, km_now_ms() - earliest_reply_ms);
+            km_hedging_note_slow(call->hedging, call->kind, km_now_ms() - earliest_reply_ms);
     } else if (is_late) {
         outcome = receive_reply(call, conn, until, until, ret, &is_late);
     }

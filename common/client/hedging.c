@@ -69,7 +69,7 @@ void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_m
     }
 }
 
-void km_hedging_note_futile(struct km_hedging *hedging, unsigned kind, int64_t took_ms)
+void km_hedging_note_slow(struct km_hedging *hedging, unsigned kind, int64_t took_ms)
 {
     hedging->slow_ms[kind % KM_HEDGING_KINDS] = (unsigned)MIN(MAX(took_ms, 0), SAMPLE_MAX_MS);
     hedging->slow_until_ms[kind % KM_HEDGING_KINDS] = km_now_ms() + SLOW_VALID_MS;

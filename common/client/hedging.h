@@ -27,7 +27,7 @@ enum km_hedging_class {
 
 struct km_hedging {
     atomic_uint p99[KM_HEDGING_KINDS];               /* in 1/1024 ms; 0 before the first reply */
-    atomic_uint slow_ms[KM_HEDGING_KINDS];           /* see km_hedging_note_futile; or 0 */
+    atomic_uint slow_ms[KM_HEDGING_KINDS];           /* see km_hedging_note_slow; or 0 */
     _Atomic int64_t slow_until_ms[KM_HEDGING_KINDS]; /* after this, slow_ms does not apply */
     atomic_int credit;                               /* in 1/KM_HEDGING_BUDGET of a request */
 };
@@ -39,10 +39,10 @@ void km_hedging_init(struct km_hedging *hedging);
  * number that requests of similar cost share. */
 void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_ms);
 
-/* Records that the first server answered a hedged key operation after `took_ms`, so the others are
- * no faster. This raises the delay until a quick reply or a pause between calls, or for
- * some tens of slow replies. */
-void km_hedging_note_futile(struct km_hedging *hedging, unsigned kind, int64_t took_ms);
+/* Records that a key operation takes `took_ms`, and that no other server would be faster. This
+ * raises the delay to three times that, until a quick reply or a pause between calls, or for some
+ * tens of slow replies. */
+void km_hedging_note_slow(struct km_hedging *hedging, unsigned kind, int64_t took_ms);
 
 /* Returns how long to wait for a reply before hedging, in addition to the network's round trip. */
 unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,

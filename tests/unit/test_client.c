@@ -343,7 +343,7 @@ static void a_slow_reply_after_a_pause_does_not_restore_the_long_hedging_delay(v
     struct km_hedging hedging;
 
     km_hedging_init(&hedging);
-    km_hedging_note_futile(&hedging, KIND, SLOW_MS);
+    km_hedging_note_slow(&hedging, KIND, SLOW_MS);
 
     /* The client was waiting for this reply, not idle, so the long delay stays. */
     manual_clock_advance(SLOW_MS);

@@ -243,6 +243,44 @@ static void a_running_process_fails_over_without_a_handshake(void **state)
     net_server_stop(&servers[2]);
 }
 
+static void a_spare_that_is_busy_with_a_lost_zone_causes_no_handshake(void **state)
+{
+    struct net_server servers[3];
+    struct call call;
+
+    (void)state;
+    net_start_three(servers);
+
+    struct km_client *client = net_client("app", servers, 3);
+    assert_int_equal(net_random(client, 32), KM_OK);
+    manual_clock_advance(2 * SPARE_CHECK_MAX_MS);
+    assert_int_equal(net_random(client, 32), KM_OK);
+    assert_int_equal(handshakes_of(servers, 1), 1);
+
+    int n_calls = servers[1].n_calls + servers[2].n_calls;
+    servers[1].holds_replies = true;
+    servers[2].holds_replies = true;
+    net_server_stop(&servers[0]);
+    start_call(&call, client);
+    WAIT_UNTIL(servers[1].n_calls + servers[2].n_calls == n_calls + 1);
+
+    /* The pause gives the client the time to make a handshake that it must not make. */
+    manual_clock_advance(500);
+    usleep(300000);
+    assert_int_equal(handshakes_of(servers, 1), 1);
+
+    /* The spare's server could have stopped too. */
+    manual_clock_advance(600);
+    WAIT_UNTIL(handshakes_of(servers, 1) == 2);
+
+    servers[1].holds_replies = false;
+    servers[2].holds_replies = false;
+    assert_int_equal(finish_call(&call), KM_OK);
+    km_client_free(client);
+    net_server_stop(&servers[1]);
+    net_server_stop(&servers[2]);
+}
+
 static void a_busy_process_does_not_wait_for_its_spare(void **state)
 {
     struct net_server servers[2];
@@ -477,6 +515,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_storm_of_clients_wastes_no_handshake),
         MANUAL_CLOCK_TEST(the_check_for_removed_servers_waits_for_a_busy_one),
         MANUAL_CLOCK_TEST(a_running_process_fails_over_without_a_handshake),
+        MANUAL_CLOCK_TEST(a_spare_that_is_busy_with_a_lost_zone_causes_no_handshake),
         MANUAL_CLOCK_TEST(a_busy_process_does_not_wait_for_its_spare),
         MANUAL_CLOCK_TEST(calls_fail_at_once_during_an_outage_and_succeed_after_it),
         MANUAL_CLOCK_TEST(the_first_calls_long_after_an_outage_succeed),
