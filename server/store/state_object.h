@@ -170,15 +170,6 @@ struct km_key_state km_key_state(const struct km_state *state, const struct km_o
 
 /* --- store_quota.c --- */
 
-/* Counts a record that enters the state. */
-void km_usage_add(struct km_state *state, const struct km_record *record);
-
-/* Reverses km_usage_add. */
-void km_usage_remove(struct km_state *state, const struct km_record *record);
-
-/* Frees all counters. */
-void km_usage_free_all(struct km_state *state);
-
 /* Returns true if the current command's quota allows `owner` another token, which `officer` ("":
  * none) creates; else refuses. */
 bool km_quota_allows_token(const struct km_state *state, const char *owner, const char *officer,
@@ -199,6 +190,8 @@ bool km_quota_allows_objects(const struct km_state *state, struct km_record *con
 
 /* What is counted, and by which key. */
 enum km_count {
+    KM_COUNT_OBJECTS,          /* km_charge.identity */
+    KM_COUNT_OBJECT_BYTES,     /* likewise */
     KM_COUNT_BUILTIN_SEALS,    /* no key */
     KM_COUNT_MASTER_KEY_SEALS, /* the master key's check value */
     KM_COUNT_KEY_SET_SEALS,    /* the set's number, as a uint32_t */

@@ -48,14 +48,16 @@ uint64_t km_count(const struct km_state *state, enum km_count kind, const void *
 }
 
 static void add(struct km_state *state, enum km_count kind, const void *key, size_t key_len,
-                int delta)
+                int64_t delta)
 {
     struct count *count = find(state, kind, key, key_len);
 
     if (!count) {
         count = km_xcalloc(sizeof(*count) + key_len);
         count->kind = kind;
-        count->key = km_bytes(memcpy(count->bytes, key, key_len), key_len);
+        count->key = km_bytes(count->bytes, key_len);
+        if (key_len > 0)
+            memcpy(count->bytes, key, key_len);
         km_tree_insert(&state->counts, &count->node, cmp_count);
     }
 
@@ -71,6 +73,13 @@ static void add(struct km_state *state, enum km_count kind, const void *key, siz
 void km_count_record(struct km_state *state, const struct km_record *record, int delta)
 {
     const struct km_object *object = &record->object;
+    const struct km_charge charge = km_record_charge(record);
+    int64_t bytes = delta * (int64_t)charge.bytes;
+
+    add(state, KM_COUNT_OBJECTS, charge.identity.data, charge.identity.len, delta);
+    add(state, KM_COUNT_OBJECT_BYTES, charge.identity.data, charge.identity.len, bytes);
+    state->object_bytes += (uint64_t)bytes;
+    km_backup_count(state, record, delta);
 
     const uint8_t *check = km_seal_master_check(object->seal, object->seal_len);
     if (check) {

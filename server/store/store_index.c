@@ -147,7 +147,6 @@ static void add_by_id(struct km_state *state, struct km_token_state *token,
     km_tree_insert(&class->objects, &record->by_class, cmp_class);
     class->n++;
 
-    km_usage_add(state, record);
     km_count_record(state, record, 1);
     state->n_objects++;
     token->token.objects++;
@@ -226,7 +225,6 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
         km_tree_remove(&token->by_label, &record->by_label, cmp_label);
 
     km_fingerprint_index_remove(token, record);
-    km_usage_remove(state, record);
     km_count_record(state, record, -1);
     state->n_objects--;
     token->token.objects--;
@@ -277,16 +275,17 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
     }
 
     for (size_t i = 0; i < n; i++) {
-        const ProtobufCBinaryData *value = &template[i]->value;
-        if (template[i]->type == CKA_UNIQUE_ID && parse_unique_id(value, search->unique)) {
+        const ProtobufCBinaryData *value = &template[i] -> value;
+        if (template[i] -> type == CKA_UNIQUE_ID && parse_unique_id(value, search->unique)) {
             search->index = BY_ID;
-        } else if (template[i]->type == CKA_ID && search->index < BY_CKA_ID) {
+        } else if (template[i] -> type == CKA_ID && search -> index < BY_CKA_ID) {
             search->index = BY_CKA_ID;
             search->at.cka_id_hash = km_name_hash(value->data, value->len);
-        } else if (template[i]->type == CKA_LABEL && search->index < BY_LABEL) {
+        } else if (template[i] -> type == CKA_LABEL && search -> index < BY_LABEL) {
             search->index = BY_LABEL;
             search->at.label_hash = km_name_hash(value->data, value->len);
-        } else if (template[i]->type == CKA_CLASS && search->index < BY_CLASS && value->len == 8) {
+        } else if (template[i] -> type == CKA_CLASS && search -> index < BY_CLASS &&
+                                                                     value -> len == 8) {
             search->index = BY_CLASS;
             search->class = km_attr_get_u64(value->data);
         }

@@ -2,92 +2,16 @@
  *
  * Quotas on tokens, objects and bytes. Each command carries the limits (kml.Quota), which are
  * checked when it is applied, so they are exact even with concurrent requests on several
- * servers. Usage is derived from the objects and is therefore in neither the snapshot nor the
- * digest.
- *
- * Event loop thread, under the store's write lock.
+ * servers. Event loop thread, under the store's write lock.
  */
 #include "server/store/state_object.h"
 #include "server/store/state_token.h"
 
-#include "common/wire/message.h"
-
-#include <assert.h>
 #include <inttypes.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define TOKENS_PER_OFFICER (KM_TOKENS_MAX / 4)
 #define MIB (1024 * 1024)
-
-/* What one identity stores. Exists while `objects` is not 0. */
-struct usage {
-    struct km_tree_node node;
-    ProtobufCBinaryData identity; /* points to `name` */
-    uint64_t objects;
-    uint64_t bytes;
-    uint8_t name[];
-};
-
-static int cmp_usage(const struct km_tree_node *a, const struct km_tree_node *b)
-{
-    return km_bytes_cmp(KM_TREE_OF(a, struct usage, node)->identity,
-                        KM_TREE_OF(b, struct usage, node)->identity);
-}
-
-static struct usage *usage_find(const struct km_state *state, ProtobufCBinaryData identity)
-{
-    const struct usage probe = {.identity = identity};
-
-    return KM_TREE_OF(km_tree_find(state->usage, &probe.node, cmp_usage), struct usage, node);
-}
-
-void km_usage_add(struct km_state *state, const struct km_record *record)
-{
-    struct km_charge charge = km_record_charge(record);
-    struct usage *usage = usage_find(state, charge.identity);
-
-    if (!usage) {
-        usage = km_xcalloc(sizeof(*usage) + charge.identity.len);
-        usage->identity = km_bytes(usage->name, charge.identity.len);
-        if (charge.identity.len > 0)
-            memcpy(usage->name, charge.identity.data, charge.identity.len);
-        km_tree_insert(&state->usage, &usage->node, cmp_usage);
-    }
-
-    usage->objects++;
-    usage->bytes += charge.bytes;
-    state->object_bytes += charge.bytes;
-    km_backup_count(state, record, 1);
-}
-
-void km_usage_remove(struct km_state *state, const struct km_record *record)
-{
-    struct km_charge charge = km_record_charge(record);
-    struct usage *usage = usage_find(state, charge.identity);
-
-    assert(usage && usage->bytes >= charge.bytes);
-    usage->objects--;
-    usage->bytes -= charge.bytes;
-    state->object_bytes -= charge.bytes;
-    km_backup_count(state, record, -1);
-
-    if (usage->objects == 0) {
-        km_tree_remove(&state->usage, &usage->node, cmp_usage);
-        free(usage);
-    }
-}
-
-static void free_usage(void *arg, struct km_tree_node *node)
-{
-    (void)arg;
-    free(KM_TREE_OF(node, struct usage, node));
-}
-
-void km_usage_free_all(struct km_state *state)
-{
-    km_tree_drain(&state->usage, free_usage, NULL);
-}
 
 static bool is_within(uint64_t used, uint32_t limit, const char *name, struct km_outcome *ret)
 {
@@ -179,9 +103,8 @@ static bool is_usage_within(const struct km_state *state, ProtobufCBinaryData id
                             struct km_outcome *ret)
 {
     const Kml__Quota *quota = state->command->quota;
-    const struct usage *usage = usage_find(state, identity);
-    uint64_t objects = usage ? usage->objects : 0;
-    uint64_t bytes = usage ? usage->bytes : 0;
+    uint64_t objects = km_count(state, KM_COUNT_OBJECTS, identity.data, identity.len);
+    uint64_t bytes = km_count(state, KM_COUNT_OBJECT_BYTES, identity.data, identity.len);
     uint64_t total_bytes = state->object_bytes;
 
     for (size_t i = 0; i < n; i++) {

@@ -97,7 +97,6 @@ void km_state_free(struct km_state *state)
     km_tree_drain(&state->erased, free_token, NULL);
     km_counts_free(state);
     km_client_free_all(state);
-    km_usage_free_all(state);
     km_tables_free(state);
     kml__cluster_state__free_unpacked(state->cluster, NULL);
     free(state->cluster_packed.data);

@@ -67,7 +67,6 @@ struct km_state {
     size_t n_objects;
     struct km_tree_node *erased; /* token instances that still have objects (store_erasure.c) */
     struct km_tree_node *counts; /* derived (store_counts.c) */
-    struct km_tree_node *usage;  /* by identity; derived from the objects (store_quota.c) */
     uint64_t object_bytes;       /* of all identities */
     uint64_t keys_since_backup;  /* derived from the objects (store_backup.c) */
     struct km_recount recount;
