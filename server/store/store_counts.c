@@ -116,7 +116,8 @@ void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinary
         const char *revoker = revoker_of(value);
 
         add(state, KM_COUNT_IDENTITIES, revoker, strlen(revoker), delta);
-    } else if (table == KM_TABLE_STATE_ENTRIES) {
+    } else if (table == KM_TABLE_STATE_ENTRIES && key.len >= KM_ENTRY_SET_LEN) {
+        /* A damaged snapshot can have a shorter key. It is refused after the entry is added. */
         add(state, KM_COUNT_STATE_ENTRIES, key.data, KM_ENTRY_SET_LEN, delta);
     }
 }

@@ -211,6 +211,26 @@ static enum km_err restore_cluster(struct reader *r, const uint8_t *data, size_t
     return err;
 }
 
+/* Checks a new entry of a table whose readers rely on its form, and indexes a token. */
+static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
+                         const void *value)
+{
+    switch (table) {
+    case KM_TABLE_TOKENS:
+        return km_token_restore(state, key, value);
+    case KM_TABLE_PIN_ATTEMPTS:
+        return km_pin_attempts_are_valid(key, value);
+    case KM_TABLE_STATE_ENTRIES:
+        return key.len == sizeof(struct km_state_entry_key) && key.data[KM_ENTRY_SET_LEN] != 0 &&
+               km_status_is_valid(value);
+    case KM_TABLE_AUDIT_HEADS:
+        return ((const Kml__AuditHead *)value)->hash.len == KM_DIGEST_LEN &&
+               state->tables[table].n <= KM_AUDIT_HEADS_MAX;
+    default:
+        return true;
+    }
+}
+
 static enum km_err restore_table_entry(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
@@ -219,7 +239,14 @@ static enum km_err restore_table_entry(struct reader *r, const uint8_t *data, si
     if (err)
         return err;
 
-    err = km_tables_restore(r->state, (const Kml__TableEntry *)message);
+    const Kml__TableEntry *entry = (const Kml__TableEntry *)message;
+    enum km_table table;
+    const void *value;
+
+    err = km_tables_restore(r->state, entry, &table, &value);
+    if (!err && !accept_entry(r->state, table, entry->key, value))
+        err = KM_ERR_CORRUPT;
+
     protobuf_c_message_free_unpacked(message, &km_xallocator);
     return err;
 }

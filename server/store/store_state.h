@@ -175,8 +175,10 @@ void km_table_each_from(const struct km_state *state, enum km_table table, Proto
 void km_tables_encode(const struct km_state *state,
                       void (*put)(void *arg, const Kml__TableEntry *entry), void *arg);
 
-/* Adds an entry from a snapshot. Errors: KM_ERR_CORRUPT, KM_ERR_VERSION. */
-enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *entry) KM_CHECKED;
+/* Adds an entry from a snapshot, and returns its table and its value (borrowed), whose meaning the
+ * caller must still check. Errors: KM_ERR_CORRUPT, KM_ERR_VERSION. */
+enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *entry,
+                              enum km_table *ret_table, const void **ret_value) KM_CHECKED;
 
 /* Frees all entries without updating the digest. */
 void km_tables_free(struct km_state *state);

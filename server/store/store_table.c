@@ -4,7 +4,6 @@
  * unpacked, for readers. See store_state.h for the locking rules.
  */
 #include "server/store/state_object.h"
-#include "server/store/state_token.h"
 
 #include "common/wire/message.h"
 
@@ -211,27 +210,8 @@ void km_tables_encode(const struct km_state *state,
         km_tree_each(state->tables[table].entries, encode_entry, &(struct encoder){put, arg});
 }
 
-/* Checks an entry of a table whose readers rely on its form, and indexes a token. */
-static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
-                         const void *value)
-{
-    switch (table) {
-    case KM_TABLE_TOKENS:
-        return km_token_restore(state, key, value);
-    case KM_TABLE_PIN_ATTEMPTS:
-        return km_pin_attempts_are_valid(key, value);
-    case KM_TABLE_STATE_ENTRIES:
-        return key.len == sizeof(struct km_state_entry_key) && key.data[KM_ENTRY_SET_LEN] != 0 &&
-               km_status_is_valid(value);
-    case KM_TABLE_AUDIT_HEADS:
-        return ((const Kml__AuditHead *)value)->hash.len == KM_DIGEST_LEN &&
-               state->tables[table].n < KM_AUDIT_HEADS_MAX;
-    default:
-        return true;
-    }
-}
-
-enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *entry)
+enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *entry,
+                              enum km_table *ret_table, const void **ret_value)
 {
     enum km_table table = 0;
 
@@ -253,15 +233,18 @@ enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *ent
     enum km_err err = KM_OK;
     if (km_has_unknown_fields(value))
         err = KM_ERR_VERSION;
-    else if (km_bytes_cmp(stored->packed.value, entry->value) != 0 ||
-             !accept_entry(state, table, entry->key, value))
+    else if (km_bytes_cmp(stored->packed.value, entry->value) != 0)
         err = KM_ERR_CORRUPT;
 
-    if (err)
+    if (err) {
         free_entry(NULL, &stored->node);
-    else
-        insert(state, table, stored);
-    return err;
+        return err;
+    }
+
+    insert(state, table, stored);
+    *ret_table = table;
+    *ret_value = value;
+    return KM_OK;
 }
 
 void km_tables_free(struct km_state *state)
